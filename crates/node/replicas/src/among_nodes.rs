@@ -36,7 +36,7 @@ pub(crate) enum Request {
     Check { topic: TopicId, partition: i32 },
 }
 
-/// What a node has.
+/// The disk usage and the repair counts of a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct NodeUsage {
     /// Its disks, and the sizes of its replicas if they were asked for.
@@ -47,17 +47,20 @@ pub struct NodeUsage {
     pub damaged: u64,
 }
 
-/// Ends a check when the replica is closed.
-struct WhileOpen<'a>(&'a log::Log, Throttle<'a>);
+/// Throttles the check of a replica, and ends it when the replica's log is closed.
+struct WhileOpen<'a> {
+    log: &'a log::Log,
+    throttle: Throttle<'a>,
+}
 
 impl Pace for WhileOpen<'_> {
     fn spent(&self, bytes: u64) -> bool {
-        !self.0.is_closed() && self.1.spent(bytes)
+        !self.log.is_closed() && self.throttle.spent(bytes)
     }
 }
 
 impl Replicas {
-    /// Asks a node, which may be this one. `None` if it does not answer.
+    /// Sends a request to a node, which may be this one. `None` if it does not answer `within` that time.
     pub(crate) async fn ask<T: DeserializeOwned>(
         self: &Arc<Self>,
         node: NodeId,
@@ -77,7 +80,7 @@ impl Replicas {
         postcard::from_bytes(&answer).ok()
     }
 
-    /// What a node has. `None` if it does not answer in time.
+    /// Asks a node for its disk usage and, with `with_sizes`, the sizes of its replicas. `None` if it does not answer in time.
     pub async fn usage_of(
         self: &Arc<Self>,
         node: NodeId,
@@ -87,7 +90,7 @@ impl Replicas {
         self.ask(node, Request::NodeUsage { with_sizes }, within).await
     }
 
-    /// Whether a node has read all of its replica, and found no damage.
+    /// Has `node` read its whole replica of a partition. Returns true if it answers that it found no damage.
     pub async fn is_intact(self: &Arc<Self>, node: NodeId, topic: TopicId, partition: i32) -> bool {
         let checked =
             self.ask::<Option<i64>>(node, Request::Check { topic, partition }, CHECKED_WITHIN);
@@ -121,6 +124,7 @@ impl Replicas {
         self.topics.topic(TopicRef::Id(topic))?.replica(partition)
     }
 
+    /// This node's working disks and its repair counts. With `with_sizes`, also the size of each non-empty replica.
     fn usage(&self, with_sizes: bool) -> NodeUsage {
         let disks = self.log_dirs.dirs().filter(|dir| dir.fenced().is_none()).filter_map(|dir| {
             let space = dir.space().ok()?;
@@ -145,15 +149,13 @@ impl Replicas {
         }
     }
 
+    /// Reads a whole replica, and returns its log end offset if it is intact. Damage is reported for repair.
     fn check(&self, replica: &Arc<Partition>) -> Option<i64> {
         let log = replica.log().ok()?;
         let stop = Stop::default();
         if unreadable(&log).next().is_none() {
-            log.scrub(&WhileOpen(
-                &log,
-                Throttle::new(&stop, &self.node.env, &replica.storage().dir, f64::MAX),
-            ))
-            .ok()?;
+            let throttle = Throttle::new(&stop, &self.node.env, &replica.storage().dir, f64::MAX);
+            log.scrub(&WhileOpen { log: &log, throttle }).ok()?;
         }
 
         if unreadable(&log).next().is_some() {
@@ -164,11 +166,12 @@ impl Replicas {
     }
 }
 
-/// The damaged ranges that have records which somebody could read.
+/// The damaged ranges of a log that reach above its log start offset, so that a reader could still ask for them.
 pub(crate) fn unreadable(log: &log::Log) -> impl Iterator<Item = log::Damage> {
     log.damages().into_iter().filter(|damage| damage.end > damage.first.max(log.log_start()))
 }
 
+/// Reads the first batches of `offsets`, with checksums verified, for the repair of another replica. `None` if they cannot be read.
 fn batches(replica: &Arc<Partition>, offsets: std::ops::Range<Offset>) -> Option<Vec<u8>> {
     match replica.log().ok()?.try_read(offsets, (COLD_READ_BYTES, true), Wait::ForDisk, true) {
         Ok(slice) => Some(slice?.load().ok()?.into()),

@@ -66,9 +66,9 @@ fn hide_delayed(partition: &Partition, batch: &[u8]) -> Result<Option<Vec<u8>>, 
     })
 }
 
-/// Why a client is told that its records are not acknowledged in time. They may be later.
+/// Why records were not acknowledged before the client's timeout. They may still be acknowledged later.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TooLate {
+pub enum AckTimeoutCause {
     /// Fewer replicas are in sync than the topic demands.
     NotEnoughReplicas,
     /// A follower is slow.
@@ -131,10 +131,14 @@ impl Acknowledgement {
 
     /// The reason to report when the wait times out.
     #[must_use]
-    pub fn too_late(&self) -> TooLate {
+    pub fn too_late(&self) -> AckTimeoutCause {
         let in_sync = self.partition.in_sync_count();
         let needed = self.partition.min_in_sync();
-        if in_sync < needed { TooLate::NotEnoughReplicas } else { TooLate::TimedOut }
+        if in_sync < needed {
+            AckTimeoutCause::NotEnoughReplicas
+        } else {
+            AckTimeoutCause::TimedOut
+        }
     }
 
     /// The outcome. If it is not decided yet, registers the task to be woken.

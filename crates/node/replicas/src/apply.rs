@@ -18,7 +18,7 @@ use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
 use crate::topic_table::{ReplicaLocation, Topic, TopicRef};
-use crate::upkeep::Wanted;
+use crate::upkeep::UpkeepRequests;
 use config::TopicConfig;
 use tokio::sync::Notify;
 
@@ -35,14 +35,15 @@ pub struct Applier {
     pub cleaners: Arc<Cleaners>,
     /// Their moves between directories.
     pub moves: Arc<Moves>,
-    /// Asks for retention before it is due.
-    pub upkeep: Arc<Wanted>,
+    /// Requests retention before it is due.
+    pub upkeep: Arc<UpkeepRequests>,
     /// Notified when the `flush.ms` of a topic may have changed.
     pub flush_changed: Arc<Notify>,
 }
 
 impl Applier {
-    /// Creates every partition of which this node has a replica according to the image.
+    /// Creates every partition of which this node has a replica according to `image`, and deletes leftover files. `known_before` is the
+    /// metadata that the node had stored when it started.
     pub fn open_all(&self, image: &Image, known_before: &Image) {
         self.remove_deleted_topics(image, known_before);
         self.replicas.replicator.set_level(image);
@@ -69,8 +70,8 @@ impl Applier {
         self.node.applied.send_replace(image.version());
     }
 
-    /// Deletes the files of topics that were deleted while this node was down. The metadata has to say so, or to have had
-    /// the topic when this node started. An unknown topic alone is no proof.
+    /// Deletes the files of topics that were deleted while this node was down. Either `image` lists the topic as deleted, or
+    /// `known_before` had it and `image` does not. That a topic is merely unknown proves nothing.
     fn remove_deleted_topics(&self, image: &Image, known_before: &Image) {
         let gone = known_before
             .topics()
@@ -162,6 +163,7 @@ impl Applier {
         self.node.group_settings.update_all(&self.node.config(), image);
     }
 
+    /// Creates this node's partitions of a topic, adds the topic to the table, and tells the observer.
     fn open_topic(&self, image: &Image, topic: &TopicImage) {
         let config = self.topic_config(image, &topic.name);
         let partitions = self.open_partitions(topic, &config, 0);
@@ -183,6 +185,7 @@ impl Applier {
         self.observer.follow(&topic);
     }
 
+    /// Removes a deleted topic from the table, retires its partitions, and deletes their files.
     fn remove_topic(&self, image: &TopicImage) {
         let Some(topic) = self.replicas.topics.remove(image.id) else { return };
         let partitions = topic.partitions();
@@ -190,6 +193,7 @@ impl Applier {
             partition.retire();
         }
         self.observer.forget(&topic);
+
         for storage in self.replicas.log_dirs.online() {
             let there = partitions.iter().filter(|it| Arc::ptr_eq(it.storage(), storage));
             let numbers: Vec<i32> = there.map(|partition| partition.id().index).collect();
@@ -209,6 +213,7 @@ impl Applier {
         self.replicas.remove_deleted();
     }
 
+    /// Applies the current settings to a topic and its partitions, and wakes the background work that depends on them.
     fn configure(&self, image: &Image, topic: &Topic) {
         let Some(known) = image.topic_by_id(topic.id) else { return };
         let config = self.topic_config(image, &topic.name);
@@ -234,6 +239,7 @@ impl Applier {
         TopicConfig::in_force(&config, overrides)
     }
 
+    /// Creates the partitions of a topic from the number `from` on, and returns where each one is.
     fn open_partitions(
         &self,
         topic: &TopicImage,
@@ -247,6 +253,7 @@ impl Applier {
             .collect()
     }
 
+    /// Creates this node's replica of one partition, if it has one and its log directory is online. Does not open the log.
     fn open_partition(
         &self,
         topic: &TopicImage,

@@ -19,8 +19,8 @@
 //! **Deliveries** of the protocols beside Kafka's have up to half of the budget ([`Deliveries`]). Requests
 //! then borrow from the reserve.
 //!
-//! **A user** has a share of the open part, and another one for its replies ([`Payer`]). A request above the share
-//! waits, or borrows from the reserve. It holds up no request of another user that the open part has room for.
+//! **A user** has a per-user limit on the open part, and another one for its replies ([`Payer`]). A request above the limit waits, or
+//! borrows from the reserve. It holds up no request of another user that the open part has room for.
 //!
 //! Invariants: `left` is what nobody holds; it equals `total` when nothing is in flight. Waits are
 //! registered and bytes are returned under the same lock, so no wake-up is lost. Wakers are called
@@ -37,11 +37,11 @@ use std::task::{Context, Poll, Waker};
 use parking_lot::Mutex;
 use security::Caller;
 
-pub use self::deliveries::{Deliveries, FREE_BYTES, Room};
+pub use self::deliveries::{Deliveries, DeliveryReservation, FREE_BYTES};
 pub use self::users::Payer;
 use self::users::{Lines, Users, WaitingRequest};
 
-/// So many lines are looked at whenever bytes return. The others wait until they have moved up.
+/// How many users' wait queues are examined whenever bytes are returned. The others wait until they have moved up.
 const LINES_AHEAD_MAX: usize = 16;
 
 /// The shared budget; cheap to clone.
@@ -76,8 +76,8 @@ struct Pool {
 /// The connections that wait for replies to free memory: those without unsent replies, and those with some.
 #[derive(Debug, Default)]
 struct BlockedConnections {
-    without: BTreeMap<u64, Waker>,
-    with: BTreeMap<u64, Waker>,
+    without_replies: BTreeMap<u64, Waker>,
+    with_replies: BTreeMap<u64, Waker>,
 }
 
 /// Which part of the budget serves a request.
@@ -132,7 +132,7 @@ impl Budget {
         Budget(Arc::new(Shared { total, replies, pool, users, deliveries, outboxes }))
     }
 
-    /// Whom the memory of a caller is charged to. `protocol` is for the log and the metrics.
+    /// The account that a caller's memory is charged to. `protocol` is for the log and the metrics.
     #[must_use]
     pub fn payer(&self, caller: &Caller, protocol: &'static str) -> Payer {
         caller.user().map_or_else(Payer::default, |it| self.0.users.lock().payer(it, protocol))
@@ -144,7 +144,7 @@ impl Budget {
         self.grant_for(Payer::default())
     }
 
-    /// One that counts for a payer.
+    /// A grant that holds no bytes yet, and counts against the limit of `payer`.
     #[must_use]
     pub fn grant_for(&self, payer: Payer) -> Grant {
         Grant { budget: self.clone(), payer, open: 0, lent: 0, ticket: None }
@@ -156,26 +156,26 @@ impl Budget {
         self.tally_for(Payer::default())
     }
 
-    /// One that counts for a payer.
+    /// A tally that counts no bytes yet, and counts against the limit of `payer`.
     #[must_use]
     pub fn tally_for(&self, payer: Payer) -> Tally {
         Tally { budget: self.clone(), payer, bytes: 0, ticket: None }
     }
 
-    /// The messages that wait for the sockets of this node.
+    /// The memory pool for messages that wait for the sockets of this node.
     #[must_use]
     pub fn deliveries(&self) -> &Deliveries {
         &self.0.deliveries
     }
 
-    /// The messages that queues have dealt, until the consumer's node has them. With one room for both, two nodes could wait
-    /// for each other.
+    /// The memory pool for messages that queues have dispatched, until the consumer's node has them. If they shared the pool of
+    /// [`Budget::deliveries`], two nodes could wait for each other.
     #[must_use]
     pub fn outboxes(&self) -> &Deliveries {
         &self.0.outboxes
     }
 
-    /// A new room for what waits for the connection to one other node. A node that hangs then holds up no other.
+    /// A new memory pool for messages that wait for the connection to one other node, so that a node that hangs holds up no other.
     #[must_use]
     pub fn new_relay(&self) -> Deliveries {
         Deliveries::new(usize::try_from(self.0.total / 16).unwrap_or(0))
@@ -200,9 +200,9 @@ impl Budget {
         !self.has_room_for_replies(true)
     }
 
-    /// Whether a connection may start a request; `with` says whether it has unsent replies.
-    fn has_room_for_replies(&self, with: bool) -> bool {
-        let most = if with { self.0.total / 2 } else { self.0.total };
+    /// Whether a connection may start a request. `has_replies` says whether it has unsent replies.
+    fn has_room_for_replies(&self, has_replies: bool) -> bool {
+        let most = if has_replies { self.0.total / 2 } else { self.0.total };
         self.0.replies.load(Ordering::Relaxed) <= most
     }
 
@@ -227,17 +227,19 @@ impl Budget {
 }
 
 impl Pool {
-    /// The first waiting request if there is memory for it, and the first at each gate that is open.
+    /// The waiters that can proceed: the first queued request for which there is memory, and the first connection of each blocked group
+    /// whose limit on replies allows it to start a request.
     fn next(&self, budget: &Budget) -> Woken {
         let served = if self.lines.is_empty() { None } else { self.first_served() };
         let first_of = |gate: &BTreeMap<u64, Waker>, has_replies: bool| {
             let first = gate.values().next()?;
             budget.has_room_for_replies(has_replies).then(|| first.clone())
         };
-        let BlockedConnections { without, with } = &self.blocked;
-        [served, first_of(without, false), first_of(with, true)]
+        let BlockedConnections { without_replies, with_replies } = &self.blocked;
+        [served, first_of(without_replies, false), first_of(with_replies, true)]
     }
 
+    /// The waker of the first request at the head of a user's queue for which there is memory.
     #[cold]
     fn first_served(&self) -> Option<Waker> {
         let mut heads = self.lines.heads().take(LINES_AHEAD_MAX).enumerate();
@@ -246,13 +248,13 @@ impl Pool {
         })
     }
 
-    /// What requests may take of the open part.
+    /// The bytes of the open part that requests may take, which is what deliveries leave of it.
     fn free(&self) -> i64 {
         self.open - signed(self.deliveries.used())
     }
 
-    /// Which part would provide `more` bytes. The reserve lends the `whole` rest of a frame or nothing, and only to the
-    /// payer that `has_turn`. A request larger than the reserve may borrow when nobody else does.
+    /// Which part of the budget would provide `more` bytes; `None` if the request has to wait. The reserve lends the `whole` rest of a
+    /// frame or nothing, and only to the payer that `has_turn`. A request larger than the reserve may borrow when nobody else does.
     fn source(&self, payer: &Payer, more: i64, whole: i64, has_turn: bool) -> Option<Source> {
         let free = self.free();
         if free >= more && payer.may_take(more, free) {
@@ -281,11 +283,11 @@ impl Grant {
 
         let whole = signed(whole.max(bytes)) - self.held();
         let Grant { budget, payer, open, lent, ticket } = self;
-        let mut has_share = false;
+        let mut is_at_user_limit = false;
         let held = budget.change(|pool, _| {
-            let place = pool.lines.place_of(payer, *ticket);
+            let position = pool.lines.place_of(payer, *ticket);
             let more = if ticket.is_some() { whole } else { more };
-            match place.and_then(|has_turn| pool.source(payer, more, whole, has_turn)) {
+            match position.and_then(|has_turn| pool.source(payer, more, whole, has_turn)) {
                 Some(Source::Open) => {
                     pool.open -= more;
                     *open += more;
@@ -297,7 +299,8 @@ impl Grant {
                 }
                 None => {
                     let free = pool.free();
-                    has_share = ticket.is_none() && free >= more && !payer.may_take(more, free);
+                    is_at_user_limit =
+                        ticket.is_none() && free >= more && !payer.may_take(more, free);
                     let ticket = *ticket.get_or_insert_with(|| pool.ticket());
                     let waker = context.waker().clone();
                     pool.lines.join(payer, ticket, WaitingRequest { whole, waker });
@@ -310,7 +313,7 @@ impl Grant {
             }
             Poll::Ready(())
         });
-        if has_share {
+        if is_at_user_limit {
             payer.note_share();
         }
         held
@@ -343,9 +346,11 @@ impl Grant {
 
         let total = self.budget.total();
         let mut pool = self.budget.0.pool.lock();
-        // What others hold, or wait for, must not get a user refused.
+        // Memory that other users hold or wait for must not cause this user to be refused.
         let (room, has_line) = match self.payer.requests() {
-            Some(own) if is_needed => (pool.open.max(0) + own, pool.lines.has(&self.payer)),
+            Some(user_bytes) if is_needed => {
+                (pool.open.max(0) + user_bytes, pool.lines.has(&self.payer))
+            }
             Some(_) | None => (total - pool.reserve, !pool.lines.is_empty()),
         };
         if pool.open - more < room / part || has_line {
@@ -419,8 +424,8 @@ impl Tally {
         self.count(bytes);
         let Tally { budget, payer, bytes, ticket } = self;
         let free = budget.total() - budget.0.replies.load(Ordering::Relaxed);
-        let has_share = budget.is_crowded() && free >= 0 && !payer.may_reply(free);
-        if has_share && ticket.is_none() {
+        let is_at_user_limit = budget.is_crowded() && free >= 0 && !payer.may_reply(free);
+        if is_at_user_limit && ticket.is_none() {
             payer.note_share();
         }
 
@@ -433,10 +438,14 @@ impl Tally {
                 None => pool.ticket(),
             };
 
-            let with = *bytes > 0 || has_share;
-            let gate = if with { &mut pool.blocked.with } else { &mut pool.blocked.without };
+            let has_replies = *bytes > 0 || is_at_user_limit;
+            let gate = if has_replies {
+                &mut pool.blocked.with_replies
+            } else {
+                &mut pool.blocked.without_replies
+            };
             let is_first = gate.keys().next().is_none_or(|first| *first > number);
-            if is_first && budget.has_room_for_replies(with) {
+            if is_first && budget.has_room_for_replies(has_replies) {
                 return Poll::Ready(());
             }
 
@@ -449,8 +458,8 @@ impl Tally {
 
 impl BlockedConnections {
     fn leave(&mut self, ticket: u64) {
-        self.without.remove(&ticket);
-        self.with.remove(&ticket);
+        self.without_replies.remove(&ticket);
+        self.with_replies.remove(&ticket);
     }
 }
 

@@ -30,7 +30,7 @@ pub struct Cleaners {
 struct Shared {
     /// One for each log directory, in the same order.
     cleaners: Vec<Cleaner>,
-    /// The log directory whose turn is next.
+    /// A counter that selects the next log directory, round-robin.
     turn: AtomicUsize,
     stop: Stop,
 }
@@ -154,7 +154,8 @@ impl Replicas {
             return Vec::new();
         }
 
-        // A restored reader may still be before a tombstone whose time is over.
+        // While retention is on hold, only internal topics are compacted: a restored consumer may not have reached an expired tombstone
+        // yet.
         let topics = self.topics.topics();
         let is_held = self.node.config().remote.holds_retention;
         let compacted =

@@ -22,13 +22,13 @@ use crate::limits::{COLD_PARTS_KEPT, COLD_READ_BYTES, COLD_READS_MAX};
 /// The queue for reads from disk, and the parts that were read last. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ColdReads {
-    places: Arc<Semaphore>,
-    recent: Arc<Mutex<Recent>>,
+    permits: Arc<Semaphore>,
+    recent: Arc<Mutex<RecentParts>>,
 }
 
 /// The parts that were read last, newest first.
 #[derive(Debug, Default)]
-struct Recent {
+struct RecentParts {
     parts: VecDeque<Part>,
     /// Whether a part was used since the last round of upkeep.
     was_used: bool,
@@ -54,8 +54,8 @@ impl Part {
 impl Default for ColdReads {
     fn default() -> ColdReads {
         ColdReads {
-            places: Arc::new(Semaphore::new(COLD_READS_MAX)),
-            recent: Arc::new(Mutex::new(Recent::default())),
+            permits: Arc::new(Semaphore::new(COLD_READS_MAX)),
+            recent: Arc::new(Mutex::new(RecentParts::default())),
         }
     }
 }
@@ -68,11 +68,11 @@ impl ColdReads {
         T: Send + 'static,
         W: FnOnce() -> T + Send + 'static,
     {
-        let places = self.places.clone();
+        let permits = self.permits.clone();
         async move {
-            let place = places.acquire_owned().await.map_err(io::Error::other)?;
+            let permit = permits.acquire_owned().await.map_err(io::Error::other)?;
             let done = env::blocking(move || {
-                let _place = place;
+                let _permit = permit;
                 work()
             });
             done.await.map_err(io::Error::other)
@@ -91,8 +91,10 @@ impl ColdReads {
             recent.was_used = true;
             (recent.parts.len() >= COLD_PARTS_KEPT).then(|| recent.parts.pop_back()).flatten()
         };
+
         let memory = oldest.map(|part| part.read.into_memory()).unwrap_or_default();
         let read = region.load_uncached(COLD_READ_BYTES, memory)?;
+
         let file = Arc::downgrade(&region.file);
         let bytes = read.bytes();
         let mut recent = self.recent.lock();
@@ -101,13 +103,13 @@ impl ColdReads {
         Ok(bytes)
     }
 
-    /// The beginning of a region, if somebody read it a moment ago. Waits for nobody.
+    /// The beginning of a region, if it is among the parts that were read last. Does not wait for the disk.
     #[must_use]
     pub fn recent(&self, region: &Region) -> Option<Bytes> {
         self.recent.lock().parts.iter().find_map(|part| part.beginning_of(region))
     }
 
-    /// Keeps nothing if nothing was read since the last time.
+    /// Frees the cached parts if nothing was read since the last call.
     pub(crate) fn forget_unused(&self) {
         let mut recent = self.recent.lock();
         if !std::mem::take(&mut recent.was_used) {

@@ -54,7 +54,7 @@ pub struct Window {
     pub offsets: Range<Offset>,
     /// The records, in order.
     pub entries: Vec<Entry>,
-    /// About how much memory they keep alive.
+    /// About how much memory the entries keep alive.
     pub bytes: usize,
 }
 
@@ -73,7 +73,7 @@ impl Window {
 
     /// Adds the records of a batch that lies in `stored`.
     pub fn unpack(&mut self, batch: &Batch<'_>, stored: &Bytes) -> Result<(), Box<dyn Error>> {
-        // The client never sees this checksum.
+        // The checksum is verified here, because the client gets single records and never sees it.
         batch.check_crc()?;
         let section = match batch.uncompressed_records(SECTION_BYTES_MAX)? {
             Cow::Borrowed(section) => stored.slice_ref(section),
@@ -119,7 +119,8 @@ impl Replicas {
         self.entries_within(partition, from, isolation, BUCKET_WAIT).await
     }
 
-    /// Like [`Replicas::read_entries`], but does not wait for the bucket. For a reader that holds records of others.
+    /// Like [`Replicas::read_entries`], but does not wait for the bucket. For a reader that already holds records, which must not be
+    /// delayed.
     #[env::boxed]
     pub async fn try_entries(
         &self,
@@ -130,6 +131,8 @@ impl Replicas {
         self.entries_within(partition, from, isolation, Duration::ZERO).await
     }
 
+    /// Reads a window from memory if possible, else on a thread for cold reads. Waits up to `wait` for the bucket, and skips lost
+    /// records.
     async fn entries_within(
         &self,
         partition: &Arc<Partition>,
@@ -156,6 +159,8 @@ impl Replicas {
         }
     }
 
+    /// Examines the damage that a read at `from` has met. Returns an empty window that skips it if no replica can repair it, and `None`
+    /// if that is not established. Fails with `Repairing` while a repair is possible.
     async fn pass_damage(
         &self,
         partition: &Arc<Partition>,
@@ -185,6 +190,8 @@ impl Replicas {
     }
 }
 
+/// Reads one window of visible records from `from` on. With `Wait::Never`, fails with `NotInMemory` rather than read the disk or
+/// decompress.
 fn window(
     downloads: &Cache,
     partition: &Arc<Partition>,

@@ -4,7 +4,7 @@ pub use archive::Download;
 use bucket::BucketError;
 use records::Offset;
 
-/// About as long as the downloads remember a failure.
+/// The pause before a failed read from the bucket is tried again. It is about as long as the cache remembers the failure.
 const RETRY_PAUSE: std::time::Duration = std::time::Duration::from_millis(500);
 
 /// Why a partition cannot be used.
@@ -85,13 +85,13 @@ pub enum ReadRefusal {
     /// The records are in the bucket, which fails for now.
     #[error("{0}")]
     BucketAway(String),
-    /// The bucket has lost or damaged the records. No reader passes them by itself.
+    /// The bucket has lost or damaged the records. No reader skips them automatically.
     #[error("{0}")]
     LostInBucket(String),
 }
 
 impl ReadRefusal {
-    /// Whether the records are in the bucket, and may come from there by themselves.
+    /// Whether the records are in the bucket, and a later read may succeed without an operator.
     #[must_use]
     pub fn awaits_bucket(&self) -> bool {
         matches!(self, ReadRefusal::Downloading(_) | ReadRefusal::BucketAway(_))

@@ -27,8 +27,8 @@ pub(crate) fn interval(config: &TopicConfig) -> Option<Duration> {
     relaxed.then(|| Duration::from_millis(ms.max(FLUSH_MS_MIN)))
 }
 
-/// A topic with the setting, and when it was last visited.
-struct Flushed {
+/// A topic with `flush.ms`, and when it was last visited.
+struct FlushTimer {
     topic: Weak<Topic>,
     last: Duration,
 }
@@ -57,18 +57,18 @@ pub async fn run(replicas: Weak<Replicas>, changed: Arc<Notify>) {
 }
 
 /// Updates the list of topics with the setting. Topics already on it keep the time of their last visit.
-fn find(topics: &[Arc<Topic>], flushed: &mut BTreeMap<TopicId, Flushed>, now: Duration) {
+fn find(topics: &[Arc<Topic>], flushed: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) {
     let before = std::mem::take(flushed);
     for topic in topics.iter().filter(|topic| interval(&topic.config()).is_some()) {
         let last = before.get(&topic.id).map_or(now, |known| known.last);
-        flushed.insert(topic.id, Flushed { topic: Arc::downgrade(topic), last });
+        flushed.insert(topic.id, FlushTimer { topic: Arc::downgrade(topic), last });
     }
 }
 
 /// Requests the syncs that are due. Returns how long until the next one is.
-fn flush(flushed: &mut BTreeMap<TopicId, Flushed>, now: Duration) -> Option<Duration> {
+fn flush(flushed: &mut BTreeMap<TopicId, FlushTimer>, now: Duration) -> Option<Duration> {
     let mut next: Option<Duration> = None;
-    for Flushed { topic, last } in flushed.values_mut() {
+    for FlushTimer { topic, last } in flushed.values_mut() {
         // The topic may have been deleted.
         let Some(topic) = topic.upgrade() else { continue };
         let Some(interval) = interval(&topic.config()) else { continue };

@@ -16,15 +16,19 @@ use log::LogDir;
 
 use crate::observer::Observer;
 use crate::replicas::Replicas;
-use crate::upkeep::Wanted;
+use crate::upkeep::UpkeepRequests;
 
 const MEASURED_EVERY: Duration = Duration::from_secs(1);
 
 /// On a full disk, upkeep runs once per this many measurements.
 const UPKEEP_EVERY: u32 = 10;
 
-/// Runs until the task is aborted.
-pub async fn watch(replicas: Arc<Replicas>, upkeep: Arc<Wanted>, observer: Arc<dyn Observer>) {
+/// Measures the free space of all log directories every second, and requests upkeep while one is full. Runs until the task is aborted.
+pub async fn watch(
+    replicas: Arc<Replicas>,
+    upkeep: Arc<UpkeepRequests>,
+    observer: Arc<dyn Observer>,
+) {
     let mut full_for: u32 = 0;
     loop {
         env::clock::sleep(MEASURED_EVERY).await;

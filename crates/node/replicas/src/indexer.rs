@@ -53,6 +53,7 @@ pub(crate) fn is_due(partition: &Partition) -> bool {
     partition.storage().dir.are_keys_due(&id.topic, id.topic_id.0, id.index, is_indexed)
 }
 
+/// The thread's loop: indexes the open logs until it is stopped. Pauses between two passes unless a log has more to do.
 fn run(stop: &Stop, replicas: &Weak<Replicas>) {
     env::thread::yield_to_others();
     let mut wait = LOOKS_EVERY;
@@ -66,7 +67,7 @@ fn run(stop: &Stop, replicas: &Weak<Replicas>) {
     }
 }
 
-/// Opens the logs that the last process has left with a part of their index.
+/// Opens the logs whose key index the last process has left unfinished.
 fn open_unfinished(stop: &Stop, replicas: &Replicas) {
     let topics = replicas.topics.topics();
     let indexed = topics.iter().filter(|topic| topic.config().log.key_index.is_some());
@@ -77,7 +78,7 @@ fn open_unfinished(stop: &Stop, replicas: &Replicas) {
     }
 }
 
-/// Gives each open log one turn. Returns whether any may have more to do.
+/// Runs one step of indexing on each open log. Returns whether any may have more to do.
 fn round(stop: &Stop, replicas: &Replicas) -> bool {
     let mut has_more = false;
     for dir in replicas.log_dirs.dirs() {

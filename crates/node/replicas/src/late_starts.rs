@@ -20,7 +20,8 @@ const LOOK_EVERY: Duration = Duration::from_secs(15);
 /// The pause between two checks while a follower waits to join an in-sync set, or is known to lack records.
 const LOOK_SOON: Duration = Duration::from_millis(300);
 
-/// Runs until the task is aborted. A node that is alone has no timer.
+/// Checks periodically for followers whose log starts later than the leader's. Keeps them out of the in-sync set, and has them copy the
+/// partition anew if that lasts. Runs until the task is aborted. A node that is alone has no timer.
 pub async fn run(replicas: Arc<Replicas>) {
     let node = &replicas.node;
     let mut since = BTreeMap::new();
@@ -29,9 +30,9 @@ pub async fn run(replicas: Arc<Replicas>) {
     loop {
         // The sender lives as long as `replicas`.
         let _ = applied.wait_for(|_| !node.quorum.is_alone()).await.map(drop);
-        // Meanwhile a new leader of a queue deletes what the one before had deleted.
-        let patience = Duration::from_millis(node.config().replica_lag_time_max_ms);
-        env::clock::timeout(LOOK_EVERY.min(patience / 2), waiting.notified()).await;
+        // A follower gets this grace period, in which a new leader of a queue deletes what the previous leader had deleted.
+        let grace = Duration::from_millis(node.config().replica_lag_time_max_ms);
+        env::clock::timeout(LOOK_EVERY.min(grace / 2), waiting.notified()).await;
 
         let now = node.env.clock.monotonic();
         let mut before = std::mem::take(&mut since);
@@ -39,7 +40,7 @@ pub async fn run(replicas: Arc<Replicas>) {
             for (follower, start, is_out) in partition.followers_that_start_later() {
                 let key = (partition.id().clone(), follower);
                 let mut seen: Duration = before.remove(&key).unwrap_or(now);
-                let is_due = now >= seen + patience;
+                let is_due = now >= seen + grace;
                 if is_due || is_out {
                     let is_missed = replicas.misses_below(&partition, start).await;
                     let is_late = is_missed && replicas.can_spare(&partition, follower);
@@ -64,7 +65,7 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// Whether a follower that begins at `start` lacks records which the topic keeps.
+    /// Whether a follower whose log begins at `start` lacks records that the topic still retains.
     async fn misses_below(&self, partition: &Arc<Partition>, start: Offset) -> bool {
         let leader = partition.clone();
         self.node.image().knows(Level::IDENTITY)
@@ -75,7 +76,8 @@ impl Replicas {
             )
     }
 
-    /// Whether writers need not wait for a follower, and it has not the only second copy of the newer records.
+    /// Whether the in-sync set can do without the follower `node`: enough others remain for writers, and for a second copy of the newer
+    /// records.
     fn can_spare(&self, partition: &Partition, node: NodeId) -> bool {
         let image = self.node.image();
         let id = partition.id();
@@ -85,26 +87,28 @@ impl Replicas {
         })
     }
 
-    /// Makes such a follower copy the partition anew.
+    /// Has the follower `node`, whose log begins at `start`, copy the partition anew. First verifies that this node's replica is
+    /// intact.
     async fn replace_late(self: &Arc<Self>, partition: &Partition, node: NodeId, start: Offset) {
         let PartitionId { topic_id: topic, index, .. } = partition.id().clone();
-        let own = self.node.id;
+        let this_node = self.node.id;
         let image = self.node.image();
         let epochs = image
             .broker(node)
             .filter(|it| !it.fenced)
-            .zip(image.broker(own))
-            .map(|it| (it.0.epoch, it.1.epoch));
+            .zip(image.broker(this_node))
+            .map(|(follower, leader)| (follower.epoch, leader.epoch));
 
         if let Some((epoch, own_epoch)) = epochs
-            && self.is_intact(own, topic, index).await
+            && self.is_intact(this_node, topic, index).await
         {
             tracing::warn!(
                 topic = %partition.id().topic, partition = index, follower = %node, %start,
                 "a follower lacks the records before this offset, and copies the partition anew"
             );
-            let trouble = Trouble::Damaged { topic, partition: index, intact: (own, own_epoch) };
-            // If the controller refuses for now, the next look asks again.
+            let trouble =
+                Trouble::Damaged { topic, partition: index, intact: (this_node, own_epoch) };
+            // If the controller refuses for now, the next check asks again.
             let _ = self.node.submit(Operation::Steer(Steer::Report(node, epoch, trouble))).await;
         }
     }

@@ -1,4 +1,4 @@
-//! Finds or creates dead-letter topics, and appends the node's own letters to them.
+//! Finds or creates dead-letter topics, and appends the dead letters that the node itself writes.
 
 use std::sync::Arc;
 
@@ -12,13 +12,14 @@ use crate::topics::CreateTopic;
 /// The setting with which a topic accepts dead letters.
 const ENABLE: &str = "errors.deadletterqueue.group.enable";
 
-/// For a required topic: twice the largest message that a front end with leases accepts.
+/// `max.message.bytes` of a dead-letter topic that is created because it is required: twice the largest message that a front end with
+/// leases accepts.
 const LETTER_BYTES_MAX: usize = 8 << 20;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 impl Replicas {
-    /// The topic, if it may take dead letters. Creates it if it `is_required`, or if the settings allow that.
+    /// Returns the topic `name` if it accepts dead letters. Creates a missing topic if it `is_required`, or if the settings allow that.
     #[env::boxed]
     pub async fn dead_letter_topic(
         &self,

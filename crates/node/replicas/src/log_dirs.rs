@@ -63,13 +63,13 @@ pub(crate) struct NodeDirectories {
 }
 
 /// What was found at a path of `log.dirs`, before anything is changed.
-struct Found {
+struct InspectedDir {
     path: PathBuf,
     /// The identity of the directory; `None` if it is empty or missing.
     look: Result<Option<Identity>, LogDirError>,
 }
 
-impl Found {
+impl InspectedDir {
     fn id(&self) -> Option<Uuid> {
         self.look.as_ref().ok()?.as_ref().map(|identity| identity.directory_id)
     }
@@ -77,22 +77,22 @@ impl Found {
 
 /// The configured log directories before any is opened, with a claim on the one that has the
 /// metadata.
-pub struct Claimed {
-    found: Vec<Found>,
+pub struct ClaimedLogDirs {
+    found: Vec<InspectedDir>,
     metadata: PathBuf,
     claim: Claim,
 }
 
-impl Claimed {
+impl ClaimedLogDirs {
     /// Checks that all directories belong together, and claims the one with the metadata.
-    pub fn take(env: &Env, config: &BrokerConfig) -> Result<Claimed, StartError> {
+    pub fn take(env: &Env, config: &BrokerConfig) -> Result<ClaimedLogDirs, StartError> {
         let disk = &*env.disk;
         let metadata = absolute(&config.metadata_log_dir);
-        let mut found: Vec<Found> = Vec::new();
+        let mut found: Vec<InspectedDir> = Vec::new();
         for path in &config.log_dirs {
             let path = absolute(path);
-            let dir = Found { look: Claim::look(disk, &path), path };
-            let same = |other: &&Found| other.id().is_some() && other.id() == dir.id();
+            let dir = InspectedDir { look: Claim::look(disk, &path), path };
+            let same = |other: &&InspectedDir| other.id().is_some() && other.id() == dir.id();
             if let Some(first) = found.iter().find(same) {
                 let first = first.path.clone();
                 return Err(StartError::SameLogDir { first, second: dir.path });
@@ -108,9 +108,9 @@ impl Claimed {
             }
         }
 
-        let is_mistaken = |dir: &Found| dir.look.as_ref().is_err_and(is_a_mistake);
-        if let Some(place) = found.iter().position(is_mistaken)
-            && let Err(error) = found.swap_remove(place).look
+        let is_mistaken = |dir: &InspectedDir| dir.look.as_ref().is_err_and(is_a_mistake);
+        if let Some(index) = found.iter().position(is_mistaken)
+            && let Err(error) = found.swap_remove(index).look
         {
             return Err(error.into());
         }
@@ -126,7 +126,7 @@ impl Claimed {
 
         let founded = config.cluster_id.as_deref().filter(|_| expected.is_none());
         let claim = Claim::take(env, &metadata, config.node_id, founded, None)?;
-        Ok(Claimed { found, metadata, claim })
+        Ok(ClaimedLogDirs { found, metadata, claim })
     }
 
     /// The id of the cluster that the metadata belongs to.
@@ -134,8 +134,8 @@ impl Claimed {
         &self.claim.identity.cluster_id
     }
 
-    /// Opens all directories that can be opened. Also returns the new list of the node's directories,
-    /// for the metadata. A node that `is_lost` has given up all its replicas, so it misses no directory.
+    /// Opens all directories that can be opened. Also returns the new list of the node's directories, for the metadata. `is_lost` says
+    /// that the node has lost all its replicas, so no directory counts as missing.
     pub(crate) fn open(
         self,
         env: &Env,
@@ -143,19 +143,19 @@ impl Claimed {
         node: NodeId,
         is_lost: bool,
     ) -> Result<(LogDirs, NodeDirectories), StartError> {
-        let Claimed { found, metadata, claim } = self;
+        let ClaimedLogDirs { found, metadata, claim } = self;
         let mut known = image.directories(node).to_vec();
         let cluster_id = claim.identity.cluster_id.clone();
         let metadata_id = claim.identity.directory_id;
         let mut claim = Some(claim);
-        let present: Vec<Uuid> = found.iter().filter_map(Found::id).collect();
+        let present: Vec<Uuid> = found.iter().filter_map(InspectedDir::id).collect();
         known.retain(|directory| !is_lost || present.contains(&directory.id));
 
         let mut online: Vec<LogDir> = Vec::new();
         let mut offline: Vec<OfflineLogDir> = Vec::new();
         let mut first_error = None;
         let mut replaced = Vec::new();
-        for Found { path, look } in found {
+        for InspectedDir { path, look } in found {
             let was_here = known.iter().find(|it| Path::new(&it.path) == path).map(|it| it.id);
             let lost = was_here.filter(|id| !present.contains(id));
             let replaces = path.join(REPLACES_LOST);
@@ -237,15 +237,15 @@ fn directories(
     let open = |id: Uuid| online.iter().find(|dir| dir.identity().directory_id == id);
     let path = |dir: &LogDir| dir.path().to_string_lossy().into_owned();
     let mut all: Vec<Directory> = Vec::new();
-    for (place, directory) in known.iter().enumerate() {
+    for (index, directory) in known.iter().enumerate() {
         let Directory { id, .. } = *directory;
         match open(id) {
             Some(dir) => all.push(Directory { id, path: path(dir) }),
             None => {
                 let is_listed = offline.iter().any(|missing| missing.id == Some(id));
-                let is_empty = count(image, node, id, place == 0) == 0;
+                let is_empty = count(image, node, id, index == 0) == 0;
                 // An empty directory that was removed from the configuration is no longer needed.
-                if !is_listed && is_empty && place > 0 {
+                if !is_listed && is_empty && index > 0 {
                     continue;
                 }
 
@@ -397,13 +397,13 @@ impl LogDirs {
         Some(DirectoryLoads { node: self.node, loads })
     }
 
-    /// The directories that are older than their last use, of which `runs` has the broker epochs. The folder with the
-    /// metadata cannot tell by itself that another disk was restored.
+    /// The log directories that are old copies: their saved broker epoch is below the one that `runs` has for their last use. The
+    /// metadata directory cannot tell by itself that another disk was restored.
     pub(crate) fn behind(&self, runs: &BTreeMap<Uuid, i64>) -> Vec<Uuid> {
         let mut behind = Vec::new();
         for dir in self.beside_metadata() {
             let id = dir.identity().directory_id;
-            if dir.last_run().zip(runs.get(&id)).is_some_and(|(own, known)| own < *known) {
+            if dir.last_run().zip(runs.get(&id)).is_some_and(|(saved, known)| saved < *known) {
                 tracing::warn!(
                     dir = %dir.path().display(),
                     "this log directory is an old copy. Its replicas do not lead until they have copied what they lack"
@@ -414,7 +414,8 @@ impl LogDirs {
         behind
     }
 
-    /// Marks those directories as used by the process with this broker epoch. Returns the ones that have the mark.
+    /// Saves `epoch` as the last use in each log directory other than the one with the metadata. Returns those for which that
+    /// succeeded.
     pub(crate) fn begin_run(&self, epoch: i64) -> impl Iterator<Item = (Uuid, i64)> {
         self.beside_metadata().filter_map(move |dir| {
             dir.save_high_watermarks(|saved| saved.run = Some(epoch)).ok()?;

@@ -8,7 +8,7 @@
 //! Nothing is written to either copy from 2 to 4, so both are right whichever a crash leaves in the metadata.
 //! The next start deletes the other one.
 //!
-//! Each target directory lists its moves in a file, so the next start takes them up. It copies an unfinished replica again.
+//! Each target directory lists its moves in a file, so the next start resumes them. It copies an unfinished replica again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -57,7 +57,7 @@ pub enum MoveRefusal {
     Storage,
 }
 
-/// A replica that has resigned, and the directory with its second copy.
+/// A replica that has resigned for its move, and the directory with its second copy.
 pub(crate) type Switching = Option<(Arc<Partition>, Arc<Storage>)>;
 
 /// The moves of this node: at most one for each replica.
@@ -101,14 +101,14 @@ impl Moves {
     }
 }
 
-/// Follows the rate that is set at the moment, and stops when the replica is gone.
-struct Rate<'a> {
+/// Throttles a move to the rate that is set at the moment, and stops it when the replica is gone.
+struct MovePace<'a> {
     node: &'a Node,
     replica: &'a Partition,
     throttle: Mutex<Throttle<'a>>,
 }
 
-impl Pace for Rate<'_> {
+impl Pace for MovePace<'_> {
     fn spent(&self, bytes: u64) -> bool {
         let mut throttle = self.throttle.lock();
         throttle.bytes_per_second = self.node.config().move_bytes_per_second;
@@ -136,6 +136,7 @@ impl Moves {
             .topic(TopicRef::Name(topic))
             .and_then(|topic| topic.replica(index));
         let replica = replica.ok_or(MoveRefusal::NoReplica)?;
+
         let cannot_copy =
             replica.fenced().is_some() || target.dir.fenced().is_some() || target.dir.is_full();
         if cannot_copy && !Arc::ptr_eq(replica.storage(), target) {
@@ -144,7 +145,7 @@ impl Moves {
 
         let mut wanted = self.wanted.lock();
         if wanted.get(replica.id()).is_none_or(|known| !Arc::ptr_eq(&known.target, target)) {
-            // Even if the replica is there now: it may be too late to cancel its move.
+            // Queue the move even if the replica is in the target now, because it may be too late to cancel its move away from there.
             let job = Move {
                 target: target.clone(),
                 progress: Transferred::default(),
@@ -165,13 +166,14 @@ impl Moves {
         job.filter(|job| !Arc::ptr_eq(&job.target, replica.storage()))
     }
 
-    /// Writes the moves that are wanted to their target directories.
+    /// Saves the pending moves in their target directories, so that they survive a restart.
     pub async fn save(self: &Arc<Moves>) {
         let moves = self.clone();
         // The runtime is stopping if there is an error.
         let _ = env::blocking(move || moves.write_lists()).await;
     }
 
+    /// Rewrites the list of moves in each working log directory, if it has changed. It blocks.
     fn write_lists(&self) {
         let mut saved = self.saved.lock();
         let disk = &self.node.env.disk;
@@ -187,11 +189,12 @@ impl Moves {
                 continue;
             }
 
-            match if list.is_empty() {
+            let written = if list.is_empty() {
                 disk.remove_file(&path)
             } else {
                 disk.replace(&path, list.as_bytes())
-            } {
+            };
+            match written {
                 Ok(()) => drop(saved.insert(path, list)),
                 Err(error) => {
                     tracing::warn!(file = %path.display(), %error, "cannot save the moves, so a restart may end them");
@@ -200,7 +203,7 @@ impl Moves {
         }
     }
 
-    /// Takes up the moves of the last process. It blocks.
+    /// Resumes the moves that the last process has saved. It blocks.
     pub fn resume(&self) {
         for dir in self.replicas.log_dirs.dirs() {
             let path = dir.path().join(LIST);
@@ -221,7 +224,7 @@ impl Moves {
         }
     }
 
-    /// Carries out the moves.
+    /// Carries out the pending moves one at a time, until the task is aborted.
     pub async fn move_replicas(self: Arc<Moves>) {
         loop {
             self.save().await;
@@ -246,6 +249,8 @@ impl Moves {
         self.replicas.topics.topic(TopicRef::Id(id.topic_id))?.replica(id.index)
     }
 
+    /// Copies a replica to the target of `job`. Then records in the metadata where to reopen it: in the target, or after a failure in
+    /// its old directory.
     async fn carry_out(self: &Arc<Moves>, replica: &Arc<Partition>, job: &Arc<Move>) {
         let moves = self.clone();
         let moved = replica.clone();
@@ -263,7 +268,7 @@ impl Moves {
         }
 
         let storage = if matches!(copied, Ok(Ok(()))) { &job.target } else { replica.storage() };
-        // A request without an answer may still take effect, so there is no way back.
+        // Retry until the change is applied. A request without an answer may still take effect, so it cannot be abandoned.
         while let Some(change) = self.directory_change(replica, storage) {
             let outcome = self.node.submit(Operation::ChangeDirectory(change)).await;
             if !matches!(outcome, Ok(Outcome::DirectoryChanged(Ok(())))) {
@@ -279,7 +284,7 @@ impl Moves {
         replica: &Arc<Partition>,
         storage: &Storage,
     ) -> Option<DirectoryChange> {
-        // The image first: its partition epoch must not be that of a later replica.
+        // Take the image before the check below, so that its partition epoch is not that of a later replica.
         let image = self.node.image();
         let id = replica.id();
         self.replica_of(id).filter(|now| Arc::ptr_eq(now, replica) && now.is_retired())?;
@@ -293,11 +298,13 @@ impl Moves {
         })
     }
 
-    /// Steps 1 and 2. [`LogError::Closed`] means that the move was cancelled, or that the replica is gone.
+    /// Steps 1 and 2: copies the log while it is in use, resigns the replica, and copies the rest. [`LogError::Closed`] means that the
+    /// move was cancelled, or that the replica is gone.
     fn transfer(&self, replica: &Arc<Partition>, job: &Move) -> Result<(), LogError> {
         let _copying = self.copying.lock();
         let go_on = |after| {
-            (job.cancel.wait(after) && !replica.is_retired()).then_some(()).ok_or(LogError::Closed)
+            let is_wanted = job.cancel.wait(after) && !replica.is_retired();
+            if is_wanted { Ok(()) } else { Err(LogError::Closed) }
         };
         go_on(Duration::ZERO)?;
 
@@ -305,12 +312,12 @@ impl Moves {
         let source = &replica.storage().dir;
         let target = &job.target.dir;
         let throttle = Mutex::new(Throttle::new(&job.cancel, &self.node.env, source, f64::MAX));
-        let rate = Rate { node: &self.node, replica, throttle };
+        let rate = MovePace { node: &self.node, replica, throttle };
 
         let mut transfer = Transfer::begin(target, &id.topic, id.topic_id.0, id.index)?;
         loop {
             let log = replica.log()?;
-            // Closing the log then has little to sync. If this fails, so does that.
+            // Sync now, so that closing the log has little left to sync. A failure is ignored, because closing fails then too.
             let _ = log.sync();
             let rest = transfer.catch_up(&log, &rate, &job.progress)?;
             if self.node.is_cut_off() {

@@ -1,4 +1,4 @@
-//! What every part of a node needs: its id, its settings, and the metadata with the way to change it.
+//! What every part of a node needs: its id, its settings, and the metadata with the methods that change it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,8 @@ use crate::producer_ids::ProducerIds;
 /// How long an operation waits for this node to apply the metadata change that it made.
 const APPLY_WAIT: Duration = Duration::from_secs(30);
 
-/// The time that the other nodes get to apply a denial to a topic, before its first copy is written.
+/// The time that the other nodes get to apply a topic's deny ACLs to a topic with copies of its messages, before the first copy is
+/// written.
 const DENIAL_SPREADS_WITHIN: Duration = Duration::from_secs(1);
 
 /// This node as a member of its cluster.
@@ -37,7 +38,7 @@ pub struct Node {
     pub applied: watch::Sender<u64>,
     pub(crate) config: ArcSwap<BrokerConfig>,
     producer_ids: ProducerIds,
-    /// Until then, other nodes may not know a new source of copies.
+    /// Until this deadline, other nodes may not know the newest pair of a source topic and a topic with its copies.
     spreading_until: parking_lot::Mutex<Option<Deadline>>,
 }
 
@@ -81,7 +82,7 @@ impl Node {
         self.quorum.is_cut_off()
     }
 
-    /// Whether that has lasted so long that clients should look for another node.
+    /// Whether the node has been cut off from the quorum for so long that clients should look for another node.
     #[must_use]
     pub fn is_isolated(&self) -> bool {
         self.quorum.is_isolated()
@@ -110,9 +111,10 @@ impl Node {
         partition.is_mirror() && self.image().is_restoring(partition.id().topic_id)
     }
 
-    /// Whether this node may now delete local segments that the bucket has. `log.retention.hold` does not keep those.
+    /// Whether this node may now delete local segments that the bucket has. `log.retention.hold` does not apply to those.
     pub(crate) fn may_delete_segments(&self, partition: &replication::Partition) -> bool {
-        // A node that may have been replaced can have old settings. One that waits for a second clock must not fill its disk.
+        // A node that is cut off may have been replaced, and may have old settings. A node that doubts its clock waits for another node
+        // to confirm the time, unless its disk is full.
         let knows_time = !self.quorum.doubts_time() || partition.storage().dir.is_full();
         partition.is_leader() && !self.is_cut_off() && knows_time
     }
@@ -158,7 +160,8 @@ impl Node {
         Ok(outcome)
     }
 
-    /// Applies the read denials of `source` to `target`. The broker calls this before it copies a message between them.
+    /// Makes the ACLs that deny reading the topic `source` apply to the topic `target` too. The broker calls this before it copies a
+    /// message between them. If there are such ACLs, it waits until the other nodes have had time to learn of the pair.
     #[env::boxed]
     pub async fn protect_copies(
         &self,
@@ -192,7 +195,7 @@ impl Node {
         Ok(())
     }
 
-    /// Declares a service, or deletes its declaration.
+    /// Declares the service with this subject pattern, or deletes its declaration if `mode` is `None`.
     pub async fn declare(
         &self,
         pattern: &str,

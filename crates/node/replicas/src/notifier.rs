@@ -28,7 +28,7 @@ impl WorkerNotifier {
     }
 
     fn send(&self, results: Option<SyncResults>) {
-        // The runtime has stopped, but the thread that stops the broker may still wait.
+        // If the runtime has stopped, notify from this thread, because the thread that stops the broker may still wait.
         if let Err(SendError(Some(results))) = self.queue.send(results) {
             results.tell();
         }
@@ -48,6 +48,7 @@ impl Drop for WorkerNotifier {
     }
 }
 
+/// The task's loop: wakes the waiters of each sync result in `inbox`, until it receives `None`.
 async fn tell(mut inbox: UnboundedReceiver<Option<SyncResults>>, sent: Arc<Event>) {
     while sent.notified().await {
         while let Ok(next) = inbox.try_recv() {

@@ -10,13 +10,13 @@ use crate::topic_table::Topic;
 
 /// What runs on top of the partitions of a node.
 pub trait Observer: Send + Sync {
-    /// The partitions of a topic, their leaders or their settings may have changed.
+    /// Called when the partitions of a topic, their leaders or their settings may have changed.
     fn follow(&self, topic: &Topic);
-    /// A topic is deleted. Its partitions are retired.
+    /// Called when a topic is deleted. Its partitions are already retired.
     fn forget(&self, topic: &Topic);
-    /// Retention deletes no record from this offset on.
+    /// The offset from which retention must not delete any record of the partition.
     fn retention_limit(&self, partition: &Partition, log: &Log) -> Result<Offset, LogError>;
-    /// A disk that was full may have room again.
+    /// Called when a disk that was full may have room again.
     fn retry_loads(&self);
 }
 

@@ -99,7 +99,7 @@ impl Replicas {
         let local = self.cold_reads.run(move || find(&replica, at, isolation)).await;
         let local = local.map_err(|_| PartitionError::Offline)??;
 
-        // Read after the search, so that nothing has left the disk unseen.
+        // Read after the local search, so that records which left the disk during it are searched in the bucket.
         let local_start = partition.local_start();
         let remote = partition.remote();
         let Some(remote) = remote else { return Ok(local) };
@@ -138,7 +138,7 @@ fn timed(found: Option<log::TimedOffset>) -> TimedOffset {
     })
 }
 
-/// Looks up an offset among what the isolation allows to see. It looks for times only on the disk.
+/// Looks up an offset among the records that the isolation allows to see. A search by timestamp covers only the local disk.
 pub fn find(
     partition: &Arc<Partition>,
     at: OffsetAt,
@@ -167,6 +167,7 @@ pub fn find(
         timestamp: None,
         leader_epoch,
     };
+
     Ok(match at {
         OffsetAt::Earliest if start < local_start => in_bucket(start, None),
         OffsetAt::Earliest | OffsetAt::EarliestLocal => at_offset(start.max(local_start)),
@@ -200,8 +201,9 @@ fn find_at_rest(partition: &Partition, at: OffsetAt) -> Option<TimedOffset> {
     }
 }
 
-/// Deletes all records below an offset; `None` deletes all acknowledged records. Returns the new log
-/// start. `check` may refuse it. Waits for the disk, and on a tiered topic for the metadata.
+/// Deletes all records below an offset; `None` deletes all acknowledged records. Returns the new log start. `deletable` says whether
+/// the topic's `cleanup.policy` allows that, and `check` may refuse the offset. Waits for the disk, and on a tiered topic for the
+/// metadata.
 pub fn delete_records(
     node: &Node,
     partition: &Arc<Partition>,

@@ -28,7 +28,7 @@ impl Stop {
         self.stopped.notify_all();
     }
 
-    /// Waits. Returns whether to continue.
+    /// Sleeps for `time`, or until the stop. Returns false if the thread has to stop.
     pub fn wait(&self, time: Duration) -> bool {
         let mut stopping = self.stopping.lock();
         if !*stopping && !time.is_zero() {

@@ -1,4 +1,4 @@
-//! What a node notes of its partitions while a backup holds their high watermarks.
+//! What a node records about its partitions while a backup holds their high watermarks.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// A partition at its leader during a pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Paused {
+pub struct PausedPartition {
     /// The partition and its leader epoch.
     pub led: Led,
     /// Its first offset.
@@ -21,15 +21,15 @@ pub struct Paused {
 #[derive(Debug)]
 pub(crate) struct Pause {
     pub(crate) token: u64,
-    pub(crate) partitions: Vec<Held>,
+    pub(crate) partitions: Vec<HeldPartition>,
 }
 
 /// One partition as it was when the pause began.
 #[derive(Debug)]
-pub(crate) struct Held {
+pub(crate) struct HeldPartition {
     pub(crate) partition: Arc<Partition>,
-    /// Its end is the high watermark.
-    pub(crate) report: Paused,
+    /// What the backup is told. Its `end` is the high watermark.
+    pub(crate) report: PausedPartition,
     /// Records with `acks=1` are acknowledged up to here.
     pub(crate) own_end: Offset,
 }

@@ -12,18 +12,19 @@ use records::{LeaderEpoch, Offset};
 use replication::Partition;
 
 use crate::append::acknowledged;
-pub use crate::paused::Paused;
-use crate::paused::{Held, Pause};
+pub use crate::paused::PausedPartition;
+use crate::paused::{HeldPartition, Pause};
 use crate::replicas::Replicas;
 use crate::tiers::led;
 
 /// No pause is longer.
 pub const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// After a pause, the followers get so long for the records that only their leader had.
+/// How long the followers get after a pause to copy the records that only their leader had.
 const REPLICATED_WITHIN: Duration = Duration::from_secs(2);
 
 impl Replicas {
-    /// Begins a pause, which `token` names. Returns false if another one is under way.
+    /// Holds the high watermarks of the partitions that this node leads, for at most `time_max`. `token` identifies the pause. Returns
+    /// false if another pause is under way.
     #[env::boxed]
     pub async fn pause(self: &Arc<Replicas>, token: u64, time_max: Duration) -> bool {
         let replicas = self.clone();
@@ -40,12 +41,12 @@ impl Replicas {
         }
         let partitions = partitions.into_iter().map(|partition| {
             partition.set_paused(true);
-            let report = Paused {
+            let report = PausedPartition {
                 led: led(&partition),
                 start: partition.log_start().0,
                 end: partition.knows_high_watermark().then(|| partition.high_watermark().0),
             };
-            Held { own_end: partition.own_end(), partition, report }
+            HeldPartition { own_end: partition.own_end(), partition, report }
         });
         *pause = Some(Pause { token, partitions: partitions.collect() });
 
@@ -59,24 +60,27 @@ impl Replicas {
 
     /// Ends a pause, and returns all partitions that this node has led meanwhile. `None` if the pause has ended before.
     #[env::boxed]
-    pub async fn resume(&self, token: u64) -> Option<Vec<Paused>> {
+    pub async fn resume(&self, token: u64) -> Option<Vec<PausedPartition>> {
         let held = self.end_pause(token)?;
         let new = self.new_partitions(&held);
         Some([join_all(Vec::from_iter(held.into_iter().map(with_own_end))).await, new].concat())
     }
 
-    fn end_pause(&self, token: u64) -> Option<Vec<Held>> {
+    /// Releases the high watermarks and returns the held partitions, if the pause `token` is still under way. Clears the reported end
+    /// of a partition whose high watermark has moved.
+    fn end_pause(&self, token: u64) -> Option<Vec<HeldPartition>> {
         let mut pause = self.pause.lock();
         let mut all = pause.take_if(|it| it.token == token)?.partitions;
-        for Held { partition, report, .. } in &mut all {
+        for HeldPartition { partition, report, .. } in &mut all {
             report.end.take_if(|end| *end != partition.high_watermark().0);
             partition.set_paused(false);
         }
         Some(all)
     }
 
-    /// A partition that has come during a pause needs none while it is empty.
-    fn new_partitions(&self, held: &[Held]) -> Vec<Paused> {
+    /// Reports the partitions that this node has begun to lead during a pause. They were not held, so their end is known only if they
+    /// are new and empty.
+    fn new_partitions(&self, held: &[HeldPartition]) -> Vec<PausedPartition> {
         let seen: HashSet<_> =
             held.iter().map(|it| (it.report.led.topic, it.report.led.partition)).collect();
 
@@ -85,7 +89,7 @@ impl Replicas {
             let led = led(&partition);
             if !seen.contains(&(led.topic, led.partition)) {
                 let is_empty = led.leader_epoch == 0 && partition.high_watermark() == Offset::ZERO;
-                new.push(Paused { led, start: 0, end: is_empty.then_some(0) });
+                new.push(PausedPartition { led, start: 0, end: is_empty.then_some(0) });
             }
         }
         new
@@ -97,16 +101,17 @@ impl Replicas {
     }
 }
 
-/// Extends a report by the records with `acks=1`. If the followers do not get them, the backup lacks them as a new leader would.
-async fn with_own_end(held: Held) -> Paused {
-    let Held { partition, report, own_end } = held;
+/// Extends a report's end to the records that were acknowledged with `acks=1`, once the followers have them. If the followers do not
+/// get them in time, the backup lacks them, as a new leader would.
+async fn with_own_end(held: HeldPartition) -> PausedPartition {
+    let HeldPartition { partition, report, own_end } = held;
     if report.end.is_none_or(|end| end >= own_end.0) {
         return report;
     }
 
     let replicated = acknowledged(&partition, own_end, LeaderEpoch(report.led.leader_epoch));
     match env::clock::timeout(REPLICATED_WITHIN, replicated).await {
-        Some(Ok(())) => Paused { end: Some(own_end.0), ..report },
+        Some(Ok(())) => PausedPartition { end: Some(own_end.0), ..report },
         _ => report,
     }
 }

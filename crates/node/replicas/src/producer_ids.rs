@@ -17,7 +17,7 @@ use crate::limits::PRODUCER_ID_BLOCK;
 pub struct ProducerIds(Mutex<Range<i64>>);
 
 impl ProducerIds {
-    /// A new id.
+    /// Allocates a producer id, and fetches a new block from the controller if the current one is used up.
     pub async fn next(
         &self,
         quorum: &Quorum,

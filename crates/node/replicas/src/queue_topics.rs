@@ -27,7 +27,7 @@ const SETTINGS: [(&str, &str); 6] = [
 ];
 
 impl Replicas {
-    /// The topic for a new queue. One that goes with its connection is not synced.
+    /// Describes the topic to create for a new queue. That of an exclusive queue, which ends with its connection, is not synced.
     pub fn topic_for_queue(
         &self,
         name: String,
@@ -39,7 +39,7 @@ impl Replicas {
         self.new_topic(CreateTopic { name, partitions: Some(1), configs, ..CreateTopic::default() })
     }
 
-    /// Submits a request, and waits until this node has applied it.
+    /// Submits a change of the AMQP topology, and waits until this node has applied it.
     #[env::boxed]
     pub async fn change_topology(
         &self,

@@ -16,7 +16,7 @@ use tokio::sync::Notify;
 use crate::error::{PartitionError, ReadRefusal};
 use crate::tiers;
 pub use crate::tiers::reads::{BUCKET_WAIT, downloaded};
-use crate::visible::{self, Visible};
+use crate::visible::{self, VisibleSlice};
 
 /// The isolation level of a Fetch that stands for [`Isolation::Stored`].
 pub const STORED_LEVEL: i8 = 87;
@@ -30,7 +30,7 @@ pub enum Isolation {
     Uncommitted,
     /// Only those before the first open transaction. The reader leaves out aborted ones itself.
     Committed,
-    /// All acknowledged records as they are stored, with the hidden ones. A mirror reads so.
+    /// All acknowledged records as they are stored, including the hidden ones. Mirrors read at this level.
     Stored,
 }
 
@@ -45,7 +45,7 @@ impl Isolation {
     }
 }
 
-/// Batches of one partition, and where it stands.
+/// Batches of one partition, and the partition's current offsets.
 #[derive(Debug)]
 pub struct Fetched {
     /// The batches; may be empty.
@@ -58,7 +58,7 @@ pub struct Fetched {
     pub aborted: Vec<AbortedTransaction>,
     /// The first offset of the partition.
     pub log_start: Offset,
-    /// The limit left out batches that are below the high watermark.
+    /// Whether the size limit left out batches that the reader may see.
     pub is_cut: bool,
     /// The slice holds only a transaction marker, which stands in for delayed records.
     pub is_stand_in: bool,
@@ -69,7 +69,7 @@ pub struct Fetched {
 }
 
 impl Fetched {
-    /// No batches, whatever the partition has at `offset`.
+    /// A result without batches and with the partition's current offsets, whatever the partition has at `offset`.
     #[must_use]
     pub fn none_of(partition: &Partition, offset: Offset) -> Fetched {
         let last_stable = partition.last_stable();
@@ -161,7 +161,7 @@ pub fn read(
 
     // The object in the bucket, if the batches come from there.
     let mut remote = None;
-    let Visible { slice, is_stand_in } = match found {
+    let VisibleSlice { slice, is_stand_in } = match found {
         Ok(Some(slice)) if may_hide => {
             let read_on = |at| {
                 log.try_read(at..end, (bytes_max, at_least_one), Wait::ForDisk, is_checked)
@@ -170,7 +170,7 @@ pub fn read(
             };
             visible::only(slice, offset, read_on)?
         }
-        Ok(Some(slice)) => Visible::all_of(slice),
+        Ok(Some(slice)) => VisibleSlice::all_of(slice),
         Ok(None) => return Err(ReadRefusal::NotInMemory),
         Err(ReadError::OutOfRange { log_start: local_start, .. }) => {
             let start = partition.start_beside(local_start);
@@ -178,14 +178,19 @@ pub fn read(
                 return Err(ReadRefusal::OutOfRange { asked: offset, start, end: high_watermark });
             }
             if wait == Wait::Never {
-                // Other threads copy what is not in a file, and their passes limit how much.
+                // Data from the bucket is not in a file, so it has to be copied. The threads for cold reads do that, which limits how
+                // much is copied at a time.
                 return Err(ReadRefusal::NotInMemory);
             }
 
             let (slice, object) =
                 tiers::reads::read(downloads, partition, offset..end, bytes_max, at_least_one)?;
             remote = Some(object);
-            if may_hide { visible::only(slice, offset, |_| None)? } else { Visible::all_of(slice) }
+            if may_hide {
+                visible::only(slice, offset, |_| None)?
+            } else {
+                VisibleSlice::all_of(slice)
+            }
         }
         Err(error) if partition.awaits_repair(&error) => {
             return Err(ReadRefusal::Repairing);
@@ -233,7 +238,8 @@ fn aborted_within(
         .ok_or(ReadRefusal::NotInMemory)
 }
 
-/// Reads for the broker itself, up to the log end, and checks what can be repaired. Waits for the disk.
+/// Reads at least one batch for the broker itself, also above the high watermark. Verifies checksums where another replica could repair
+/// the records. Waits for the disk.
 pub fn read_own(
     partition: &Partition,
     log: &Log,

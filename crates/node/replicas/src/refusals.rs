@@ -9,11 +9,11 @@ use activity::drops::About;
 use env::clock::Deadline;
 use parking_lot::Mutex;
 
-/// Each protocol logs so many different refusals in a period.
+/// The most distinct refusals that each protocol logs in one period.
 const LINES_MAX: usize = 16;
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The log has so much of a client id.
+/// A client id is truncated to this length in the log.
 const CLIENT_ID_BYTES_MAX: usize = 256;
 
 /// The reason under which [`activity::drops`] keeps the requests of Kafka clients that are too old.
@@ -23,22 +23,23 @@ pub const OUTDATED_CURE: &str = "Upgrade the client, or set its protocol version
     kafka_version in Telegraf's consumer, Config.Version in Sarama.";
 
 static BY_PROTOCOL: Mutex<BTreeMap<&str, Refusals>> = Mutex::new(BTreeMap::new());
-static OUTDATED_LINES: Mutex<Lines> = Mutex::new(Lines { logged: Vec::new(), period: None });
+static OUTDATED_LINES: Mutex<LogLimiter> =
+    Mutex::new(LogLimiter { logged: Vec::new(), period: None });
 
 #[derive(Default)]
 struct Refusals {
     count: u64,
-    lines: Lines,
+    lines: LogLimiter,
 }
 
 /// What was logged in the current period.
 #[derive(Default)]
-struct Lines {
+struct LogLimiter {
     logged: Vec<String>,
     period: Option<Deadline>,
 }
 
-impl Lines {
+impl LogLimiter {
     /// Whether to log a line about `subject` now. If so, it counts as logged.
     fn admit(&mut self, subject: &str) -> bool {
         if self.period.is_none_or(Deadline::has_passed) {
@@ -54,7 +55,7 @@ impl Lines {
     }
 }
 
-/// `limit` is the text that names the limit.
+/// Counts that a client has hit a limit, and logs it unless that was done recently. `limit` is the text that names the limit.
 #[cold]
 pub fn note(protocol: &'static str, limit: &dyn Display) {
     let limit = limit.to_string();

@@ -1,8 +1,8 @@
-//! How a starting process tells the controller that it is there, which settings it has, and what its folder has lost since
-//! the last one.
+//! How a starting process registers with the controller: its addresses, its settings, and what its data directory has lost since the
+//! previous process.
 //!
-//! The loss comes first, so that no replica is elected for records that it does not have. The folder forgets the loss
-//! last, so that a crash in between reports it again.
+//! The loss is reported first, so that no replica is elected for records that it does not have. The data directory's record of the loss
+//! is cleared last, so that a crash in between reports it again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use log::Durability;
 use metadata::{Endpoint, Loss, NodeId, Operation, Outcome, Quorum, QuorumError, Refusal};
 use uuid::Uuid;
 
-use crate::log_dirs::{Claimed, LogDirs};
+use crate::log_dirs::{ClaimedLogDirs, LogDirs};
 use crate::node::Node;
 use crate::start_error::StartError;
 use config::BrokerConfig;
@@ -20,20 +20,20 @@ use config::BrokerConfig;
 /// How long a starting node waits before it tries again.
 const TRY_AGAIN_AFTER: Duration = Duration::from_millis(200);
 
-/// How long a node whose folder was replaced waits for the controller to fence its last process.
+/// How long a node whose data directory was replaced waits for the controller to fence its previous process.
 const FENCED_WITHIN: Duration = Duration::from_secs(5);
 
-/// A process that the cluster knows.
-pub struct Registered {
+/// The result of a node's registration with the controller.
+pub struct NodeRegistration {
     /// The log directories, opened.
     pub log_dirs: LogDirs,
     /// The broker epoch.
     pub epoch: i64,
-    /// Whether the folder is an old or unsure copy, or a new one.
+    /// Whether the data directory is new, or is or may be an old copy.
     pub is_doubted: bool,
     /// Whether no disk is known to be old, replaced or gone.
     pub is_intact: bool,
-    /// Whether the node leads at once. Any other has to catch up first.
+    /// Whether the node is the only one, and so leads at once. Any other has to catch up first.
     pub is_alone: bool,
 }
 
@@ -43,8 +43,8 @@ pub async fn register(
     env: &Env,
     quorum: &Quorum,
     config: &BrokerConfig,
-    (claimed, endpoints): (Claimed, Vec<Endpoint>),
-) -> Result<Registered, StartError> {
+    (claimed, endpoints): (ClaimedLogDirs, Vec<Endpoint>),
+) -> Result<NodeRegistration, StartError> {
     let node = NodeId(config.node_id);
     let image = quorum.image();
     let is_alone = quorum.is_alone();
@@ -53,10 +53,12 @@ pub async fn register(
     let is_lost = loss == Some(Loss::Everything);
     let is_unsure = loss == Some(Loss::Unsure);
     let (log_dirs, mut directories) = claimed.open(env, &image, node, is_lost)?;
+
     let mut runs = quorum.directory_runs();
     let has_crashed = log_dirs.dirs().any(|dir| !dir.was_clean());
     let behind = log_dirs.behind(&runs);
     let is_doubted = is_lost || is_unsure || !behind.is_empty();
+
     if image.is_upgraded() && !is_alone {
         let behind = (!behind.is_empty()).then_some(Loss::Directories(behind));
         for loss in
@@ -70,13 +72,14 @@ pub async fn register(
             .await?;
         }
     } else if is_lost {
-        // Release 4ae1dc5 knows only this way to say so.
+        // Release 4ae1dc5 has no `ReportLoss`. It understands a loss only as all directories being replaced.
         directories.replaced = directories.all.iter().map(|directory| directory.id).collect();
     } else if has_crashed
         && image.knows(metadata::Level::CONTRACT)
         && image.has_relaxed_topic(node, is_relaxed)
     {
-        // A node that is alone has no election to decide, but its readers may be ahead of its logs.
+        // A node that is alone has no election to decide. It still reports the crash, because its consumers may be ahead of its relaxed
+        // logs.
         let loss = Loss::Crash { is_relaxed };
         submit(quorum, node, |previous| Operation::ReportLoss {
             node,
@@ -85,6 +88,7 @@ pub async fn register(
         })
         .await?;
     }
+
     let incarnation = Uuid::from_bytes(env.random.id());
     let registration = |previous| Operation::RegisterBroker {
         node,
@@ -96,13 +100,14 @@ pub async fn register(
         replaced: directories.replaced.clone(),
         fenced: !is_alone,
     };
-    let patience =
+
+    let fence_deadline =
         env::clock::Deadline::after(if is_lost { FENCED_WITHIN } else { Duration::ZERO });
     let epoch = loop {
         match submit(quorum, node, registration).await? {
             Outcome::BrokerRegistered(Ok(epoch)) => break epoch,
             Outcome::BrokerRegistered(Err(Refusal::DuplicateBroker { .. }))
-                if !patience.has_passed() =>
+                if !fence_deadline.has_passed() =>
             {
                 env::clock::sleep(TRY_AGAIN_AFTER).await;
             }
@@ -112,6 +117,7 @@ pub async fn register(
             other => return Err(StartError::Registration(format!("{other:?}"))),
         }
     };
+
     quorum.confirm_folder().await?;
     announce(quorum, config).await;
     if !is_alone {
@@ -122,14 +128,15 @@ pub async fn register(
         }
     }
 
-    let is_kept = |id: Uuid| {
+    let is_unchanged = |id: Uuid| {
         directories.all.iter().any(|it| it.id == id) && !directories.replaced.contains(&id)
     };
-    let is_intact = !is_doubted && image.directories(node).iter().all(|it| is_kept(it.id));
-    Ok(Registered { log_dirs, epoch, is_doubted, is_intact, is_alone })
+    let is_intact = !is_doubted && image.directories(node).iter().all(|it| is_unchanged(it.id));
+    Ok(NodeRegistration { log_dirs, epoch, is_doubted, is_intact, is_alone })
 }
 
-/// Tells the controller with which shared settings this node has started, and that it demands logins. Returns whether it knows both.
+/// Tells the controller with which shared settings this node has started, and that it requires authentication. Returns false if that
+/// has to be tried again.
 async fn announce(quorum: &Quorum, config: &BrokerConfig) -> bool {
     let image = quorum.image();
     if lacks_mark(&image, config) && image.knows(metadata::Level::PROVENANCE) {
@@ -145,6 +152,7 @@ async fn announce(quorum: &Quorum, config: &BrokerConfig) -> bool {
         || quorum.submit(Operation::Announce(node, values)).await.is_ok()
 }
 
+/// Whether this node requires authentication, and the metadata does not mark the cluster as secured yet.
 fn lacks_mark(image: &metadata::Image, config: &BrokerConfig) -> bool {
     config.security.has_login() && !image.policy().is_secured()
 }
@@ -174,7 +182,7 @@ pub async fn announce_when_possible(node: Arc<Node>) {
     }
 }
 
-/// Submits an operation that names the node's last broker epoch, until a leader has decided it.
+/// Submits an operation that names the node's previous broker epoch, and retries until the quorum's leader has decided it.
 async fn submit(
     quorum: &Quorum,
     node: NodeId,
@@ -183,7 +191,8 @@ async fn submit(
     loop {
         let previous = quorum.image().broker(node).map(|before| before.epoch);
         match quorum.submit(operation(previous)).await {
-            // An earlier attempt was carried out, or the node was removed meanwhile.
+            // Retry if there is no leader, or the epoch is stale: an earlier attempt was carried out, or the node was removed
+            // meanwhile.
             Ok(
                 Outcome::BrokerRegistered(Err(
                     Refusal::StaleBrokerEpoch { .. } | Refusal::UnknownBroker { .. },

@@ -5,8 +5,8 @@
 //! 3. Where that is impossible, the replica is copied anew. Its files go only after an in-sync replica has checked all of
 //!    its own.
 //!
-//! A replica that step 2 has not repaired gives up the lead. Readers wait meanwhile. They get an error, or pass over the range,
-//! only once every other replica has answered that it cannot help.
+//! A replica that step 2 has not repaired resigns as leader. Readers wait meanwhile. They get an error, or skip the range, only once
+//! every other replica has answered that it cannot help.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::replicas::Replicas;
 /// How long another node may take to read a megabyte.
 const READ_WITHIN: Duration = Duration::from_secs(5);
 
-/// The pause after the first attempt that failed. It doubles up to the second value.
+/// The pause after the first failed attempt. It doubles up to `PAUSE_MAX`.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 
@@ -49,7 +49,7 @@ enum Outcome {
 pub async fn run(replicas: Arc<Replicas>) {
     let mut tasks = JoinSet::supervised(&replicas.node.env.supervisor);
     let mut busy = BTreeMap::<_, Arc<Notify>>::new();
-    let turns = Arc::new(Semaphore::new(AT_ONCE));
+    let permits = Arc::new(Semaphore::new(AT_ONCE));
     loop {
         tokio::select! {
             damaged = replicas.replicator.context.damaged() => for replica in damaged {
@@ -57,8 +57,8 @@ pub async fn run(replicas: Arc<Replicas>) {
                 busy.entry(id.clone()).and_modify(|again| again.notify_one()).or_insert_with(|| {
                     let repairer = Repairer { replicas: replicas.clone(), replica, again: Arc::default() };
                     let again = repairer.again.clone();
-                    let turns = turns.clone();
-                    tasks.spawn(async move { Box::pin(repairer.run(&turns)).await; id });
+                    let permits = permits.clone();
+                    tasks.spawn(async move { Box::pin(repairer.run(&permits)).await; id });
                     again
                 });
             },
@@ -69,7 +69,7 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// The replicas that are damaged now. One that has no other counts while its log is open.
+    /// The number of replicas that are damaged now. The only replica of a partition counts only while its log is open.
     #[must_use]
     pub fn damaged_count(&self) -> u64 {
         let topics = self.topics.topics();
@@ -85,12 +85,13 @@ impl Replicas {
 struct Repairer {
     replicas: Arc<Replicas>,
     replica: Arc<Partition>,
-    /// A reader has met damage again.
+    /// Notified when a reader has met damage again, which ends the pause between two attempts.
     again: Arc<Notify>,
 }
 
 impl Repairer {
-    async fn run(self, turns: &Semaphore) {
+    /// Tries to repair the replica, with growing pauses, until it is whole or retired.
+    async fn run(self, permits: &Semaphore) {
         let mut pause = PAUSE_MIN;
         let mut copy_at = Duration::ZERO;
         let unrepaired = &self.replicas.mended.unrepaired;
@@ -102,7 +103,7 @@ impl Repairer {
             // Damage that is found during this attempt gets another.
             let tried = self.replica.damage_digest();
             let mut outcome = {
-                let _turn = turns.acquire().await;
+                let _permit = permits.acquire().await;
                 self.overwrite_all().await
             };
             if outcome != Outcome::Whole {
@@ -114,6 +115,7 @@ impl Repairer {
                 outcome = self.copy_anew().await;
                 copy_at = clock.monotonic() + pause * 4;
             }
+
             if outcome == Outcome::Whole {
                 break;
             }
@@ -150,7 +152,7 @@ impl Repairer {
         others
     }
 
-    /// Steps 1 and 2.
+    /// Steps 1 and 2: finds the damaged ranges, and overwrites each with the batches of another replica.
     async fn overwrite_all(&self) -> Outcome {
         let replica = self.replica.clone();
         let examine = move || {
@@ -180,7 +182,9 @@ impl Repairer {
         for damage in Vec::from_iter(unreadable(&log)) {
             let offsets = damage.first..damage.end;
             let outcome = self.overwrite(&log, damage).await;
-            hopeless.extend((outcome == Outcome::Hopeless).then_some(offsets));
+            if outcome == Outcome::Hopeless {
+                hopeless.push(offsets);
+            }
             worst = worst.max(outcome);
             has_hope = has_hope || outcome == Outcome::Later;
         }
@@ -189,6 +193,7 @@ impl Repairer {
         if has_hope { Outcome::Later } else { worst }
     }
 
+    /// Overwrites one damaged range, piece by piece, with batches from whichever other replica has them.
     async fn overwrite(&self, log: &Arc<Log>, damage: Damage) -> Outcome {
         let id = self.replica.id();
         let mut repair = Repair::of(damage.clone());
@@ -247,7 +252,7 @@ impl Repairer {
         }
     }
 
-    /// Step 3.
+    /// Step 3: has an in-sync replica verify its whole log, and then asks the controller to let this replica copy the partition anew.
     async fn copy_anew(&self) -> Outcome {
         let id = self.replica.id();
         let mut best = Outcome::Hopeless;

@@ -39,9 +39,9 @@ pub struct Replicas {
     pub budget: Budget,
     /// What became of damaged replicas.
     pub mended: RepairCounts,
-    /// The ids that topics with a demand for schemas take.
+    /// Checks the schema ids of records for topics that demand schemas.
     pub schema_gate: SchemaGate,
-    /// A monotonic time; see [`Replicas::hold_trims`].
+    /// Trims are refused until this monotonic time; see [`Replicas::hold_trims`].
     pub(crate) trims_held_until: parking_lot::Mutex<Duration>,
     pub(crate) pause: parking_lot::Mutex<Option<crate::paused::Pause>>,
 }
@@ -51,7 +51,7 @@ pub struct Replicas {
 pub struct RepairCounts {
     /// Ranges that were overwritten, and replicas that were copied anew.
     pub repaired: AtomicU64,
-    /// Damaged offsets that readers have passed over.
+    /// The number of damaged offsets that readers have skipped.
     pub passed: AtomicU64,
     /// Replicas that are damaged now, and have another one to repair them from.
     pub(crate) damaged: AtomicU64,
@@ -135,7 +135,8 @@ impl Replicas {
         self.log_dirs.close();
     }
 
-    /// The replica that followers read from. One that changes its log directory is looked up again.
+    /// This node's replica of a partition, for followers to read from. `None` for a retired replica, so that one that changes its log
+    /// directory is looked up again.
     pub fn served(&self, topic: metadata::TopicId, number: i32) -> Option<Arc<Partition>> {
         self.topics.topic(TopicRef::Id(topic))?.replica(number).filter(|it| !it.is_retired())
     }

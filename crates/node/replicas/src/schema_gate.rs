@@ -19,37 +19,37 @@ use crate::foreign_names;
 use crate::node::Node;
 use crate::topic_table::Topic;
 
-/// For so long, the id of a deleted version may still pass.
-const TRUST: Duration = Duration::from_secs(10);
+/// How long the cached ids of a subject are trusted. The id of a deleted version may still pass for this long.
+const CACHE_TTL: Duration = Duration::from_secs(10);
 
-/// The ids of a subject; `None` if the registry does not answer.
-pub type Asking = Pin<Box<dyn Future<Output = Option<Vec<Mark>>> + Send>>;
+/// A request to the registry for the schema ids of a subject. It yields `None` if the registry does not answer.
+pub type SchemaIdLookup = Pin<Box<dyn Future<Output = Option<Vec<Mark>>> + Send>>;
 
 /// What this node knows of the subjects of its topics.
 pub struct SchemaGate {
     node: Arc<Node>,
-    registry: OnceLock<Box<dyn Fn(String) -> Asking + Send + Sync>>,
-    known: Mutex<HashMap<String, Known>>,
+    registry: OnceLock<Box<dyn Fn(String) -> SchemaIdLookup + Send + Sync>>,
+    known: Mutex<HashMap<String, SubjectIds>>,
 }
 
 #[derive(Clone, Default)]
-struct Known {
+struct SubjectIds {
     marks: Arc<HashSet<Mark>>,
     until: Duration,
 }
 
-/// Why records do not pass.
+/// Why the [`SchemaGate`] does not let records pass.
 #[derive(Debug)]
-pub enum Barred {
-    /// One has no id of the subject.
+pub enum SchemaRefusal {
+    /// A record has no schema id of the topic's subject, or its key makes an MQTT topic that is mapped elsewhere.
     Refused(AppendError),
     /// The registry does not answer. The producer should try again.
     Unknown,
 }
 
-impl Barred {
-    fn refused(fault: RecordFault) -> Barred {
-        Barred::Refused(AppendError::InvalidRecord {
+impl SchemaRefusal {
+    fn refused(fault: RecordFault) -> SchemaRefusal {
+        SchemaRefusal::Refused(AppendError::InvalidRecord {
             message: fault.message.clone(),
             records: vec![fault],
         })
@@ -57,12 +57,12 @@ impl Barred {
 }
 
 impl SchemaGate {
-    /// Sets the way to the registry. Only the first call counts.
-    pub fn ask_with(&self, registry: impl Fn(String) -> Asking + Send + Sync + 'static) {
+    /// Sets the function that asks the registry for the ids of a subject. Only the first call has an effect.
+    pub fn ask_with(&self, registry: impl Fn(String) -> SchemaIdLookup + Send + Sync + 'static) {
         let _ = self.registry.set(Box::new(registry));
     }
 
-    fn known(&self, subject: &str) -> Known {
+    fn known(&self, subject: &str) -> SubjectIds {
         self.known.lock().get(subject).cloned().unwrap_or_default()
     }
 }
@@ -84,7 +84,7 @@ impl SchemaGate {
         SchemaGate { node, registry: OnceLock::new(), known: Mutex::default() }
     }
 
-    /// Whether batches may be appended without [`SchemaGate::check`].
+    /// Whether the cached ids suffice to let the batches pass, so that they may be appended without [`SchemaGate::check`].
     #[must_use]
     pub fn knows(&self, topic: &Topic, batches: &[u8]) -> bool {
         self.foreign_name(topic, batches).is_none()
@@ -102,53 +102,60 @@ impl SchemaGate {
         foreign_names::find(&config, &topic.name, unpacked_bytes_max, batches)
     }
 
-    /// Asks the registry, and decides. While it does not answer, the ids that it has confirmed before still pass.
-    pub async fn check(&self, topic: &Topic, batches: &[u8]) -> Result<(), Barred> {
+    /// Checks the schema ids of the batches, and asks the registry unless the cache lets them pass. While the registry does not answer,
+    /// the ids that it has confirmed before still pass.
+    pub async fn check(&self, topic: &Topic, batches: &[u8]) -> Result<(), SchemaRefusal> {
         if self.knows(topic, batches) {
             return Ok(());
         }
 
         if let Some(fault) = self.foreign_name(topic, batches) {
-            return Err(Barred::refused(fault));
+            return Err(SchemaRefusal::refused(fault));
         }
 
         for side in demanded(topic) {
             let subject = side.subject(&topic.name);
-            // No answer helps a record without an id.
+            // A record without any id is refused without asking the registry.
             if let Err((fault, false)) = check(topic, side, &self.known(&subject), batches) {
-                return Err(Barred::refused(fault));
+                return Err(SchemaRefusal::refused(fault));
             }
 
-            let answer = self.registry.get().ok_or(Barred::Unknown)?(subject.clone()).await;
+            let answer = self.registry.get().ok_or(SchemaRefusal::Unknown)?(subject.clone()).await;
             let is_answered = answer.is_some();
             let now = self.node.env.clock.monotonic();
             let marks = answer.map_or_else(
                 || self.known(&subject).marks,
                 |it| Arc::new(it.into_iter().collect()),
             );
-            let known = Known { marks, until: now + TRUST };
+
+            let known = SubjectIds { marks, until: now + CACHE_TTL };
 
             {
                 let mut all = self.known.lock();
                 if all.len() == all.capacity() {
-                    all.retain(|_, it| now < it.until + 100 * TRUST);
+                    all.retain(|_, it| now < it.until + 100 * CACHE_TTL);
                 }
                 all.insert(subject, known.clone());
             }
 
             check(topic, side, &known, batches).map_err(|(fault, has_mark)| {
-                if has_mark && !is_answered { Barred::Unknown } else { Barred::refused(fault) }
+                if has_mark && !is_answered {
+                    SchemaRefusal::Unknown
+                } else {
+                    SchemaRefusal::refused(fault)
+                }
             })?;
         }
         Ok(())
     }
 }
 
-/// Fails with the first record that does not pass, and whether that names a schema.
+/// Checks that the key or the value of each record has one of the `known` ids. Fails with the first record that does not, and with
+/// whether that record has a schema id at all.
 fn check(
     topic: &Topic,
     side: Side,
-    known: &Known,
+    known: &SubjectIds,
     bytes: &[u8],
 ) -> Result<(), (RecordFault, bool)> {
     let unreadable = |cause: &dyn fmt::Display| {
@@ -178,9 +185,10 @@ fn check(
     Ok(())
 }
 
-/// `None` for null, which needs no schema.
+/// The schema id of a record's key or value. The outer `None` is for null, which needs no schema, and `Some(None)` for data without an
+/// id.
 fn mark_of(record: &Record<'_>, side: Side) -> Option<Option<Mark>> {
     let bytes = if side == Side::Key { record.key } else { record.value }?;
-    let header = record.headers.filter(|it| it.0 == side.header().as_bytes()).last();
-    Some(Mark::split(header.and_then(|it| it.1).unwrap_or(bytes)).map(|it| it.0))
+    let header = record.headers.filter(|(name, _)| *name == side.header().as_bytes()).last();
+    Some(Mark::split(header.and_then(|(_, value)| value).unwrap_or(bytes)).map(|(mark, _)| mark))
 }

@@ -87,6 +87,7 @@ pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
     *scrub.threads.lock() = scrub.directories.iter().enumerate().filter_map(start).collect();
 }
 
+/// The loop of the thread for the log directory with this index.
 fn run(shared: &Shared, replicas: &Weak<Replicas>, directory: usize) {
     env::thread::yield_to_others();
     let mut wait = Duration::ZERO;
@@ -97,7 +98,7 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>, directory: usize) {
     }
 }
 
-/// Checks some partitions of the pass if one is due. Returns how long to wait.
+/// Examines suspect segments, and checks the next partitions of the slow pass if one is due. Returns how long to wait.
 fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
     let config = replicas.node.config();
     let dir = &storage.dir;
@@ -156,7 +157,9 @@ fn examine_suspects(shared: &Shared, replicas: &Replicas, dir: &LogDir) {
     };
     if dir.examine_suspects(&Throttle::new(&shared.stop, &replicas.node.env, dir, rate)) > 0 {
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
-            partition.open_log().inspect(|log| report(&partition, log));
+            if let Some(log) = partition.open_log() {
+                report(&partition, &log);
+            }
         }
     }
 }

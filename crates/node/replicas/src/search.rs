@@ -3,7 +3,7 @@
 //! The log's index says where such records may be. Each is read and compared, so the index never decides. Markers,
 //! hidden records and, for a committed reader, aborted ones are no results.
 //!
-//! Invariant: a step returns every match between where it began and where it stopped, and it always moves on.
+//! Invariant: a step returns every match between where it began and where it stopped, and it always makes progress.
 
 use std::collections::VecDeque;
 use std::error::Error;
@@ -43,7 +43,7 @@ const WINDOW_MIN: i64 = 16;
 
 /// What to look for.
 pub struct Search<'a> {
-    /// The key or header value that the index is asked for. Without one, it reads all records.
+    /// The key or header value that the index is asked for. Without one, the search reads all records.
     pub term: Option<&'a [u8]>,
     /// An offset that may match although the index does not have the term for it.
     pub also: Option<Offset>,
@@ -53,7 +53,7 @@ pub struct Search<'a> {
     pub times: RangeInclusive<i64>,
     /// The most matches to return.
     pub count: usize,
-    /// Which come first.
+    /// Whether the oldest or the newest matches come first.
     pub direction: Direction,
     /// What the reader may see.
     pub isolation: Isolation,
@@ -91,13 +91,14 @@ impl Search<'_> {
         loop {
             let local_start = partition.local_start();
             let step = self.try_step(downloads, partition, offsets.clone())?;
-            // The index has forgotten the records that have left the disk meanwhile.
+            // Repeat the step if records have left the disk meanwhile, because the index has forgotten them.
             if partition.remote().is_none() || partition.local_start() == local_start {
                 return Ok(step);
             }
         }
     }
 
+    /// One attempt of [`Search::step`]: scans the index's candidates among the local records, and all records in the bucket.
     fn try_step(
         &self,
         downloads: &Cache,
@@ -138,13 +139,14 @@ impl Search<'_> {
             None => parts.push((local, true)),
         }
 
+        let source = Source { downloads, partition, log: &log, end };
         let mut parts = parts.into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
             let term = self.term.filter(|_| is_indexed);
             let whole = term.is_none().then(|| part.clone());
             let candidates = term.map(|it| look_up(it, part)).into_iter().flatten();
             for candidate in candidates.chain(whole) {
-                match self.scan((downloads, partition, &log, end), &candidate, &mut step) {
+                match self.scan(source, &candidate, &mut step) {
                     Ok(true) => {}
                     Err(ReadRefusal::Downloading(_)) if step.rest != all => return Ok(step),
                     Err(error) if step.entries.is_empty() => return Err(error),
@@ -160,7 +162,7 @@ impl Search<'_> {
         self.count.clamp(1, FOUND_MAX)
     }
 
-    /// Reads a range, and passes over what comes before it. Returns false if the step is over.
+    /// Scans `range` window by window, adds its matches to `step`, and moves the step past it. Returns false if the step is full.
     fn scan(
         &self,
         source: Source<'_>,
@@ -192,7 +194,8 @@ impl Search<'_> {
             };
 
             if self.direction == Direction::Backward && window.offsets.end < asked.end {
-                // The records have become larger. The newest are unread, so none of them counts.
+                // The records have become larger, so the window ended before the newest of them. Discard it, and retry with a smaller
+                // one.
                 span = (span_now / 16).max(1);
                 continue;
             }
@@ -204,7 +207,7 @@ impl Search<'_> {
         }
     }
 
-    /// Moves a step past a window, or as far as it has room. Returns whether it has more.
+    /// Adds a window's matches to `step`, and moves the step past them. Returns false if the step is full before the window's end.
     fn take(&self, window: Window, step: &mut Step) -> bool {
         let pass = |rest: &mut Range<Offset>, passed: Range<Offset>| match self.direction {
             Direction::Forward => rest.start = passed.end,
@@ -224,14 +227,15 @@ impl Search<'_> {
         true
     }
 
-    /// Reads the batches with `asked`, or the first of them if they are large. Matches count in all of `rest`, so
-    /// that a batch with many is read once.
+    /// Reads the batches that cover `asked`, or the first of them if they are large. Collects their matches anywhere in `rest`, so that
+    /// a batch with many records is read only once.
     fn window(
         &self,
-        (downloads, partition, log, end): Source<'_>,
+        source: Source<'_>,
         asked: &Range<Offset>,
         rest: &Range<Offset>,
     ) -> Result<Window, ReadRefusal> {
+        let Source { downloads, partition, log, end } = source;
         let storage = |error: &dyn Error| ReadRefusal::Storage(error.to_string());
         let mut window = Window { offsets: asked.start..asked.start, ..Window::default() };
         while window.offsets.end < asked.end && window.read_bytes < STEP_BYTES {
@@ -290,6 +294,7 @@ impl Search<'_> {
         Ok(window)
     }
 
+    /// Adds the matching records of a batch that lie in `rest` to `window`. Hidden records are left out.
     fn add(
         &self,
         batch: &Batch<'_>,
@@ -336,5 +341,12 @@ impl Search<'_> {
     }
 }
 
-/// The way to the bucket, a partition, its log, and the end of what the reader may see.
-type Source<'a> = (&'a Cache, &'a Arc<Partition>, &'a Log, Offset);
+/// What a scan reads from.
+#[derive(Clone, Copy)]
+struct Source<'a> {
+    downloads: &'a Cache,
+    partition: &'a Arc<Partition>,
+    log: &'a Log,
+    /// The end of what the reader may see.
+    end: Offset,
+}

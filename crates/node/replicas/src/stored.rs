@@ -28,14 +28,14 @@ pub struct LastBatch {
 }
 
 impl LastBatch {
-    /// That of a batch.
+    /// The epoch and the checksum of the batch with this header.
     #[must_use]
     pub fn of(header: &BatchHeader) -> LastBatch {
         LastBatch { epoch: header.leader_epoch.0, crc: header.crc }
     }
 }
 
-/// Some batches, and where their partition stands.
+/// Some batches, and the current offsets of their partition.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct StoredBatches {
     /// Whether the log has lost the records before the offset that was asked for. There are no batches then.
@@ -51,7 +51,7 @@ pub struct StoredBatches {
 }
 
 impl Replicas {
-    /// Refuses trims and begins no compaction for so long, because a backup still needs the records.
+    /// Refuses trims and begins no compaction for `time`, because a backup still needs the records.
     pub fn hold_trims(&self, time: Duration) {
         *self.trims_held_until.lock() = self.node.env.clock.monotonic() + time;
     }
@@ -62,7 +62,7 @@ impl Replicas {
         self.node.env.clock.monotonic() < *self.trims_held_until.lock()
     }
 
-    /// Records in the metadata that a backup is complete, and has the cluster as it was at this time.
+    /// Records in the metadata that a backup is complete, and covers the cluster as it was at `time_ms`.
     pub async fn note_backup(&self, time_ms: i64) -> Result<(), String> {
         if !self.node.image().knows(metadata::Level::STREAMS) {
             return Ok(());
@@ -74,8 +74,8 @@ impl Replicas {
         .await
     }
 
-    /// Reads from an offset on, as the leader. It compares `last` after a recovery, and always if the copy `is_old`, because
-    /// a snapshot's rollback leaves no trace.
+    /// Reads stored batches from `from` on, as the leader. `last` is the final batch of the caller's copy. It is compared with the log
+    /// after a recovery, and always if the copy `is_old`, because the rollback of a disk to a snapshot leaves no trace.
     #[env::boxed]
     pub async fn read_stored(
         &self,
@@ -97,6 +97,7 @@ impl Replicas {
         let doubted = last.filter(|last| {
             is_old || safety.is_none_or(|it| it.may_be_cut_after(LeaderEpoch(last.epoch)))
         });
+
         let downloads = self.downloads.clone();
         let replica = partition.clone();
         let clock = self.node.env.clock.clone();
@@ -120,6 +121,8 @@ impl Replicas {
     }
 }
 
+/// Reads the batches from `from` on. With `doubted`, first checks that the batch before `from` is that one, and reports a divergence if
+/// not.
 fn read(
     downloads: &Cache,
     partition: &Arc<Partition>,
@@ -149,7 +152,7 @@ fn read(
     let end = partition.high_watermark();
     let batches_at = |at: Offset, bytes_max| {
         let slice = match log.try_read(at..end, (bytes_max, true), Wait::ForDisk, true) {
-            // The caller asks again, and hears of the new start.
+            // The records were deleted meanwhile. The caller asks again, and learns the new start offset.
             Err(ReadError::OutOfRange { .. }) if at < partition.log_start() => {
                 return Err(PartitionError::EndUnknown.into());
             }
@@ -179,7 +182,7 @@ fn read(
     }
 
     let batches = batches_at(from, READ_BYTES)?;
-    // After the batches, because the cleaner may have run just before them.
+    // Computed after the batches are read, because the cleaner may have run just before that.
     let may_be_cleaned = log.config().cleanup.compact && from < log.active_segment();
     let compacted_end = if may_be_cleaned { partition.high_watermark().0 } else { 0 };
     Ok(StoredBatches { compacted_end, batches, ..stored })

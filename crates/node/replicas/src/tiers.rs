@@ -1,9 +1,9 @@
 //! Tiered storage: the leader of a partition moves its old records to the bucket (docs/design/tiers.md).
 //!
-//! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would
-//! need. [`uploads`] stores objects, [`retention`] moves the start, and [`sweep`] deletes what that has passed, on the
-//! controller's node and after a grace period. [`reads`] serves readers, and [`check`] looks for lost objects.
-//! While `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata.
+//! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would need.
+//! [`uploads`] stores objects, [`retention`] moves the log start offset, and [`sweep`] deletes the objects below it, on the
+//! controller's node and after a grace period. [`reads`] serves readers, and [`check`] looks for lost objects. While
+//! `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
 
@@ -31,14 +31,14 @@ use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 pub use self::notes::{Failure, Status};
-use self::notes::{Notes, Sweeping};
+use self::notes::{JobState, SweepStatus};
 use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
 
 /// Partitions that a round works on at the same time.
 const PARTITIONS_AT_ONCE: usize = 4;
-/// Objects on their way to the bucket. Each takes its size twice, because it is read back.
+/// The most objects that are uploaded at a time. Each takes twice its size in memory, because it is read back.
 const UPLOADS_AT_ONCE: usize = 6;
 
 /// The background work of tiered storage on one node.
@@ -50,16 +50,16 @@ pub struct Tiers {
     /// The monotonic time until which the uploads so far have used up their rate.
     paid_until: Mutex<Duration>,
     status: Mutex<Status>,
-    /// What the last round of deletions has met.
-    sweeping: Mutex<Sweeping>,
+    /// The outcome of the last round of deletions.
+    sweeping: Mutex<SweepStatus>,
 }
 
-/// One partition in one round.
+/// The work on one partition in one round.
 struct Job {
     partition: Arc<Partition>,
     led: Led,
     generation: u32,
-    notes: Notes,
+    notes: JobState,
     /// Whether the round has left records that can be uploaded at once.
     has_more: bool,
 }
@@ -73,9 +73,9 @@ enum RoundError {
     Log(String),
     #[error("a topic with delays uploads nothing until all its replicas are in sync")]
     Held,
-    /// The partition has changed meanwhile, or the quorum is away. Others report that.
+    /// A transient failure: the partition has changed meanwhile, or the quorum is unavailable. Other parts of the node report that.
     #[error("{0}")]
-    Passing(String),
+    Transient(String),
 }
 
 impl Tiers {
@@ -100,6 +100,7 @@ impl Tiers {
         futures_util::future::join(self.run_sweeps(bucket), self.run_rounds(bucket)).await;
     }
 
+    /// Runs a round over all tiered partitions that this node leads, again and again. Pauses unless a partition has more to upload.
     async fn run_rounds(&self, bucket: &Bucket) {
         let mut notes = HashMap::new();
         loop {
@@ -126,8 +127,8 @@ impl Tiers {
         !self.node().config().remote.is_read_only
     }
 
-    /// The tiered partitions that this node leads.
-    fn jobs(&self, notes: &mut HashMap<(PartitionId, u32), Notes>) -> Vec<Job> {
+    /// A job for each tiered partition that this node leads, with the state that the last round left in `notes`.
+    fn jobs(&self, notes: &mut HashMap<(PartitionId, u32), JobState>) -> Vec<Job> {
         let image = self.node().image();
         let mut jobs = Vec::new();
         for topic in
@@ -149,14 +150,14 @@ impl Tiers {
         jobs
     }
 
-    /// Returns the worst error of the round.
+    /// Measures the backlog of each job, and then does their work, a few at a time. Returns the worst error of the round.
     async fn round(&self, bucket: &Bucket, jobs: &mut [Job]) -> Option<RoundError> {
         let mut outcomes = Vec::new();
         for job in &mut *jobs {
             outcomes.push(self.measure(job).await);
         }
 
-        // The image has the setting of a copy before this node's configuration does.
+        // The image has the read-only setting of a copied cluster before this node's configuration does, so wait until it is applied.
         self.node().catch_up().await;
         let may_write = self.may_write();
         outcomes.extend(self.sweeping.lock().failure.clone().map(|it| Err(it.into())));
@@ -182,10 +183,11 @@ impl Tiers {
         outcomes
             .into_iter()
             .filter_map(Result::err)
-            .max_by_key(|it| !matches!(it, RoundError::Passing(_)))
+            .max_by_key(|it| !matches!(it, RoundError::Transient(_)))
     }
 
-    /// The cluster's folder, once its marker shows that this node has the right bucket. Makes both if they are `wanted`.
+    /// The id of the cluster's folder in the bucket, once its marker object shows that this node has the right bucket. If the cluster
+    /// has no folder yet, creates it with its marker if `is_wanted`, and otherwise returns `None`.
     async fn cluster_folder(
         &self,
         bucket: &Bucket,
@@ -195,7 +197,7 @@ impl Tiers {
         if node.image().bucket_folder().is_none() && is_wanted {
             let id = Uuid::from_bytes(node.env.random.id());
             bucket.put_verified(&marker_of(&id.to_string()), Bytes::new()).await?;
-            submit(node, Tier::Claim(id)).await.map_err(RoundError::Passing)?;
+            submit(node, Tier::Claim(id)).await.map_err(RoundError::Transient)?;
             if node.image().bucket_folder().is_some_and(|it| it != id) {
                 bucket.delete(&[marker_of(&id.to_string())]).await?;
             }
@@ -213,7 +215,7 @@ impl Tiers {
         }
     }
 
-    /// Does the work of one partition.
+    /// Does one round's work on a partition: repairs its manifest, applies retention, uploads, and looks for lost objects.
     #[env::boxed]
     async fn step(&self, cluster: Uuid, job: &mut Job) -> Result<(), RoundError> {
         let generation = Generation { topic: job.led.topic, number: job.generation };
@@ -230,14 +232,14 @@ impl Tiers {
         job.has_more = match self.upload(job, &folder).await {
             // The next leader deletes what this one has stored too late.
             Err(error) if self.node().may_be_deposed() || led(&job.partition) != job.led => {
-                return Err(RoundError::Passing(error.to_string()));
+                return Err(RoundError::Transient(error.to_string()));
             }
             outcome => outcome?,
         };
         retained.and(self.check(job, &folder).await)
     }
 
-    /// Makes a new state of a partition's part count.
+    /// Stores `remote` in the metadata as the partition's new state in the bucket, provided that `previous` is still the current one.
     async fn commit(
         &self,
         job: &Job,
@@ -249,7 +251,7 @@ impl Tiers {
         let previous = previous.map(|it| it.revision);
         submit(self.node(), Tier::Commit { of, generation, previous, remote: Box::new(remote) })
             .await
-            .map_err(RoundError::Passing)
+            .map_err(RoundError::Transient)
     }
 
     /// Runs `work` with a partition's log, on a thread that may wait for the disk.
@@ -264,13 +266,13 @@ impl Tiers {
         + 'static,
     ) -> Result<T, RoundError> {
         let partition = job.partition.clone();
-        // A look at an open log is no use of it, which would keep it open.
+        // Prefer `open_log`, which does not count as a use of the log and so does not keep it open.
         let working = self.replicas.cold_reads.run(move || {
             work(&partition, &*partition.open_log().map_or_else(|| partition.log(), Ok)?)
         });
-        match working.await.map_err(|error| RoundError::Passing(error.to_string()))? {
+        match working.await.map_err(|error| RoundError::Transient(error.to_string()))? {
             Err(error) if led(&job.partition) != job.led || job.partition.open_log().is_none() => {
-                Err(RoundError::Passing(error.to_string()))
+                Err(RoundError::Transient(error.to_string()))
             }
             outcome => outcome.map_err(|error| RoundError::Log(error.to_string())),
         }
@@ -287,12 +289,13 @@ fn folder_name(remote: &Remote) -> Option<&str> {
     remote.manifest.as_deref().map(Folder::name_of)
 }
 
+/// Identifies a partition in its current leader epoch.
 pub(crate) fn led(partition: &Partition) -> Led {
     let id = partition.id();
     Led { topic: id.topic_id, partition: id.index, leader_epoch: partition.leader_epoch().0 }
 }
 
-/// Returns once this node has applied the change.
+/// Submits a change of tiered storage to the controller, and returns once this node has applied it.
 pub(crate) async fn submit(node: &Node, tier: Tier) -> Result<(), String> {
     match node.submit(Operation::Tier(tier)).await.map_err(|error| error.to_string())? {
         Outcome::Noted(outcome) => outcome.map_err(|refusal| refusal.to_string()),

@@ -48,7 +48,7 @@ pub struct Topic {
     /// Whether it belongs to the broker and not to a user.
     pub internal: bool,
     config: ArcSwap<TopicConfig>,
-    /// The settings of its closed logs have changed since the last upkeep.
+    /// Whether the settings of its logs have changed since the last upkeep, so that closed logs have to be looked at.
     due: AtomicBool,
     partitions: ArcSwap<Vec<ReplicaLocation>>,
 }
@@ -184,7 +184,7 @@ impl Topic {
         self.config.load_full()
     }
 
-    /// `factor` gives the number of replicas of a partition.
+    /// Applies new settings to the topic and its partitions. `factor` gives the number of replicas of a partition.
     pub(crate) fn set_config(&self, config: TopicConfig, factor: impl Fn(i32) -> usize) {
         let has_changed = self.config().log != config.log;
         let log = Arc::new(config.log.clone());

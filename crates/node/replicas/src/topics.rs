@@ -117,8 +117,8 @@ impl Replicas {
         merge(answers, decided)
     }
 
-    /// Whether a topic of this name can be created, whatever its settings are: a client that creates a
-    /// topic to make sure that it exists looks for this refusal alone.
+    /// Checks that the name is valid and not taken, whatever the topic's settings are: a client that creates a topic to make sure that
+    /// it exists looks for this refusal alone.
     pub fn check_new_name(&self, name: &str) -> Result<(), Refusal> {
         check_topic_name(name)?;
         match self.node.image().topic(name) {
@@ -147,7 +147,8 @@ impl Replicas {
         self.create_topics(topics, false).await
     }
 
-    /// The sizes of an internal topic come from the broker's settings. Its row in the metadata has the rest.
+    /// Describes a topic that is created on demand. An internal topic gets its sizes from the broker's settings, and its other settings
+    /// from its [`InternalTopic`].
     fn topic_on_demand(&self, name: &str) -> CreateTopic {
         let config = self.node.config();
         let (partitions, configs) = match name {
@@ -277,7 +278,7 @@ pub fn note_without_effect(topic: &str, setting: &str, value: &str) {
     tracing::warn!(topic, setting, value, "this topic setting of Kafka has no effect here");
 }
 
-/// Fills the controller's answers into the open places of `answers`.
+/// Replaces each `None` in `answers` with the next of the controller's answers, or with its failure.
 fn merge<T>(
     answers: Vec<Option<Result<T, TopicRefusal>>>,
     decided: Result<Vec<Result<T, Refusal>>, QuorumUnavailable>,

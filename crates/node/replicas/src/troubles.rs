@@ -11,27 +11,30 @@ use uuid::Uuid;
 use crate::log_dirs::ReplicaHealth;
 use crate::replicas::Replicas;
 
-/// How often a node of a cluster looks at its disks. A leader on a bad one is gone well within a second.
+/// How often a node of a cluster checks its disks. That moves leadership away from a bad disk well within a second.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// The pause after a report of followers, in which those that fail for the same reason gather.
+/// The pause after a report of stuck followers, so that others which fail for the same reason share the next report.
 const GATHER_FOR: Duration = Duration::from_millis(50);
 
 impl Replicas {
-    /// Returns whether the controller has taken the report.
+    /// Reports a problem of this node to the controller. Returns whether the controller has accepted it.
     pub(crate) async fn report(&self, trouble: Trouble) -> bool {
         let image = self.node.image();
-        let Some(own) = image.broker(self.node.id) else { return false };
+        let Some(registration) = image.broker(self.node.id) else { return false };
         if !image.is_upgraded() {
             return false;
         }
 
-        let outcome =
-            self.node.submit(Operation::Steer(Steer::Report(own.id, own.epoch, trouble))).await;
+        let outcome = self
+            .node
+            .submit(Operation::Steer(Steer::Report(registration.id, registration.epoch, trouble)))
+            .await;
         matches!(outcome, Ok(Outcome::Noted(Ok(()))))
     }
 
-    /// Keeps the metadata's lists of this node's ailing directories and damaged replicas true. A node that is alone has no timer.
+    /// Keeps the metadata's lists of this node's full or failed directories and damaged replicas up to date. A node that is alone has
+    /// no timer.
     pub async fn watch_disks(self: Arc<Replicas>) {
         let mut applied = self.node.applied.subscribe();
         let mut seen = 0;
@@ -66,6 +69,7 @@ impl Replicas {
         }
     }
 
+    /// Measures the free space, and returns the ids of the log directories that are full, fenced or offline.
     fn ailing(&self) -> Vec<Uuid> {
         for dir in self.log_dirs.dirs() {
             dir.measure_space();
@@ -92,7 +96,7 @@ impl Replicas {
         .collect()
     }
 
-    /// Reports followers that cannot store records.
+    /// Reports this node's followers that cannot store records, until the task is aborted.
     pub async fn watch_followers(self: Arc<Replicas>) {
         loop {
             self.withdraw(self.replicator.context.stuck().await).await;
@@ -100,6 +104,7 @@ impl Replicas {
         }
     }
 
+    /// Asks the controller to remove this node from the in-sync sets of `partitions`.
     async fn withdraw(&self, mut partitions: Vec<Led>) {
         let image = self.node.image();
         partitions.retain(|led| {

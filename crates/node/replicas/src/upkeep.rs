@@ -22,14 +22,14 @@ use crate::replicas::Replicas;
 use crate::topic_table::Topic;
 
 /// Closed compacted logs are opened for the cleaner at least this often.
-const SHOWN_EACH_MAX_MS: u64 = 6 * 3_600_000;
+const REOPEN_PERIOD_MAX_MS: u64 = 6 * 3_600_000;
 
 /// Spreads the partitions of a topic over time: an odd constant without a pattern.
 const SPREAD: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Requests for upkeep before it is due.
 #[derive(Debug, Default)]
-pub struct Wanted {
+pub struct UpkeepRequests {
     /// Whether the round covers all topics, not only those that are due.
     all: AtomicBool,
     /// Whether the round also opens all closed compacted logs for the cleaner.
@@ -37,23 +37,22 @@ pub struct Wanted {
     asked: Notify,
 }
 
-impl Wanted {
+impl UpkeepRequests {
     /// Requests a round for the topics that are due ([`Topic::is_due`]).
     pub fn ask_for_topics(&self) {
         self.asked.notify_one();
     }
 
-    /// Requests a round for all topics. With `shows_compacted`, it also opens all compacted logs for
-    /// the cleaner.
-    pub fn ask_for_all(&self, shows_compacted: bool) {
-        self.compacted.fetch_or(shows_compacted, Ordering::AcqRel);
+    /// Requests a round for all topics. With `opens_compacted`, it also opens all compacted logs for the cleaner.
+    pub fn ask_for_all(&self, opens_compacted: bool) {
+        self.compacted.fetch_or(opens_compacted, Ordering::AcqRel);
         self.all.store(true, Ordering::Release);
         self.asked.notify_one();
     }
 }
 
-/// Runs rounds until the task is aborted.
-pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
+/// Applies retention and takes checkpoints, at their intervals and whenever `wanted` requests it. Runs until the task is aborted.
+pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<UpkeepRequests>) {
     let mut since_retention = Duration::ZERO;
     loop {
         let (checkpoint, retention) = upkeep.periods();
@@ -66,10 +65,10 @@ pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<Wanted>) {
             }
 
             let is_for_all = wanted.all.swap(false, Ordering::AcqRel);
-            let shows_compacted = wanted.compacted.swap(false, Ordering::AcqRel);
+            let opens_compacted = wanted.compacted.swap(false, Ordering::AcqRel);
             let asked_for = move |upkeep: &Upkeep| {
                 if is_for_all {
-                    upkeep.retain_all(shows_compacted);
+                    upkeep.retain_all(opens_compacted);
                     upkeep.checkpoint_all(false);
                 } else {
                     upkeep.retain_due();
@@ -115,6 +114,7 @@ pub struct Upkeep {
 }
 
 impl Upkeep {
+    /// The intervals between two checkpoints and between two checks of retention, in this order.
     fn periods(&self) -> (Duration, Duration) {
         let config = self.node.config();
         let ms = |ms: u64| Duration::from_millis(ms.max(1));
@@ -124,10 +124,10 @@ impl Upkeep {
         )
     }
 
-    fn retain_all(&self, shows_compacted: bool) {
+    fn retain_all(&self, opens_compacted: bool) {
         for topic in self.replicas.topics.topics() {
             let has_changed = topic.take_due();
-            self.retain_topic(&topic, has_changed || shows_compacted);
+            self.retain_topic(&topic, has_changed || opens_compacted);
         }
     }
 
@@ -146,12 +146,11 @@ impl Upkeep {
         }
     }
 
-    /// Applies retention to a topic. With `is_shown`, also opens the logs that the cleaner or the indexer
-    /// may have work in.
-    fn retain_topic(&self, topic: &Topic, is_shown: bool) {
+    /// Applies retention to a topic. With `opens_all`, also opens the logs that the cleaner or the indexer may have work in.
+    fn retain_topic(&self, topic: &Topic, opens_all: bool) {
         let now = self.node.env.clock.wall_ms();
         for partition in topic.partitions() {
-            match self.retain(&partition, now, is_shown) {
+            match self.retain(&partition, now, opens_all) {
                 // The topic has been deleted or the log closed in the meantime. A fenced log has reported its failure.
                 Ok(()) | Err(log::LogError::Closed | log::LogError::Fenced { .. }) => {}
                 Err(error) => tracing::error!(
@@ -164,12 +163,12 @@ impl Upkeep {
         }
     }
 
-    /// Writes a checkpoint in every log directory. With `may_rest`, closes unused logs first. A
-    /// requested round must not do that, because it may have opened logs for the cleaner.
-    fn checkpoint_all(&self, may_rest: bool) {
+    /// Writes a checkpoint in every log directory. With `closes_unused`, closes unused logs first. A requested round must not do that,
+    /// because it may have opened logs for the cleaner.
+    fn checkpoint_all(&self, closes_unused: bool) {
         // Nothing more is written to a fenced directory, and the log already says why.
         for dir in self.replicas.log_dirs.dirs().filter(|dir| dir.fenced().is_none()) {
-            if may_rest {
+            if closes_unused {
                 dir.rest_unused();
             }
             if let Err(error) = dir.checkpoint() {
@@ -186,7 +185,7 @@ impl Upkeep {
         &self,
         partition: &Arc<Partition>,
         now: i64,
-        is_shown: bool,
+        opens_all: bool,
     ) -> Result<(), log::LogError> {
         let log = match partition.open_log() {
             Some(log) => log,
@@ -195,10 +194,10 @@ impl Upkeep {
                 let resting = partition.storage().dir.resting(id.topic_id.0, id.index);
                 let config = partition.config();
                 let due = |log: log::Resting| {
-                    let has_turn = || is_shown || self.is_shown_to_the_cleaner(partition, now);
+                    let has_turn = || opens_all || self.is_due_for_cleaner(partition, now);
                     log.may_be_deleted(&config, now)
                         || (log.bytes > 0 && config.cleanup.compact && has_turn())
-                        || ((is_shown || config.key_index.is_some())
+                        || ((opens_all || config.key_index.is_some())
                             && has_turn()
                             && indexer::is_due(partition))
                 };
@@ -210,6 +209,7 @@ impl Upkeep {
         };
 
         log.expire_producers();
+
         let uploaded_end = partition.remote().map(|it| Offset(it.end));
         let may_delete = match uploaded_end {
             Some(_) => self.node.may_delete_segments(partition),
@@ -229,24 +229,24 @@ impl Upkeep {
     /// log before it was closed. Unless its settings change, only the passing of time can make another
     /// compaction due, so it is enough to open the log now and then. Partitions take turns, so that
     /// they are not all opened at once.
-    fn is_shown_to_the_cleaner(&self, partition: &Partition, now_ms: i64) -> bool {
+    fn is_due_for_cleaner(&self, partition: &Partition, now_ms: i64) -> bool {
         let config = partition.config();
         let interval = self.node.config().log_retention_check_interval_ms;
         let id = partition.id();
         let (_, spread) = id.topic_id.0.as_u64_pair();
         let spread = spread.wrapping_add(u64::from(id.index.unsigned_abs()).wrapping_mul(SPREAD));
-        is_turn(now_ms, interval, shown_each(&config, interval), spread)
+        is_turn(now_ms, interval, reopen_period_ms(&config, interval), spread)
     }
 }
 
 /// How often a closed log is opened for the cleaner, in milliseconds.
-fn shown_each(config: &log::LogConfig, interval_ms: u64) -> u64 {
+fn reopen_period_ms(config: &log::LogConfig, interval_ms: u64) -> u64 {
     let lag = Some(config.min_compaction_lag_ms).filter(|lag| *lag > 0);
     let soonest = config.segment_ms.min(config.max_compaction_lag_ms);
-    soonest.min(lag.unwrap_or(u64::MAX)).min(SHOWN_EACH_MAX_MS).max(interval_ms.max(1))
+    soonest.min(lag.unwrap_or(u64::MAX)).min(REOPEN_PERIOD_MAX_MS).max(interval_ms.max(1))
 }
 
-/// Whether a turn came up during the last interval. There is one turn per `period_ms`, shifted by
+/// Whether a period has ended during the last `interval_ms`. The periods last `period_ms`, and their boundaries are shifted by
 /// `spread`.
 fn is_turn(now_ms: i64, interval_ms: u64, period_ms: u64, spread: u64) -> bool {
     let now = u64::try_from(now_ms).unwrap_or(0) + spread % period_ms;
@@ -267,11 +267,16 @@ mod tests {
     #[test]
     fn each_partition_gets_one_turn_per_period() {
         for spread in [0, 1, 17 * MINUTE, u64::MAX] {
-            assert_eq!(turns(SHOWN_EACH_MAX_MS, spread), 4, "a day, {spread}");
+            assert_eq!(turns(REOPEN_PERIOD_MAX_MS, spread), 4, "a day, {spread}");
             assert_eq!(turns(5 * MINUTE, spread), 288, "each round, {spread}");
         }
         let at = |spread| {
-            is_turn(1_767_225_600_000, 5 * MINUTE, SHOWN_EACH_MAX_MS, SPREAD.wrapping_mul(spread))
+            is_turn(
+                1_767_225_600_000,
+                5 * MINUTE,
+                REOPEN_PERIOD_MAX_MS,
+                SPREAD.wrapping_mul(spread),
+            )
         };
         let together = (0..7200).filter(|spread| at(*spread)).count();
         assert!((50..150).contains(&together), "{together} of 7,200 in one round");
@@ -284,9 +289,9 @@ mod tests {
             min_compaction_lag_ms,
             ..log::LogConfig::default()
         };
-        assert_eq!(shown_each(&log::LogConfig::default(), 5 * MINUTE), SHOWN_EACH_MAX_MS);
-        assert_eq!(shown_each(&config(60 * MINUTE, 0), 5 * MINUTE), 60 * MINUTE);
-        assert_eq!(shown_each(&config(60 * MINUTE, 10 * MINUTE), 5 * MINUTE), 10 * MINUTE);
-        assert_eq!(shown_each(&config(1, 0), 5 * MINUTE), 5 * MINUTE);
+        assert_eq!(reopen_period_ms(&log::LogConfig::default(), 5 * MINUTE), REOPEN_PERIOD_MAX_MS);
+        assert_eq!(reopen_period_ms(&config(60 * MINUTE, 0), 5 * MINUTE), 60 * MINUTE);
+        assert_eq!(reopen_period_ms(&config(60 * MINUTE, 10 * MINUTE), 5 * MINUTE), 10 * MINUTE);
+        assert_eq!(reopen_period_ms(&config(1, 0), 5 * MINUTE), 5 * MINUTE);
     }
 }

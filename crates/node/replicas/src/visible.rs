@@ -8,23 +8,23 @@ use records::{Batch, BatchHeader, Offset, batches};
 
 use crate::error::ReadRefusal;
 
-/// What one read takes from the log. Unlike other reads, it holds that in memory.
+/// The most bytes that one read takes from the log. Unlike other reads, it holds them in memory.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A read ends once it has unpacked this much.
 const UNPACKED_BYTES_MAX: usize = 8 << 20;
 
 /// What a consumer gets of a slice.
-pub(crate) struct Visible {
+pub(crate) struct VisibleSlice {
     pub slice: Slice,
     /// No record is visible, and the slice holds only a [`stand_in`].
     pub is_stand_in: bool,
 }
 
-impl Visible {
+impl VisibleSlice {
     /// A slice that has no hidden records.
-    pub fn all_of(slice: Slice) -> Visible {
-        Visible { slice, is_stand_in: false }
+    pub fn all_of(slice: Slice) -> VisibleSlice {
+        VisibleSlice { slice, is_stand_in: false }
     }
 }
 
@@ -35,19 +35,19 @@ pub(crate) fn only(
     mut slice: Slice,
     from: Offset,
     read_on: impl Fn(Offset) -> Option<Slice>,
-) -> Result<Visible, ReadRefusal> {
+) -> Result<VisibleSlice, ReadRefusal> {
     let damaged = |error| ReadRefusal::Damaged(format!("a batch from offset {from} on: {error}"));
-    let mut found = Found::default();
+    let mut found = VisibleBatches::default();
     loop {
         let stored = slice.load().map_err(|error| ReadRefusal::Storage(error.to_string()))?;
         if batches(&stored).all(|batch| batch.is_ok_and(|batch| !has_hidden(&batch.header))) {
-            return Ok(Visible::all_of(slice));
+            return Ok(VisibleSlice::all_of(slice));
         }
 
         let copied = batches(&stored).try_for_each(|batch| found.add(&batch?, from));
         if let Some((start, next)) = found.offsets {
             // The next read reports damage after these records.
-            return Ok(Visible::all_of(in_memory(found.visible, start, next)));
+            return Ok(VisibleSlice::all_of(in_memory(found.visible, start, next)));
         }
 
         copied.map_err(damaged)?;
@@ -56,14 +56,14 @@ pub(crate) fn only(
         slice = more;
     }
 
-    let Some(last) = found.last else { return Ok(Visible::all_of(Slice::empty(from))) };
+    let Some(last) = found.last else { return Ok(VisibleSlice::all_of(Slice::empty(from))) };
     let marker = stand_in(&last).map_err(damaged)?;
     let slice = in_memory(marker, last.last_offset(), last.next_offset());
-    Ok(Visible { slice, is_stand_in: true })
+    Ok(VisibleSlice { slice, is_stand_in: true })
 }
 
 #[derive(Default)]
-struct Found {
+struct VisibleBatches {
     visible: Vec<u8>,
     /// Where the batches in `visible` begin and end.
     offsets: Option<(Offset, Offset)>,
@@ -72,7 +72,8 @@ struct Found {
     unpacked: usize,
 }
 
-impl Found {
+impl VisibleBatches {
+    /// Appends the visible records of a batch, unless the limit on unpacked bytes is reached.
     fn add(&mut self, batch: &Batch<'_>, from: Offset) -> Result<(), Unreadable> {
         if self.unpacked >= UNPACKED_BYTES_MAX {
             return Ok(());

@@ -12,7 +12,7 @@ use crate::cleaner::Cleaners;
 use crate::node::Node;
 use crate::replicas::Replicas;
 
-/// How long high watermarks stay unsaved at least, so that a busy node syncs their file once a second.
+/// The shortest pause between two saves of the high watermarks, so that a busy node syncs their file once a second.
 const SAVE_EVERY: Duration = Duration::from_secs(1);
 
 /// With very many partitions, the pause is this many times what the save took.
@@ -23,7 +23,7 @@ const TELL_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
 /// Saves high watermarks, and tells the controller how far replicas are.
 #[derive(Debug)]
-pub struct Marks {
+pub struct WatermarkTasks {
     /// The node.
     pub node: Arc<Node>,
     /// Its partitions.
@@ -32,9 +32,9 @@ pub struct Marks {
     pub cleaners: Arc<Cleaners>,
 }
 
-impl Marks {
+impl WatermarkTasks {
     /// Saves the high watermarks whenever they have moved. Sleeps on a node without replicated partitions.
-    pub async fn keep_high_watermarks(self: Arc<Marks>) {
+    pub async fn keep_high_watermarks(self: Arc<WatermarkTasks>) {
         loop {
             let cut = self.replicas.replicator.context.until_committed().await;
             self.node.quorum.note_progress();
@@ -65,7 +65,7 @@ impl Marks {
                 saved.offsets = self.high_watermarks(storage).collect();
             });
             if let Err(error) = saved {
-                // The log directory reports a failed or full disk itself. The old values only claim less.
+                // The log directory reports a failed or full disk itself. The old values are safe, because they are only lower.
                 tracing::debug!(%error, "cannot save the high watermarks");
             }
         }
@@ -84,7 +84,7 @@ impl Marks {
     }
 
     /// Tells the controller of leaders that lack records which are committed here.
-    pub async fn report_disputes(self: Arc<Marks>) {
+    pub async fn report_disputes(self: Arc<WatermarkTasks>) {
         loop {
             let partitions = self.replicas.replicator.context.disputes().await;
             while self.node.image().is_upgraded() && !partitions.is_empty() {
@@ -103,9 +103,10 @@ impl Marks {
         }
     }
 
-    /// Records in the metadata how far the partitions that this node leads were compacted while all their replicas were
-    /// in sync. A tombstone or marker goes only in a later run than its first, so it waits no longer for that.
-    pub async fn settle_compacted(self: Arc<Marks>) {
+    /// Periodically records in the metadata how far the partitions that this node leads were compacted while all their replicas were in
+    /// sync. A tombstone or marker is never removed in the first compaction that sees it, so waiting for this record does not delay its
+    /// removal.
+    pub async fn settle_compacted(self: Arc<WatermarkTasks>) {
         loop {
             env::clock::sleep(Duration::from_millis(
                 self.node.config().log_cleaner_backoff_ms.max(100),
@@ -121,6 +122,8 @@ impl Marks {
         }
     }
 
+    /// The compacted partitions that this node leads with all replicas in sync, and that are compacted further than the metadata says.
+    /// Each comes with its compacted end offset.
     fn unsettled(&self) -> Vec<(Led, i64)> {
         let image = self.node.image();
         let topics = self

@@ -41,7 +41,7 @@ impl Applier {
                 ReplicaLocation::Here(here) => {
                     let is_this =
                         |(replica, _): &mut (Arc<Partition>, _)| Arc::ptr_eq(replica, here);
-                    // A replica whose move has failed is opened again where it was; a leader only in a new epoch.
+                    // A replica whose move has failed is opened again in its old directory. A leader has to wait for a new epoch first.
                     let awaits_epoch = partition.leader == Some(self.node.id)
                         && partition.leader_epoch < here.leader_epoch();
                     let goes_on = !here.is_retired()
@@ -75,10 +75,10 @@ impl Applier {
             have_moved = true;
         }
 
-        // With the replicas that have resigned, so that their coordinators do too.
+        // The topic still has the replicas that have resigned, so that their coordinators resign too.
         self.observer.follow(&topic);
         if have_moved {
-            // Before clients append again, so that a crash leaves equal copies.
+            // The unused copies are deleted before clients append again, so that a crash leaves only equal copies.
             for (storage, number) in unused {
                 if !self.belongs(&storage, image, number) {
                     self.delete_copy(&storage, image, number);
@@ -90,7 +90,7 @@ impl Applier {
         }
     }
 
-    /// Which replicas of a partition copy at a limited rate. None does while the partition takes no records without it.
+    /// Which replicas of a partition copy at a limited rate. None is throttled while too few replicas are in sync to accept writes.
     pub(super) fn throttled(
         &self,
         topic: &TopicImage,
@@ -106,21 +106,22 @@ impl Applier {
             return Throttled::default();
         };
 
-        let own = self.node.id;
+        let this_node = self.node.id;
         let is_added = |node| {
             topic.reassignments.get(&number).is_some_and(|moving| !moving.origin.contains(&node))
         };
         let is_sent = |node: &metadata::NodeId| {
-            partition.leader == Some(own)
+            partition.leader == Some(this_node)
                 && !partition.isr.contains(node)
-                && (is_added(*node) || config.throttled_leaders.contains(number, own.0))
+                && (is_added(*node) || config.throttled_leaders.contains(number, this_node.0))
         };
-        let is_behind = !partition.isr.contains(&own);
+        let is_behind = !partition.isr.contains(&this_node);
         Throttled {
             sent: partition.replicas.iter().copied().filter(is_sent).collect(),
             is_behind,
             is_received: is_behind
-                && (is_added(own) || config.throttled_followers.contains(number, own.0)),
+                && (is_added(this_node)
+                    || config.throttled_followers.contains(number, this_node.0)),
         }
     }
 
@@ -134,11 +135,12 @@ impl Applier {
                 .is_some_and(|proper| Arc::ptr_eq(proper, storage))
     }
 
+    /// Deletes a replica's files from one log directory, after quarantining records that may exist nowhere else. Logs a failure.
     pub(super) fn delete_copy(&self, storage: &Storage, topic: &TopicImage, number: i32) {
         // If the partition comes back, its records may be less compacted than these.
         self.cleaners.forget(&topic.name);
         let deleted = self
-            .keep_given_up(storage, topic, number)
+            .quarantine_if_diverged(storage, topic, number)
             .and_then(|()| storage.dir.delete_all(&topic.name, topic.id.0, &[number]));
         if let Err(error) = deleted {
             tracing::error!(
@@ -148,8 +150,9 @@ impl Applier {
         }
     }
 
-    /// Sets a copy aside that has missed an unclean election. It may hold the only copy of what that gave up.
-    fn keep_given_up(
+    /// Quarantines the records of a replica that has moved to another node and has missed an unclean election. They may be the only
+    /// copy of what that election discarded.
+    fn quarantine_if_diverged(
         &self,
         storage: &Storage,
         topic: &TopicImage,
@@ -191,7 +194,7 @@ impl Applier {
                         .topics
                         .topic(TopicRef::Id(topic.id))
                         .and_then(|topic| topic.replica(number));
-                    // A move leaves two equal copies. Any other may be one that an operator has put there.
+                    // An interrupted move leaves two equal copies. A copy that differs may be one that an operator has put there.
                     let log = replica.and_then(|replica| replica.log().ok());
                     log.is_some_and(|log| {
                         storage.dir.is_absent_or_ends_at(&topic.name, number, log.log_end())

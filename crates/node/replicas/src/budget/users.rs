@@ -1,7 +1,7 @@
 //! What each user holds of the budget, and the order in which waiting requests are served.
 //!
-//! Each user has a line of its own, and all clients without a login have one together. The lines take turns. So a request
-//! waits for at most one request of each other user, however many that user has sent.
+//! Each user has a wait queue of its own, called a line, and all clients without a login share one. The lines are served round-robin.
+//! So a request waits for at most one request of each other user, however many that user has sent.
 //!
 //! Invariants: no line is empty. The counters of a user change only under the lock of the budget.
 
@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::Waker;
 
-/// Whom the memory of a connection is charged to. The default is a client without a login, which has no share.
+/// The user that a connection's memory is charged to. The default is a client without a login, which has no per-user limit.
 #[derive(Clone, Debug, Default)]
 pub struct Payer(Option<Login>);
 
@@ -24,7 +24,7 @@ struct Login {
 #[derive(Debug)]
 struct User {
     principal: Arc<str>,
-    /// Tells its line from others. Never 0.
+    /// Identifies the user's line. Never 0, which stands for clients without a login.
     number: u64,
     /// The bytes of the open part that its requests hold.
     requests: AtomicI64,
@@ -36,7 +36,7 @@ struct User {
 pub(super) struct Users {
     by_principal: HashMap<Arc<str>, Weak<User>>,
     last_number: u64,
-    /// At this size, those without connections are forgotten.
+    /// When the map reaches this size, the users without connections are removed.
     sweep_at: usize,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct WaitingRequest {
 #[derive(Debug, Default)]
 pub(super) struct Lines {
     by_turn: BTreeMap<u64, Line>,
-    /// The turn of each user's line, by the user's number.
+    /// The round-robin position of each user's line, by the user's number.
     turns: BTreeMap<u64, u64>,
     last_turn: u64,
 }
@@ -64,6 +64,7 @@ struct Line {
 }
 
 impl Users {
+    /// The payer for `principal`. All connections of one user share its counters.
     pub fn payer(&mut self, principal: &Arc<str>, protocol: &'static str) -> Payer {
         let user = self.by_principal.get(principal).and_then(Weak::upgrade).unwrap_or_else(|| {
             if self.by_principal.len() >= self.sweep_at {
@@ -91,7 +92,7 @@ impl Payer {
         self.0.as_ref().map_or(0, |it| it.user.number)
     }
 
-    /// What its requests hold. `None` without a login.
+    /// The bytes that the user's requests hold. `None` without a login.
     pub(super) fn requests(&self) -> Option<i64> {
         self.0.as_ref().map(|it| it.user.requests.load(Relaxed))
     }
@@ -108,17 +109,17 @@ impl Payer {
         }
     }
 
-    /// Whether its requests may take `more` of the `free` bytes.
+    /// Whether the user's requests may take `more` of the `free` bytes without exceeding the per-user limit.
     pub(super) fn may_take(&self, more: i64, free: i64) -> bool {
-        self.requests().is_none_or(|own| is_within_share(own, more, free))
+        self.requests().is_none_or(|held| is_within_share(held, more, free))
     }
 
-    /// Whether its replies leave room for others, if `free` bytes of the budget hold no reply.
+    /// Whether the user's replies are within the per-user limit, given that `free` bytes of the budget hold no reply.
     pub(super) fn may_reply(&self, free: i64) -> bool {
         self.0.as_ref().is_none_or(|it| is_within_share(it.user.replies.load(Relaxed), 0, free))
     }
 
-    /// Logs and counts that the user has to wait because of its share.
+    /// Logs and counts that the user has to wait because of its per-user limit.
     #[cold]
     pub(super) fn note_share(&self) {
         if let Some(Login { user, protocol }) = &self.0 {
@@ -129,9 +130,9 @@ impl Payer {
     }
 }
 
-fn is_within_share(own: i64, more: i64, free: i64) -> bool {
-    let [own, more, free] = [own, more, free].map(|it| usize::try_from(it).unwrap_or(0));
-    share::admits((own, own.saturating_add(free)), more, || own)
+fn is_within_share(held: i64, more: i64, free: i64) -> bool {
+    let [held, more, free] = [held, more, free].map(|it| usize::try_from(it).unwrap_or(0));
+    share::admits((held, held.saturating_add(free)), more, || held)
 }
 
 impl Lines {
@@ -144,7 +145,8 @@ impl Lines {
         self.turns.contains_key(&payer.number())
     }
 
-    /// Whether no other request of its payer is before this one, and if so, whether it is the payer's turn.
+    /// `None` if an earlier request of the same payer waits before the one with `ticket`. Otherwise, whether the payer's line is the
+    /// next to be served. A new request has no ticket.
     pub fn place_of(&self, payer: &Payer, ticket: Option<u64>) -> Option<bool> {
         let Some(first) = self.by_turn.keys().next() else { return Some(true) };
         let Some(turn) = self.turns.get(&payer.number()) else { return Some(false) };

@@ -1,10 +1,10 @@
 //! Looks for lost objects before a reader needs them, by comparing each manifest with a listing.
 //!
-//! It then asks for the first lost object as a reader would, so health reports both in one way.
+//! It then requests the first lost object as a reader would, so that health reports the loss in the same way.
 
 use std::collections::HashSet;
 
-use archive::{Folder, Lack};
+use archive::{Folder, MissingPart};
 use bucket::BucketError;
 use records::Offset;
 
@@ -23,34 +23,35 @@ impl Tiers {
         let mut lost = None;
         downloads.review_losses(|folder, loss| {
             if folder_name(&known) == Some(folder)
-                && matches!(loss.lack, Lack::Object | Lack::Entry)
+                && matches!(loss.lack, MissingPart::Object | MissingPart::Entry)
             {
                 lost = Some(loss.offsets.start.0);
             }
             true
         });
         if let Some(offset) = lost {
-            // Somebody may have put the object back. The next one may be lost too.
+            // Probe the known loss again, because somebody may have put the object back. Then check again soon: the next one may be
+            // lost too.
             probe(offset.max(known.start));
             job.notes.next_check = Some(now);
             return Ok(());
         }
 
-        // Partitions take turns, also after a restart.
+        // The first check of each partition is at a random time, so that the checks are spread out, also after a restart.
         let interval = self.node().config().remote.check_interval;
-        let first_turn =
+        let first_check =
             || now + interval / 1_000 * u32::try_from(env.random.next_u64() % 1_000).unwrap_or(0);
-        if now < *job.notes.next_check.get_or_insert_with(first_turn) {
+        if now < *job.notes.next_check.get_or_insert_with(first_check) {
             return Ok(());
         }
 
         let Some(manifest) = self.manifest(job, folder, Some(&known)).await? else { return Ok(()) };
         let present: HashSet<String> = folder.names().await?.into_iter().collect();
-        let mut whole_to = known.start;
+        let mut intact_end = known.start;
         loop {
-            match folder.find(&manifest, whole_to, i64::MIN).await {
-                Ok(Some(entry)) if entry.first <= whole_to && present.contains(&entry.name) => {
-                    whole_to = entry.end;
+            match folder.find(&manifest, intact_end, i64::MIN).await {
+                Ok(Some(entry)) if entry.first <= intact_end && present.contains(&entry.name) => {
+                    intact_end = entry.end;
                 }
                 // The next round tries again.
                 Err(failed @ BucketError::Failed(_)) => return Err(failed.into()),
@@ -59,8 +60,8 @@ impl Tiers {
         }
 
         job.notes.next_check = Some(now + interval);
-        if whole_to < known.end {
-            probe(whole_to);
+        if intact_end < known.end {
+            probe(intact_end);
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! The objects that a cluster's metadata has given up, as the content of an announcement in the bucket (docs/format/bucket.md).
+//! The objects that a cluster's metadata no longer needs, as the content of an announcement in the bucket (docs/format/bucket.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,11 +29,12 @@ impl Bounds {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Garbage {
     pub(super) partitions: BTreeMap<(Generation, i32), Bounds>,
-    /// All their objects go.
+    /// The folders of deleted topics, all of whose objects are deleted.
     pub(super) generations: BTreeSet<Generation>,
 }
 
 impl Garbage {
+    /// Everything that the cluster with this image no longer needs.
     pub(super) fn of(image: &Image) -> Garbage {
         let mut garbage = Garbage { generations: image.discarded().clone(), ..Garbage::default() };
         for topic in image.topics() {
@@ -50,7 +51,7 @@ impl Garbage {
         self.partitions.is_empty() && self.generations.is_empty()
     }
 
-    /// Leaves out what the other one covers.
+    /// Removes what `other` already covers.
     pub(super) fn subtract(&mut self, other: &Garbage) {
         self.partitions.retain(|key, bounds| {
             bounds.exceed(other.partitions.get(key).copied().unwrap_or_default())
@@ -58,7 +59,7 @@ impl Garbage {
         self.generations.retain(|it| !other.generations.contains(it));
     }
 
-    /// Whether the cluster with this image needs any of it.
+    /// Whether the cluster with this image still needs any of these objects.
     pub(super) fn is_needed_by(&self, image: &Image) -> bool {
         let live = |generation: &Generation| {
             image.topic_by_id(generation.topic).filter(|it| it.generation == generation.number)

@@ -7,24 +7,24 @@ use bucket::BucketError;
 use metadata::Remote;
 use records::Offset;
 
-/// What spares later rounds some work.
+/// What a partition's job remembers between rounds, to save work.
 #[derive(Debug, Default)]
-pub(super) struct Notes {
+pub(super) struct JobState {
     pub(super) backlog: Backlog,
     /// The monotonic time of the next look for lost objects.
     pub(super) next_check: Option<Duration>,
     /// The monotonic time before which no listing looks for the objects of a hole.
     pub(super) next_listing: Duration,
-    /// The least epoch in the names of new objects, once the bucket was asked.
+    /// The lowest epoch to use in the names of new objects. `None` until the bucket was asked.
     pub(super) rank: Option<i32>,
 }
 
-/// What waits for its upload.
+/// The records of a partition that wait for their upload.
 #[derive(Debug, Default)]
 pub(super) struct Backlog {
-    /// The end of the part in the bucket when it was measured.
+    /// The end offset of the uploaded records when the backlog was measured.
     pub(super) uploaded: Option<i64>,
-    /// The offset up to which it can be uploaded now.
+    /// The offset up to which records can be uploaded now.
     pub(super) end: Offset,
     /// Its size by whole segments, with those that an open transaction or a delayed record holds up.
     pub(super) bytes: u64,
@@ -35,15 +35,15 @@ pub(super) struct Backlog {
 }
 
 impl Backlog {
-    /// Bytes on the disk that are certainly not in this part.
+    /// The size of the local segments that are certainly not in `remote`. Zero if `remote` has grown since the measurement.
     pub(super) fn bytes_beside(&self, remote: &Remote) -> u64 {
         if self.uploaded == Some(remote.end) { self.local_bytes } else { 0 }
     }
 }
 
-/// What the deletions have met.
+/// The outcome of the last round of deletions.
 #[derive(Debug, Default)]
-pub(super) struct Sweeping {
+pub(super) struct SweepStatus {
     pub(super) failure: Option<BucketError>,
     /// The monotonic time until which health says that another cluster uses the folder.
     pub(super) shared_until: Duration,
@@ -69,6 +69,8 @@ pub struct Failure {
     pub reason: String,
     /// When the first disk will be full, at its rate since the failure began. `None` while none is filling.
     pub disks_last: Option<Duration>,
-    /// The monotonic time at which it began, and the free bytes of each disk then.
-    pub(super) began: (Duration, Vec<u64>),
+    /// The monotonic time at which the failure began.
+    pub(super) began_at: Duration,
+    /// The free bytes of each disk at that time.
+    pub(super) free_at_first: Vec<u64>,
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use archive::{Cache, Miss, Object};
+use archive::{Cache, CacheMiss, Object};
 use env::clock::{Deadline, timeout};
 use log::Slice;
 use records::Offset;
@@ -39,8 +39,8 @@ pub(crate) fn read(
     let object =
         downloads.object(&manifest, offsets.start..partition.local_start()).map_err(|miss| {
             match miss {
-                Miss::Pending(download) => ReadRefusal::Downloading(download),
-                Miss::Failed(error) => error.into(),
+                CacheMiss::Pending(download) => ReadRefusal::Downloading(download),
+                CacheMiss::Failed(error) => error.into(),
             }
         })?;
 
@@ -51,7 +51,8 @@ pub(crate) fn read(
     Ok((slice, object))
 }
 
-/// Runs a read on a thread that may wait for the disk, and again after each download that it has started within `wait`.
+/// Runs `read` on a thread that may wait for the disk. If it needs a download from the bucket, waits for that and runs it again, for up
+/// to `wait`.
 pub async fn downloaded<T: Send + 'static>(
     cold_reads: &ColdReads,
     wait: Duration,

@@ -1,4 +1,4 @@
-//! Retention over both tiers. It moves the start in the metadata; segments and objects follow that later.
+//! Retention over both tiers. It moves the log start offset in the metadata; the segments and objects below it are deleted later.
 //!
 //! It counts only committed objects, and only segments of which nothing is uploaded. So no byte counts twice.
 
@@ -10,6 +10,7 @@ use records::{Offset, Timestamp};
 use super::{Job, RoundError, Tiers, submit};
 
 impl Tiers {
+    /// Applies retention to a partition's objects in the bucket, if this node may decide that now.
     pub(super) async fn retain_objects(
         &self,
         job: &Job,
@@ -23,7 +24,7 @@ impl Tiers {
         }
     }
 
-    /// This needs no bucket.
+    /// Applies retention to the segments that are not uploaded, and moves the local log start up to the partition's. Needs no bucket.
     pub(super) async fn retain_segments(&self, job: &Job) -> Result<(), RoundError> {
         let partition = &job.partition;
         if self.node().may_apply_retention(partition) {
@@ -38,6 +39,7 @@ impl Tiers {
         Ok(())
     }
 
+    /// Moves the log start offset in the metadata past the objects that have expired by age or size.
     async fn drop_objects(
         &self,
         job: &Job,
@@ -47,7 +49,7 @@ impl Tiers {
     ) -> Result<(), RoundError> {
         let now_ms = self.node().env.clock.wall_ms();
         let local_bytes = job.notes.backlog.bytes_beside(known);
-        // `bytes` includes the object.
+        // Whether an object with this time and size has expired. `bytes` is the size of it and of all later objects.
         let is_due = |(newest_ms, size): (i64, u64), bytes: u64| {
             let age = u64::try_from(now_ms.saturating_sub(newest_ms)).unwrap_or(0);
             let is_large = config
@@ -80,7 +82,7 @@ impl Tiers {
             known.trimmed(Offset(start))
         };
 
-        // Settings that keep more may have come meanwhile.
+        // Do not commit if the settings have changed meanwhile, because the new ones may retain more.
         if next != *known
             && *job.partition.config() == *config
             && self.node().may_apply_retention(&job.partition)
@@ -92,7 +94,7 @@ impl Tiers {
 
     /// Drops expired segments that are not uploaded, as when uploads are off or fail. All that the bucket has is expired then too.
     async fn drop_segments(&self, job: &Job) -> Result<(), RoundError> {
-        // Upkeep opens a log in which something is due.
+        // A closed log is skipped: upkeep opens it when something in it is due.
         if job.partition.open_log().is_none() {
             return Ok(());
         }
@@ -108,13 +110,13 @@ impl Tiers {
 
         match end.await?.filter(|end| *end > job.partition.log_start()) {
             Some(end) => {
-                submit(self.node(), Tier::Trim(job.led, end.0)).await.map_err(RoundError::Passing)
+                submit(self.node(), Tier::Trim(job.led, end.0)).await.map_err(RoundError::Transient)
             }
             None => Ok(()),
         }
     }
 
-    /// Queues and delayed records need what lies at or after this offset.
+    /// The offset from which queues and delayed records still need the log, so that retention must not delete it.
     async fn limit(&self, job: &Job) -> Result<Offset, RoundError> {
         let observer = self.observer.clone();
         self.with_log(job, move |partition, log| Ok(observer.retention_limit(partition, log)?))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use archive::Lack;
+use archive::MissingPart;
 
 use super::notes::{Failure, Status};
 use super::{Job, RoundError, Tiers, folder_name};
@@ -14,11 +14,12 @@ impl Tiers {
         self.status.lock().clone()
     }
 
+    /// Updates the status after a round, and logs new failures and newly lost objects.
     pub(super) async fn report(&self, jobs: &[Job], mut round_error: Option<RoundError>) {
         let before = self.status();
         self.replicas.downloads.review_losses(|_, loss| {
-            if loss.lack == Lack::Answer
-                && matches!(round_error, None | Some(RoundError::Passing(_)))
+            if loss.lack == MissingPart::Answer
+                && matches!(round_error, None | Some(RoundError::Transient(_)))
             {
                 round_error = Some(loss.error.clone().into());
             }
@@ -26,7 +27,7 @@ impl Tiers {
         });
 
         let failure = match round_error {
-            Some(RoundError::Passing(reason)) => {
+            Some(RoundError::Transient(reason)) => {
                 tracing::debug!(%reason, "a round of tiered storage has ended early");
                 before.failure.clone()
             }
@@ -48,7 +49,7 @@ impl Tiers {
         self.replicas.downloads.review_losses(|folder, loss| {
             let is_hit = |job: &&Job| job.partition.remote().is_some_and(|it| folder_name(&it) == Some(folder) && it.start < loss.offsets.end.0);
             let Some(id) = jobs.iter().find(is_hit).map(|it| it.partition.id()) else { return false };
-            if matches!(loss.lack, Lack::Answer | Lack::List) {
+            if matches!(loss.lack, MissingPart::Answer | MissingPart::List) {
                 return true;
             }
 
@@ -70,6 +71,8 @@ impl Tiers {
         };
     }
 
+    /// Describes a failure of the bucket, and estimates when the first disk will be full. `before` is the last round's, if it failed
+    /// too.
     async fn failure(&self, reason: String, before: Option<&Failure>) -> Failure {
         let replicas = self.replicas.clone();
         let free = move || {
@@ -79,14 +82,17 @@ impl Tiers {
         };
         let free = self.replicas.cold_reads.run(free).await.unwrap_or_default();
         let now = self.node().env.clock.monotonic();
-        let began = before.map_or_else(|| (now, free.clone()), |it| it.began.clone());
-        let seconds = now.saturating_sub(began.0).as_secs_f64();
+        let began_at = before.map_or(now, |it| it.began_at);
+        let free_at_first = before.map_or(&free, |it| &it.free_at_first).clone();
+
+        let seconds = now.saturating_sub(began_at).as_secs_f64();
         let reserve = self.node().config().log_dir_reserve_bytes.unwrap_or(0);
         let lasts = |(then, free): (&u64, &u64)| {
             let used = then.checked_sub(*free).filter(|it| *it > 0)?;
             Duration::try_from_secs_f64(seconds * free.saturating_sub(reserve) as f64 / used as f64)
                 .ok()
         };
-        Failure { reason, disks_last: began.1.iter().zip(&free).filter_map(lasts).min(), began }
+        let disks_last = free_at_first.iter().zip(&free).filter_map(lasts).min();
+        Failure { reason, disks_last, began_at, free_at_first }
     }
 }

@@ -1,4 +1,4 @@
-//! The controller's node deletes the objects that the metadata has given up.
+//! The controller's node deletes the objects that the metadata no longer needs.
 //!
 //! The clone of a cluster has the same folder, and cannot know that it is a clone. So a cluster first announces a deletion in the
 //! bucket, and carries it out after `remote.storage.delete.grace.ms`. A cluster that needs any of those objects removes the
@@ -21,15 +21,15 @@ const KIND: seal::Kind = *b"WLD1";
 const ENDING: &str = ".deletion";
 const BYTES_MAX: u64 = 64 << 20;
 const ANNOUNCEMENTS_MAX: usize = 1_000;
-/// A cluster makes at most so many announcements in one period of grace.
+/// A cluster makes at most this many announcements in one grace period.
 const ANNOUNCEMENTS_PER_GRACE: i64 = 16;
-/// Health names a disagreement for so many rounds. A running clone renews it sooner.
+/// Health reports a disagreement with a clone for this many rounds. A running clone renews it sooner.
 const SHARED_ROUNDS: u32 = 10;
 /// A larger step of the wall clock would shorten the grace, so the wait begins again.
 const CLOCK_STEP_MAX_MS: i64 = 60_000;
 /// The most heartbeats in one listing.
 const HEARTBEATS_MAX: usize = 10_000;
-/// A discarded folder has to stay empty for so long, because a leader's last uploads can land late.
+/// A discarded folder has to stay empty for this long, because a leader's last uploads can land late.
 const LATE_WRITES: Duration = Duration::from_secs(600);
 /// The most objects of one discarded folder in a round.
 const DISCARDED_AT_ONCE: usize = 10_000;
@@ -41,10 +41,10 @@ struct Announcement {
     garbage: Garbage,
 }
 
-/// What spares later rounds some work. A new controller needs none of it.
+/// What the deletions remember between rounds, to save work. A new controller needs none of it.
 #[derive(Default)]
 struct Sweeper {
-    /// By the names of their objects.
+    /// The known announcements, by the names of their objects.
     announced: BTreeMap<String, Announcement>,
     deleted: Garbage,
     /// Since when each discarded folder is known to be empty.
@@ -63,7 +63,7 @@ impl Sweeper {
         let before = self.clock_offset_ms.get_or_insert(offset_ms);
 
         let has_stepped = offset_ms - *before > CLOCK_STEP_MAX_MS;
-        // A step counts until its announcements are withdrawn.
+        // After a step, the old offset is retained, so that the step is reported again until the announcements are withdrawn.
         if !has_stepped {
             *before = offset_ms;
         }
@@ -91,13 +91,16 @@ impl Tiers {
         }
     }
 
-    /// Until the upgrade is finished, the older nodes of this cluster write heartbeats, and delete by themselves.
+    /// Whether this node may delete objects: it is the controller of an upgraded cluster that may write to the bucket. Until the
+    /// upgrade is finished, the older nodes of this cluster write heartbeats, and delete by themselves.
     fn may_sweep(&self) -> bool {
         let node = self.node();
         let is_controller = node.quorum_status().leader == Some(node.id) && !node.is_cut_off();
         is_controller && self.may_write() && node.image().knows(Level::STREAMS)
     }
 
+    /// One round of deletions: withdraws disputed announcements, carries out those whose grace period is over, and announces new
+    /// garbage.
     async fn sweep(&self, bucket: &Bucket, sweeper: &mut Sweeper) -> Result<(), RoundError> {
         let Some(cluster) = self.cluster_folder(bucket, false).await? else { return Ok(()) };
         let mut names = bucket.list(&format!("{cluster}/deletions"), ANNOUNCEMENTS_MAX).await?;
@@ -110,7 +113,7 @@ impl Tiers {
         // An announcement counts from the round after it was read. By then, a new controller has applied all that its author had.
         let listed = BTreeSet::from_iter(names.clone());
         names.retain(|it| !sweeper.announced.contains_key(it));
-        self.object(bucket, cluster, sweeper, &listed).await?;
+        self.withdraw_disputed(bucket, cluster, sweeper, &listed).await?;
         let deleted = self.delete_due(bucket, cluster, sweeper).await;
 
         for name in names {
@@ -119,20 +122,21 @@ impl Tiers {
         self.announce(bucket, cluster, sweeper).await.and(deleted)
     }
 
-    /// The announcements up to this time have had their grace.
+    /// The wall time up to which announcements have had their grace period.
     fn due_ms(&self, sweeper: &Sweeper) -> i64 {
         sweeper.now_ms.saturating_sub(self.node().config().remote.delete_grace_ms)
     }
 
-    /// Removes the announcements of objects that a cluster needs, and forgets those that another one has removed.
-    async fn object(
+    /// Deletes the announcements of objects that this cluster or an older clone needs, and forgets those that another cluster has
+    /// deleted. `listed` has the names of the announcements in the bucket.
+    async fn withdraw_disputed(
         &self,
         bucket: &Bucket,
         cluster: Uuid,
         sweeper: &mut Sweeper,
         listed: &BTreeSet<String>,
     ) -> Result<(), RoundError> {
-        // Another controller may have carried these out.
+        // A due announcement that is gone is no dispute, because another controller may have carried it out.
         let due_ms = self.due_ms(sweeper);
         sweeper.announced.retain(|name, it| listed.contains(name) || it.time_ms > due_ms);
 
@@ -158,6 +162,7 @@ impl Tiers {
         Ok(bucket.delete(&void).await?)
     }
 
+    /// Stores an announcement of the garbage that is neither announced nor deleted yet, unless the last announcement is recent.
     async fn announce(
         &self,
         bucket: &Bucket,
@@ -187,16 +192,16 @@ impl Tiers {
             return Ok(());
         }
 
-        // A running cluster of release 0.4.0 writes them again.
+        // Delete the old heartbeats. A cluster of release 0.4.0 that still runs writes them again, and so objects.
         bucket.delete(&heartbeats(bucket, cluster).await?).await?;
 
         let content = postcard::to_stdvec(&garbage)
-            .map_err(|error| RoundError::Passing(error.to_string()))?;
+            .map_err(|error| RoundError::Transient(error.to_string()))?;
         let (content, crc) = seal::seal(content, KIND);
         let name = format!("{cluster}/deletions/{time_ms}-{crc}{ENDING}");
         match bucket.put_verified(&name, content).await {
             Ok(()) => drop(sweeper.announced.insert(name, Announcement { time_ms, garbage })),
-            // This is the way to get room in a full bucket.
+            // Without a grace period, delete even though the announcement failed. That lets an operator free space in a full bucket.
             Err(_) if grace_ms == 0 => drop(self.delete(bucket, cluster, sweeper, garbage).await?),
             Err(error) => {
                 let advice = "if the bucket is full, remote.storage.delete.grace.ms=0 frees room";
@@ -206,6 +211,7 @@ impl Tiers {
         Ok(())
     }
 
+    /// Carries out the announcements whose grace period is over, and removes each one that is complete. Returns the first failure.
     async fn delete_due(
         &self,
         bucket: &Bucket,
@@ -233,7 +239,7 @@ impl Tiers {
         outcome
     }
 
-    /// Returns whether all of it is gone. A folder that refuses holds up no other.
+    /// Deletes the objects of `garbage`, and returns whether all of them are gone. A failure in one folder does not hold up the others.
     #[env::boxed]
     async fn delete(
         &self,
@@ -242,7 +248,7 @@ impl Tiers {
         sweeper: &mut Sweeper,
         mut garbage: Garbage,
     ) -> Result<bool, RoundError> {
-        // The announcement may be a clone's, so only what this cluster has given up too may go.
+        // The announcement may be a clone's, so only what this cluster no longer needs either is deleted.
         let image = self.node().image();
         garbage.subtract(&sweeper.deleted);
         garbage.partitions.retain(|(generation, _), _| {
@@ -275,6 +281,7 @@ impl Tiers {
                 }
             }
         }
+
         for generation in garbage.generations {
             if let Err(round_error) = self.discard(bucket, cluster, sweeper, generation).await {
                 self.cluster_folder(bucket, false).await?;
@@ -284,7 +291,8 @@ impl Tiers {
         outcome.map(|()| is_all)
     }
 
-    /// Empties the folder of a deleted topic.
+    /// Deletes some objects in the folder of a deleted topic. Once the folder has stayed empty for `LATE_WRITES`, the metadata forgets
+    /// it.
     async fn discard(
         &self,
         bucket: &Bucket,
@@ -303,7 +311,9 @@ impl Tiers {
         sweeper.empty_since.remove(&generation);
         match (names.is_empty(), waited) {
             (true, Some(_)) => {
-                submit(self.node(), Tier::Forget(generation)).await.map_err(RoundError::Passing)?;
+                submit(self.node(), Tier::Forget(generation))
+                    .await
+                    .map_err(RoundError::Transient)?;
             }
             (true, None) => drop(sweeper.empty_since.insert(generation, now)),
             (false, _) => {}
@@ -317,7 +327,7 @@ async fn heartbeats(bucket: &Bucket, cluster: Uuid) -> Result<Vec<String>, Bucke
     bucket.list(&format!("{cluster}/heartbeats"), HEARTBEATS_MAX).await
 }
 
-/// `None` if it is gone, or is no announcement. Then no cluster acts on it.
+/// Reads the announcement `name`. `None` if it is gone, damaged or no announcement; no cluster acts on it then.
 async fn read(bucket: &Bucket, name: &str) -> Result<Option<Announcement>, BucketError> {
     let stem = name.rsplit('/').next().and_then(|it| it.strip_suffix(ENDING));
     let Some(time_ms) = stem.and_then(|it| it.split('-').next()?.parse().ok()) else {

@@ -1,4 +1,4 @@
-//! Uploads a partition's records from the exact end of its part in the bucket, wherever this replica's segments end.
+//! Uploads a partition's records from the exact offset at which the bucket's records end, wherever this replica's segments end.
 //!
 //! The order is: objects, manifest, metadata. After a crash between them, the next leader stores the same records again.
 
@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use archive::{Draft, Entry, Folder, Lack, Manifest};
+use archive::{Draft, Entry, Folder, Manifest, MissingPart};
 use bucket::BucketError;
 use bytes::Bytes;
 use log::{Log, Wait};
@@ -19,15 +19,15 @@ use super::{Job, RoundError, Tiers, folder_name};
 
 /// Objects in one commit. Other partitions get their turn after that.
 const OBJECTS_PER_COMMIT: usize = 32;
-/// The newest of [`Remote::cuts`] that are kept.
+/// How many of the newest [`Remote::cuts`] are retained.
 const CUTS_MAX: usize = 64;
 /// The least pause between two listings for a hole in a manifest.
 const LISTING_PAUSE: Duration = Duration::from_secs(10);
-/// Health names uploads that wait for a replica once so much has piled up.
+/// Health reports uploads that wait for a replica once this many bytes have piled up.
 const HELD_BYTES_MAX: u64 = 1 << 30;
 
-/// What the manifest and the metadata note of an object.
-struct Packed {
+/// What the manifest and the metadata record about an uploaded object.
+struct PackedObject {
     entry: Entry,
     epochs: Vec<(LeaderEpoch, Offset)>,
     /// Its transactional producers, each with the transaction that goes on after it.
@@ -35,7 +35,8 @@ struct Packed {
 }
 
 impl Tiers {
-    /// Finds out what waits. It opens no log that had nothing waiting and has not changed since.
+    /// Measures which records of a partition wait for their upload, into the job's backlog. It opens no log that had nothing waiting
+    /// and has not changed since.
     pub(super) async fn measure(&self, job: &mut Job) -> Result<(), RoundError> {
         let uploaded = job.partition.remote().map(|it| it.end);
         let known = std::mem::take(&mut job.notes.backlog);
@@ -56,7 +57,8 @@ impl Tiers {
 
             // The active segment counts too once the local retention has passed it.
             let closed = log.active_segment().max(log.expired(stable)?.0);
-            // No schedule finds a record that waits only in the bucket, as it could after a recovery.
+            // Delayed records that still wait are not uploaded. After a recovery they could be only in the bucket, where no schedule
+            // finds them.
             let limit = if partition.delays_delivery() {
                 stable.min(observer.retention_limit(partition, log)?)
             } else {
@@ -100,11 +102,11 @@ impl Tiers {
         let lack = known.as_deref().and_then(|it| self.take_lack(it));
         let now = self.node().env.clock.monotonic();
         match known.as_deref() {
-            Some(known) if lack == Some(Lack::List) || known.end < local_start => {
+            Some(known) if lack == Some(MissingPart::List) || known.end < local_start => {
                 self.rebuild(job, folder, Some(known), 0).await
             }
-            // Somebody may have put the object back.
-            Some(known) if lack == Some(Lack::Entry) && now >= job.notes.next_listing => {
+            // The manifest has a hole. Rebuild it now and then, because somebody may have put the object back.
+            Some(known) if lack == Some(MissingPart::Entry) && now >= job.notes.next_listing => {
                 let outcome = self.rebuild(job, folder, Some(known), known.bytes + 1).await;
                 let end = self.node().env.clock.monotonic();
                 job.notes.next_listing = end + LISTING_PAUSE.max(end.saturating_sub(now) * 20);
@@ -123,7 +125,7 @@ impl Tiers {
     ) -> Result<(), RoundError> {
         if let Some(known) = job.partition.remote()
             && let Some(name) = &known.manifest
-            && self.take_lack(&known) == Some(Lack::List)
+            && self.take_lack(&known) == Some(MissingPart::List)
         {
             folder.remember(
                 name,
@@ -133,8 +135,9 @@ impl Tiers {
         Ok(())
     }
 
-    /// What readers have missed of a partition. The caller has to rebuild a missing manifest.
-    fn take_lack(&self, known: &Remote) -> Option<Lack> {
+    /// What readers have found missing of a partition's current manifest or its objects. The loss of a manifest is reported only once,
+    /// so the caller has to rebuild it.
+    fn take_lack(&self, known: &Remote) -> Option<MissingPart> {
         let mut lack = None;
         self.replicas.downloads.review_losses(|name, loss| {
             if folder_name(known) != Some(name) {
@@ -143,12 +146,12 @@ impl Tiers {
             // A slow reader may have asked for a manifest that a newer one has replaced.
             let is_current = Some(&loss.manifest) == known.manifest.as_ref();
             lack = is_current.then_some(loss.lack);
-            loss.lack != Lack::List
+            loss.lack != MissingPart::List
         });
         lack
     }
 
-    /// A manifest up to `end`, from the names of the objects.
+    /// Builds a manifest up to the offset `end` from the names of the objects in the bucket.
     async fn list_objects(
         &self,
         folder: &Folder,
@@ -165,7 +168,8 @@ impl Tiers {
         folder.rebuild(offsets, now_ms).await
     }
 
-    /// Keeps the present manifest if the objects have less than `bytes_min`.
+    /// Rebuilds the manifest from the names of the objects, and commits it. Changes nothing if the objects have less than `bytes_min`
+    /// in all.
     #[env::boxed]
     async fn rebuild(
         &self,
@@ -174,7 +178,7 @@ impl Tiers {
         known: Option<&Remote>,
         bytes_min: u64,
     ) -> Result<(), RoundError> {
-        // Only this much is sure to be the history of this replica.
+        // Only the objects up to this offset are sure to belong to the history of this replica.
         let end = job.partition.local_start().0.max(known.map_or(0, |it| it.end));
         let mut manifest = self.list_objects(folder, known, end).await?;
         if folder.size_from(&manifest, i64::MIN).await? < bytes_min {
@@ -211,6 +215,7 @@ impl Tiers {
             Some(manifest) => (*manifest).clone(),
             None => Manifest::default(),
         };
+
         let rank = rank(job, folder, &next).await?;
         let (stored, outcome) = self.store(job, folder, offsets.clone(), rank).await;
         let count = stored.len();
@@ -220,7 +225,7 @@ impl Tiers {
             .and_then(|it| it.partition(job.led.partition))
             .map(|it| &it.safety);
 
-        for Packed { entry, epochs, transactions } in stored {
+        for PackedObject { entry, epochs, transactions } in stored {
             for (producer, crossing) in transactions {
                 next.crossing.retain(|it| it.producer != producer);
                 next.crossing.extend(crossing);
@@ -247,7 +252,7 @@ impl Tiers {
         outcome.map(|()| has_more)
     }
 
-    /// The manifest of a part. If it is lost, it is rebuilt for the next round.
+    /// Reads the manifest of `known`; `None` if it has none. If the manifest is lost, rebuilds it for the next round, and fails.
     pub(super) async fn manifest(
         &self,
         job: &Job,
@@ -260,14 +265,14 @@ impl Tiers {
         };
         let reading = async {
             let manifest = folder.manifest(name).await?;
-            // Each commit needs the first page.
+            // Check that the first page is readable too, because each commit needs it.
             folder.find(&manifest, start, i64::MIN).await.map(|_| manifest)
         };
         match reading.await {
             Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => self
                 .rebuild(job, folder, known, 0)
                 .await
-                .and(Err(RoundError::Passing(error.to_string()))),
+                .and(Err(RoundError::Transient(error.to_string()))),
             outcome => Ok(Some(outcome?)),
         }
     }
@@ -288,13 +293,13 @@ impl Tiers {
             folder.find(manifest, next.start, i64::MIN).await?.map(|it| (it.newest_ms(), it.bytes));
         let bytes = folder.size_from(manifest, next.start).await?;
 
-        // A lost object may have the latest time. A search for that has to meet the hole.
+        // If the last object is lost, it may have had the latest timestamp. Retain that, so that a search for it reaches the hole.
         let is_whole = next.end == next.start
             || folder.find(manifest, next.end - 1, i64::MIN).await?.is_some();
         let max_timestamp =
             manifest.max_timestamp().max(if is_whole { -1 } else { next.max_timestamp });
 
-        // A directory that was unmounted meanwhile has taken the objects too.
+        // Check the marker again: if the bucket is a directory that was unmounted meanwhile, the objects went to the wrong place.
         if let Some(bucket) = self.replicas.downloads.bucket() {
             self.cluster_folder(bucket, false).await?;
         }
@@ -307,20 +312,21 @@ impl Tiers {
         .await
     }
 
-    /// Stores objects side by side. Returns those before the first failure.
+    /// Packs `offsets` into objects and uploads them concurrently, at the configured rate. Returns the objects before the first
+    /// failure, and that failure.
     async fn store(
         &self,
         job: &Job,
         folder: &Folder,
         mut offsets: Range<Offset>,
         epoch: LeaderEpoch,
-    ) -> (Vec<Packed>, Result<(), RoundError>) {
+    ) -> (Vec<PackedObject>, Result<(), RoundError>) {
         let env = &self.node().env;
         let mut uploads = Vec::new();
         let mut outcome = Ok(());
         let has_failed = Arc::new(AtomicBool::new(false));
         while !offsets.is_empty() && uploads.len() < OBJECTS_PER_COMMIT {
-            let place = self.uploads.clone().acquire_owned().await;
+            let permit = self.uploads.clone().acquire_owned().await;
             if has_failed.load(Ordering::Relaxed) {
                 break;
             }
@@ -348,10 +354,11 @@ impl Tiers {
                 now,
             );
             let pause = pause.max(self.charge(entry.bytes, now));
+
             let folder = folder.clone();
             let has_failed = has_failed.clone();
             uploads.push(env::spawn(async move {
-                let _place = place;
+                let _permit = permit;
                 let outcome = folder.put(&packed.entry, content).await;
                 has_failed.fetch_or(outcome.is_err(), Ordering::Relaxed);
                 outcome.map(|()| packed)
@@ -364,13 +371,13 @@ impl Tiers {
             match upload.await {
                 Ok(Ok(done)) => stored.push(done),
                 Ok(Err(error)) => return (stored, Err(error.into())),
-                Err(error) => return (stored, Err(RoundError::Passing(error.to_string()))),
+                Err(error) => return (stored, Err(RoundError::Transient(error.to_string()))),
             }
         }
         (stored, outcome)
     }
 
-    /// The pause that keeps the uploads of all partitions at their rate.
+    /// Counts an upload of `bytes` against the rate of all partitions, and returns the pause that keeps them at that rate.
     fn charge(&self, bytes: u64, now: Duration) -> Duration {
         let rate = self.node().config().remote.upload_rate;
         let mut paid_until = self.paid_until.lock();
@@ -380,13 +387,13 @@ impl Tiers {
     }
 }
 
-/// The epoch in the names of this leader's objects, of which a rebuild prefers the highest. A data directory that has gone back in
-/// time uses its epochs again, and has to outrank the uploads that it has forgotten.
+/// The epoch to put in the names of this leader's objects. A rebuild prefers the objects with the highest epoch. A data directory that
+/// was rolled back uses its leader epochs again, so this has to be higher than that of the uploads which it has forgotten.
 async fn rank(job: &mut Job, folder: &Folder, known: &Remote) -> Result<LeaderEpoch, RoundError> {
     if job.notes.rank.is_none() {
         let found = folder.newest_from(known.revision).await?;
         // The next revision may be that of a leader which has died before its commit.
-        if found.iter().any(|it| it.1 > known.revision + 1) {
+        if found.iter().any(|(_, revision, _)| *revision > known.revision + 1) {
             let id = job.partition.id();
             tracing::warn!(topic = %id.topic, partition = id.index, "the bucket has uploads that the cluster has forgotten, as after a rollback; new records take their offsets");
         }
@@ -404,7 +411,7 @@ fn pack(
     offsets: Range<Offset>,
     epoch: LeaderEpoch,
     now_ms: i64,
-) -> Result<Option<(Packed, Bytes)>, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<Option<(PackedObject, Bytes)>, Box<dyn std::error::Error + Send + Sync>> {
     if log.doubts_transactions() {
         return Err("damaged records may have ended a transaction".into());
     }
@@ -414,7 +421,7 @@ fn pack(
         let rest = draft.offsets().end..offsets.end;
         let is_first = draft.offsets().is_empty();
         let slice = match log.try_read(rest, (draft.room(), is_first), Wait::ForDisk, true) {
-            // The records before the damage get their object.
+            // After a read error, the records before it still get their object.
             Err(_) if !is_first => None,
             slice => slice?,
         };
@@ -444,5 +451,5 @@ fn pack(
         (id.0, open.map(|epoch| Crossing { producer: id.0, epoch: epoch.0, is_committed }))
     }));
     let (entry, content) = draft.finish(&aborted, epoch, now_ms);
-    Ok(Some((Packed { entry, epochs, transactions }, content)))
+    Ok(Some((PackedObject { entry, epochs, transactions }, content)))
 }
