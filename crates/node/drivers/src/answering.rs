@@ -4,22 +4,22 @@ use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::asking::{DriverQuestion, Epoch, Open, Place};
+use crate::asking::{DriverQuestion, Epoch, OpenTransaction, TopicPartition};
 use crate::drivers::Drivers;
 use crate::positions::ends_of_led_epochs;
 use crate::queues::Census;
 
-/// An answer. Only its content travels.
+/// The answer to a [`DriverQuestion`]. Only its content is serialized, without the name of the variant.
 #[derive(Debug, Serialize)]
 #[serde(untagged)]
 enum Answer {
     Nothing,
     Whether(bool),
-    Counts(Vec<(Place, Census)>),
+    Counts(Vec<(TopicPartition, Census)>),
     Waiting(Vec<(Arc<str>, i32, i64)>),
     Ends(Vec<(Epoch, i64)>),
-    Transactions(Vec<(i64, Place)>),
-    Open(Vec<Option<Open>>),
+    Transactions(Vec<(i64, TopicPartition)>),
+    Open(Vec<Option<OpenTransaction>>),
 }
 
 impl Drivers {

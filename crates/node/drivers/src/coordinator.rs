@@ -53,18 +53,18 @@ pub struct Coordinator<M: Machine> {
     sooner: Notify,
     /// Notified when the leadership has changed.
     led: Notify,
-    tasks: mpsc::UnboundedSender<Due<M::Task>>,
+    tasks: mpsc::UnboundedSender<DueTask<M::Task>>,
 }
 
 /// A task of a machine.
 #[derive(Debug)]
-pub struct Due<T> {
+pub struct DueTask<T> {
     /// The partition of the machine.
     pub shard: i32,
     /// The leader epoch in which this broker coordinates the shard.
     pub epoch: LeaderEpoch,
-    /// The task begins once everything below this offset of the partition is acknowledged. If that never
-    /// happens, another shard gives it again.
+    /// The task begins once everything below this offset of the partition is acknowledged. If that never happens, the shard that
+    /// replays the partition next issues the task again.
     pub after: Offset,
     /// What has to be done.
     pub task: T,
@@ -118,7 +118,7 @@ impl<M: Machine> Coordinator<M> {
         config: M::Config,
         commit_timeout: Duration,
         quorum: Quorum,
-        tasks: mpsc::UnboundedSender<Due<M::Task>>,
+        tasks: mpsc::UnboundedSender<DueTask<M::Task>>,
     ) -> Coordinator<M> {
         Coordinator {
             env,
@@ -159,15 +159,15 @@ impl<M: Machine> Coordinator<M> {
         self.shards.read().values().cloned().collect()
     }
 
-    /// Returns once this broker coordinates a shard. For one task.
+    /// Returns once this broker coordinates a shard. Only one task may wait here.
     pub async fn until_leading(&self) {
         while self.shards.read().is_empty() {
             self.led.notified().await;
         }
     }
 
-    /// Takes over the partitions that this broker leads now, and gives up the others. A partition that is
-    /// led in a new epoch is replayed again: another broker may have written to it.
+    /// Loads a shard for each of `partitions` that this broker now leads, and drops the shards of the others. A partition that is led
+    /// in a new epoch is replayed again: another broker may have written to it.
     pub(crate) fn follow_leadership(
         self: &Arc<Self>,
         partitions: &[Arc<Partition>],
@@ -211,6 +211,7 @@ impl<M: Machine> Coordinator<M> {
         shards.values().for_each(|shard| shard.resign());
     }
 
+    /// Replays the shard's partition into a new machine on a blocking thread. If the disk is full, marks the shard for a later attempt.
     fn load(self: &Arc<Self>, shard: Arc<Shard<M>>) {
         let coordinator = self.clone();
         self.env.supervisor.spawn_blocking(move || {
@@ -263,7 +264,7 @@ impl<M: Machine> Coordinator<M> {
             return M::refuse(&request, Unavailable::NotCoordinator);
         }
 
-        // After a refused append, the whole shard has to be replayed.
+        // Refuse early what the log would refuse, because the whole shard has to be replayed after a refused append.
         if M::may_write(&request)
             && (shard.partition.lacks_replicas() || !M::has_room(&shard.partition, Some(&request)))
         {
@@ -283,10 +284,7 @@ impl<M: Machine> Coordinator<M> {
             state.token_next += 1;
             let resigned = state.resigned;
             let Some(machine) = state.machine.as_mut() else {
-                let why = match resigned {
-                    true => Unavailable::NotCoordinator,
-                    false => Unavailable::Loading,
-                };
+                let why = if resigned { Unavailable::NotCoordinator } else { Unavailable::Loading };
                 return M::refuse(&request, why);
             };
 
@@ -354,13 +352,14 @@ impl<M: Machine> Coordinator<M> {
         Some(appended)
     }
 
-    /// Appends the records and releases the replies. Returns the reply to `own`, or a receiver for it.
+    /// Appends the records of a step, sends its tasks, and releases the replies to parked requests. Returns the reply to the request
+    /// `current`, or a receiver for that reply if the machine has parked the request.
     fn carry_out(
         &self,
         shard: &Arc<Shard<M>>,
         state: &mut State<M>,
         mut step: Step<M>,
-        own: Option<Token>,
+        current: Option<Token>,
         verification: Option<Verification>,
     ) -> Result<Answer<M::Reply>, oneshot::Receiver<Answer<M::Reply>>> {
         let visible_at = if step.records.is_empty() {
@@ -389,11 +388,11 @@ impl<M: Machine> Coordinator<M> {
             let epoch = shard.epoch;
             let shard = shard.partition.id().index;
             // Fails if the broker is stopping.
-            let _ = self.tasks.send(Due { shard, epoch, after: visible_at, task });
+            let _ = self.tasks.send(DueTask { shard, epoch, after: visible_at, task });
         }
 
-        let own_reply = own.and_then(|own| {
-            let at = step.replies.iter().position(|(token, _)| *token == own)?;
+        let current_reply = current.and_then(|current| {
+            let at = step.replies.iter().position(|(token, _)| *token == current)?;
             Some(step.replies.swap_remove(at).1)
         });
         state.release(step.replies, visible_at);
@@ -404,18 +403,19 @@ impl<M: Machine> Coordinator<M> {
         }
 
         state.deadline = deadline;
-        match (own_reply, own) {
+        match (current_reply, current) {
             (Some(reply), _) => Ok((reply, visible_at)),
-            (None, own) => {
+            (None, current) => {
                 let (sender, receiver) = oneshot::channel();
-                if let Some(own) = own {
-                    state.parked.insert(own, sender);
+                if let Some(current) = current {
+                    state.parked.insert(current, sender);
                 }
                 Err(receiver)
             }
         }
     }
 
+    /// Appends the records of one step to the shard's partition. Returns the high watermark at which they are acknowledged.
     fn append(
         &self,
         shard: &Shard<M>,
@@ -424,7 +424,7 @@ impl<M: Machine> Coordinator<M> {
         verification: Option<Verification>,
     ) -> Result<Offset, String> {
         let (_, wall) = self.now();
-        // What only removes is taken on a full disk as well.
+        // Records that are all tombstones are accepted on a full disk as well.
         let is_removal = records.iter().all(|record| record.value.is_none());
         let origin = match verification.filter(|_| transaction.is_some()) {
             Some(verification) => Origin::TransactionOffsets(verification),
@@ -486,7 +486,7 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
-    /// Loads partitions for which the disk had no room. To be called every second or so while one is full.
+    /// Retries the loads that failed because the disk was full. To be called every second or so while a disk is full.
     pub(crate) fn retry_loads(&self) {
         self.sooner.notify_one();
     }
@@ -500,6 +500,7 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
+    /// Runs the timers of each shard whose deadline has passed. Postpones those of a shard whose partition has no room.
     fn tick(&self, now: Duration) {
         for shard in self.shards() {
             let mut state = shard.state.lock();
@@ -522,6 +523,7 @@ impl<M: Machine> Coordinator<M> {
         }
     }
 
+    /// Returns the monotonic and the wall time, after telling the machine how uncertain the wall time is.
     fn now_for(&self, machine: &mut M) -> (Duration, Timestamp) {
         machine.doubt_time(self.quorum.time_doubt_ms());
         self.now()
@@ -543,21 +545,21 @@ impl<M: Machine> Shard<M> {
         self.epoch
     }
 
-    /// Looks at the machine, unless it is being replayed.
+    /// Calls `look` with the machine, unless the shard is being replayed.
     pub fn look(&self, look: impl FnOnce(&M)) {
         if let Some(machine) = &self.state.lock().machine {
             look(machine);
         }
     }
 
-    /// May open the log.
+    /// Whether this broker still leads the partition in the shard's epoch, and its log is not closed. May open the log.
     fn is_still_led(&self) -> bool {
         self.partition.is_leader()
             && self.partition.leader_epoch() == self.epoch
             && !matches!(self.partition.log(), Err(log::LogError::Closed))
     }
 
-    /// Sends everyone to the new coordinator.
+    /// Drops the machine, and answers its parked requests with `NotCoordinator`, so that clients look for the new coordinator.
     fn resign(&self) {
         let mut state = self.state.lock();
         state.resigned = true;
@@ -569,6 +571,7 @@ impl<M: Machine> Shard<M> {
 }
 
 impl<M: Machine> State<M> {
+    /// Sends each reply to its parked request, with the high watermark that the request has to wait for.
     fn release(&mut self, replies: Vec<(Token, M::Reply)>, visible_at: Offset) {
         for (token, reply) in replies {
             if let Some(parked) = self.parked.remove(&token) {

@@ -15,4 +15,4 @@ mod walk;
 
 pub use self::lanes::Delays;
 pub use self::refusal::PendingRefusal;
-pub use self::schedule::Waiting;
+pub use self::schedule::DelayedBacklog;

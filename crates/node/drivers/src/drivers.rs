@@ -42,18 +42,18 @@ pub struct Drivers {
     /// How far MQTT has searched its topics for retained messages.
     pub retained: crate::retained::RetainedScans,
     /// The coordinator of each internal topic.
-    coordinators: RwLock<Vec<Arc<dyn Registered>>>,
+    coordinators: RwLock<Vec<Arc<dyn AnyCoordinator>>>,
 }
 
 /// A [`Coordinator`] of any machine.
-trait Registered: Any + Send + Sync {
+trait AnyCoordinator: Any + Send + Sync {
     fn runs_on(&self, topic: &Topic) -> bool;
     fn follow(self: Arc<Self>, topic: &Topic);
     fn resign(&self);
     fn retry_loads(&self);
 }
 
-impl<M: Machine> Registered for Coordinator<M> {
+impl<M: Machine> AnyCoordinator for Coordinator<M> {
     fn runs_on(&self, topic: &Topic) -> bool {
         *topic.name == *M::TOPIC && (topic.internal || !M::MAY_BE_ORDINARY)
     }
@@ -82,8 +82,8 @@ impl Drivers {
         let delays = Arc::new(Delays::new(replicas.clone(), drops.clone()));
         let queues = Arc::new(Queues::new(replicas.clone(), groups.clone(), delays.clone()));
         let leases = Arc::new(Leases::new(queues.clone()));
-        let coordinators = RwLock::<Vec<Arc<dyn Registered>>>::new(vec![
-            groups.0.clone(),
+        let coordinators = RwLock::<Vec<Arc<dyn AnyCoordinator>>>::new(vec![
+            groups.coordinator.clone(),
             transactions.coordinator.clone(),
             queues.coordinator.clone(),
         ]);
@@ -103,7 +103,7 @@ impl Drivers {
 
     /// Makes a coordinator follow the leadership of its topic from now on. The caller runs [`Coordinator::keep_time`].
     pub fn register<M: Machine>(&self, coordinator: &Arc<Coordinator<M>>) {
-        // The lock keeps a newer change from being followed first.
+        // Holding the lock keeps a newer change of leadership from being applied before this one.
         let mut all = self.coordinators.write();
         all.push(coordinator.clone());
         if let Ok(topic) = self.replicas.topic(TopicRef::Name(M::TOPIC))
@@ -115,14 +115,14 @@ impl Drivers {
 
     /// Calls `look` with each machine of one kind that is loaded.
     pub fn look<M: Machine>(&self, mut look: impl FnMut(&M)) {
-        let of_kind = |it: &Arc<dyn Registered>| {
+        let of_kind = |it: &Arc<dyn AnyCoordinator>| {
             (&**it as &dyn Any).downcast_ref().map(Coordinator::<M>::shards)
         };
         let shards = self.coordinators.read().iter().find_map(of_kind);
         shards.iter().flatten().for_each(|it| it.look(&mut look));
     }
 
-    fn coordinator_of(&self, topic: &Topic) -> Option<Arc<dyn Registered>> {
+    fn coordinator_of(&self, topic: &Topic) -> Option<Arc<dyn AnyCoordinator>> {
         self.coordinators.read().iter().find(|it| it.runs_on(topic)).cloned()
     }
 
@@ -136,9 +136,12 @@ impl Drivers {
         let delays = self.delays.clone();
         let epoch = partition.leader_epoch();
         // In a later epoch, the offsets may be those of other records.
-        let trim = move || match partition.leader_epoch() == epoch {
-            true => delays.trim(&partition, end.min(partition.high_watermark())),
-            false => Ok(false),
+        let trim = move || {
+            if partition.leader_epoch() == epoch {
+                delays.trim(&partition, end.min(partition.high_watermark()))
+            } else {
+                Ok(false)
+            }
         };
         env::spawn(async move {
             let mut failures = 0;
@@ -157,14 +160,14 @@ impl Drivers {
         });
     }
 
-    /// The last leader epoch in which a partition may have lost its end; zero if there was none.
+    /// The last leader epoch in which a partition may have lost the end of its log; zero if there was none.
     #[must_use]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
         last_loss(&self.replicas.node.image(), topic, partition)
     }
 
-    /// Where an earlier leader epoch of a partition ended. `None` if its leader does not say. While a node of an older release
-    /// runs, nobody is asked, and the answer is the largest offset.
+    /// The offset at which an earlier leader epoch of a partition ended. `None` if its leader does not answer. While a node of an older
+    /// release runs, nobody is asked, and the result is the largest offset.
     #[env::boxed]
     pub async fn end_of_epoch(&self, topic: TopicId, partition: i32, epoch: i32) -> Option<Offset> {
         if !may_ask(&self.replicas.node.image()) {
@@ -173,9 +176,9 @@ impl Drivers {
         ends_of_epochs(&self.replicas, &[(topic, partition, epoch)]).await.into_values().next()
     }
 
-    /// Starts their timers and their work in the background.
+    /// Starts the timers and the background tasks of all drivers.
     pub fn spawn(&self, tasks: &mut JoinSet<()>) {
-        tasks.spawn(self.groups.0.clone().keep_time());
+        tasks.spawn(self.groups.coordinator.clone().keep_time());
         tasks.spawn(self.transactions.coordinator.clone().keep_time());
         tasks.spawn(self.transactions.clone().end_transactions());
         tasks.spawn(self.transactions.clone().abort_forgotten());
@@ -189,7 +192,7 @@ impl Observer for Drivers {
     fn follow(&self, topic: &Topic) {
         match self.coordinator_of(topic) {
             Some(coordinator) => coordinator.follow(topic),
-            // Its coordinator is not registered yet.
+            // The coordinator of this internal topic is not registered yet.
             None if topic.internal && InternalTopic::named(&topic.name).is_some() => {}
             None => self.delays.follow_leadership(topic),
         }
@@ -220,7 +223,7 @@ impl Observer for Drivers {
 }
 
 // As a supertrait, `Debug` would put the formatting of every part into the binary.
-impl Debug for dyn Registered {
+impl Debug for dyn AnyCoordinator {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Registered")
     }

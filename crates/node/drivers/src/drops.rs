@@ -14,7 +14,7 @@ use records::Offset;
 use replication::Partition;
 use tokio::sync::Notify;
 
-/// Whom the messages waited for.
+/// The kind of consumer that the dropped messages were waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
     /// A queue of AMQP or STOMP.
@@ -46,9 +46,9 @@ const LABELS: [&str; 6] =
 #[derive(Debug, Default)]
 pub struct Drops {
     totals: [[AtomicU64; LABELS.len()]; 4],
-    /// The offsets below which clients have deleted records here.
+    /// For each partition, the offset below which clients have deleted records through this node.
     requested: Mutex<BTreeMap<(TopicId, i32), Offset>>,
-    /// Partitions that lose records, until a queue of theirs has looked.
+    /// Partitions whose log start offset moves, until their queue has been opened to count what it lost.
     shortened: Mutex<BTreeMap<(TopicId, i32), Arc<Partition>>>,
     has_shortened: Notify,
 }
@@ -108,7 +108,7 @@ impl Drops {
         self.note_shortened(partition);
     }
 
-    /// Why the records below an offset are not in the log. Only the node that took a request remembers it.
+    /// Why the records below `end` are gone: a client's request, or retention. Only the node that took a request remembers it.
     pub(crate) fn reason_below(&self, partition: &Partition, end: Offset) -> Reason {
         let config = partition.config();
         let is_requested = self.requested.lock().get(&key(partition)).is_some_and(|it| *it >= end);

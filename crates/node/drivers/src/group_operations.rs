@@ -30,7 +30,8 @@ impl Drivers {
         Ok(accepted)
     }
 
-    /// Returns the first failure. The group asks again as long as a topic is missing.
+    /// Creates the internal topics of a streams group, and returns the first failure. The group asks again as long as a topic is
+    /// missing.
     async fn create_internal_topics(&self, missing: &[InternalTopic]) -> Option<String> {
         let topics = missing.iter().map(|topic| CreateTopic {
             name: topic.name.to_string(),
@@ -61,6 +62,7 @@ impl Drivers {
     }
 }
 
+/// Refuses a topology that names an invalid or a reserved topic.
 fn check_names(topology: &Topology) -> Result<(), Refused> {
     match topology.topic_names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
         Some(name) => {

@@ -25,7 +25,10 @@ use crate::coordinator::{Coordinator, Machine, Step, Unavailable};
 
 /// All groups that this broker coordinates.
 #[derive(Debug)]
-pub struct Groups(pub(crate) Arc<Coordinator<GroupShard>>, Arc<Replicas>);
+pub struct Groups {
+    pub(crate) coordinator: Arc<Coordinator<GroupShard>>,
+    replicas: Arc<Replicas>,
+}
 
 impl Groups {
     pub(crate) fn new(replicas: Arc<Replicas>) -> Groups {
@@ -40,7 +43,8 @@ impl Groups {
         let (tasks, _) = mpsc::unbounded_channel();
         let quorum = cluster.quorum.clone();
         let config = (config, Arc::new(cluster));
-        Groups(Arc::new(Coordinator::new(env, config, commit_timeout, quorum, tasks)), replicas)
+        let coordinator = Arc::new(Coordinator::new(env, config, commit_timeout, quorum, tasks));
+        Groups { coordinator, replicas }
     }
 
     /// Passes a request to the group's shard. Waits for the reply and for stable storage.
@@ -59,15 +63,14 @@ impl Groups {
         }
     }
 
-    /// Commits offsets in a transaction. `verification` is needed for the first commit of the transaction in
-    /// this partition.
+    /// Like [`Groups::request`], with the `verification` that a transaction's first offset commit in this partition needs.
     pub(crate) async fn request_in_transaction(
         &self,
         request: GroupRequest,
         verification: Option<Verification>,
     ) -> GroupReply {
-        match request.group_id().and_then(|group| self.0.shard_of(group)) {
-            Some(shard) => self.0.ask(&shard, request, verification).await,
+        match request.group_id().and_then(|group| self.coordinator.shard_of(group)) {
+            Some(shard) => self.coordinator.ask(&shard, request, verification).await,
             None => request.refuse(GroupError::NotCoordinator),
         }
     }
@@ -92,8 +95,8 @@ impl Groups {
     #[env::boxed]
     pub async fn list(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, GroupError> {
         let mut all = Vec::new();
-        for shard in self.0.shards() {
-            match self.0.ask(&shard, GroupRequest::List(filter.clone()), None).await {
+        for shard in self.coordinator.shards() {
+            match self.coordinator.ask(&shard, GroupRequest::List(filter.clone()), None).await {
                 GroupReply::List(groups) => all.extend(groups?),
                 other => unreachable!("a list was answered with {other:?}"),
             }
@@ -104,12 +107,12 @@ impl Groups {
     /// A group's partition of the offsets topic; `None` if the topic does not exist yet.
     #[must_use]
     pub fn partition_of(&self, group: &str) -> Option<i32> {
-        self.0.partition_of(group)
+        self.coordinator.partition_of(group)
     }
 
     /// The replica of a group's partition, if this broker coordinates the group.
     pub(crate) fn replica_of(&self, group: &str) -> Option<Arc<Partition>> {
-        Some(self.0.shard_of(group)?.partition().clone())
+        Some(self.coordinator.shard_of(group)?.partition().clone())
     }
 
     /// Writes a transaction's end marker to a partition of the offsets topic. `None` if its groups are still
@@ -119,13 +122,13 @@ impl Groups {
         partition: i32,
         marker: &Marker,
     ) -> Option<Result<Appended, AppendRefusal>> {
-        self.0.write_marker(&*self.0.shard(partition)?, marker)
+        self.coordinator.write_marker(&*self.coordinator.shard(partition)?, marker)
     }
 
     /// Deletes the offsets of a deleted topic in all groups.
     pub(crate) fn forget_topic(&self, name: &str, id: [u8; 16]) {
-        for shard in self.0.shards() {
-            self.0
+        for shard in self.coordinator.shards() {
+            self.coordinator
                 .change(&shard, |machine, _, _| machine.topics_deleted(&[(name, Some(id))]).into());
         }
     }
@@ -230,9 +233,10 @@ fn group_config(config: &BrokerConfig) -> GroupConfig {
         group_size_max: count(config.group_max_size),
         metadata_bytes_max: count(config.offset_metadata_max_bytes),
         // A restored group that lost its offsets would skip the restored records.
-        offsets_retention: match config.remote.holds_retention {
-            true => Duration::MAX,
-            false => Duration::from_millis(config.offsets_retention_ms),
+        offsets_retention: if config.remote.holds_retention {
+            Duration::MAX
+        } else {
+            Duration::from_millis(config.offsets_retention_ms)
         },
         offsets_check_interval: Duration::from_millis(config.offsets_retention_check_interval_ms),
         ..GroupConfig::default()

@@ -1,7 +1,7 @@
-//! What became of stored offsets after their partition gave records up.
+//! Finds out which stored offsets are still valid after their partition has discarded records in a recovery.
 //!
-//! A position is a topic id, a leader epoch and an offset. The records that the leader of that epoch had all lie below the
-//! place where the epoch ends in today's log. Offsets from there on are those of later records, whatever was stored about them.
+//! A stored position is a topic id, a leader epoch and an offset. The records that the leader of that epoch had all lie below the
+//! offset at which the epoch ends in today's log. Offsets from there on belong to later records, whatever was stored about them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub(crate) fn forced_epoch(image: &Image, topic: TopicId, partition: i32) -> Lea
     known.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())
 }
 
-/// The last epoch in which a partition may have lost its end; zero if there was none.
+/// The last epoch in which a partition may have lost the end of its log; zero if there was none.
 pub(crate) fn last_loss(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
     let known = image.topic_by_id(topic).and_then(|it| it.partition(partition));
     known.map_or(LeaderEpoch::ZERO, |it| it.safety.last_loss())
 }
 
-/// The last unclean election of the partition that stores the queues of a group.
+/// The epoch of the last unclean election of the partition that stores the queues of a group; zero if it had none.
 pub(crate) fn last_state_recovery(image: &Image, group: &str) -> LeaderEpoch {
     let shard = shard_of(image, SHARE_STATE_TOPIC, group);
     shard.map_or(LeaderEpoch::ZERO, |it| it.safety.forced_epoch())
@@ -46,7 +46,7 @@ pub(crate) fn shard_of<'a>(
     topic.partition(coordinators::partition_for(group, count).try_into().ok()?)
 }
 
-/// The epoch of an unclean election after which nothing was appended yet. Waits for the disk.
+/// The epoch of the partition's last unclean election, if nothing was appended since. Waits for the disk.
 pub fn fresh_recovery(replicas: &Replicas, topic: &str, number: i32) -> Option<LeaderEpoch> {
     let topic = replicas.topic(TopicRef::Name(topic)).ok()?;
     let forced = forced_epoch(&replicas.node.image(), topic.id, number);
@@ -108,7 +108,7 @@ pub(crate) async fn ends_of_led_epochs(
 ) -> Vec<(Epoch, i64)> {
     let mut ends = Vec::new();
     for asked @ (topic, number, epoch) in epochs {
-        // A leader that has not heard of a later epoch may be the one whose records were given up.
+        // A leader that has not heard of a later epoch may be the one whose records were discarded, so it must not answer.
         if let Ok(partition) =
             replicas.topic(TopicRef::Id(topic)).and_then(|it| it.partition(number))
             && partition.leader_epoch().0 > epoch

@@ -30,7 +30,7 @@ mod store;
 mod table;
 mod terms;
 
-// Front ends use the terms of the state machine.
+// Front ends use the types of the state machine.
 pub use self::census::Census;
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;

@@ -1,6 +1,6 @@
 //! Keeps retention from deleting records that MQTT has not searched for retained messages yet.
 //!
-//! Retention asks here, and MQTT's driver answers. Until it has, the records stay for another round of retention.
+//! Retention requests a scan here, and MQTT's driver performs it. Until it has, the records stay for another cycle of retention.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,19 +18,20 @@ type Key = (TopicId, i32);
 /// How far the partitions that this node leads are scanned.
 #[derive(Debug, Default)]
 pub struct RetainedScans {
-    scanned: Mutex<BTreeMap<Key, Scanned>>,
+    scanned: Mutex<BTreeMap<Key, ScanProgress>>,
     wanted: Mutex<BTreeSet<Key>>,
     has_wanted: Notify,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Scanned {
+struct ScanProgress {
     epoch: LeaderEpoch,
     end: Offset,
 }
 
 impl RetainedScans {
-    /// Lowers the offset up to which retention may delete.
+    /// Lowers `limit`, the offset up to which retention may delete, to the end of MQTT's scan. Requests a scan if that holds retention
+    /// back.
     pub(crate) fn retention_limit(
         &self,
         node: &Node,
@@ -66,15 +67,15 @@ impl RetainedScans {
         Ok(if partition.storage().dir.is_full() { limit } else { limit.min(end) })
     }
 
-    /// Waits for partitions whose retention waits for the scan.
+    /// Waits until retention needs a scan of some partitions, and returns them.
     pub async fn wanted(&self) -> BTreeSet<Key> {
         self.has_wanted.notified().await;
         std::mem::take(&mut *self.wanted.lock())
     }
 
-    /// Records that all retained messages below `end` are stored. `epoch` is that from before the end was looked up.
+    /// Records that all retained messages below `end` are stored. `epoch` is the leader epoch from before `end` was looked up.
     pub fn note(&self, key: Key, epoch: LeaderEpoch, end: Offset) {
-        self.scanned.lock().insert(key, Scanned { epoch, end });
+        self.scanned.lock().insert(key, ScanProgress { epoch, end });
     }
 
     pub(crate) fn forget(&self, topic: TopicId) {

@@ -8,7 +8,8 @@ const BATCH_BYTES: usize = 256 * 1024;
 /// About what the log adds to a key and a value.
 const RECORD_OVERHEAD: usize = 12;
 
-/// The arguments are those of the [`Machine`](super::Machine).
+/// Splits `records` into batches of about `BATCH_BYTES`. With `has_full_records`, a record that would reach that size begins a new
+/// batch. Two neighbours are never split if `belong_together` returns true for their keys.
 pub(super) fn split(
     records: &[CoordinatorRecord],
     has_full_records: bool,
@@ -20,10 +21,13 @@ pub(super) fn split(
     let mut bytes = 0;
     records.chunk_by(move |last, next| {
         bytes += size(last);
-        let stays = bytes + size(next) * usize::from(has_full_records) < BATCH_BYTES
-            || belong_together(&last.key, &next.key);
-        bytes *= usize::from(stays);
-        stays
+        let next_bytes = if has_full_records { size(next) } else { 0 };
+        let is_same_batch =
+            bytes + next_bytes < BATCH_BYTES || belong_together(&last.key, &next.key);
+        if !is_same_batch {
+            bytes = 0;
+        }
+        is_same_batch
     })
 }
 

@@ -92,7 +92,8 @@ pub(super) fn replay<M: Machine>(
     Ok((machine, end))
 }
 
-/// A group gets its previous committed offsets, for example. The guide says so.
+/// Logs damaged records that the replay skips. Their changes are lost: a group gets its previous committed offsets, for example, as the
+/// guide says.
 fn report_loss<M: Machine>(partition: &Partition, offsets: std::ops::Range<Offset>) {
     tracing::error!(
         topic = M::TOPIC, partition = partition.id().index,

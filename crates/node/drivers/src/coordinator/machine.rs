@@ -41,7 +41,7 @@ pub trait Machine: Debug + Send + Sized + 'static {
     /// Ends the replay.
     fn begin(&mut self, now: Duration);
 
-    /// The time of day may turn out to be later by so much, because the nodes' clocks disagree.
+    /// Tells the machine that the wall time may turn out to be up to this many milliseconds later, because the nodes' clocks disagree.
     fn doubt_time(&mut self, _ms: i64) {}
 
     /// Handles a request. The step has its reply under `token`, unless the machine parks it.

@@ -1,4 +1,4 @@
-//! Counts hidden records for people. Reads the log, because a schedule only knows where timers are.
+//! Counts delayed records for operators. Reads the log, because a schedule only knows where timers are.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::schedule::Schedule;
 use super::walk::{is_aborted, walk_within};
 use crate::drops::{Reader, Reason};
 
-/// What is read of a deleted topic. Changes of the metadata wait for that.
+/// The most bytes that are read to count the records of a deleted topic. Changes of the metadata wait for that read.
 const DELETED_BYTES_MAX: usize = 16 << 20;
 
 /// What is hidden in a partition.
@@ -29,7 +29,8 @@ pub(crate) struct HiddenCount {
 }
 
 impl Delays {
-    /// Reads about `bytes_left` at most, and waits for the disk.
+    /// Counts the offsets in `range` that are hidden from consumers, and the partition's records that are not due yet. Reads about
+    /// `bytes_left` at most, subtracts what it has read, and waits for the disk.
     pub(crate) fn count(
         &self,
         partition: &Arc<Partition>,
@@ -79,6 +80,7 @@ impl Delays {
         }
     }
 
+    /// Adds the number of records that still wait for their delivery time to `waiting`. Reads about `bytes_left` at most.
     fn count_waiting(
         &self,
         partition: &Arc<Partition>,

@@ -22,7 +22,7 @@ use replicas::error::PartitionError;
 use replicas::offsets::{OffsetRefusal, delete_records};
 use replicas::read::wait_for_more;
 
-/// Steps that run at the same time, and loads that do. Each takes a thread and some megabytes.
+/// How many steps may run at the same time, and how many loads. Each takes a thread and some megabytes.
 const AT_ONCE: usize = 4;
 
 /// The pause after a step. Records that become due meanwhile share a batch.
@@ -62,7 +62,7 @@ pub(super) struct Running {
     _task: JoinSet<()>,
 }
 
-/// One partition in one leader epoch.
+/// The state of the delivery task for one partition in one leader epoch.
 #[derive(Debug)]
 pub(super) struct Lane {
     shared: Arc<Shared>,
@@ -85,7 +85,7 @@ impl Delays {
         Delays { replicas, drops, shared: Arc::new(shared), lanes: Mutex::default() }
     }
 
-    /// Takes over the partitions of a topic that this node leads now, and gives up the others.
+    /// Starts a task for each partition of `topic` that this node now leads, and ends the tasks of partitions that it no longer leads.
     pub(crate) fn follow_leadership(&self, topic: &Topic) {
         if !topic.config().delivery_delay {
             return;
@@ -133,8 +133,9 @@ impl Delays {
         Ok(start)
     }
 
-    /// Deletes the records that their queue is done with, up to the first that waits. Waiting records move to the end of the
-    /// log if they keep a segment alive. Returns whether some are moving, so that a later call deletes more.
+    /// Deletes the records below `end`, which their queue is done with, up to the first that still waits for its delivery. Waiting
+    /// records move to the end of the log if they keep a segment alive. Returns whether some are moving, so that a later call deletes
+    /// more.
     pub(crate) fn trim(
         &self,
         partition: &Arc<Partition>,
@@ -170,13 +171,14 @@ impl Delays {
         Some(self.lanes.lock().get(&(id.topic_id, id.index))?.lane.clone())
     }
 
-    /// The offset up to which retention may delete. Has records moved that keep it from deleting more.
+    /// The offset up to which retention may delete. If waiting records keep retention from deleting more, schedules their move to the
+    /// end of the log.
     pub(crate) fn retention_limit(
         &self,
         partition: &Partition,
         log: &Log,
     ) -> Result<Offset, LogError> {
-        // What followers may still lack stays.
+        // Records above the high watermark stay, because followers may still lack them.
         let high_watermark = partition.high_watermark();
         if !partition.delays_delivery() {
             return Ok(high_watermark);
@@ -191,7 +193,7 @@ impl Delays {
         let mut schedule = lane.schedule.lock();
         let Some(schedule) = schedule.as_mut() else { return Ok(log.log_start()) };
 
-        // Segments that only wait for their upload are no gain of a move.
+        // A move would not free the segments that only wait for their upload, so they do not count as its gain.
         let (_, free) = log.expired(schedule.floor().min(high_watermark))?;
         if schedule.plan_move(end, bytes.saturating_sub(free)) {
             lane.wanted.notify_one();
@@ -228,6 +230,8 @@ impl Lane {
         Timestamp(self.shared.env.clock.wall_ms())
     }
 
+    /// Delivers the partition's delayed records until the leader epoch ends or the log fails. Reloads the schedule after other
+    /// failures.
     async fn run(self: Arc<Lane>) {
         let mut last_error = String::new();
         // A partition without records needs no open log.
@@ -278,7 +282,7 @@ impl Lane {
         Ok(())
     }
 
-    /// Returns when the next step is due, and how many delayed records this one has handled.
+    /// Runs one step of the schedule. Returns when the next step is due, and how many delayed records this one has handled.
     fn step(&self) -> Result<(Option<Timestamp>, usize), ScheduleError> {
         let mut slot = self.schedule.lock();
         // After a failure, the schedule no longer matches the log and is not put back.
@@ -290,6 +294,7 @@ impl Lane {
         Ok((due, records))
     }
 
+    /// Stores in `next_check` when the schedule's next half record is due for a check.
     pub(super) fn publish(&self, schedule: &Schedule) {
         let next = schedule.timers.pending.next_check();
         self.next_check.store(next.map_or(i64::MAX, |key| key.due.0), Ordering::Relaxed);

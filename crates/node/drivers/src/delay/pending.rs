@@ -1,4 +1,5 @@
-//! Half records, recalls and purges: what clients can ask of the schedule of a partition.
+//! Half records, recalls and purges: what clients can ask of the schedule of a partition. A half record is a transactional message of
+//! RocketMQ, hidden until its producer commits it. A note is a hidden record that stores one such change in the log.
 //!
 //! Each operation decides and appends under the schedule's lock. It then waits until the replicas have
 //! everything that it saw, so no answer rests on a note that a failover can undo.
@@ -14,25 +15,25 @@ use replication::Partition;
 
 use super::lanes::Delays;
 use super::refusal::{PendingRefusal, unavailable};
-use super::schedule::{Schedule, Waiting};
+use super::schedule::{DelayedBacklog, Schedule};
 use super::walk;
 use replicas::append::acknowledged;
 use replicas::entries::Entry;
 
-/// One call returns at most so many half records to check, and stops at so many bytes.
+/// One call returns at most this many half records to check, and stops at this many bytes.
 const CHECKS_AT_ONCE: usize = 64;
 const CHECK_BYTES: usize = 4 << 20;
 
-/// So many of the newest open half records are compared with one that is sent again.
+/// How many of the newest open half records are compared with one that is sent again.
 const COMPARED_MAX: usize = 4_096;
 
-/// Stands for the group in the dead letter of a half record.
+/// The group name in the dead letter of a half record, which has no real group.
 const CHECKER: &str = "transaction-check";
 
-/// Who has sent a record, if that was a user.
+/// A function that returns the user who sent a record, if a user did.
 pub(super) type OwnerOf = fn(&Record<'_>) -> Option<String>;
 
-/// The outcome of work on a schedule. It counts once the replicas have acknowledged `noted` in `epoch`.
+/// The outcome of work on a schedule. It is final once the replicas have acknowledged the log up to `noted` in `epoch`.
 struct Decision<T> {
     outcome: Result<T, PendingRefusal>,
     noted: Offset,
@@ -67,9 +68,10 @@ fn note_for(
 }
 
 impl Delays {
-    /// Stores the first record of a batch hidden, until [`Delays::end_half`]. Returns its offset.
+    /// Stores the first record of `batch` as a half record, which stays hidden until [`Delays::end_half`]. Returns its offset.
     ///
-    /// With `is_same`, an earlier leader may have stored it. Then an open half record that is the same counts instead.
+    /// Pass `is_same` for a retry, whose record an earlier leader may have stored. If an open half record matches, its offset is
+    /// returned and nothing is appended.
     pub async fn prepare_half(
         &self,
         partition: &Arc<Partition>,
@@ -96,7 +98,7 @@ impl Delays {
         .await
     }
 
-    /// Ends the half record at an offset, if `is_meant` recognizes it. A repeated request succeeds.
+    /// Commits, rolls back or quarantines the half record at `origin`, if `is_meant` recognizes it. A repeated request succeeds.
     pub async fn end_half(
         &self,
         partition: &Arc<Partition>,
@@ -154,13 +156,19 @@ impl Delays {
         .await
     }
 
-    /// The delayed records that consumers cannot read yet. It waits for no replica.
-    pub async fn waiting(&self, partition: &Arc<Partition>) -> Result<Waiting, PendingRefusal> {
+    /// Counts the delayed records that consumers cannot read yet. Does not wait for any replica.
+    pub async fn waiting(
+        &self,
+        partition: &Arc<Partition>,
+    ) -> Result<DelayedBacklog, PendingRefusal> {
         self.decide(partition, |schedule, _| Ok(schedule.waiting()?)).await?.outcome
     }
 
-    /// Gives up all delayed records of a partition. Those that are due already become visible first.
-    pub async fn discard(&self, partition: &Arc<Partition>) -> Result<Waiting, PendingRefusal> {
+    /// Discards all delayed records of a partition, and returns their count and size. Those that are due already become visible first.
+    pub async fn discard(
+        &self,
+        partition: &Arc<Partition>,
+    ) -> Result<DelayedBacklog, PendingRefusal> {
         self.with_schedule(partition, |schedule, _| Ok(schedule.discard()?)).await
     }
 
@@ -173,7 +181,8 @@ impl Delays {
         due.map(|running| running.lane.partition.clone()).collect()
     }
 
-    /// Some half records that are due, each with its checks so far. They are due again at `next`.
+    /// Returns some half records that are due for a check with their producer, each with its number of checks so far. They are due
+    /// again at `next`.
     #[env::boxed]
     pub async fn halves_to_check(
         &self,
@@ -196,7 +205,7 @@ impl Delays {
                         due.push((entry, schedule.timers.pending.checks_of(origin).unwrap_or(0)));
                     }
                     Ok(None) => drop(schedule.note(Note::Ended(origin, End::RolledBack), None)?),
-                    // It stays open, because another replica may be intact.
+                    // The half record stays open, because another replica may have it intact.
                     Err(error) => {
                         let id = partition.id();
                         tracing::error!(
@@ -214,7 +223,7 @@ impl Delays {
         .await
     }
 
-    /// Counts a check of each of these half records. The keys have the times of the next ones.
+    /// Stores that each of these half records was checked once more. Each key has the time of the record's next check.
     #[env::boxed]
     pub async fn count_checks(
         &self,
@@ -241,7 +250,7 @@ impl Delays {
         let offsets = entry.offset..entry.offset.next();
         let dead = vec![DeadRange { offsets, deliveries: checks, cause: Cause::Unresolved }];
 
-        // Without a limit, because a letter that only names a hidden record would lose it.
+        // Without a size limit, because a dead letter that only refers to a hidden record would lose its content.
         let mut letters = Letters::new(
             (CHECKER.into(), id.topic.clone(), id.index),
             dead,
@@ -276,10 +285,10 @@ impl Delays {
         let lane = self.lane(partition).filter(|lane| lane.is_current());
         let lane = lane.ok_or_else(|| unavailable("this node does not run them"))?;
         // A busy partition takes one thread, however many requests wait for it.
-        let turn = lane.requests.clone().lock_owned().await;
+        let permit = lane.requests.clone().lock_owned().await;
         let epoch = lane.epoch;
         let working = self.replicas.cold_reads.run(move || {
-            let _turn = turn;
+            let _permit = permit;
             let mut slot = lane.schedule.lock();
             let Some(schedule) = slot.as_mut() else {
                 lane.wanted.notify_one();

@@ -36,13 +36,13 @@ pub enum PendingRefusal {
     /// A limit is reached.
     #[error("the partition has too many open transactions or recalled messages")]
     Full,
-    /// The sender's share of that limit is reached.
+    /// The sender's per-user part of that limit is reached.
     #[error("the user has its share of the partition's open transactions or recalled messages")]
     NoShare,
     /// No such record waits.
     #[error("no such message is waiting; it was delivered or ended, or it never existed")]
     NotWaiting,
-    /// The half record has ended in another way.
+    /// The half record has already ended with a different outcome.
     #[error("the transaction has already ended as {0:?}")]
     Ended(End),
 }

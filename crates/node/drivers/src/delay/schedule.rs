@@ -1,4 +1,5 @@
-//! Drives the timers of one partition in one leader epoch: reads the log for them, and appends what they take.
+//! Drives the timers of one partition in one leader epoch: finds the delayed records in the log, and appends them again when due. A
+//! mark is a hidden record that says which timers have fired.
 //!
 //! Timers count once they are below the last stable offset. Marks count as soon as they are in the log,
 //! because a leader never truncates its own. Records may be deleted only once their marks are acknowledged.
@@ -18,18 +19,18 @@ use replication::{AppendRefusal, Partition};
 use super::refusal::{PendingRefusal, ScheduleError};
 use super::walk;
 
-/// The records that one round holds in memory.
+/// The most bytes of records that one call of `round` holds in memory.
 const ROUND_BYTES: usize = 8 << 20;
 
 /// The growth of the log after which a snapshot is written. A new leader reads about that much twice.
 const SNAPSHOT_EACH_BYTES: usize = 8 << 20;
 
-/// Waiting records of up to this size are moved however little that frees.
+/// Waiting records of up to this total size are moved to the end of the log, however little space that frees.
 const SMALL_MOVE_BYTES: u64 = 1 << 20;
 
-/// Delayed records of a partition.
+/// The number and size of a partition's delayed records.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Waiting {
+pub struct DelayedBacklog {
     /// Their number.
     pub count: i64,
     /// About how many bytes they take in the log.
@@ -46,8 +47,8 @@ pub(super) struct Schedule {
     pub handled: usize,
     /// All marks that the timers know are below this offset.
     marked: Offset,
-    /// The records that rounds have appended again, until the replicas have them.
-    under_way: usize,
+    /// The number of records that were appended again, and that the replicas have not acknowledged yet.
+    in_flight: usize,
     floor: Offset,
     /// All notes are below this offset.
     noted: Offset,
@@ -61,7 +62,7 @@ pub(super) struct Schedule {
 }
 
 impl Schedule {
-    /// Reads the log from its last snapshot on.
+    /// Rebuilds the schedule by reading the log from its last snapshot on.
     pub fn load(partition: Arc<Partition>, epoch: LeaderEpoch) -> Result<Schedule, ScheduleError> {
         let log = partition.log()?;
         let start = log.log_start();
@@ -105,7 +106,7 @@ impl Schedule {
             timers,
             handled: 0,
             marked: end,
-            under_way: 0,
+            in_flight: 0,
             floor: start,
             noted: end,
             half_floor: start,
@@ -117,7 +118,7 @@ impl Schedule {
         Ok(schedule)
     }
 
-    /// No record below this offset waits, whichever replica leads next.
+    /// The offset below which no record waits any more, whichever replica leads next.
     pub fn floor(&self) -> Offset {
         self.floor.min(self.half_floor)
     }
@@ -153,7 +154,7 @@ impl Schedule {
         Ok(appended.info.first)
     }
 
-    /// Reads what was appended. Returns whether all marks are acknowledged.
+    /// Adds the timers of newly appended records, and advances the floors. Returns whether all marks are acknowledged.
     pub fn catch_up(&mut self) -> Result<bool, ScheduleError> {
         let Schedule { partition, timers, handled, .. } = self;
         let is_acknowledged = partition.outcome(self.marked, self.epoch) == Some(Ok(()));
@@ -166,7 +167,7 @@ impl Schedule {
         timers.scanned_to(stable);
         if is_acknowledged {
             self.floor = timers.floor();
-            self.under_way = 0;
+            self.in_flight = 0;
         }
         if stable >= self.marked {
             timers.forget_recalls();
@@ -184,19 +185,19 @@ impl Schedule {
     }
 
     /// The delayed records that consumers cannot read yet.
-    pub fn waiting(&mut self) -> Result<Waiting, ScheduleError> {
+    pub fn waiting(&mut self) -> Result<DelayedBacklog, ScheduleError> {
         self.catch_up()?;
         let count = self.timers.count(|range, visit| {
             walk::timers(&self.partition, range, |timer, _, _| visit(timer)).map(drop)
         })?;
         let bytes = self.timers.bytes_below(Offset::MAX).try_into().unwrap_or(i64::MAX);
-        Ok(Waiting { count: count + i64::try_from(self.under_way).unwrap_or(0), bytes })
+        Ok(DelayedBacklog { count: count + i64::try_from(self.in_flight).unwrap_or(0), bytes })
     }
 
-    /// Gives up all delayed records that are not due yet, and returns what they were.
-    pub fn discard(&mut self) -> Result<Waiting, ScheduleError> {
+    /// Discards all delayed records that are not due yet, and returns their count and size.
+    pub fn discard(&mut self) -> Result<DelayedBacklog, ScheduleError> {
         let mut waiting = self.waiting()?;
-        waiting.count -= i64::try_from(self.under_way).unwrap_or(0);
+        waiting.count -= i64::try_from(self.in_flight).unwrap_or(0);
         if waiting.count > 0 {
             let mark = Mark::all_below(self.timers.scanned());
             self.append(&mark_batch(mark, self.partition.now())?)?;
@@ -206,7 +207,8 @@ impl Schedule {
         Ok(waiting)
     }
 
-    /// Retention would delete `bytes` below `end`. Returns whether the next steps move records from there.
+    /// Decides whether to move the waiting records below `end` to the end of the log, so that retention can delete `bytes`. Returns
+    /// whether the next steps move records.
     ///
     /// A move has to free twice what it copies. Otherwise a log full of waiting records would be copied in
     /// every round of retention.
@@ -225,7 +227,8 @@ impl Schedule {
         self.timers.floor() < self.move_below
     }
 
-    /// Does some of what is due. Returns when to call again if the high watermark does not move before.
+    /// Delivers some of the records that are due, and moves some that block retention. Returns when to call again if the high watermark
+    /// does not move before.
     pub fn step(&mut self, now: Timestamp) -> Result<Option<Timestamp>, ScheduleError> {
         if !self.catch_up()? {
             // A backlog is delivered no faster than the replicas store it.
@@ -251,22 +254,24 @@ impl Schedule {
         Ok(self.timers.next_due())
     }
 
+    /// Reads up to `ROUND_BYTES` of the records that `purpose` selects, and appends them again: to deliver them, or to move them.
     fn round(&mut self, purpose: Purpose) -> Result<(), ScheduleError> {
         let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
         while let Some(range) = round.next_range() {
             walk::timers(&self.partition, range, |timer, record, batch| {
-                match round.is_recalled(timer) {
-                    true => round.offer(timer, || (Content::RECALLED, 0)),
-                    false => round.offer(timer, || Content::of(record, batch.codec())),
+                if round.is_recalled(timer) {
+                    round.offer(timer, || (Content::RECALLED, 0));
+                } else {
+                    round.offer(timer, || Content::of(record, batch.codec()));
                 }
             })?;
         }
 
         let taken = round.finish();
         self.handled += taken.len();
-        self.under_way += taken.len();
-        let mut left = taken.as_slice();
-        while let Some(batch) = next_batch(&mut left, purpose, self.partition.stamp()) {
+        self.in_flight += taken.len();
+        let mut remaining = taken.as_slice();
+        while let Some(batch) = next_batch(&mut remaining, purpose, self.partition.stamp()) {
             self.append(&batch?)?;
         }
         Ok(())

@@ -26,7 +26,7 @@ pub(super) fn timers(
 ) -> Result<usize, ScheduleError> {
     walk(partition, range.clone(), |batch| {
         if !is_aborted(partition, &batch.header)? {
-            open(partition, batch, |hidden| match hidden {
+            visit_hidden(partition, batch, |hidden| match hidden {
                 Hidden::Waiting(timer, record) if range.contains(&timer.offset) => {
                     visit(timer, &record, &batch.header);
                 }
@@ -45,7 +45,7 @@ pub(super) fn notes(
 ) -> Result<usize, ScheduleError> {
     walk(partition, range, |batch| {
         if batch.header.producer_id.is_none() {
-            open(partition, batch, &mut visit);
+            visit_hidden(partition, batch, &mut visit);
         }
         Ok(())
     })
@@ -78,13 +78,14 @@ fn read(
     Ok(slice.unwrap_or_else(|| Slice::empty(from)))
 }
 
-/// The record of a batch at an offset.
+/// Extracts the record at `offset` from a batch. `None` if the batch has no such record or cannot be read.
 pub(super) fn unpack(batch: &Bytes, offset: Offset) -> Option<Entry> {
     let mut window = Window::at(offset);
     window.unpack(&Batch::parse(batch).ok()?, batch).ok()?;
     window.entries.into_iter().next().filter(|entry| entry.offset == offset)
 }
 
+/// Whether the batch belongs to an aborted transaction.
 pub(super) fn is_aborted(
     partition: &Arc<Partition>,
     header: &BatchHeader,
@@ -94,17 +95,22 @@ pub(super) fn is_aborted(
     }
     let at = header.last_offset();
     let aborted = partition.log()?.aborted(at, at.next())?;
-    let mut own = aborted.iter().filter(|it| Some(it.producer_id) == header.producer_id);
-    Ok(own.any(|it| (it.first..=it.last).contains(&at)))
+    let mut of_producer = aborted.iter().filter(|it| Some(it.producer_id) == header.producer_id);
+    Ok(of_producer.any(|it| (it.first..=it.last).contains(&at)))
 }
 
-fn open(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidden<'_>)) {
+/// Visits the hidden records of a batch. If the batch is damaged, logs that instead of failing.
+fn visit_hidden(partition: &Partition, batch: &Batch<'_>, visit: impl FnMut(Hidden<'_>)) {
     if let Err(error) = each_hidden(batch, visit) {
-        report(partition, batch.header.base_offset..batch.header.next_offset(), &error.to_string());
+        report_damage(
+            partition,
+            batch.header.base_offset..batch.header.next_offset(),
+            &error.to_string(),
+        );
     }
 }
 
-fn report(partition: &Partition, offsets: Range<Offset>, error: &str) {
+fn report_damage(partition: &Partition, offsets: Range<Offset>, error: &str) {
     tracing::error!(
         topic = %partition.id().topic, partition = partition.id().index,
         first = %offsets.start, end = %offsets.end, error,
@@ -122,7 +128,7 @@ fn walk(
     walk_within(partition, range, &mut bytes_left, visit).map(|()| usize::MAX - bytes_left)
 }
 
-/// Like [`walk`], but stops when no bytes are left.
+/// Like [`walk`], but subtracts the bytes read from `bytes_left`, and stops when that reaches zero.
 pub(super) fn walk_within(
     partition: &Arc<Partition>,
     range: Range<Offset>,
@@ -138,12 +144,12 @@ pub(super) fn walk_within(
             other => other,
         };
         let slice = match found {
-            // The next round finds it repaired.
+            // Fail for now. A later attempt finds the records repaired.
             Err(error) if partition.awaits_repair(&error) => {
                 return Err(error.into());
             }
             Err(ReadError::Quarantined { damage, .. }) if partition.is_lost(&damage) => {
-                report(partition, damage.first..damage.end, &damage.what);
+                report_damage(partition, damage.first..damage.end, &damage.what);
                 at = damage.end;
                 continue;
             }

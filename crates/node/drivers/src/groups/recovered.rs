@@ -1,4 +1,5 @@
-//! Takes committed offsets back to where their partition was recovered, and tells whether a share group is older than a recovery.
+//! Rewinds committed offsets that point into records which a recovery has discarded. Also tells whether a share group is older than a
+//! recovery.
 //!
 //! Many clients commit no leader epoch, or do not ask where it ended when they resume (KIP-320). So the shard notes the
 //! partition's epoch with each commit, and the coordinator asks before it answers with the offset.
@@ -13,8 +14,9 @@ use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch, may_ask};
 use crate::positions::{ends_of_epochs, last_loss, last_state_recovery, shard_of};
 
 impl Groups {
-    /// A consumer lists its partitions, and goes on from the answer. So it waits for their leaders, and the correction is
-    /// stored. A request for all offsets only looks.
+    /// Lowers each fetched offset to the end of the epoch in which it was committed, if its partition has lost records since.
+    /// `is_listed` says that the request names its partitions, as a consumer does that resumes from the answer. Such a request fails
+    /// until the leaders have answered, and its corrections are stored. A request for all offsets stores nothing.
     #[env::boxed]
     pub(super) async fn correct(
         &self,
@@ -22,11 +24,11 @@ impl Groups {
         mut topics: Vec<FetchedTopic>,
         is_listed: bool,
     ) -> Result<Vec<FetchedTopic>, GroupError> {
-        let Groups(coordinator, replicas) = self;
+        let Groups { coordinator, replicas } = self;
         let mut epochs = Vec::new();
         let image = replicas.node.image();
         for FetchedTopic { topic, partitions, .. } in &topics {
-            epochs.extend(partitions.iter().filter_map(|it| outdated(&image, topic, it)));
+            epochs.extend(partitions.iter().filter_map(|it| outdated_epoch(&image, topic, it)));
         }
 
         if epochs.is_empty() {
@@ -37,12 +39,12 @@ impl Groups {
         let shard =
             coordinator.shard_of(group).filter(|it| is_listed && !it.partition().lacks_replicas());
         for FetchedTopic { topic, partitions, .. } in &mut topics {
-            for found in partitions {
-                let Some(epoch @ (id, number, _)) = outdated(&image, topic, found) else {
+            for fetched in partitions {
+                let Some(epoch @ (id, number, _)) = outdated_epoch(&image, topic, fetched) else {
                     continue;
                 };
 
-                let Some(stored) = &mut found.offset else { continue };
+                let Some(stored) = &mut fetched.offset else { continue };
                 let Some(&end) = ends.get(&epoch) else {
                     if is_listed {
                         return Err(GroupError::CoordinatorLoadInProgress);
@@ -78,8 +80,8 @@ impl Groups {
         group: &str,
         topic: TopicId,
     ) -> Result<bool, String> {
-        let node = &self.1.node;
-        let image = self.1.node.image();
+        let node = &self.replicas.node;
+        let image = self.replicas.node.image();
         let recovery = last_state_recovery(&image, group).0;
         let shard =
             shard_of(&image, OFFSETS_TOPIC, group).filter(|_| recovery > 0 && may_ask(&image));
@@ -93,7 +95,7 @@ impl Groups {
         ask(&node.quorum, coordinator, &question, ANSWER_WITHIN).await
     }
 
-    /// The coordinator's side of that.
+    /// Answers [`Groups::used_before_recovery`] on the node that coordinates the group. `recovery` is the leader epoch of the recovery.
     pub(crate) async fn used_before_here(
         &self,
         group: &str,
@@ -108,15 +110,15 @@ impl Groups {
     }
 }
 
-/// The epoch of a commit, if its partition was recovered since.
-fn outdated(image: &Image, topic: &str, found: &FetchedPartition) -> Option<Epoch> {
-    let stored = found.offset.as_ref().filter(|_| may_ask(image))?;
+/// The leader epoch in which an offset was committed, if its partition has lost records since.
+fn outdated_epoch(image: &Image, topic: &str, fetched: &FetchedPartition) -> Option<Epoch> {
+    let stored = fetched.offset.as_ref().filter(|_| may_ask(image))?;
     let topic = image.topic(topic)?;
-    let safety = &topic.partition(found.partition)?.safety;
-    // Release 4a70d7a noted none.
+    let safety = &topic.partition(fetched.partition)?.safety;
+    // Release 4a70d7a stored no epoch with a commit.
     let epoch = match stored.committed_in {
         LeaderEpoch::NONE => safety.undated_epoch()?,
         noted => noted,
     };
-    (safety.last_loss() > epoch).then_some((topic.id, found.partition, epoch.0))
+    (safety.last_loss() > epoch).then_some((topic.id, fetched.partition, epoch.0))
 }

@@ -1,4 +1,4 @@
-//! Counts the records of queues by their state, for people. Only the leader of a partition knows who holds what.
+//! Counts the records of queues by their state, for operators. Only the leader of a partition knows which records consumers hold.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,8 +11,8 @@ use records::delivery::{QueueId, QueueState, StateOperation};
 use serde::{Deserialize, Serialize};
 
 use super::table::Queues;
-use super::terms::Style;
-use crate::asking::{DriverQuestion, Place, Uncounted};
+use super::terms::ConsumerStyle;
+use crate::asking::{CountRequest, DriverQuestion, TopicPartition};
 use crate::groups::GroupError;
 use replicas::TopicRef;
 use replicas::asking::ask;
@@ -20,19 +20,19 @@ use replicas::topics::SHARE_STATE_TOPIC;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// What one node reads of the logs with delayed records, for one question.
+/// The most bytes that one node reads from logs with delayed records, to answer one question.
 const READ_BYTES_MAX: usize = 64 << 20;
 
 /// The records of one queue that are not done.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Census {
-    /// They wait for a consumer.
+    /// Records that wait for a consumer.
     pub ready: i64,
-    /// A consumer has them.
+    /// Records that a consumer holds.
     pub held: i64,
-    /// They wait for their next delivery.
+    /// Records that wait for their next delivery attempt.
     pub retrying: i64,
-    /// They are not due yet.
+    /// Records that are not due yet.
     pub delayed: i64,
     /// Whether `ready` may be too high, and `delayed` too low.
     pub is_estimate: bool,
@@ -68,39 +68,41 @@ impl Queues {
         let asked = [QueueState::of(id)];
         let mut state = None;
         if self.node.image().topic(SHARE_STATE_TOPIC).is_some() {
-            state = self.insist(name, StateOperation::Summarize, &asked).await?.pop();
+            state =
+                self.queue_state_with_retries(name, StateOperation::Summarize, &asked).await?.pop();
         }
         if state.as_ref().is_some_and(|it| it.start.is_some()) {
-            // Without an epoch, this fences nobody.
-            state = self.insist(name, StateOperation::Open, &asked).await?.pop();
+            // An open without a leader epoch only reads the state, and does not fence the queue's leader.
+            state = self.queue_state_with_retries(name, StateOperation::Open, &asked).await?.pop();
         }
 
         let QueueState { start, ranges, .. } = state.unwrap_or_default();
         let now = self.node.env.clock.monotonic();
-        let rules = self.queue_rules(name, Style::Batches);
+        let rules = self.queue_rules(name, ConsumerStyle::Batches);
         let restore = |start| Queue::restore(start, &ranges, now, &rules).excerpt(from, runs);
         Ok(start.or(anchored::start_of(name)).map(restore))
     }
 
-    /// Counts queues, given their starts and lags. Leaves out those whose leader does not answer.
+    /// Asks the partitions' leaders to count the records of a group's queues. Each queue comes with its stored start offset and its
+    /// lag. Leaves out the queues whose leader does not answer.
     pub async fn count_queues(
         self: &Arc<Queues>,
         group: &str,
-        queues: Vec<(Place, (Offset, i64))>,
-    ) -> BTreeMap<Place, Census> {
+        queues: Vec<(TopicPartition, (Offset, i64))>,
+    ) -> BTreeMap<TopicPartition, Census> {
         let image = self.node.image();
         let mut by_leader = BTreeMap::<_, Vec<_>>::new();
-        for (place, (start, lag)) in queues {
-            let (topic, number) = &place;
+        for (topic_partition, (start, lag)) in queues {
+            let (topic, number) = &topic_partition;
             if let Some(leader) = image.topic(topic).and_then(|it| it.partition(*number)?.leader) {
-                by_leader.entry(leader).or_default().push((place, start.0, lag));
+                by_leader.entry(leader).or_default().push((topic_partition, start.0, lag));
             }
         }
 
         let mut asking = JoinSet::new();
         for (leader, queues) in by_leader {
             let driver = self.clone();
-            let uncounted = Uncounted { group: group.to_owned(), queues };
+            let uncounted = CountRequest { group: group.to_owned(), queues };
             asking.spawn(async move {
                 if leader == driver.node.id {
                     return driver.count_led_queues(uncounted).await;
@@ -114,14 +116,22 @@ impl Queues {
 
     /// Counts the unfinished records in each queue that any node has asked about. Leaves out the queues whose partitions this node does not lead.
     #[env::boxed]
-    pub async fn count_led_queues(self: Arc<Queues>, asked: Uncounted) -> Vec<(Place, Census)> {
+    pub async fn count_led_queues(
+        self: Arc<Queues>,
+        asked: CountRequest,
+    ) -> Vec<(TopicPartition, Census)> {
         let driver = self.clone();
         let counting = self.replicas.cold_reads.run(move || {
             let mut bytes_left = READ_BYTES_MAX;
-            let count = |(place, start, lag)| {
-                let census =
-                    driver.census(&asked.group, &place, Offset(start), lag, &mut bytes_left)?;
-                Some((place, census))
+            let count = |(topic_partition, start, lag)| {
+                let census = driver.census(
+                    &asked.group,
+                    &topic_partition,
+                    Offset(start),
+                    lag,
+                    &mut bytes_left,
+                )?;
+                Some((topic_partition, census))
             };
             asked.queues.into_iter().filter_map(count).collect()
         });
@@ -132,12 +142,12 @@ impl Queues {
     fn census(
         &self,
         group: &str,
-        place: &Place,
+        topic_partition: &TopicPartition,
         start: Offset,
         lag: i64,
         bytes_left: &mut usize,
     ) -> Option<Census> {
-        let (name, number) = place;
+        let (name, number) = topic_partition;
         let topic = self.replicas.topic(TopicRef::Name(name)).ok()?;
         let partition = topic.partition(*number).ok().filter(|it| it.is_leader())?;
         let queue =
@@ -161,7 +171,8 @@ impl Queues {
                 retrying: tally.waiting,
                 ..census
             },
-            // The stored state does not tell which of the records that are done were hidden.
+            // The queue is not open. Its stored state does not tell which of the finished records were hidden, so this may be an
+            // estimate.
             None => Census {
                 ready: visible.min(lag),
                 is_estimate: hidden.is_partial || (hidden.offsets > 0 && lag < end - from),

@@ -15,7 +15,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::led::LedQueue;
 use super::table::Queues;
-use super::terms::{Style, sleep_until, topic_id};
+use super::terms::{ConsumerStyle, sleep_until, topic_id};
 use replicas::TopicRef;
 use replicas::error::PartitionError;
 
@@ -25,15 +25,15 @@ pub struct Consumer {
     pub(super) driver: Arc<Queues>,
     pub(super) group: Arc<str>,
     pub(super) name: Holder,
-    pub(super) style: Style,
+    pub(super) style: ConsumerStyle,
     /// Notified when a queue may have more to offer.
     pub(super) woken: Arc<Notify>,
     /// Counts fetches. A fetch ends when the next one begins.
-    pub(super) turn: AtomicUsize,
+    pub(super) fetch_number: AtomicUsize,
     slots: Mutex<BTreeMap<QueueId, QueueSlot>>,
 }
 
-/// A queue that the consumer has named.
+/// A queue that the consumer has subscribed to.
 #[derive(Debug)]
 struct QueueSlot {
     /// False if the consumer only settles what it still holds.
@@ -44,7 +44,7 @@ struct QueueSlot {
     _permit: OwnedSemaphorePermit,
 }
 
-/// The consumers of this broker have named too many queues.
+/// The consumers of this broker have subscribed to too many queues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the consumers of this broker read too many queues")]
 pub struct TooManyQueues;
@@ -66,9 +66,9 @@ pub enum SettleError {
     TimedOut,
 }
 
-/// A queue to read; `None` while it is being loaded or verified.
-type Opened = Result<Option<Arc<LedQueue>>, PartitionError>;
-pub(super) type Source = (QueueId, Opened);
+/// The result of opening a queue; `Ok(None)` while it is being loaded or verified.
+type OpenOutcome = Result<Option<Arc<LedQueue>>, PartitionError>;
+pub(super) type Source = (QueueId, OpenOutcome);
 
 impl Consumer {
     /// A consumer that reads no queue yet. No other consumer of the group may have its name.
@@ -78,9 +78,9 @@ impl Consumer {
             driver,
             group,
             name,
-            style: Style::Batches,
+            style: ConsumerStyle::Batches,
             woken: Arc::default(),
-            turn: AtomicUsize::new(0),
+            fetch_number: AtomicUsize::new(0),
             slots: Mutex::default(),
         }
     }
@@ -96,7 +96,7 @@ impl Consumer {
         match self.slots.lock().entry(id) {
             Entry::Occupied(slot) => slot.into_mut().is_read = true,
             Entry::Vacant(slot) => {
-                let permit = self.driver.places.clone().try_acquire_owned();
+                let permit = self.driver.slot_permits.clone().try_acquire_owned();
                 let _permit = permit.map_err(|_| TooManyQueues)?;
                 slot.insert(QueueSlot { is_read: true, queue: None, verified_at: None, _permit });
             }
@@ -116,16 +116,16 @@ impl Consumer {
         });
     }
 
-    /// Ends a fetch that waits, and returns the number of the next one.
-    pub(super) fn next_turn(&self) -> usize {
-        let turn = self.turn.fetch_add(1, Ordering::AcqRel).wrapping_add(1);
+    /// Ends any fetch that is waiting, and returns the number of the new one.
+    pub(super) fn begin_fetch(&self) -> usize {
+        let fetch_number = self.fetch_number.fetch_add(1, Ordering::AcqRel).wrapping_add(1);
         self.woken.notify_waiters();
-        turn
+        fetch_number
     }
 
     /// Releases all records, and stops reading.
     pub fn close(&self) {
-        self.next_turn();
+        self.begin_fetch();
         let now = self.driver.node.env.clock.monotonic();
         let rules = self.rules();
         let slots = std::mem::take(&mut *self.slots.lock());
@@ -183,8 +183,8 @@ impl Consumer {
         read.map(|(&id, slot)| (id, self.open(id, slot))).collect()
     }
 
-    /// A queue that the consumer has named. Opens it if it is not open.
-    pub(super) fn source(&self, id: QueueId) -> Opened {
+    /// Returns a queue that the consumer has subscribed to. Opens it if it is not open.
+    pub(super) fn source(&self, id: QueueId) -> OpenOutcome {
         self.slots.lock().get_mut(&id).map_or(Ok(None), |slot| self.open(id, slot))
     }
 
@@ -196,7 +196,7 @@ impl Consumer {
     }
 
     /// Joins a queue if necessary. Returns it once a write has proved that its stored state was not reset.
-    fn open(&self, id: QueueId, slot: &mut QueueSlot) -> Opened {
+    fn open(&self, id: QueueId, slot: &mut QueueSlot) -> OpenOutcome {
         self.leave_if_closed(slot);
         let partition = self.partition(id)?;
         let join = || self.driver.join(&self.group, self.style, id, partition, self.woken.clone());

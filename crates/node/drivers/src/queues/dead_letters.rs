@@ -1,4 +1,4 @@
-//! Writes the records that a group has given up to its dead-letter topic (KIP-1191).
+//! Writes the records that a group no longer tries to deliver to its dead-letter topic (KIP-1191).
 //!
 //! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it
 //! done. After a failure at any step, this leader or the next one writes the dead letter again.
@@ -14,7 +14,7 @@ use replication::Partition;
 use super::group::{Group, Retries};
 use super::led::LedQueue;
 use super::table::Queues;
-use super::terms::Style;
+use super::terms::ConsumerStyle;
 use replicas::error::ReadRefusal;
 use replicas::read::{BUCKET_WAIT, Cache, Isolation, downloaded, read};
 
@@ -41,7 +41,7 @@ impl Group {
             }
 
             if !has_written && failure.is_none() {
-                // A queue that was kept for its dead records may be led elsewhere by now.
+                // Let the store loop close queues that stayed open for their dead records, because they may be led elsewhere by now.
                 self.signals.store.notify_one();
                 self.signals.dead_letters.notified().await;
             }
@@ -66,7 +66,7 @@ impl Group {
         let group = coordinators::queue::keyed::group_of(&self.id);
         let settings = driver.node.group_settings(group);
         let settings = self.style().settings(&settings);
-        let has_leases = self.style() == Style::Leases;
+        let has_leases = self.style() == ConsumerStyle::Leases;
 
         // Whether the configured topic would show records to users who may not read them.
         let is_revealing = settings.dead_letter_topic.as_ref().is_some_and(|configured| {
@@ -96,6 +96,7 @@ impl Group {
             let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(driver.node.env.clock.latest_ms());
             let bytes_max = usize::try_from(bytes_max)?;
+
             let copies = settings.dead_letter_copies_record && (has_leases || !is_revealing);
             if copies {
                 driver.node.protect_copies(&source.id().topic, &name).await?;
@@ -110,6 +111,7 @@ impl Group {
             });
             let batch;
             (batch, dead) = composing.await?;
+
             let count = i32::try_from(topic.partition_count())?.max(1);
             driver.replicas.append_anywhere(&topic, queue.id.partition % count, batch).await?;
         }

@@ -1,7 +1,7 @@
 //! Counts the records that waited in the queues of a deleted topic.
 //!
-//! The leader of a partition knows where its log ended, and what its open queues had done. It asks the shards for all other
-//! queues. They keep the state of a deleted topic for some minutes.
+//! The leader of a partition knows where its log ended, and how far its open queues had got. For all other queues it asks the shards of
+//! `__share_group_state`, which retain the state of a deleted topic for some minutes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,19 +17,19 @@ use replicas::topics::SHARE_STATE_TOPIC;
 
 use super::routed::progress_names;
 use super::table::Queues;
-use super::terms::{Deleted, reader_of};
+use super::terms::{DeletedTopic, reader_of};
 use crate::asking::{ANSWER_WITHIN, DriverQuestion, Extent, may_ask};
 use crate::drops::{Reader, Reason};
 
 impl Queues {
-    /// Notes what waited in a topic whose files are about to go.
+    /// Records the offsets of a deleted topic and the backlog of its open queues, before its files go. They are reported later.
     pub(crate) fn forget_topic(&self, topic: &Topic) {
         let id = topic.id.0.into_bytes();
         self.floors.lock().retain(|queue, _| queue.topic != id);
         let led = topic.partitions().into_iter().filter(|it| it.is_leader());
         let extents = led
             .map(|it| (it.id().index, it.log_start().0, it.high_watermark().max(it.committed()).0));
-        let extents = Vec::from_iter(extents.filter(|it| it.1 < it.2));
+        let extents = Vec::from_iter(extents.filter(|(_, start, end)| start < end));
         if extents.is_empty() {
             return;
         }
@@ -37,14 +37,13 @@ impl Queues {
         let mut waiting = BTreeMap::new();
         for group in self.open.lock().values() {
             for queue in group.queues.lock().values().filter(|it| it.id.topic == id) {
-                let Some(held) = held(&extents, queue.id.partition) else { continue };
+                let Some(offsets) = offsets_of(&extents, queue.id.partition) else { continue };
                 let count = |machine: &Queue| {
-                    let open = machine.tally(held.start);
-                    let unread = (held.end - machine.end().max(held.start)).max(0);
-                    open.ready
-                        + open.held
-                        + open.waiting
-                        + keyed::key_of(&group.id).map_or(unread, |_| 0)
+                    let open = machine.tally(offsets.start);
+                    let unread = (offsets.end - machine.end().max(offsets.start)).max(0);
+                    // Most unread records of a keyed queue belong to other keys.
+                    let is_keyed = keyed::key_of(&group.id).is_some();
+                    open.ready + open.held + open.waiting + if is_keyed { 0 } else { unread }
                 };
                 waiting.extend(
                     queue.look(count).map(|it| ((group.id.clone(), queue.id.partition), it)),
@@ -52,7 +51,7 @@ impl Queues {
             }
         }
 
-        self.deleted.lock().push(Deleted {
+        self.deleted.lock().push(DeletedTopic {
             id: topic.id,
             name: topic.name.clone(),
             extents,
@@ -60,7 +59,8 @@ impl Queues {
         });
     }
 
-    /// The queues of a topic in the shards of this node, each with its partition and the records that it waits for.
+    /// The queues of a topic whose state is in this node's shards, each with its name, its partition and its number of unfinished
+    /// records.
     pub(crate) fn stored_waiting(
         &self,
         topic: TopicId,
@@ -69,8 +69,10 @@ impl Queues {
         let mut found = Vec::new();
         for shard in self.coordinator.shards() {
             shard.look(|it| {
-                let queues = it.waiting_in(topic.0.into_bytes(), |number| held(extents, number));
-                let told = queues.filter(|it| it.2 > 0 || keyed::key_of(it.0).is_none());
+                let queues =
+                    it.waiting_in(topic.0.into_bytes(), |number| offsets_of(extents, number));
+                let told =
+                    queues.filter(|&(name, _, count)| count > 0 || keyed::key_of(name).is_none());
                 found.extend(told.map(|(name, partition, count)| (name.clone(), partition, count)));
             });
         }
@@ -79,7 +81,7 @@ impl Queues {
 
     /// Reports deleted topics, as long as the broker runs.
     pub(super) async fn count_deleted(self: Arc<Queues>) {
-        // The topology from before a deletion tells whether the topic had a queue.
+        // The topology from before a deletion tells whether the topic had an AMQP queue.
         let mut applied = self.node.applied.subscribe();
         let mut before = self.node.image();
         let mut reports = JoinSet::new();
@@ -100,7 +102,7 @@ impl Queues {
     /// Reports the records of a deleted topic that still waited for readers. Asks the leaders of the state topic for their counts.
     async fn report_deleted(
         self: Arc<Queues>,
-        mut deleted: Deleted,
+        mut deleted: DeletedTopic,
         queue: Option<Arc<topology::Queue>>,
     ) {
         let image = self.node.image();
@@ -131,7 +133,8 @@ impl Queues {
             queue.owns_topic && (queue.declared.owner.is_some() || queue.was_consumed)
         });
         for &(partition, start, end) in &deleted.extents {
-            // Each priority passes over all offsets. One that was never opened has done nothing.
+            // Each priority level covers all offsets, so the largest count is reported. A level that was never opened has finished
+            // nothing.
             let levels = queue.iter().flat_map(|it| progress_names(it));
             let counts = levels
                 .map(|name| deleted.waiting.remove(&(name, partition)).unwrap_or(end - start));
@@ -149,7 +152,8 @@ impl Queues {
     }
 }
 
-/// An exclusive or auto-delete queue ends with its messages, as its client has asked. So they cause no warning and no alert.
+/// Records the messages that ended with an exclusive or auto-delete queue. Its client asked for that, so they cause no warning and no
+/// alert.
 fn note_temporary_queue(topic: &str, messages: i64) {
     let detail = "an exclusive or auto-delete queue has ended";
     let about = activity::drops::About { topic: Some(topic), place: None, detail };
@@ -157,7 +161,7 @@ fn note_temporary_queue(topic: &str, messages: i64) {
 }
 
 /// The offsets that a partition of a deleted topic had.
-fn held(extents: &[Extent], partition: i32) -> Option<std::ops::Range<Offset>> {
+fn offsets_of(extents: &[Extent], partition: i32) -> Option<std::ops::Range<Offset>> {
     let &(_, start, end) = extents.iter().find(|(number, ..)| *number == partition)?;
     Some(Offset(start)..Offset(end))
 }

@@ -12,9 +12,9 @@ use replication::Partition;
 use super::consumer::Consumer;
 use super::led::LedQueue;
 use super::table::Queues;
-use super::terms::Style;
+use super::terms::ConsumerStyle;
 
-/// A queue that stays open until this is dropped. The caller puts back what it holds before that.
+/// A queue that stays open until this is dropped. The caller has to release the records that it holds before that.
 #[derive(Debug)]
 pub struct DirectQueue {
     consumer: Consumer,
@@ -23,7 +23,8 @@ pub struct DirectQueue {
 }
 
 impl DirectQueue {
-    /// Waits until an anchored queue is loaded. Fails if this node does not lead its partition, or has too many queues.
+    /// Opens an anchored queue, whose name contains its start offset, and waits until it is loaded. Fails if this node does not lead
+    /// its partition, or has too many queues.
     #[env::boxed]
     pub async fn open(
         driver: Arc<Queues>,
@@ -35,7 +36,7 @@ impl DirectQueue {
             partition: partition.id().index,
         };
         let mut consumer = Consumer::new(driver, name, Holder::default());
-        consumer.style = Style::Direct;
+        consumer.style = ConsumerStyle::Direct;
         consumer.subscribe(id).map_err(|_| PartitionError::NotLeader)?;
 
         loop {
@@ -52,7 +53,7 @@ impl DirectQueue {
         self.queue.is_current() && !self.consumer.driver.node.is_cut_off()
     }
 
-    /// Looks at the queue, or changes it. Changes are stored soon.
+    /// Calls `change` with the queue's state machine. Changes are stored soon.
     pub fn with<T: Default>(&self, change: impl FnOnce(&mut Queue) -> T) -> T {
         self.queue.change(&self.rules, change).unwrap_or_default()
     }
@@ -62,8 +63,8 @@ impl DirectQueue {
         self.queue.pass(machine, offsets);
     }
 
-    /// Skips what is below the start of the log, in all priorities of one queue. Each of them passes over all offsets, so only
-    /// the largest count is reported.
+    /// Skips the offsets below the log start offset, in all priority levels of one queue. Each level covers all offsets, so only the
+    /// largest count of lost records is reported.
     pub fn pass_deleted<'a>(levels: impl IntoIterator<Item = &'a DirectQueue>) {
         let mut counted = 0;
         for level in levels {

@@ -1,7 +1,7 @@
 //! Acquires records for a consumer, and waits if there are none.
 //!
-//! Invariant: an answer has the batch of every record that it acquired. Clients take an acquired offset without
-//! a record for a gap, and settle it unseen.
+//! Invariant: an answer has the batch of every record that it acquired. Clients treat an acquired offset without a record as a gap, and
+//! acknowledge it unseen.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,13 +18,13 @@ use replication::Partition;
 
 use super::consumer::{Consumer, Source};
 use super::led::LedQueue;
-use super::scan::{Found, Scan};
+use super::scan::{Scan, ScannedBatch};
 use super::terms::sleep_until;
 use config::QueueSettings;
 use replicas::error::ReadRefusal;
 use replicas::read::{Isolation, downloaded, read, wait_for_more};
 
-/// Scans of one queue in one pass. Retries may be scattered over the log, and other connections need the worker.
+/// The most scans of one queue in one pass. Retries may be scattered over the log, and other connections need the worker thread.
 const SCANS_MAX: usize = 32;
 
 /// What a consumer asks for.
@@ -52,8 +52,8 @@ pub struct Acquired {
 /// The queues that had records or failed.
 pub type Fetched = Vec<(QueueId, Result<Acquired, ReadRefusal>)>;
 
-/// One attempt at all queues.
-struct Pass<'a> {
+/// One attempt to acquire records from all queues of a consumer.
+struct FetchPass<'a> {
     consumer: &'a Consumer,
     rules: Rules,
     isolation: Isolation,
@@ -66,16 +66,17 @@ pub(super) fn isolation(settings: &QueueSettings) -> Isolation {
 }
 
 impl Consumer {
-    /// Acquires records. If the future is dropped, their locks expire.
+    /// Acquires records for the consumer, and waits up to `demand.wait` for enough of them. A newer fetch ends this one with an empty
+    /// result. If the future is dropped, the locks of its records expire.
     pub async fn fetch(&self, demand: Demand) -> Fetched {
         let driver = &self.driver;
-        let turn = self.next_turn();
+        let fetch_number = self.begin_fetch();
         let until = Deadline::after(demand.wait);
-        while self.turn.load(Ordering::Acquire) == turn {
+        while self.fetch_number.load(Ordering::Acquire) == fetch_number {
             let is_last = until.has_passed();
             let mut sources = self.sources();
-            // Each queue is first in turn, so none starves.
-            let first = turn.checked_rem(sources.len()).unwrap_or(0);
+            // Each fetch begins with a different queue, so that none starves.
+            let first = fetch_number.checked_rem(sources.len()).unwrap_or(0);
             sources.rotate_left(first);
 
             // Taken before the pass, so that a record that arrives during it ends the wait.
@@ -84,7 +85,7 @@ impl Consumer {
                 .collect();
             let rules = self.rules();
             let isolation = isolation(&driver.node.group_settings(&self.group).queue);
-            let mut pass = Pass { consumer: self, rules, isolation, demand, bytes: 0 };
+            let mut pass = FetchPass { consumer: self, rules, isolation, demand, bytes: 0 };
             if !is_last && !pass.has_enough(&sources) {
                 // Acquire nothing yet, but report failures.
                 sources.retain(|(_, source)| source.is_err());
@@ -115,7 +116,7 @@ impl Consumer {
             }
         }
 
-        // This fetch may have taken a notification from the next one.
+        // A newer fetch has begun. Pass on the notification that this one may have consumed.
         self.woken.notify_one();
         Fetched::new()
     }
@@ -130,8 +131,8 @@ fn ready(sources: &[Source]) -> impl Iterator<Item = &Arc<LedQueue>> {
     sources.iter().filter_map(|(_, source)| source.as_ref().ok()?.as_ref())
 }
 
-impl Pass<'_> {
-    /// Whether the logs have `bytes_min` from the next records on. A read from disk is never put off.
+impl FetchPass<'_> {
+    /// Whether the queues together have at least `bytes_min` to deliver. Data that is not in memory always counts as enough.
     fn has_enough(&self, sources: &[Source]) -> bool {
         let wanted = self.demand.bytes_min.min(self.demand.bytes_max);
         let available = |queue: &Arc<LedQueue>| {
@@ -187,7 +188,7 @@ impl Pass<'_> {
             let Some(from) = self.next(queue, cursor) else { return Ok(()) };
             let found = match self.scan(&queue.partition, from).await {
                 Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
-                    vec![Found { offsets: start..start, region: None, holes: 0 }]
+                    vec![ScannedBatch { offsets: start..start, region: None, holes: 0 }]
                 }
                 // This broker has become a follower, and truncated its log.
                 Err(ReadRefusal::OutOfRange { .. }) => return Ok(()),
@@ -218,7 +219,7 @@ impl Pass<'_> {
         &self,
         partition: &Arc<Partition>,
         from: Offset,
-    ) -> Result<Vec<Found>, ReadRefusal> {
+    ) -> Result<Vec<ScannedBatch>, ReadRefusal> {
         let scan = Scan {
             from,
             records: self.demand.allowance.left().min(self.rules.held_max),
@@ -231,7 +232,7 @@ impl Pass<'_> {
             Err(ReadRefusal::NotInMemory) => {
                 let downloads = replicas.downloads.clone();
                 let partition = partition.clone();
-                // The locks of the records in this answer would run out during a wait.
+                // Do not wait for a download, because the locks of the records already in this answer would expire meanwhile.
                 downloaded(&replicas.cold_reads, Duration::ZERO, move || {
                     scan.run(&downloads, &partition, Wait::ForDisk)
                 })
@@ -247,13 +248,13 @@ impl Pass<'_> {
         queue: &LedQueue,
         machine: &mut Queue,
         mut at: Offset,
-        found: Vec<Found>,
+        found: Vec<ScannedBatch>,
         acquired: &mut Acquired,
     ) {
         let when = (self.consumer.driver.node.env.clock.monotonic(), &self.rules);
         let name = &self.consumer.name;
         let allowance = &mut self.demand.allowance;
-        for Found { offsets, region, holes } in found {
+        for ScannedBatch { offsets, region, holes } in found {
             // Compaction leaves gaps between batches.
             queue.pass(machine, at..offsets.start);
             at = offsets.end;

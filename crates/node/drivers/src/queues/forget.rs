@@ -1,7 +1,7 @@
-//! Ends what the nodes remember of a group's queues, once their stored state was reset or deleted.
+//! Drops a group's queues from the memory of all nodes, once their stored state was reset or deleted.
 //!
-//! The leader of a partition delivers from memory. Without a notification, it would notice only when its next write is
-//! refused. That still happens to a leader that cannot be reached.
+//! The leader of a partition delivers from memory. Without a notification, it would notice only when its next write is refused. A
+//! leader that cannot be reached still finds out that way.
 
 use std::sync::atomic::Ordering;
 
@@ -11,20 +11,21 @@ use records::delivery::{QueueId, QueueState, StateOperation};
 
 use super::table::Queues;
 use super::terms::topic_id;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Outdated};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, StaleQueues};
 use crate::groups::GroupError;
 use replicas::asking::ask;
 
 impl Queues {
-    /// Resets or deletes queues, and then tells all nodes. A change that has failed may still be stored.
+    /// Resets or deletes the stored state of queues, and then tells all nodes to drop them from memory. It tells them after a failure
+    /// too, because the change may still have been stored.
     pub(super) async fn replace_queues(
         &self,
         group: &str,
         operation: StateOperation,
         queues: &[QueueState],
     ) -> Result<Vec<QueueState>, GroupError> {
-        let outcome = self.insist(group, operation, queues).await;
-        let outdated = Outdated {
+        let outcome = self.queue_state_with_retries(group, operation, queues).await;
+        let outdated = StaleQueues {
             group: group.to_owned(),
             queues: queues.iter().map(|it| (topic_id(it.id.topic), it.id.partition)).collect(),
             with_keyed: operation == StateOperation::Delete,
@@ -45,8 +46,8 @@ impl Queues {
     }
 
     /// Drops queues from the memory of this node.
-    pub fn forget_queues(&self, outdated: &Outdated) {
-        let Outdated { group, queues, with_keyed } = outdated;
+    pub fn forget_queues(&self, outdated: &StaleQueues) {
+        let StaleQueues { group, queues, with_keyed } = outdated;
         let is_affected =
             |name: &str| name == group || (*with_keyed && keyed::group_of(name) == group);
         let affected: Vec<_> =

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use records::delivery::QueueId;
 
 use super::led::{LedQueue, Signals};
-use super::terms::Style;
+use super::terms::ConsumerStyle;
 
 /// The first wait after a failure. It doubles.
 const RETRY_MIN: Duration = Duration::from_millis(10);
@@ -52,14 +52,14 @@ impl Retries {
 }
 
 impl Group {
-    /// With consumers of both styles, the group follows the one that never discards a record.
-    pub(super) fn style(&self) -> Style {
+    /// How the group's consumers take records. If some use batches and some leases, leases win, because they never discard a record.
+    pub(super) fn style(&self) -> ConsumerStyle {
         if self.is_direct {
-            Style::Direct
+            ConsumerStyle::Direct
         } else if self.has_leases.load(Ordering::Relaxed) {
-            Style::Leases
+            ConsumerStyle::Leases
         } else {
-            Style::Batches
+            ConsumerStyle::Batches
         }
     }
 

@@ -11,7 +11,7 @@ use replication::Partition;
 
 use super::led::LedQueue;
 
-/// Spans in all indexes of a node, and keys that it remembers as finished. Each takes up to 150 bytes.
+/// The most offset spans in all indexes of a node, and the most keys that it remembers as finished. Each takes up to 150 bytes.
 pub(super) const SPANS_MAX: usize = 1 << 20;
 pub(super) const FINISHED_MAX: usize = 1 << 18;
 
@@ -24,15 +24,15 @@ pub(super) struct Index {
     /// Held by the one task that extends `keys`.
     pub(super) reading: tokio::sync::Mutex<()>,
     pub(super) keys: Mutex<KeyIndex>,
-    /// By group. Locked before `keys`.
-    pub(super) readers: Mutex<HashMap<Arc<str>, Reader>>,
+    /// The progress of each group that reads by key. Locked before `keys`.
+    pub(super) readers: Mutex<HashMap<Arc<str>, GroupProgress>>,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Reader {
-    /// The group has finished the records of a key below this offset.
+pub(super) struct GroupProgress {
+    /// For each key, the offset below which the group has finished its records.
     pub(super) finished: HashMap<Arc<str>, Offset>,
-    /// The start of the group's mark.
+    /// The start offset last stored in the group's marker queue, which has an empty key.
     pub(super) marked: Offset,
     pub(super) idle_sweeps: u32,
 }
@@ -52,7 +52,7 @@ impl Indexes {
         }
     }
 
-    /// The index of a partition, and how many share the memory.
+    /// Returns the index of a partition, which it creates if necessary, and the number of indexes that share the memory limit.
     pub(super) fn of(&self, partition: &Arc<Partition>) -> (Arc<Index>, usize) {
         let mut all = self.0.lock();
         let index =

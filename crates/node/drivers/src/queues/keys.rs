@@ -30,10 +30,10 @@ impl Queues {
         partition: &Arc<Partition>,
         keys: impl IntoIterator<Item = &Arc<str>>,
     ) -> Result<Vec<Arc<str>>, ReadRefusal> {
-        let (index, sharers) = self.index(group, partition).await?;
+        let (index, index_count) = self.index(group, partition).await?;
         let mut readers = index.readers.lock();
-        let known = index.keys.lock();
-        let finished_max = FINISHED_MAX / sharers / readers.len().max(1);
+        let key_index = index.keys.lock();
+        let finished_max = FINISHED_MAX / index_count / readers.len().max(1);
         let finished = &mut readers.entry(group.clone()).or_default().finished;
         if finished.len() > finished_max {
             *finished = HashMap::new();
@@ -41,25 +41,25 @@ impl Queues {
 
         let id = queue_id(partition);
         let log_start = partition.log_start();
-        let mut found = Vec::new();
+        let mut unfinished = Vec::new();
         for key in keys {
-            let next = |from: Offset| known.next(key, from.max(log_start));
+            let next = |from: Offset| key_index.next(key, from.max(log_start));
             if next(finished.get(key).copied().unwrap_or_default()).is_none() {
                 continue;
             }
             let name = keyed::name(group, key);
             let start = self.find(&name, id).and_then(|queue| queue.look(Queue::start));
             match next(start.unwrap_or_default()) {
-                Some(offset) => found.push((offset, name)),
-                None => drop(finished.insert(key.clone(), known.end())),
+                Some(offset) => unfinished.push((offset, name)),
+                None => drop(finished.insert(key.clone(), key_index.end())),
             }
         }
 
-        found.sort_unstable();
-        Ok(found.into_iter().map(|(_, name)| name).collect())
+        unfinished.sort_unstable();
+        Ok(unfinished.into_iter().map(|(_, name)| name).collect())
     }
 
-    /// Where the last so many records of a key begin.
+    /// The offset at which the last `count` records with this key begin. It is the last stable offset if there are none.
     #[env::boxed]
     pub async fn tail_of_key(
         &self,
@@ -76,8 +76,9 @@ impl Queues {
 
         while let Some(from) = next(at) {
             let window = self.replicas.read_entries(partition, from, Isolation::Committed).await?;
-            let own = window.entries.iter().filter(|it| it.record().key == Some(key.as_bytes()));
-            last.extend(own.map(|entry| entry.offset));
+            let with_key =
+                window.entries.iter().filter(|it| it.record().key == Some(key.as_bytes()));
+            last.extend(with_key.map(|entry| entry.offset));
             last.drain(..last.len().saturating_sub(count));
             at = window.offsets.end.max(from.next());
             tokio::task::coop::consume_budget().await;
@@ -109,7 +110,7 @@ impl Queues {
         outcome
     }
 
-    /// Stores that a group reads a topic by key.
+    /// Stores that a group reads a topic by key. The marker is the state of a queue with an empty key.
     pub async fn mark_keyed(&self, group: &str, topic: TopicId) -> Result<(), GroupError> {
         self.set_start(&keyed::name(group, ""), first_queue(topic), Offset::ZERO).await
     }
@@ -118,7 +119,8 @@ impl Queues {
     pub async fn is_keyed(&self, group: &str, topic: TopicId) -> Result<bool, GroupError> {
         let mark = keyed::name(group, "");
         let asked = [QueueState::of(first_queue(topic))];
-        let states = self.insist(&mark, StateOperation::Summarize, &asked).await?;
+        let states =
+            self.queue_state_with_retries(&mark, StateOperation::Summarize, &asked).await?;
         Ok(states.iter().any(|state| state.start.is_some()))
     }
 
@@ -128,7 +130,7 @@ impl Queues {
             env::clock::sleep(SWEEP_PERIOD).await;
             let all = self.indexes.0.lock().clone();
             let mut marks = Vec::new();
-            for (place @ (id, _), index) in all {
+            for (index_key @ (id, _), index) in all {
                 let mut readers = index.readers.lock();
                 let log_start = index.partition.log_start();
                 readers.retain(|group, reader| {
@@ -139,12 +141,12 @@ impl Queues {
                     reader.idle_sweeps <= IDLE_SWEEPS_MAX
                 });
                 if readers.is_empty() {
-                    self.indexes.0.lock().remove(&place);
+                    self.indexes.0.lock().remove(&index_key);
                 }
             }
 
             for (mark, id, log_start) in marks {
-                // After a failure, the next deletion of records makes up for this one.
+                // A failure is ignored: the next deletion of records stores a later start anyway.
                 let _ = self.set_start(&mark, id, log_start).await;
             }
         }
@@ -156,7 +158,7 @@ impl Queues {
         group: &Arc<str>,
         partition: &Arc<Partition>,
     ) -> Result<(Arc<Index>, usize), ReadRefusal> {
-        let (index, sharers) = self.indexes.of(partition);
+        let (index, index_count) = self.indexes.of(partition);
         let end = partition.high_watermark();
         index.readers.lock().entry(group.clone()).or_default().idle_sweeps = 0;
         let reading = index.reading.lock().await;
@@ -171,21 +173,21 @@ impl Queues {
             let records =
                 window.entries.iter().filter_map(|it| Some((it.offset, it.record().key?)));
             index.keys.lock().extend(records, window.offsets.end);
-            index.keys.lock().limit(SPANS_MAX / sharers);
+            index.keys.lock().limit(SPANS_MAX / index_count);
             tokio::task::coop::consume_budget().await;
         }
 
-        // Other indexes may have come since this one last grew.
-        index.keys.lock().limit(SPANS_MAX / sharers);
+        // Other indexes may have been created since this one last grew, which lowers its part of the limit.
+        index.keys.lock().limit(SPANS_MAX / index_count);
         drop(reading);
-        Ok((index, sharers))
+        Ok((index, index_count))
     }
 
     /// Resets the stored state of a queue to a start.
     async fn set_start(&self, name: &str, id: QueueId, start: Offset) -> Result<(), GroupError> {
         let asked = [QueueState { start: Some(start), ..QueueState::of(id) }];
         // The node with the state may not have heard of a new topic yet.
-        let states = self.insist(name, StateOperation::Reset, &asked).await?;
+        let states = self.queue_state_with_retries(name, StateOperation::Reset, &asked).await?;
         if states.is_empty() { Err(GroupError::CoordinatorNotAvailable) } else { Ok(()) }
     }
 }

@@ -20,13 +20,13 @@ use super::consumer::{Consumer, SettleError, TooManyQueues};
 use super::fetch::isolation;
 use super::led::LedQueue;
 use super::table::Queues;
+use super::terms::{ConsumerStyle, topic_id};
 use super::terms::{IDLE_SWEEPS_MAX, SWEEP_PERIOD};
-use super::terms::{Style, topic_id};
 use replicas::entries::{Entry, Window};
 use replicas::error::{PartitionError, ReadRefusal};
 use replicas::read::{Isolation, wait_for_more};
 
-/// Reads of one queue for one answer. A filter may match nothing, and other connections need the worker.
+/// The most reads of one queue for one answer. A filter may match nothing, and other connections need the worker thread.
 const READS_MAX: usize = 32;
 /// How long a lease waits for a download from the bucket. A front end gives a leader two seconds for its answer.
 const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
@@ -34,12 +34,13 @@ const DOWNLOAD_WAIT: Duration = Duration::from_millis(500);
 /// An answer takes no further record once it has this size.
 pub const ANSWER_BYTES: usize = 1 << 20;
 
-/// Unpacked records that all queues keep for their next answers, up to a quarter of the budget.
+/// The size of the cache of unpacked records that all queues hold for their next answers. It is also limited to a quarter of the
+/// budget.
 const CACHE_BYTES: usize = 64 << 20;
 
 type ByGroupAndTopic = HashMap<(Arc<str>, TopicId), Arc<Subscription>>;
 
-/// The subscriptions of this broker. Each takes at least one of the limited places of consumers.
+/// The subscriptions of this broker. Each counts at least once against the node's limit on queues of consumers.
 #[derive(Debug)]
 pub struct Leases {
     queues: Arc<Queues>,
@@ -62,7 +63,7 @@ pub struct Subscription {
 pub trait Selector: Sync {
     /// Whether the group wants a record. Otherwise the record is done without a delivery.
     fn matches(&self, partition: i32, entry: &Entry) -> bool;
-    /// The record's line, if it has an ordering key.
+    /// The line, or FIFO group, in which the record is delivered in order. `None` if it has no ordering key.
     fn line(&self, entry: &Entry) -> Option<Line>;
 }
 
@@ -82,12 +83,12 @@ pub struct Leased {
 pub enum Disposal {
     /// The lease ends.
     Settle(Verdict),
-    /// The lease lasts for so long from now.
+    /// The lease lasts for this long from now.
     Extend(Extension, Duration),
 }
 
 /// An answer that is being filled.
-struct Answer<'a> {
+struct LeaseBatch<'a> {
     lease: &'a Lease,
     selector: &'a dyn Selector,
     /// The key of a keyed queue.
@@ -122,7 +123,7 @@ impl Leases {
         let key = (group.clone(), topic);
         let subscription = open.get(&key).cloned().unwrap_or_else(|| {
             let mut consumer = Consumer::new(self.queues.clone(), group.clone(), Holder::default());
-            consumer.style = Style::Leases;
+            consumer.style = ConsumerStyle::Leases;
             Arc::new(Subscription {
                 consumer,
                 topic,
@@ -165,7 +166,7 @@ impl Leases {
         disposal: Disposal,
     ) -> impl Future<Output = Result<(), SettleError>> + Send + use<> {
         let now = self.queues.node.env.clock.monotonic();
-        let rules = self.queues.queue_rules(group, Style::Leases);
+        let rules = self.queues.queue_rules(group, ConsumerStyle::Leases);
         let change = |machine: &mut Queue| {
             let outcome = match disposal {
                 Disposal::Settle(verdict) => {
@@ -236,7 +237,7 @@ impl Subscription {
         let rules = self.consumer.rules();
         let key = self.key().map(str::as_bytes);
         let mut answer =
-            Answer { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
+            LeaseBatch { lease, selector, key, rules, records_max, bytes: 0, leased: Vec::new() };
         let sources: Vec<_> =
             partitions.iter().map(|&partition| self.consumer.source(self.id(partition))).collect();
 
@@ -277,7 +278,7 @@ impl Subscription {
         Ok(Some(answer.leased))
     }
 
-    /// Reads the records again that a holder still has.
+    /// Reads the records that are still leased to `holder` again, so that its repeated request gets the same records.
     #[env::boxed]
     pub async fn repeat(
         &self,
@@ -334,7 +335,11 @@ impl Subscription {
     }
 
     /// Leases records of one queue until the answer is full or the queue has none. Caches what it has read for the next answer.
-    async fn drain(&self, queue: &LedQueue, answer: &mut Answer<'_>) -> Result<(), ReadRefusal> {
+    async fn drain(
+        &self,
+        queue: &LedQueue,
+        answer: &mut LeaseBatch<'_>,
+    ) -> Result<(), ReadRefusal> {
         let driver = &self.consumer.driver;
         let rules = answer.rules;
         let isolation = self.isolation();
@@ -399,7 +404,7 @@ impl Leased {
     }
 }
 
-impl Answer<'_> {
+impl LeaseBatch<'_> {
     fn is_full(&self) -> bool {
         self.leased.len() >= self.records_max || self.bytes >= ANSWER_BYTES
     }
@@ -417,7 +422,7 @@ impl Answer<'_> {
                 Some(entry) if self.key.is_some() && entry.record().key != self.key => {
                     machine.skip(at..at.next());
                 }
-                // An open record has passed a filter before, so a new filter does not drop it.
+                // A record below the queue's end has passed a filter before, so a new filter does not drop it.
                 Some(entry) if at >= machine.end() && !self.selector.matches(partition, entry) => {
                     machine.skip(at..at.next());
                 }

@@ -16,8 +16,8 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, watch};
 
 use replicas::entries::Window;
 
-/// The records that a queue has read last.
-pub(super) type Cached = Option<(Window, OwnedSemaphorePermit)>;
+/// The records that a queue has read last, with their reservation in the cache of leases.
+pub(super) type CachedWindow = Option<(Window, OwnedSemaphorePermit)>;
 
 /// Wakes the loops of a group's task.
 #[derive(Debug, Default)]
@@ -32,7 +32,7 @@ pub(super) struct Signals {
 
 /// Counts the records that a queue has lost without delivering them, until its group's task reports them.
 #[derive(Debug, Default)]
-pub(super) struct Missed {
+pub(super) struct DropCounts {
     /// Records that were below the start of the log.
     pub(super) deleted: i64,
     /// The start of the log when `deleted` last grew.
@@ -52,13 +52,13 @@ pub(super) struct LedQueue {
     pub(super) partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
     /// Held while a consumer reads and acquires, so that the others do not read the same batches in vain.
-    pub(super) reading: tokio::sync::Mutex<Cached>,
-    /// The last unclean election of the partition with the queue's state, as of the queue's opening.
+    pub(super) reading: tokio::sync::Mutex<CachedWindow>,
+    /// The epoch of the last unclean election of the partition that stores the queue's state, as it was when the queue was opened.
     pub(super) state_recovered_in: LeaderEpoch,
     /// The queue has only the records of one key, so most records of the partition belong to others.
     is_keyed: bool,
     /// Locked after `state`.
-    pub(super) missed: Mutex<Missed>,
+    pub(super) missed: Mutex<DropCounts>,
     state: Mutex<State>,
     /// The version that the coordinator has. `None` once the queue is closed.
     stored: watch::Sender<Option<u64>>,
@@ -114,7 +114,8 @@ impl LedQueue {
             && partition.leader_epoch() == self.epoch
     }
 
-    /// Begins to run. The first write stores the start, and nothing is delivered before that.
+    /// Installs the loaded state machine, and wakes the group's task. The first write stores the start offset, and nothing is delivered
+    /// before that.
     pub(super) fn begin(&self, mut machine: Queue, state_epoch: i32) {
         machine.touch();
         let mut state = self.state.lock();
@@ -216,14 +217,14 @@ impl LedQueue {
 
         // The offsets fall into three parts: deleted ones up to `log_start`, compacted ones up to `cleaned_end`, and the rest.
         let clamp = |offset: Offset| offset.clamp(offsets.start, offsets.end);
-        let own_end = if self.is_keyed { clamp(machine.end()) } else { offsets.end };
-        let log_start = clamp(self.partition.log_start()).min(own_end);
+        let counted_end = if self.is_keyed { clamp(machine.end()) } else { offsets.end };
+        let log_start = clamp(self.partition.log_start()).min(counted_end);
         let cleaned_end = if self.partition.config().cleanup.compact {
-            self.partition.open_log().and_then(|log| log.cleaned_end()).unwrap_or(own_end)
+            self.partition.open_log().and_then(|log| log.cleaned_end()).unwrap_or(counted_end)
         } else {
             log_start
         };
-        let cleaned_end = cleaned_end.clamp(log_start, own_end);
+        let cleaned_end = cleaned_end.clamp(log_start, counted_end);
 
         self.note_deleted(machine.skip(offsets.start..log_start), log_start);
         self.missed.lock().compacted += machine.skip(log_start..cleaned_end);

@@ -13,7 +13,7 @@ use crate::coordinator::{Machine, Step, Unavailable};
 use replicas::Node;
 use replicas::topics::SHARE_STATE_TOPIC;
 
-/// The last so many records of a shard have all of its state.
+/// A checkpoint: this many records at the end of a shard's log contain all of its state.
 #[derive(Debug)]
 pub struct Checkpoint(pub(super) i64);
 
@@ -80,6 +80,7 @@ impl Machine for StateShard {
     }
 }
 
+/// Converts the effects of the state machine into a step for the driver. With `token`, the outcomes are the reply to that request.
 pub(super) fn step(effects: StateEffects, token: Option<Token>) -> Step<StateShard> {
     let StateEffects { records, outcomes, checkpoint, .. } = effects;
     let checkpoint = checkpoint.and_then(|count| i64::try_from(count).ok()).map(Checkpoint);

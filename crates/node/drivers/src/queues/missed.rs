@@ -1,4 +1,4 @@
-//! Reports the records that the queues of a group have found gone.
+//! Reports the records that the queues of a group have lost without delivering them.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use super::table::Queues;
 use super::terms::reader_of;
 use crate::drops::Reason;
 
-/// The time between two lines about a queue's drops by compaction or by its delivery limit.
+/// The shortest time between two log lines about a queue's drops by compaction or by its delivery limit.
 const DROPS_QUIET: Duration = Duration::from_secs(60);
 
 impl Group {
-    /// Counts and logs the records that a queue has found gone.
+    /// Counts and logs the records that a queue has lost since the last call.
     pub(super) fn report_missed(&self, driver: &Queues, queue: &LedQueue) {
         let now = driver.node.env.clock.monotonic();
         let mut missed = queue.missed.lock();

@@ -21,7 +21,7 @@ use replicas::read::Isolation;
 /// The pause while the shard with the state is loading or moving.
 const RETRY_AFTER: Duration = Duration::from_millis(20);
 
-type Place = (Arc<str>, i32);
+type TopicPartition = (Arc<str>, i32);
 
 impl Queues {
     /// The state of queues without its ranges, and how many records of each are not done, if that is known.
@@ -40,25 +40,31 @@ impl Queues {
             Some(queues) => queues.into_iter().map(QueueState::of).collect(),
             None => self.queues_of(&topics),
         };
-        let states = self.insist(group, StateOperation::Summarize, &asked).await?;
-        let held = self.held_by_leaders(&states).await;
+        let states =
+            self.queue_state_with_retries(group, StateOperation::Summarize, &asked).await?;
+        let log_offsets = self.log_offsets_at_leaders(&states).await;
 
-        // Deleted records are no lag. Only the ranges tell how many of the others are done.
+        // Deleted records do not count as lag. Only the full state, with its ranges, tells how many of the remaining records are done.
         let is_trimmed = |it: &&QueueState| {
-            it.done > 0 && held.get(&it.id).is_some_and(|held| Some(held.start) > it.start)
+            it.done > 0
+                && log_offsets.get(&it.id).is_some_and(|offsets| Some(offsets.start) > it.start)
         };
         let trimmed: Vec<_> =
             states.iter().filter(is_trimmed).map(|it| QueueState::of(it.id)).collect();
-        let whole = match trimmed.is_empty() {
-            true => Vec::new(),
-            // Without an epoch, this fences nobody.
-            false => self.insist(group, StateOperation::Open, &trimmed).await?,
+        let full_states = if trimmed.is_empty() {
+            Vec::new()
+        } else {
+            // An open without a leader epoch only reads the state, and does not fence the queue's leader.
+            self.queue_state_with_retries(group, StateOperation::Open, &trimmed).await?
         };
         let with_lag = |state: QueueState| {
-            let lag = held.get(&state.id).zip(state.start).map(|(held, start)| {
-                let from = start.max(held.start);
-                let whole = whole.iter().find(|it| it.id == state.id);
-                (held.end - from - whole.map_or(state.done.into(), |it| done_from(it, from))).max(0)
+            let lag = log_offsets.get(&state.id).zip(state.start).map(|(offsets, start)| {
+                let from = start.max(offsets.start);
+                let full_state = full_states.iter().find(|it| it.id == state.id);
+                (offsets.end
+                    - from
+                    - full_state.map_or(state.done.into(), |it| done_from(it, from)))
+                .max(0)
             });
             (state, lag)
         };
@@ -79,11 +85,12 @@ impl Queues {
 
         let topics = topics.collect::<BTreeMap<_, _>>().into_values().collect();
         self.groups.share_topics(group, ShareChange::Add(topics)).await?;
-        match self.replace_queues(group, StateOperation::Reset, starts).await?.len() == starts.len()
-        {
-            true => Ok(()),
+        let reset_count = self.replace_queues(group, StateOperation::Reset, starts).await?.len();
+        if reset_count == starts.len() {
+            Ok(())
+        } else {
             // The broker with the state has not heard of a new topic yet.
-            false => Err(GroupError::CoordinatorNotAvailable),
+            Err(GroupError::CoordinatorNotAvailable)
         }
     }
 
@@ -129,8 +136,9 @@ impl Queues {
         queues.collect()
     }
 
-    /// Repeats an operation for a while. Leaves out partitions that do not exist.
-    pub(super) async fn insist(
+    /// Runs an operation on the stored state of queues, and retries until the write timeout while the shard is unavailable. Leaves out
+    /// partitions that do not exist.
+    pub(super) async fn queue_state_with_retries(
         &self,
         group: &str,
         operation: StateOperation,
@@ -148,10 +156,13 @@ impl Queues {
         }
     }
 
-    /// From the log start to the high watermark, for the partitions whose leaders answer.
-    async fn held_by_leaders(&self, queues: &[QueueState]) -> HashMap<QueueId, Range<Offset>> {
+    /// The offsets from the log start to the high watermark of each queue's partition. Leaves out those whose leader does not answer.
+    async fn log_offsets_at_leaders(
+        &self,
+        queues: &[QueueState],
+    ) -> HashMap<QueueId, Range<Offset>> {
         let image = self.node.image();
-        let mut by_leader: BTreeMap<NodeId, (Vec<QueueId>, Vec<Place>)> = BTreeMap::new();
+        let mut by_leader: BTreeMap<NodeId, (Vec<QueueId>, Vec<TopicPartition>)> = BTreeMap::new();
         for &QueueState { id, .. } in queues {
             if let Some(topic) = image.topic_by_id(topic_id(id.topic))
                 && let Some(leader) = topic.partition(id.partition).and_then(|it| it.leader)
@@ -163,7 +174,7 @@ impl Queues {
             }
         }
 
-        let here = |(topic, number): &Place| {
+        let here = |(topic, number): &TopicPartition| {
             let partition =
                 self.replicas.topic(TopicRef::Name(topic)).ok()?.partition(*number).ok()?;
             Some(
@@ -173,12 +184,11 @@ impl Queues {
         };
 
         let mut ends = HashMap::new();
-        for (leader, (ids, places)) in by_leader {
-            let found = match leader == self.node.id {
-                true => places.iter().map(here).collect(),
-                false => {
-                    self.replicas.peers.held_offsets(leader, &places).await.unwrap_or_default()
-                }
+        for (leader, (ids, partitions)) in by_leader {
+            let found = if leader == self.node.id {
+                partitions.iter().map(here).collect()
+            } else {
+                self.replicas.peers.held_offsets(leader, &partitions).await.unwrap_or_default()
             };
             ends.extend(ids.into_iter().zip(found).filter_map(|(id, end)| Some((id, end?))));
         }

@@ -1,6 +1,6 @@
-//! Loads the queues of a group, and takes back stored progress at offsets that the log has given to later records.
+//! Loads the queues of a group, and discards stored progress at offsets that now belong to later records, after a recovery.
 //!
-//! The stored leader epoch says which log the progress is about, and opening a queue replaces it. So the progress is cut
+//! The stored leader epoch says which log the progress is about, and opening a queue replaces that epoch. So the progress is truncated
 //! first. A crash in between then only repeats deliveries.
 
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use super::terms::topic_id;
 use crate::drops::Reason;
 use crate::positions::{end_of_epoch, forced_epoch};
 
-/// Queues in one request that opens them. The state of each may take 960 KiB.
+/// The most queues in one request that opens them. The state of each may take 960 KiB.
 const OPENED_TOGETHER: usize = 64;
 
 impl Group {
@@ -49,19 +49,19 @@ impl Group {
     /// Checks the stored progress of queues against their logs, fences earlier leaders, and starts the queues.
     /// Returns a failure if a queue has to be opened again.
     async fn open(&self, driver: &Queues, queues: &[Arc<LedQueue>]) -> Option<String> {
-        let (doubted, sure): (Vec<_>, Vec<_>) =
+        let (suspect, sure): (Vec<_>, Vec<_>) =
             queues.iter().partition(|it| may_have_lost(driver, it, LeaderEpoch::ZERO));
         let mut checked = Vec::from_iter(sure.into_iter().map(|it| (it, Offset::MAX)));
         let mut failure = None;
-        let asked = Vec::from_iter(doubted.iter().map(|it| QueueState::of(it.id)));
+        let asked = Vec::from_iter(suspect.iter().map(|it| QueueState::of(it.id)));
         let summaries = driver.queue_state(&self.id, StateOperation::Summarize, &asked).await;
 
-        for (queue, summary) in doubted.into_iter().zip(summaries) {
-            let kept_end = match summary {
+        for (queue, summary) in suspect.into_iter().zip(summaries) {
+            let valid_end = match summary {
                 Ok(summary) => self.check(driver, queue, &summary).await,
                 Err(error) => Err(error.to_string()),
             };
-            match kept_end {
+            match valid_end {
                 Ok(end) => checked.push((queue, end)),
                 Err(error) => failure = Some(error),
             }
@@ -72,16 +72,17 @@ impl Group {
             ..QueueState::of(queue.id)
         }));
         let outcomes = driver.queue_state(&self.id, StateOperation::Open, &asked).await;
-        for ((queue, kept_end), outcome) in checked.into_iter().zip(outcomes) {
+        for ((queue, valid_end), outcome) in checked.into_iter().zip(outcomes) {
             failure = match outcome {
-                Ok(state) => self.begin(driver, queue, state, kept_end).await.err().or(failure),
+                Ok(state) => self.begin(driver, queue, state, valid_end).await.err().or(failure),
                 Err(error) => Some(error.to_string()),
             };
         }
         failure
     }
 
-    /// Cuts stored progress where its epoch has ended. Returns that offset, or the largest if all progress counts.
+    /// Truncates a queue's stored progress at the end of the leader epoch in which it was stored. Returns that offset, or `Offset::MAX`
+    /// if all progress is valid.
     async fn check(
         &self,
         driver: &Queues,
@@ -93,33 +94,34 @@ impl Group {
             return Ok(Offset::MAX);
         }
 
-        let kept_end = end_of_epoch(&driver.replicas, &queue.partition, epoch).await?;
-        // Without an epoch, this fences nobody.
+        let valid_end = end_of_epoch(&driver.replicas, &queue.partition, epoch).await?;
+        // An open without a leader epoch only reads the state, and does not fence the queue's leader.
         let state = self.ask(driver, StateOperation::Open, QueueState::of(queue.id)).await?;
         if let Some(start) = state.start {
             let end = state.ranges.last().map_or(start, |it| it.offsets.end);
-            if end > kept_end {
-                self.cut(driver, queue, start, &state.ranges, kept_end).await?;
+            if end > valid_end {
+                self.cut(driver, queue, start, &state.ranges, valid_end).await?;
             }
         }
-        Ok(kept_end)
+        Ok(valid_end)
     }
 
     /// Starts a queue from its stored state, or from the group's reset policy if it has none.
     ///
-    /// If the state reaches beyond `kept_end` or the log, cuts it and fails, so that the queue is opened again.
+    /// If the state reaches beyond `valid_end` or the log, truncates it and fails, so that the queue is opened again.
     async fn begin(
         &self,
         driver: &Queues,
         queue: &LedQueue,
         state: QueueState,
-        kept_end: Offset,
+        valid_end: Offset,
     ) -> Result<(), String> {
         let settings = driver.node.group_settings(&self.id);
         let settings = self.style().settings(&settings);
         let start = state.start.or_else(|| anchored::start_of(&self.id));
 
-        // A group that has lost its state repeats records. As a new group, it would skip those that wait.
+        // A group that has lost its state starts at the earliest offset, and repeats records. Treated as new, it would skip those that
+        // wait.
         let has_lost_state = start.is_none()
             && settings.offset_reset != OffsetReset::Earliest
             && Box::pin(
@@ -151,17 +153,18 @@ impl Group {
         let now = driver.node.env.clock.monotonic();
         let rules = driver.queue_rules(&self.id, self.style());
         let machine = Queue::restore(start, &state.ranges, now, &rules);
-        if machine.end() <= kept_end.min(log_end) {
+        if machine.end() <= valid_end.min(log_end) {
             queue.begin(machine, state.state_epoch);
             return Ok(());
         }
 
         // The start was set too high, or the last leader wrote once more before it was fenced.
-        self.cut(driver, queue, start, &state.ranges, kept_end.min(log_end)).await?;
+        self.cut(driver, queue, start, &state.ranges, valid_end.min(log_end)).await?;
         Err("the queue is ahead of its log".to_owned())
     }
 
-    /// Corrects the start in the name of an anchored queue, which has no epoch.
+    /// Corrects the start offset of a queue without stored state. An anchored queue has that offset in its name, without a leader
+    /// epoch, so a recovery may have cut the log below it.
     async fn first_start(
         &self,
         driver: &Queues,
@@ -177,16 +180,16 @@ impl Group {
                 .await;
         }
 
-        // What a topic had lost before a queue was declared on it never waited there.
+        // Records that were deleted before a queue was declared on their topic never waited in that queue, and do not count as lost.
         let is_adopted =
             self.is_direct && image.topology().queue_of(topic).is_some_and(|it| !it.owns_topic);
-        // Nor can a queue that has lost its state tell deleted records from those that it was done with.
+        // A queue that has lost its state does not count deleted records either, because it cannot tell which of them it had finished.
         let is_unknown =
             is_adopted || (self.is_direct && queue.state_recovered_in > LeaderEpoch::ZERO);
         Ok(if is_unknown { start.max(queue.partition.log_start()) } else { start })
     }
 
-    /// Forgets the stored progress from an offset on.
+    /// Truncates the stored progress at the offset `at`, and reports the unfinished records from there on as lost.
     async fn cut(
         &self,
         driver: &Queues,
@@ -206,7 +209,7 @@ impl Group {
         };
         self.replace(driver, queue, state).await?;
 
-        // Nobody knows how many records the log had behind those that the queue had reached.
+        // Only the records that the queue had reached are counted. Nobody knows how many more the log had.
         let end = ranges.last().map_or(start, |it| it.offsets.end);
         self.report(driver, queue, Reason::Recovery, unfinished(start, ranges, at..end));
         tracing::info!(
@@ -244,10 +247,10 @@ impl Group {
     }
 }
 
-/// Whether a partition may lack records that consumers saw in an earlier epoch.
+/// Whether the queue's partition may have lost records that consumers saw in the epoch `since` or later.
 ///
-/// A change of leader alone is no reason. Asking would open every idle log. And release 4a70d7a left the old epoch on a queue
-/// that a person reset, so its start would go back.
+/// A change of leader alone does not count, for two reasons. The check would open every idle log. And release 4a70d7a left the old
+/// epoch on a queue that an operator reset, so the check would move its start back.
 fn may_have_lost(driver: &Queues, queue: &LedQueue, since: LeaderEpoch) -> bool {
     let image = driver.node.image();
     let known =
@@ -259,7 +262,7 @@ fn may_have_lost(driver: &Queues, queue: &LedQueue, since: LeaderEpoch) -> bool 
         })
 }
 
-/// The start of a queue, and the end of its log. `at` is for a queue that has no start yet.
+/// Returns the start offset of a queue and the end offset of its log. Without a `stored` start, it looks up the position `at`.
 async fn locate(
     replicas: &Replicas,
     partition: Arc<Partition>,

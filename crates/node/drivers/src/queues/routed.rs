@@ -1,7 +1,7 @@
 //! The queues of AMQP and STOMP, and the retention of their topics.
 //!
-//! The broker's default retention deletes only what such a queue is done with. A retention that a person gave the topic
-//! applies to all records. Either way the queue is opened here when records are due, because it may have no consumer.
+//! The broker's default retention deletes only what such a queue is done with. A retention that an operator has set on the topic
+//! applies to all records. Either way, the queue is opened here when records expire, because it may have no consumer.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -24,13 +24,13 @@ use super::table::Queues;
 use super::terms::Floor;
 use crate::groups::GroupError;
 
-/// The time that retention gets to delete what it has announced.
+/// How long retention gets to delete the records that it has announced, before their queue is opened.
 const VISIT_AFTER: Duration = Duration::from_secs(1);
-/// A queue that takes longer to open waits for the next round of retention.
+/// The time limit for opening a queue. One that takes longer is tried again in the next cycle of retention.
 const VISIT_WITHIN: Duration = Duration::from_secs(10);
 const VISITS_AT_ONCE: usize = 16;
 
-/// The names of a queue's progress, one for each priority. A stream queue has none.
+/// The names under which a queue's progress is stored, one for each priority level. A stream queue has none.
 pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
     let level_count =
         if queue.rules.is_stream() { 0 } else { u64::from(queue.rules.level_of(u8::MAX)) + 1 };
@@ -38,7 +38,8 @@ pub fn progress_names(queue: &Queue) -> impl Iterator<Item = Arc<str>> {
 }
 
 impl Queues {
-    /// Lowers the offset up to which retention may delete.
+    /// Lowers `limit`, the offset up to which retention may delete, so that the default retention spares the unfinished records of an
+    /// AMQP or STOMP queue. If records have expired, schedules the queue to be opened.
     pub(crate) fn retention_limit(
         &self,
         partition: &Partition,
@@ -88,16 +89,18 @@ impl Queues {
         // Each priority passes over the records of the others, so a record is done once it is done in all.
         let mut common = Vec::from([Offset::ZERO..Offset(i64::MAX)]);
         for name in progress_names(queue) {
-            let mut states = self.insist(&name, StateOperation::Summarize, &asked).await?;
+            let mut states =
+                self.queue_state_with_retries(&name, StateOperation::Summarize, &asked).await?;
             // Only a summary brings the epoch from another broker.
             let leader_epoch = states.first().map(|it| it.leader_epoch).unwrap_or_default();
             if states.iter().any(|it| it.done > 0) {
-                // Without an epoch, this fences nobody.
-                states = self.insist(&name, StateOperation::Open, &asked).await?;
+                // An open without a leader epoch only reads the state, and does not fence the queue's leader.
+                states = self.queue_state_with_retries(&name, StateOperation::Open, &asked).await?;
             }
 
             let QueueState { start, ranges, .. } = states.pop().unwrap_or_default();
-            // Only the partition's leader can tell which offsets a recovery has given to new records. It does when it opens the queue.
+            // After a recovery, only the partition's leader can tell which offsets now belong to new records. It does so when it opens
+            // the queue.
             let image = self.node.image();
             let known = image.topic_by_id(queue.topic).and_then(|it| it.partition(partition));
             if known.is_some_and(|it| it.safety.may_be_cut_after(leader_epoch)) {
@@ -112,7 +115,7 @@ impl Queues {
         Ok(common)
     }
 
-    /// Opens the queues whose logs get shorter, as long as the broker runs.
+    /// Opens the queue of each partition whose log start offset moves, as long as the broker runs.
     pub(super) async fn visit_shortened(self: Arc<Queues>) {
         loop {
             let partitions = self.delays.drops.shortened().await;
@@ -158,10 +161,11 @@ fn intersect(
     shared
 }
 
-/// Whether a person has limited what this topic keeps.
+/// Whether the topic has its own setting for retention by time or size.
 fn has_own_retention(image: &Image, topic: &str) -> bool {
-    image.config(&ConfigResource::Topic(topic.to_owned())).is_some_and(|own| {
-        let limits = ["retention.ms", "retention.bytes"].into_iter().filter_map(|key| own.get(key));
+    image.config(&ConfigResource::Topic(topic.to_owned())).is_some_and(|overrides| {
+        let limits =
+            ["retention.ms", "retention.bytes"].into_iter().filter_map(|key| overrides.get(key));
         limits.filter_map(|it| it.trim().parse::<i64>().ok()).any(|limit| limit >= 0)
     })
 }

@@ -79,7 +79,8 @@ impl Group {
                     self.report_missed(driver, &queue);
                     queue.set_stored(version);
                 }
-                // The shard has lost the queue's state. Without a start, a group would begin as a new one does.
+                // A recovery has lost the queue's stored state. Store it again, because a group without a start offset would begin like
+                // a new one.
                 Err(StateError::FencedState)
                     if driver.state_recovered_in(&self.id) > queue.state_recovered_in =>
                 {

@@ -1,4 +1,4 @@
-//! Finds the batches that a queue delivers next. Reads their headers only, so the records are never copied.
+//! Finds the batches that a queue delivers next. Reads only their headers, so the records are never copied.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ const WINDOW_BYTES: usize = 16 * 1024;
 /// One scan covers at most so many bytes, or one larger batch.
 const SCAN_BYTES_MAX: usize = 1024 * 1024;
 
-/// What to look for.
+/// The range and the limits of one scan.
 #[derive(Clone, Copy)]
 pub(super) struct Scan {
     pub(super) from: Offset,
-    /// The scan ends with the batch that has the last of so many records.
+    /// The scan ends with the batch in which it reaches this number of records.
     pub(super) records: i64,
     pub(super) bytes_max: usize,
     pub(super) at_least_one: bool,
@@ -31,7 +31,7 @@ pub(super) struct Scan {
 }
 
 /// A batch that a scan has found.
-pub(super) struct Found {
+pub(super) struct ScannedBatch {
     pub(super) offsets: Range<Offset>,
     /// `None` if it has nothing to deliver: it is empty, a transaction marker, or aborted.
     pub(super) region: Option<Region>,
@@ -40,13 +40,13 @@ pub(super) struct Found {
 }
 
 impl Scan {
-    /// The batches, in order. The log has no other record between `from` and the last of them.
+    /// Finds the batches from `from` on, in order. The log has no other record between `from` and the last of them.
     pub(super) fn run(
         self,
         downloads: &Cache,
         partition: &Arc<Partition>,
         wait: Wait,
-    ) -> Result<Vec<Found>, ReadRefusal> {
+    ) -> Result<Vec<ScannedBatch>, ReadRefusal> {
         let bytes_max = self.bytes_max.min(SCAN_BYTES_MAX);
         let mut fetched = read(
             downloads,
@@ -91,7 +91,11 @@ impl Scan {
                 let region = has_records.then(|| Region { len, ..rest.clone() });
                 let holes =
                     header.next_offset() - header.base_offset - i64::from(header.record_count);
-                found.push(Found { offsets, region, holes: if is_data { holes } else { 0 } });
+                found.push(ScannedBatch {
+                    offsets,
+                    region,
+                    holes: if is_data { holes } else { 0 },
+                });
 
                 last_len = len;
                 window = window.slice(len.min(window.len())..);

@@ -13,13 +13,14 @@ use records::delivery::{QueueId, QueueState, StateError, StateOperation, StateOu
 use super::machine::{Checkpoint, step};
 use super::table::Queues;
 use super::terms::topic_id;
-use crate::coordinator::Due;
+use crate::coordinator::DueTask;
 use crate::positions::last_state_recovery;
 use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
 
-/// Sweeps follow `log.retention.check.interval.ms` up to this time. Nobody sees the state of a deleted topic meanwhile.
+/// The longest time between two sweeps, which otherwise follow `log.retention.check.interval.ms`. Nobody sees the state of a deleted
+/// topic meanwhile.
 const SWEEP_PERIOD_MAX: Duration = Duration::from_secs(300);
 
 /// Each sweep waits this much longer, so that retention rolls the segment between two checkpoints.
@@ -56,7 +57,7 @@ impl Queues {
             let partition_count =
                 topic.and_then(|topic| i32::try_from(topic.partitions.len()).ok());
             let mut queue = queue.clone();
-            // A new start is about today's log, whichever leader the queue had last.
+            // A new start offset refers to today's log, so it gets the current leader epoch, whichever leader the queue had last.
             if operation == StateOperation::Reset
                 && let Some(partition) = topic.and_then(|it| it.partition(queue.id.partition))
             {
@@ -90,15 +91,15 @@ impl Queues {
             tracing::debug!(%refusal, "the topic for the state of queues was not created");
         }
 
-        let place = self.queue_shard_of(group).and_then(|shard| {
+        let destination = self.queue_shard_of(group).and_then(|shard| {
             Some((self.node.image().topic(SHARE_STATE_TOPIC)?.partition(shard)?.leader?, shard))
         });
-        let answer = match place {
+        let answer = match destination {
             Some((leader, _)) if leader == self.node.id => {
                 return self.queue_state_here(group, operation, queues).await;
             }
-            Some(place) => {
-                self.replicas.peers.queue_state(place, group, operation, queues).await.ok()
+            Some(destination) => {
+                self.replicas.peers.queue_state(destination, group, operation, queues).await.ok()
             }
             None => None,
         };
@@ -132,7 +133,7 @@ impl Queues {
         outcomes
     }
 
-    /// How many offsets a queue is not done with, from its beginning to an end. `None` if its shard does not answer.
+    /// How many of `offsets`, which begin at the queue's first offset, the queue has not finished. `None` if its shard does not answer.
     #[env::boxed]
     pub async fn unfinished(&self, name: &str, id: QueueId, offsets: Range<i64>) -> Option<u64> {
         let mut outcomes =
@@ -143,7 +144,7 @@ impl Queues {
     }
 
     /// Deletes the records before a checkpoint. If that fails, the next checkpoint deletes them.
-    pub(super) async fn prune(self: Arc<Queues>, due: Due<Checkpoint>) {
+    pub(super) async fn prune(self: Arc<Queues>, due: DueTask<Checkpoint>) {
         let Some(shard) = self.coordinator.shard(due.shard) else { return };
         let partition = shard.partition().clone();
         if acknowledged(&partition, due.after, due.epoch).await.is_err() {
@@ -168,12 +169,12 @@ impl Queues {
             env::clock::sleep(period.min(SWEEP_PERIOD_MAX) + SWEEP_DELAY).await;
 
             for shard in self.coordinator.shards() {
-                // After a refused append, the whole shard has to be replayed.
+                // Skip a shard that cannot append, because it would have to be replayed after a refused append.
                 if shard.partition().lacks_replicas() {
                     continue;
                 }
                 self.coordinator.change(&shard, |machine, _, wall| {
-                    // Taken under the shard's lock, so it has every topic that the shard has seen.
+                    // The image is taken under the shard's lock, so it has every topic that the shard has seen.
                     let image = self.node.image();
                     step(machine.sweep(wall, |id| image.topic_by_id(topic_id(id)).is_some()), None)
                 });

@@ -19,13 +19,13 @@ use super::group::Group;
 use super::index::Indexes;
 use super::led::LedQueue;
 use super::machine::Checkpoint;
-use super::terms::{Deleted, Floors, Style};
-use crate::coordinator::{Coordinator, Due};
+use super::terms::{ConsumerStyle, DeletedTopic, Floors};
+use crate::coordinator::{Coordinator, DueTask};
 use crate::delay::Delays;
 use crate::groups::Groups;
 
-/// Queues that all consumers of a node name together. Each takes up to a kilobyte.
-const PLACES_MAX: usize = 250_000;
+/// The most queue subscriptions of all consumers of a node together. Each takes up to a kilobyte.
+const QUEUE_SLOTS_MAX: usize = 250_000;
 
 /// The first level of `share.version` with dead-letter topics.
 const DEAD_LETTERS_SINCE: i16 = 2;
@@ -34,7 +34,7 @@ const DEAD_LETTERS_SINCE: i16 = 2;
 #[derive(Debug)]
 pub(super) struct Inboxes {
     pub(super) groups: mpsc::UnboundedReceiver<Arc<Group>>,
-    pub(super) checkpoints: mpsc::UnboundedReceiver<Due<Checkpoint>>,
+    pub(super) checkpoints: mpsc::UnboundedReceiver<DueTask<Checkpoint>>,
 }
 
 /// The queues that this broker leads, and those whose state it stores.
@@ -49,14 +49,14 @@ pub struct Queues {
     pub(super) open: Mutex<HashMap<Arc<str>, Arc<Group>>>,
     /// Groups that need their task.
     started: mpsc::UnboundedSender<Arc<Group>>,
-    /// A consumer takes one permit for each queue that it names.
-    pub(super) places: Arc<Semaphore>,
+    /// A consumer takes one permit for each queue that it subscribes to.
+    pub(super) slot_permits: Arc<Semaphore>,
     pub(super) indexes: Indexes,
     /// How many resets and deletions of groups this node has heard of.
     pub(super) forgotten: AtomicU64,
     pub(super) floors: Floors,
     /// Deleted topics whose waiting records are not counted yet.
-    pub(super) deleted: Mutex<Vec<Deleted>>,
+    pub(super) deleted: Mutex<Vec<DeletedTopic>>,
     /// Taken by [`Queues::run_queues`].
     pub(super) inboxes: Mutex<Option<Inboxes>>,
 }
@@ -89,13 +89,13 @@ impl Queues {
             forgotten: AtomicU64::new(0),
             floors: Floors::default(),
             deleted: Mutex::default(),
-            places: Arc::new(Semaphore::new(PLACES_MAX)),
+            slot_permits: Arc::new(Semaphore::new(QUEUE_SLOTS_MAX)),
             inboxes: Mutex::new(Some(Inboxes { groups: to_run, checkpoints })),
         }
     }
 
     /// The rules for a group's state machines, from the group's settings and the style of its consumers.
-    pub(super) fn queue_rules(&self, group: &str, style: Style) -> Rules {
+    pub(super) fn queue_rules(&self, group: &str, style: ConsumerStyle) -> Rules {
         let settings = self.node.group_settings(group);
         let settings = style.settings(&settings);
         let uptime_ms = i64::try_from(self.node.env.clock.monotonic().as_millis()).unwrap_or(0);
@@ -113,9 +113,9 @@ impl Queues {
         let is_anchored = anchored::start_of(group).is_some();
         let deliveries_max = if is_anchored { i16::MAX } else { rules.deliveries_max };
         match style {
-            Style::Batches => rules,
-            // A lease includes the wait for the retry.
-            Style::Leases | Style::Direct => Rules {
+            ConsumerStyle::Batches => rules,
+            // No backoff, because a lease already includes the wait before the retry.
+            ConsumerStyle::Leases | ConsumerStyle::Direct => Rules {
                 backoff: Duration::ZERO,
                 deliveries_max,
                 held_max: OPEN_RECORDS_MAX,
@@ -135,14 +135,14 @@ impl Queues {
     pub(super) fn join(
         &self,
         group: &Arc<str>,
-        style: Style,
+        style: ConsumerStyle,
         id: QueueId,
         partition: Arc<Partition>,
         consumer: Arc<Notify>,
     ) -> Arc<LedQueue> {
         let mut groups = self.open.lock();
         let group = groups.entry(group.clone()).or_insert_with(|| self.start_group(group, style));
-        group.has_leases.fetch_or(style == Style::Leases, Ordering::Relaxed);
+        group.has_leases.fetch_or(style == ConsumerStyle::Leases, Ordering::Relaxed);
 
         let mut queues = group.queues.lock();
         let queue = match queues.get(&id) {
@@ -165,13 +165,13 @@ impl Queues {
     }
 
     /// Creates a group without queues, and has its task started.
-    fn start_group(&self, id: &Arc<str>, style: Style) -> Arc<Group> {
+    fn start_group(&self, id: &Arc<str>, style: ConsumerStyle) -> Arc<Group> {
         let group = Arc::new(Group {
             id: id.clone(),
             queues: Mutex::default(),
             signals: Arc::default(),
             has_leases: AtomicBool::new(false),
-            is_direct: style == Style::Direct,
+            is_direct: style == ConsumerStyle::Direct,
         });
         // Fails if the broker is stopping.
         let _ = self.started.send(group.clone());

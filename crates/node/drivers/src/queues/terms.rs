@@ -1,4 +1,4 @@
-//! Small terms that the files of this module share.
+//! Small types and functions that the files of this module share.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -16,41 +16,42 @@ use uuid::Uuid;
 use crate::asking::Extent;
 use crate::drops::Reader;
 
-/// How often a subscription stores new leases, and looks for a reset that its node was not told of. It ends after so many periods
-/// without a request.
+/// How often a subscription stores new leases, and checks for a reset that its node was not told of. It ends after `IDLE_SWEEPS_MAX`
+/// such periods without a request.
 pub(super) const SWEEP_PERIOD: Duration = Duration::from_secs(10);
 pub(super) const IDLE_SWEEPS_MAX: u32 = 6;
 
-/// How consumers take records. The settings of their group have other defaults for each style.
+/// How consumers take records. The settings of their group have different defaults for each style.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Style {
+pub(super) enum ConsumerStyle {
     Batches,
     Leases,
     /// The caller delivers by itself, and no settings apply.
     Direct,
 }
 
-impl Style {
+impl ConsumerStyle {
     pub(super) fn settings(self, group: &GroupSettings) -> &QueueSettings {
         match self {
-            Style::Batches => &group.queue,
-            Style::Leases | Style::Direct => &group.leases,
+            ConsumerStyle::Batches => &group.queue,
+            ConsumerStyle::Leases | ConsumerStyle::Direct => &group.leases,
         }
     }
 }
 
-/// What this node had of a deleted topic.
+/// What this node knew about a topic when it was deleted.
 #[derive(Debug)]
-pub(super) struct Deleted {
+pub(super) struct DeletedTopic {
     pub(super) id: TopicId,
     pub(super) name: Arc<str>,
-    /// The partitions with records that it led.
+    /// The offsets of each non-empty partition that this node led.
     pub(super) extents: Vec<Extent>,
     /// How many records waited, by the name and the partition of each queue.
     pub(super) waiting: BTreeMap<(Arc<str>, i32), i64>,
 }
 
-/// The start that a queue of AMQP or STOMP had at its last visit. The default retention deletes only below it.
+/// The start offset that a queue of AMQP or STOMP had when it was last opened for retention. The default retention deletes only below
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Floor {
     /// The queue's id in the topology.
@@ -61,7 +62,7 @@ pub(super) struct Floor {
 
 pub(super) type Floors = Mutex<HashMap<QueueId, Floor>>;
 
-/// The reader of the queue with this name. `is_direct` tells that it belongs to AMQP.
+/// The kind of consumer that the queue `name` serves, for the counts of dropped messages. `is_direct` says that it belongs to AMQP.
 pub(super) fn reader_of(name: &str, is_direct: bool) -> Reader {
     if is_direct {
         Reader::Queue

@@ -21,14 +21,14 @@ use coordinators::transactions::{
 use replicas::append::Admission;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
-/// While the last transaction is being ended, the coordinator is asked again after this time. It doubles,
+/// The first and the longest pause before the coordinator is asked again, while the previous transaction is still ending. It doubles.
 const RETRY_MIN: Duration = Duration::from_millis(1);
 const RETRY_MAX: Duration = Duration::from_millis(20);
 
-/// until so much time has passed. After that, the client has to try again.
+/// How long the coordinator is asked again. After that, the client has to retry.
 const RETRY_FOR: Duration = Duration::from_millis(100);
 
-/// From this version of transactions on, the leader of a partition adds it. Before, the client does.
+/// From this transaction version on, a partition's leader adds the partition to the transaction. Before it, the client does.
 const ADDED_BY_LEADERS_SINCE: i8 = 2;
 
 /// A producer that appends in a transaction.
@@ -50,7 +50,7 @@ impl Transactions {
             && !self.is_open_across_loss(partition, producer.id)
     }
 
-    /// Makes partitions part of a transaction. Returns for each, in order, what its first batch needs.
+    /// Makes partitions part of a transaction. Returns for each, in order, the admission that its first batch needs.
     #[env::boxed]
     pub async fn join_transaction(
         &self,
@@ -69,13 +69,15 @@ impl Transactions {
         }
     }
 
+    /// One attempt of [`Transactions::join_transaction`]. Asks the coordinator only about the partitions in which the transaction is
+    /// not open yet.
     async fn try_to_join(
         &self,
         participant: &Participant,
         partitions: &[Arc<Partition>],
     ) -> Vec<Result<Admission, NoMember>> {
         let Producer { id, epoch } = participant.producer;
-        // Taken before the question, so that a marker in between makes them void.
+        // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
         let admissions: Vec<_> = partitions
             .iter()
             .map(|partition| match partition.verification(id, epoch) {
@@ -87,13 +89,13 @@ impl Transactions {
                 Err(AppendRefusal::Log(AppendError::ProducerFenced { .. })) => {
                     Err(NoMember::Fenced)
                 }
-                // The append says what is wrong.
+                // The append will fail too, and report the cause.
                 Err(_) => Ok(None),
             })
             .collect();
 
-        let places = partitions.iter().zip(&admissions);
-        let asked: Vec<TopicPartition> = places
+        let with_admissions = partitions.iter().zip(&admissions);
+        let asked: Vec<TopicPartition> = with_admissions
             .filter(|(_, admission)| matches!(admission, Ok(Some(_))))
             .map(|(partition, _)| (partition.id().topic.clone(), partition.id().index))
             .collect();
@@ -112,6 +114,8 @@ impl Transactions {
         admissions.into_iter().map(settle).collect()
     }
 
+    /// Asks the transaction's coordinator, here or on another node, to add `partitions`. For a client that adds them itself, the
+    /// coordinator only verifies that. Returns an outcome for each partition.
     async fn ask_coordinator(
         &self,
         participant: &Participant,
@@ -149,9 +153,8 @@ impl Transactions {
 
         match self.transaction(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {
-                let outcome = |partition| match missing.contains(partition) {
-                    true => Err(NoMember::Missing),
-                    false => Ok(()),
+                let outcome = |partition| {
+                    if missing.contains(partition) { Err(NoMember::Missing) } else { Ok(()) }
                 };
                 partitions.iter().map(outcome).collect()
             }

@@ -3,8 +3,8 @@
 //! Clients before version 2 use one epoch for many transactions, so only markers separate them. A partition that has lost a marker
 //! would join two transactions. A coordinator that has lost the end of one would commit the next with the old marker.
 //!
-//! So their commits record where the transaction starts in each partition. After a recovery, a marker commits only the transaction
-//! that starts there. No clock takes part.
+//! So the commits of these clients record where the transaction starts in each partition. After a recovery, a marker commits only the
+//! transaction that starts there. No clock is involved.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use replicas::asking::{encode, read_answer};
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Open, Place, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, OpenTransaction, TopicPartition, may_ask};
 use crate::positions::forced_epoch;
 
 /// A commit waits this long for the leaders of its partitions, which outlasts a failover. Then its client has to try again.
@@ -33,11 +33,16 @@ impl Transactions {
     /// record and no commit, so its client aborts it.
     pub(super) fn is_open_across_loss(&self, partition: &Partition, producer: ProducerId) -> bool {
         let loss = self.loss_of(partition);
-        let log = (loss > LeaderEpoch::ZERO).then(|| partition.open_log()).flatten();
-        log.and_then(|it| open_in(&it, producer, loss)).is_some_and(|it| it.is_across_loss)
+        if loss <= LeaderEpoch::ZERO {
+            return false;
+        }
+
+        let Some(log) = partition.open_log() else { return false };
+        open_in(&log, producer, loss).is_some_and(|open| open.is_across_loss)
     }
 
-    /// Refuses the commit of a transaction for which that holds in any partition, and fills in where it starts.
+    /// Checks a commit before it reaches the coordinator. Refuses it if one of its partitions has had an unclean election during the
+    /// transaction. For clients before version 2, also fills in where the transaction starts in each partition.
     #[env::boxed]
     pub(super) async fn prepare_commit(
         &self,
@@ -45,9 +50,9 @@ impl Transactions {
     ) -> Result<(), TransactionError> {
         let image = self.node.image();
         let id = &request.transactional_id;
-        let mut places = Vec::new();
+        let mut partitions = Vec::new();
         let has_one_epoch = request.version < 2;
-        let matters = |(topic, number): &&Place| {
+        let matters = |(topic, number): &&TopicPartition| {
             has_one_epoch
                 || image.topic(topic).is_some_and(|it| forced_epoch(&image, it.id, *number).0 > 0)
         };
@@ -59,14 +64,14 @@ impl Transactions {
             shard.look(|it| {
                 checked = it.shard.mark_of(id);
                 losses = it.shard.losses_of(id);
-                places.extend(it.shard.open_partitions(id).filter(matters).cloned());
+                partitions.extend(it.shard.open_partitions(id).filter(matters).cloned());
             });
         }
 
         request.checked = Some(checked);
         let until = Deadline::after(LEADERS_WITHIN);
         let open = loop {
-            match self.ask_leaders(request.producer.id, &places).await {
+            match self.ask_leaders(request.producer.id, &partitions).await {
                 Some(open) => break open,
                 None if until.has_passed() => return Err(TransactionError::ConcurrentTransactions),
                 None => env::clock::sleep(ASK_EVERY).await,
@@ -74,76 +79,92 @@ impl Transactions {
         };
 
         // A partition may have lost all records of the transaction, or its first ones.
-        let has_new_loss =
-            self.losses_in(&places).iter().map(|it| i64::from(it.1)).sum::<i64>() != losses;
-        if has_new_loss || open.iter().any(|it| it.1.is_across_loss) {
+        let has_new_loss = self
+            .losses_in(&partitions)
+            .iter()
+            .map(|(_, checksum)| i64::from(*checksum))
+            .sum::<i64>()
+            != losses;
+        if has_new_loss || open.iter().any(|(_, transaction)| transaction.is_across_loss) {
             return Err(TransactionError::Abortable);
         }
         if has_one_epoch {
-            request.starts = open.into_iter().map(|(place, it)| (place, it.start())).collect();
+            request.starts =
+                open.into_iter().map(|(partition, it)| (partition, it.start())).collect();
         }
         Ok(())
     }
 
     /// Whether a commit marker would commit another transaction of its producer in a partition. That one has lost its own
     /// outcome, so it gets an abort marker. `None` if no leader can tell yet.
-    pub(super) async fn has_other_open(&self, ending: &Ending, place: &Place) -> Option<bool> {
+    pub(super) async fn has_other_open(
+        &self,
+        ending: &Ending,
+        topic_partition: &TopicPartition,
+    ) -> Option<bool> {
         let image = self.node.image();
-        let known = image.topic(&place.0).and_then(|it| it.partition(place.1));
+        let known = image.topic(&topic_partition.0).and_then(|it| it.partition(topic_partition.1));
         let may_have_lost =
             known.is_some_and(|it| it.leader.is_none() || it.safety.forced_epoch().0 > 0);
         if !ending.committed || !(may_have_lost || ending.may_be_over) {
             return Some(false);
         }
 
-        let places = std::slice::from_ref(place);
-        let open = Box::pin(self.ask_leaders(ending.producer_id, places)).await?;
+        let partitions = std::slice::from_ref(topic_partition);
+        let open = Box::pin(self.ask_leaders(ending.producer_id, partitions)).await?;
         Some(open.first().is_some_and(|(_, open)| {
             let is_own = match ending.version {
-                ..2 => ending.starts.get(place).is_some_and(|it| it.is(open.start())),
+                ..2 => ending.starts.get(topic_partition).is_some_and(|it| it.is(open.start())),
                 _ => open.producer_epoch >= ending.epoch.0 - 1,
             };
             !is_own && (open.is_across_loss || ending.may_be_over)
         }))
     }
 
-    /// What a producer has open in these partitions; `None` unless all their leaders answer. A deleted partition has nothing
-    /// open, and an earlier release cannot be asked.
+    /// Asks the leaders of `partitions` which transaction the producer has open in each. `None` unless all leaders answer. A deleted
+    /// partition has nothing open, and a cluster with an earlier release is not asked.
     async fn ask_leaders(
         &self,
         producer: ProducerId,
-        places: &[Place],
-    ) -> Option<Vec<(Place, Open)>> {
+        partitions: &[TopicPartition],
+    ) -> Option<Vec<(TopicPartition, OpenTransaction)>> {
         let image = self.node.image();
-        let mut by_leader = BTreeMap::<NodeId, Vec<Place>>::new();
-        for place in places.iter().filter(|_| may_ask(&image)) {
-            if let Some(partition) = image.topic(&place.0).and_then(|it| it.partition(place.1)) {
-                by_leader.entry(partition.leader?).or_default().push(place.clone());
+        let mut by_leader = BTreeMap::<NodeId, Vec<TopicPartition>>::new();
+        for topic_partition in partitions.iter().filter(|_| may_ask(&image)) {
+            if let Some(partition) =
+                image.topic(&topic_partition.0).and_then(|it| it.partition(topic_partition.1))
+            {
+                by_leader.entry(partition.leader?).or_default().push(topic_partition.clone());
             }
         }
 
-        let asking = by_leader.into_iter().map(async |(leader, places)| {
-            let open: Vec<Option<Open>> = if leader == self.node.id {
-                self.open_in_led(producer, &places).await.ok()?
+        let asking = by_leader.into_iter().map(async |(leader, partitions)| {
+            let open: Vec<Option<OpenTransaction>> = if leader == self.node.id {
+                self.open_in_led(producer, &partitions).await.ok()?
             } else {
-                let question = encode(&DriverQuestion::Transaction(producer.0, places.clone()));
+                let question = encode(&DriverQuestion::Transaction(producer.0, partitions.clone()));
                 let asked = self.replicas.peers.question(leader, question);
                 read_answer(&env::clock::timeout(ANSWER_WITHIN, asked).await?.ok()?).ok()?
             };
-            Some(places.into_iter().zip(open).filter_map(|(place, it)| Some((place, it?))))
+            Some(
+                partitions
+                    .into_iter()
+                    .zip(open)
+                    .filter_map(|(topic_partition, it)| Some((topic_partition, it?))),
+            )
         });
         let answers: Option<Vec<_>> = join_all(Vec::from_iter(asking)).await.into_iter().collect();
         Some(answers?.into_iter().flatten().collect())
     }
 
-    /// The leader's side of that.
+    /// The producer's open transaction in each of `partitions`, in order. Fails unless this node leads all of them.
     pub(crate) async fn open_in_led(
         &self,
         producer: ProducerId,
-        places: &[Place],
-    ) -> Result<Vec<Option<Open>>, String> {
-        let mut all = Vec::with_capacity(places.len());
-        for (topic, number) in places {
+        partitions: &[TopicPartition],
+    ) -> Result<Vec<Option<OpenTransaction>>, String> {
+        let mut all = Vec::with_capacity(partitions.len());
+        for (topic, number) in partitions {
             let partition =
                 self.replicas.topic(TopicRef::Name(topic)).and_then(|it| it.partition(*number));
             let partition: Arc<Partition> = partition.map_err(|error| error.to_string())?;
@@ -164,16 +185,17 @@ impl Transactions {
         Ok(all)
     }
 
-    /// Those that have had an unclean election, each with a checksum of its last. So no change in one makes up for that in another.
-    pub(super) fn losses_in(&self, places: &[Place]) -> Vec<(Place, u32)> {
+    /// Those of `partitions` that have had an unclean election, each with a checksum of its last one. The checksums are summed, and
+    /// unlike with plain epochs, a change in one partition cannot cancel out a change in another.
+    pub(super) fn losses_in(&self, partitions: &[TopicPartition]) -> Vec<(TopicPartition, u32)> {
         let image = self.node.image();
-        let loss = |place: &Place| {
-            let topic = image.topic(&place.0)?.id;
-            let epoch = Some(forced_epoch(&image, topic, place.1).0).filter(|it| *it > 0)?;
-            let parts = [&topic.0.as_bytes()[..], &place.1.to_be_bytes(), &epoch.to_be_bytes()];
-            Some((place.clone(), records::crc::crc32c_parts(&parts)))
+        let loss = |partition: &TopicPartition| {
+            let topic = image.topic(&partition.0)?.id;
+            let epoch = Some(forced_epoch(&image, topic, partition.1).0).filter(|it| *it > 0)?;
+            let parts = [&topic.0.as_bytes()[..], &partition.1.to_be_bytes(), &epoch.to_be_bytes()];
+            Some((partition.clone(), records::crc::crc32c_parts(&parts)))
         };
-        places.iter().filter_map(loss).collect()
+        partitions.iter().filter_map(loss).collect()
     }
 
     fn loss_of(&self, partition: &Partition) -> LeaderEpoch {
@@ -181,18 +203,18 @@ impl Transactions {
     }
 }
 
-impl Open {
+impl OpenTransaction {
     fn start(self) -> Start {
         Start { offset: Offset(self.offset), epoch: self.epoch.map(LeaderEpoch) }
     }
 }
 
-/// A producer's open transaction in a log whose last unclean election began the epoch `loss`.
-fn open_in(log: &Log, producer: ProducerId, loss: LeaderEpoch) -> Option<Open> {
+/// A producer's open transaction in `log`. `loss` is the epoch that began with the log's last unclean election.
+fn open_in(log: &Log, producer: ProducerId, loss: LeaderEpoch) -> Option<OpenTransaction> {
     let (producer_epoch, offset) = log.open_transaction(producer)?;
-    // If the first record is deleted, the oldest one that is left is at least as young.
+    // If the transaction's first record is deleted, use the oldest remaining record, whose epoch is no earlier.
     let oldest = log.epoch_of(offset.max(log.log_start()));
-    Some(Open {
+    Some(OpenTransaction {
         producer_epoch: producer_epoch.0,
         offset: offset.0,
         epoch: log.epoch_of(offset).map(|it| it.0),

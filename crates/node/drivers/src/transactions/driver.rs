@@ -11,12 +11,12 @@ use records::{ProducerId, Timestamp};
 use replicas::{Node, Replicas};
 use tokio::sync::{Notify, mpsc};
 
-use crate::coordinator::{Coordinator, Due, Machine, Step, Unavailable};
+use crate::coordinator::{Coordinator, DueTask, Machine, Step, Unavailable};
 use crate::groups::{Groups, ms};
 use crate::positions::fresh_recovery;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
-/// Requests of the broker itself, which need no reply.
+/// The token for requests of the broker itself, which need no reply.
 const NOBODY: Token = Token(u64::MAX);
 
 /// All transactional ids that this broker coordinates.
@@ -27,14 +27,14 @@ pub struct Transactions {
     pub(super) groups: Arc<Groups>,
     pub(crate) coordinator: Arc<Coordinator<HostedShard>>,
     /// Taken by the task that writes the markers.
-    pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<Due<Ending>>>>,
-    /// Each is notified when some of the shards learn of written markers.
+    pub(super) endings: Mutex<Option<mpsc::UnboundedReceiver<DueTask<Ending>>>>,
+    /// Notified when a shard learns of written markers. Several shards share each entry.
     pub(super) reports: [Notify; 32],
     /// `transaction.max.timeout.ms`, as the shards have it.
     pub(super) timeout_max_ms: i32,
 }
 
-/// A shard, and the partitions that tell whether its log was recovered.
+/// A transaction shard, with the node's replicas, which tell whether the shard's log was recovered.
 #[derive(Debug)]
 pub(crate) struct HostedShard {
     pub(super) shard: TransactionShard,
@@ -89,7 +89,8 @@ impl Transactions {
         Ok(all)
     }
 
-    /// Partitions need no marker any more. If the shard is being replayed, it gives the ending again.
+    /// Tells a shard that partitions have their end marker. A shard that is being replayed misses this, and has the markers written
+    /// again.
     pub(super) fn report(&self, shard: i32, written: MarkersWritten) {
         if let Some(shard) = self.coordinator.shard(shard) {
             self.coordinator.change(&shard, |machine, now, wall| {
@@ -128,16 +129,19 @@ impl Transactions {
         {
             return request.refuse(error);
         }
+
         if let TransactionRequest::AddPartitions(add) = &mut request
             && !add.verify_only
         {
             add.losses = self.losses_in(&add.partitions);
         }
+
         loop {
             match self.ask(request.clone()).await {
                 TransactionReply::NeedsProducerId => {}
                 reply => return reply,
             }
+
             let fresh = match self.node.next_producer_id().await {
                 Ok(id) => Some(id),
                 Err(error) => {

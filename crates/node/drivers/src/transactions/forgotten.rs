@@ -1,8 +1,8 @@
 //! Aborts transactions that a partition has open, and that no coordinator will end.
 //!
-//! A recovery of `__transaction_state` can lose a transaction, and one of the partition can lose its marker. It would then
-//! hold back every reader of committed records for ever. So could a gateway's batch that comes after its partition has
-//! forgotten the producer. Without an unclean election, only the transactions of gateways are looked at.
+//! A recovery of `__transaction_state` can lose a transaction, and a recovery of a partition can lose its marker. The transaction would
+//! then block every reader of committed records for ever. So could a gateway's batch that arrives after its partition has forgotten the
+//! producer. Without an unclean election, only the transactions of gateways are checked.
 //!
 //! A coordinator adds a partition before the first record, and drops it after the marker. So a transaction is forgotten if its
 //! producer was the same in the partition before and after all coordinators said that they do not have it.
@@ -22,28 +22,28 @@ use replicas::topics::TRANSACTION_STATE_TOPIC;
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Place, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, TopicPartition, may_ask};
 use crate::positions::{forced_epoch, last_loss};
 
-/// The time between two looks. Only a transaction that did not change between them is asked about.
+/// The time between two checks. The coordinators are asked only about a transaction that did not change between two checks.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
 impl Transactions {
-    /// Runs as long as the broker does.
+    /// Periodically aborts the open transactions that no coordinator knows, as long as the broker runs.
     pub(crate) async fn abort_forgotten(self: Arc<Transactions>) {
         let mut before = Vec::new();
         loop {
             env::clock::sleep(LOOK_EVERY).await;
-            let open = self.doubted(&self.node.image());
-            let is_still = |(partition, entry): &&(Arc<Partition>, ProducerEntry)| {
+            let open = self.suspects(&self.node.image());
+            let is_unchanged = |(partition, entry): &&(Arc<Partition>, ProducerEntry)| {
                 before
                     .iter()
                     .any(|(other, earlier)| earlier == entry && Arc::ptr_eq(other, partition))
             };
-            let still = Vec::from_iter(open.iter().filter(is_still));
-            let producers = Vec::from_iter(still.iter().map(|it| it.1.producer_id.0));
+            let unchanged = Vec::from_iter(open.iter().filter(is_unchanged));
+            let producers = Vec::from_iter(unchanged.iter().map(|(_, entry)| entry.producer_id.0));
 
-            if !still.is_empty()
+            if !unchanged.is_empty()
                 && let Ok(known) = self.open_anywhere(producers).await.inspect_err(|error| {
                     tracing::warn!(
                         error,
@@ -51,12 +51,12 @@ impl Transactions {
                     );
                 })
             {
-                for (partition, entry) in still {
-                    let place = (partition.id().topic.clone(), partition.id().index);
-                    if !known.contains(&(entry.producer_id.0, place.clone()))
+                for (partition, entry) in unchanged {
+                    let topic_partition = (partition.id().topic.clone(), partition.id().index);
+                    if !known.contains(&(entry.producer_id.0, topic_partition.clone()))
                         && open_in(partition).contains(entry)
                     {
-                        self.abort(place, entry).await;
+                        self.abort(topic_partition, entry).await;
                     }
                 }
             }
@@ -65,7 +65,7 @@ impl Transactions {
     }
 
     /// The open transactions of the partitions that this node leads, if they are a gateway's or a recovery may have touched them.
-    fn doubted(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
+    fn suspects(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
         let Some(state) = image.topic(TRANSACTION_STATE_TOPIC).filter(|_| may_ask(image)) else {
             return Vec::new();
         };
@@ -73,7 +73,7 @@ impl Transactions {
         let doubts_all = state.partitions.iter().any(|it| it.safety.forced_epoch().0 > 0);
         let topics = self.replicas.topics.topics();
         let partitions = topics.iter().flat_map(|it| it.partitions());
-        let mut doubted = Vec::new();
+        let mut suspects = Vec::new();
         for it in partitions.filter(|it| {
             it.last_stable() < it.high_watermark() && it.is_leader() && !it.is_mirror()
         }) {
@@ -83,13 +83,16 @@ impl Transactions {
                     .any(|of| of(image, it.id().topic_id, it.id().index).0 > 0);
             let open = open_in(&it).into_iter();
             let open = open.filter(|entry| is_touched || entry.producer_id.is_reserved());
-            doubted.extend(open.map(|entry| (it.clone(), entry)));
+            suspects.extend(open.map(|entry| (it.clone(), entry)));
         }
-        doubted
+        suspects
     }
 
-    /// Asks all coordinators. Fails unless each of them answers.
-    async fn open_anywhere(&self, producers: Vec<i64>) -> Result<Vec<(i64, Place)>, String> {
+    /// Asks all coordinators in which partitions these producers have unfinished transactions. Fails unless each of them answers.
+    async fn open_anywhere(
+        &self,
+        producers: Vec<i64>,
+    ) -> Result<Vec<(i64, TopicPartition)>, String> {
         let image = self.node.image();
         let mut by_leader = BTreeMap::<NodeId, Vec<i32>>::new();
         let state = image.topic(TRANSACTION_STATE_TOPIC).ok_or("there are no coordinators")?;
@@ -113,12 +116,12 @@ impl Transactions {
         Ok(known)
     }
 
-    /// The partitions in which some shards of this node have yet to end transactions of these producers.
+    /// The partitions in which `shards`, which this node must lead, have yet to end transactions of these producers.
     pub(crate) async fn open_here(
         &self,
         shards: &[i32],
         producers: &[i64],
-    ) -> Result<Vec<(i64, Place)>, String> {
+    ) -> Result<Vec<(i64, TopicPartition)>, String> {
         use TransactionState::{Ongoing, PrepareAbort, PrepareCommit};
         let filter = ListRequest {
             states: [Ongoing, PrepareCommit, PrepareAbort].map(|it| it.to_string()).into(),
@@ -153,8 +156,8 @@ impl Transactions {
         Ok(open)
     }
 
-    /// After a failure, a later look finds the transaction again.
-    async fn abort(&self, place: Place, entry: &ProducerEntry) {
+    /// Writes an abort marker for a forgotten transaction. After a failure, a later check finds the transaction again.
+    async fn abort(&self, topic_partition: TopicPartition, entry: &ProducerEntry) {
         let marker = Marker {
             producer_id: entry.producer_id,
             epoch: entry.epoch,
@@ -163,10 +166,11 @@ impl Transactions {
             version: 1,
         };
 
-        let places = [place];
-        let written = env::clock::timeout(LOOK_EVERY, self.write_markers(&marker, &places)).await;
+        let partitions = [topic_partition];
+        let written =
+            env::clock::timeout(LOOK_EVERY, self.write_markers(&marker, &partitions)).await;
         if written.is_some_and(|it| it.iter().all(Result::is_ok)) {
-            let [(topic, partition)] = places;
+            let [(topic, partition)] = partitions;
             tracing::warn!(
                 %topic, partition, producer = entry.producer_id.0, first = entry.txn_start.map(|it| it.0),
                 "aborted a transaction whose end a recovery has given up"
@@ -175,7 +179,8 @@ impl Transactions {
     }
 }
 
-/// The first reader opens the log, and the transaction keeps it open.
+/// The producers with an open transaction in a partition. Empty while its log is closed: the first reader opens the log, and the
+/// transaction then keeps it open.
 fn open_in(partition: &Partition) -> Vec<ProducerEntry> {
     let mut producers = partition.open_log().map(|it| it.active_producers()).unwrap_or_default();
     producers.retain(|it| it.txn_start.is_some());

@@ -42,16 +42,17 @@ impl Transactions {
             let init = InitRequest {
                 transactional_id: id_of(producer.id),
                 timeout_ms: timeout_ms.min(self.timeout_max_ms),
-                // With a predecessor that never existed, a late repetition cannot take the id over.
+                // Name a previous epoch that never existed, so that a late repetition of this call cannot take the id over.
                 known: Some(Producer { epoch: ProducerEpoch(i16::MAX), ..producer }),
                 fresh: Some(producer.id),
             };
             match self.change(TransactionRequest::Init(init)).await {
-                // An earlier call has got further.
+                // `ProducerFenced` means that an earlier call has already initialized the id.
                 Ok(()) | Err(TransactionError::ProducerFenced) => {}
                 Err(error) => return Err(error),
             }
         }
+
         self.change(TransactionRequest::AddPartitions(AddPartitionsRequest {
             transactional_id: id_of(producer.id),
             producer,
@@ -81,6 +82,7 @@ impl Transactions {
                 fresh: None,
             }))
         };
+
         if commits {
             match end(true).await {
                 Ok(()) => return Ok(true),

@@ -15,7 +15,7 @@ use records::LeaderEpoch;
 use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
 
 use super::driver::Transactions;
-use crate::coordinator::Due;
+use crate::coordinator::DueTask;
 use crate::groups::OFFSETS_TOPIC;
 use coordinators::transactions::{Ending, MarkersWritten, TopicPartition};
 use replicas::TopicRef;
@@ -100,7 +100,8 @@ impl Transactions {
         outcomes
     }
 
-    /// If a loss of power took an abort marker alone, the producer's next commit would cover the aborted records.
+    /// Syncs the log of a relaxed topic after an abort marker. If a power loss took only that marker, the producer's next commit would
+    /// cover the aborted records.
     async fn sync_abort(&self, replica: &Partition) -> Result<(), MarkerFault> {
         let is_relaxed = replica.config().durability == Durability::Relaxed;
         let Some(log) = replica.open_log().filter(|_| is_relaxed) else { return Ok(()) };
@@ -110,6 +111,7 @@ impl Transactions {
             .map_err(|error| AppendRefusal::Log(AppendError::Storage(error)).into())
     }
 
+    /// Appends a marker to one partition. On the offsets topic it goes through the group coordinator.
     fn append_marker(
         &self,
         replica: &Arc<Partition>,
@@ -118,7 +120,7 @@ impl Transactions {
         if &*replica.id().topic != OFFSETS_TOPIC {
             return Ok(replica.append_marker(marker)?);
         }
-        // The groups have to know which of their offsets count now.
+        // The groups have to learn that the transaction's offsets are now committed or aborted.
         match self.groups.write_marker(replica.id().index, marker) {
             Some(appended) => Ok(appended?),
             None => Err(MarkerFault::Loading),
@@ -128,7 +130,7 @@ impl Transactions {
     /// Ends transactions whose outcome is decided, as long as the broker runs.
     pub(crate) async fn end_transactions(self: Arc<Transactions>) {
         let Some(mut endings) = self.endings.lock().take() else { return };
-        // They end with this task.
+        // Dropping this set ends its tasks together with this one.
         let mut running = JoinSet::supervised(&self.node.env.supervisor);
         loop {
             tokio::select! {
@@ -141,8 +143,10 @@ impl Transactions {
         }
     }
 
-    async fn end_transaction(self: Arc<Transactions>, due: Due<Ending>) {
-        let Due { shard, epoch, after, task: mut ending } = due;
+    /// Writes the markers of one decided transaction to all its partitions, and reports them to the shard. Retries until all are
+    /// written, or this broker no longer coordinates the shard.
+    async fn end_transaction(self: Arc<Transactions>, due: DueTask<Ending>) {
+        let DueTask { shard, epoch, after, task: mut ending } = due;
         let coordinated = self.coordinator.shard(shard);
         let Some(coordinated) = coordinated.filter(|shard| shard.epoch() == epoch) else { return };
         if acknowledged(coordinated.partition(), after, epoch).await.is_err() {
@@ -158,24 +162,24 @@ impl Transactions {
             version: ending.version,
         };
 
-        let mut left = std::mem::take(&mut ending.partitions);
+        let mut pending = std::mem::take(&mut ending.partitions);
         let mut failures = 0;
         while self.coordinates(shard, epoch) {
             let [mut written, mut ended, mut aborted] = <[Vec<TopicPartition>; 3]>::default();
-            for place in std::mem::take(&mut left) {
-                match self.has_other_open(&ending, &place).await {
-                    Some(false) => ended.push(place),
-                    Some(true) => aborted.push(place),
-                    None => left.push(place),
+            for topic_partition in std::mem::take(&mut pending) {
+                match self.has_other_open(&ending, &topic_partition).await {
+                    Some(false) => ended.push(topic_partition),
+                    Some(true) => aborted.push(topic_partition),
+                    None => pending.push(topic_partition),
                 }
             }
 
-            for (marker, places) in
+            for (marker, partitions_to_mark) in
                 [(marker, ended), (Marker { committed: false, ..marker }, aborted)]
             {
-                let (done, undone) = self.spread_markers(marker, places).await;
+                let (done, undone) = self.spread_markers(marker, partitions_to_mark).await;
                 written.extend(done);
-                left.extend(undone);
+                pending.extend(undone);
             }
 
             if !written.is_empty() {
@@ -187,7 +191,7 @@ impl Transactions {
                 self.report(shard, report);
             }
 
-            if left.is_empty() {
+            if pending.is_empty() {
                 return;
             }
 
@@ -211,7 +215,7 @@ impl Transactions {
     ) -> (Vec<TopicPartition>, Vec<TopicPartition>) {
         let image = self.node.image();
         let mut written = Vec::new();
-        let mut left = Vec::new();
+        let mut pending = Vec::new();
         let mut by_leader: BTreeMap<NodeId, Vec<TopicPartition>> = BTreeMap::new();
         for (topic, number) in partitions {
             let known = image.topic(&topic).and_then(|topic| topic.partition(number));
@@ -219,7 +223,7 @@ impl Transactions {
                 // The topic is deleted.
                 None => written.push((topic, number)),
                 Some(Some(leader)) => by_leader.entry(leader).or_default().push((topic, number)),
-                Some(None) => left.push((topic, number)),
+                Some(None) => pending.push((topic, number)),
             }
         }
 
@@ -235,13 +239,13 @@ impl Transactions {
         while let Some(answer) = asked.join_next().await {
             let (partitions, is_written) = answer.unwrap_or_default();
             for (partition, is_written) in partitions.into_iter().zip(is_written) {
-                if is_written { written.push(partition) } else { left.push(partition) }
+                if is_written { written.push(partition) } else { pending.push(partition) }
             }
         }
-        (written, left)
+        (written, pending)
     }
 
-    /// Whether each partition of a leader needs the marker no more.
+    /// Has `leader` write the marker to `partitions`. Returns for each whether it no longer needs the marker.
     async fn have_written(
         &self,
         leader: NodeId,
