@@ -1,4 +1,4 @@
-//! The placement as people see and steer it: what each node has, which moves run, and which would follow.
+//! The placement of replicas as operators see and control it: what each node has, which moves run, and which are planned.
 //!
 //! Any node answers. It asks the others for their disks and sizes, and plans as the [`crate::balancer`] does.
 
@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
 
-/// How long a node may take to tell the sizes of its replicas, and to tell the rest.
+/// How long a node may take to report its usage: with the sizes of its replicas, and without them.
 const SIZES_WITHIN: Duration = Duration::from_secs(5);
 const DISKS_WITHIN: Duration = Duration::from_millis(500);
 
@@ -93,7 +93,7 @@ pub struct Overview {
     pub bytes_left: u64,
 }
 
-/// A node's share.
+/// The load of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeView {
     /// The node.
@@ -133,8 +133,8 @@ pub struct MoveView {
     pub reason: Option<Reason>,
 }
 
-/// What the nodes have told, and the plan that follows from it.
-pub(crate) struct Look {
+/// A snapshot of the metadata and of the nodes' disk usage, with the plan that follows from it.
+pub(crate) struct PlanSnapshot {
     pub image: Arc<Image>,
     pub usage: BTreeMap<NodeId, Usage>,
     pub plan: Plan,
@@ -153,13 +153,13 @@ impl Cluster {
         .await
     }
 
+    /// Submits a balancer operation to the controller. Refuses it unless the cluster has several nodes and all are upgraded.
     pub(crate) async fn steer(&self, steer: Steer) -> Result<(), BalanceRefusal> {
         if !self.node.image().is_upgraded() {
-            let reason = match self.node.quorum.is_alone() {
-                true => "This node has no other node to share its replicas with.",
-                false => {
-                    "A node runs an older release or has not answered. Upgrade or remove it first."
-                }
+            let reason = if self.node.quorum.is_alone() {
+                "This node has no other node to share its replicas with."
+            } else {
+                "A node runs an older release or has not answered. Upgrade or remove it first."
             };
             return Err(Refusal::InvalidRequest { reason: reason.to_owned() }.into());
         }
@@ -169,7 +169,7 @@ impl Cluster {
         }
     }
 
-    /// What the live nodes have, as far as they answer.
+    /// Asks all live nodes for their disk usage and, with `with_sizes`, the sizes of their replicas. Omits nodes that do not answer.
     pub(crate) async fn usages(&self, with_sizes: bool) -> BTreeMap<NodeId, NodeUsage> {
         let mut asked = JoinSet::new();
         let within = if with_sizes { SIZES_WITHIN } else { DISKS_WITHIN };
@@ -184,7 +184,7 @@ impl Cluster {
         asked.join_all().await.into_iter().flatten().collect()
     }
 
-    /// The nodes whose replicas are rebuilt elsewhere.
+    /// The nodes that have been down for so long that their replicas are rebuilt elsewhere.
     pub(crate) fn dead(&self) -> BTreeSet<NodeId> {
         let config = self.node.config().balance;
         let now = self.node.env.clock.monotonic();
@@ -200,8 +200,13 @@ impl Cluster {
             .collect()
     }
 
-    /// Asks all nodes, and plans. `None` if the process is ending.
-    pub(crate) async fn look(&self, evening: Option<Tolerance>, moves_max: usize) -> Option<Look> {
+    /// Asks all nodes for their usage, and plans up to `moves_max` moves. With `evening`, the plan also evens out the nodes to that
+    /// tolerance. `None` if the process is ending.
+    pub(crate) async fn look(
+        &self,
+        evening: Option<Tolerance>,
+        moves_max: usize,
+    ) -> Option<PlanSnapshot> {
         let usage =
             self.usages(true).await.into_iter().map(|(node, used)| (node, used.usage)).collect();
         let image = self.node.image();
@@ -222,7 +227,7 @@ impl Cluster {
                 },
                 moves_max,
             );
-            Look { image, usage, plan }
+            PlanSnapshot { image, usage, plan }
         };
         env::blocking(look).await.ok()
     }
@@ -240,9 +245,10 @@ impl Cluster {
     }
 }
 
-impl Look {
+impl PlanSnapshot {
+    /// Turns the plan into an overview for operators. `is_evening` says whether the plan includes moves that even out the nodes.
     fn describe(&self, is_evening: bool) -> Overview {
-        let Look { image, plan, .. } = self;
+        let PlanSnapshot { image, plan, .. } = self;
         let sizes = self.sizes_of_moving();
         let mut nodes = self.nodes();
         let running = plan.running.iter().filter_map(|it| {
@@ -288,9 +294,11 @@ impl Look {
                 .values_mut()
                 .filter(|view| from.contains(&view.node) != to.contains(&view.node))
             {
-                match to.contains(&view.node) {
-                    true => view.replicas_after += u64::from(reason.is_some()),
-                    false => view.replicas_after = view.replicas_after.saturating_sub(1),
+                if to.contains(&view.node) {
+                    // The new replica of a running move is already counted.
+                    view.replicas_after += u64::from(reason.is_some());
+                } else {
+                    view.replicas_after = view.replicas_after.saturating_sub(1);
                 }
             }
         }
@@ -315,8 +323,9 @@ impl Look {
         }
     }
 
+    /// Explains to an operator why moves cannot begin or finish. `None` if nothing blocks them.
     fn obstacle(&self, is_evening: bool) -> Option<String> {
-        let Look { image, plan, .. } = self;
+        let PlanSnapshot { image, plan, .. } = self;
         let stalled = plan.running.iter().find_map(|it| {
             let topic = image.topic_by_id(it.topic)?;
             let target = &topic.reassignments.get(&it.partition)?.target;
@@ -354,6 +363,7 @@ impl Look {
         })
     }
 
+    /// The size of each replica of the partitions that are being reassigned, by topic, partition and node.
     fn sizes_of_moving(&self) -> BTreeMap<(TopicId, i32, NodeId), u64> {
         let mut found = BTreeMap::new();
         for (node, usage) in &self.usage {
@@ -370,6 +380,7 @@ impl Look {
         found
     }
 
+    /// The current load of each node. `replicas_after` does not include any moves yet.
     fn nodes(&self) -> BTreeMap<NodeId, NodeView> {
         let view = |broker: &metadata::BrokerImage| {
             let usage = self.usage.get(&broker.id);

@@ -1,7 +1,7 @@
 //! Carries out the plans of [`metadata::balance`] on the node that leads the quorum, a few moves at a time.
 //!
-//! All that must outlive a change of the controller is in the metadata. Only times are not: every node notes by itself since
-//! when others are down.
+//! All state that must outlive a change of the controller is in the metadata. The exception is how long nodes have been down, which
+//! every node tracks by itself.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,22 +10,22 @@ use metadata::balance::Tolerance;
 use metadata::decide::may_leave;
 use metadata::{Image, NodeId, Placing, Reason, Round, Service, Steer};
 
-use crate::balance::Look;
+use crate::balance::PlanSnapshot;
 use crate::cluster::Cluster;
-use crate::vetting::Vetting;
+use crate::vetting::IntegrityChecks;
 use crate::waiting::defaults;
 
-/// The shortest pause between two looks. In a large cluster it is a multiple of what the last one took.
+/// The shortest pause between two planning passes. In a large cluster, the pause is a multiple of what the last pass took.
 const PAUSE_MIN: Duration = Duration::from_millis(200);
-const PAUSE_PER_LOOK: u32 = 4;
+const PAUSE_PER_PLAN: u32 = 4;
 
 /// How often disks and dead nodes are looked at while the metadata does not change.
 const GLANCE_EVERY: Duration = Duration::from_secs(2);
 
-/// After a look that found nothing to do, the next one waits this long or for a change of the metadata.
+/// After a planning pass that found nothing to do, the next one waits this long or for a change of the metadata.
 const FRUITLESS_FOR: Duration = Duration::from_secs(10);
 
-/// How often the nodes are compared, and how long they may be far apart before a round begins.
+/// How often the nodes' loads are compared, and how long they may be uneven before a rebalance begins.
 const COMPARED_EVERY: Duration = Duration::from_secs(60);
 const UNEVEN_FOR: Duration = Duration::from_secs(300);
 
@@ -34,25 +34,28 @@ const PLANNED_MAX: usize = 1_024;
 
 struct Balancer {
     cluster: Arc<Cluster>,
-    /// The time of the last look, and the version that it saw.
-    looked: (Duration, u64),
+    /// The time of the last planning pass.
+    planned_at: Duration,
+    /// The metadata version that the last planning pass saw; 0 if a node did not answer.
+    planned_version: u64,
     /// The number of dead nodes at that time.
     dead_count: usize,
     uneven_since: Option<Duration>,
-    /// A node is back whose replicas were rebuilt elsewhere.
+    /// Whether a rebalance should begin: a node is back whose replicas were rebuilt elsewhere, or the loads have long been uneven.
     is_round_due: bool,
-    vetting: Vetting,
+    vetting: IntegrityChecks,
 }
 
-/// Runs until the task is aborted. Has a timer only on the controller of a cluster.
+/// Runs the balancer until the task is aborted. It has a timer only on the controller of a cluster.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let node = cluster.node.clone();
     let mut applied = cluster.node.applied.subscribe();
-    let looked = (node.env.clock.monotonic(), 0);
+    let planned_at = node.env.clock.monotonic();
     let mut balancer = Balancer {
-        vetting: Vetting::new(cluster.replicas.clone()),
+        vetting: IntegrityChecks::new(cluster.replicas.clone()),
         cluster,
-        looked,
+        planned_at,
+        planned_version: 0,
         dead_count: 0,
         uneven_since: None,
         is_round_due: false,
@@ -67,13 +70,13 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
                 Box::pin(balancer.step(&image)).await;
             }
             let took = node.env.clock.monotonic().saturating_sub(begun);
-            env::clock::sleep((took * PAUSE_PER_LOOK).clamp(PAUSE_MIN, FRUITLESS_FOR)).await;
+            env::clock::sleep((took * PAUSE_PER_PLAN).clamp(PAUSE_MIN, FRUITLESS_FOR)).await;
             if !balancer.vetting.is_busy() {
                 env::clock::timeout(GLANCE_EVERY, applied.changed()).await;
             }
         } else {
             balancer.is_round_due = false;
-            balancer.vetting = Vetting::new(balancer.cluster.replicas.clone());
+            balancer.vetting = IntegrityChecks::new(balancer.cluster.replicas.clone());
             // The sender lives as long as the node.
             let _ = applied.changed().await;
         }
@@ -104,6 +107,7 @@ impl Balancer {
         self.cluster.node.env.clock.monotonic()
     }
 
+    /// Tracks since when each node has been down. Schedules a rebalance if a node that counted as dead is back.
     fn note_nodes(&mut self, image: &Image) {
         self.is_round_due |= self.cluster.dead().into_iter().any(|node| image.is_alive(node));
         let now = self.now();
@@ -112,6 +116,7 @@ impl Balancer {
         *since = down.map(|node| (node, since.get(&node).copied().unwrap_or(now))).collect();
     }
 
+    /// Submits an operation to the controller. Returns whether it was accepted.
     async fn steer(&self, steer: Steer) -> bool {
         self.cluster
             .steer(steer)
@@ -120,14 +125,16 @@ impl Balancer {
             .is_ok()
     }
 
-    async fn is_look_due(&mut self, image: &Image, may_begin: bool) -> bool {
-        let age = self.now().saturating_sub(self.looked.0);
+    /// Whether a new plan is worth asking all nodes for their sizes. `may_begin` says whether the balancer may begin a rebalance
+    /// itself.
+    async fn is_plan_due(&mut self, image: &Image, may_begin: bool) -> bool {
+        let age = self.now().saturating_sub(self.planned_at);
         let dead_count = self.cluster.dead().len();
         let has_died = std::mem::replace(&mut self.dead_count, dead_count) < dead_count;
         if self.vetting.has_news() || has_died || (may_begin && age >= COMPARED_EVERY) {
             return true;
         }
-        if age < FRUITLESS_FOR && image.version() == self.looked.1 {
+        if age < FRUITLESS_FOR && image.version() == self.planned_version {
             return false;
         }
 
@@ -140,6 +147,8 @@ impl Balancer {
             || (may_begin && self.cluster.usages(false).await.into_values().any(is_full))
     }
 
+    /// One pass on the controller: begins or ends a rebalance, makes a plan if one is due, starts its next moves, and removes drained
+    /// nodes.
     async fn step(&mut self, image: &Image) {
         let state = image.balancing();
         let is_enabled = self.cluster.node.config().balance.is_enabled;
@@ -152,7 +161,7 @@ impl Balancer {
         }
 
         let may_begin = is_enabled && state.is_awake;
-        if !self.is_look_due(image, may_begin).await {
+        if !self.is_plan_due(image, may_begin).await {
             return;
         }
 
@@ -161,7 +170,9 @@ impl Balancer {
         } else {
             may_begin.then_some(Tolerance::LOOSE)
         };
-        let Some(Look { image, mut plan, usage }) = self.cluster.look(evening, PLANNED_MAX).await
+
+        let Some(PlanSnapshot { image, mut plan, usage }) =
+            self.cluster.look(evening, PLANNED_MAX).await
         else {
             return;
         };
@@ -169,7 +180,9 @@ impl Balancer {
         // A node that has not answered is asked again soon.
         let is_complete =
             image.brokers().all(|broker| broker.fenced || usage.contains_key(&broker.id));
-        self.looked = (self.now(), if is_complete { image.version() } else { 0 });
+        self.planned_at = self.now();
+        self.planned_version = if is_complete { image.version() } else { 0 };
+
         let is_uneven =
             state.round.is_none() && plan.moves.iter().any(|it| is_for_evenness(it.reason));
         self.uneven_since = self.uneven_since.or(Some(self.now())).filter(|_| is_uneven);
@@ -201,7 +214,8 @@ impl Balancer {
         self.vetting.forget_unused();
     }
 
-    /// Removes the nodes that are leaving and no longer needed.
+    /// Removes the nodes that are leaving and no longer needed. A live node stays until each of its partitions has a verified replica
+    /// on a node that is not leaving.
     async fn dismiss(&mut self, image: &Image) {
         let node = self.cluster.node.clone();
         let defaults = defaults(&node.config_at_start, node.id);

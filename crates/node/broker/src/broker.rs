@@ -22,12 +22,12 @@ use replicas::budget::Budget;
 use replicas::cleaner::{self, Cleaners};
 use replicas::error::PartitionError;
 use replicas::indexer::Indexer;
-use replicas::log_dirs::{Claimed, LogDirs};
+use replicas::log_dirs::{ClaimedLogDirs, LogDirs};
 use replicas::moves::Moves;
 use replicas::scrub::{self, Scrub};
 use replicas::tiers::Tiers;
 use replicas::upkeep::{self, Upkeep};
-use replicas::watermarks::Marks;
+use replicas::watermarks::WatermarkTasks;
 use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, full_disk};
 use security::Guard;
 
@@ -37,7 +37,7 @@ use crate::configs::Settings;
 use crate::inbox::Inbox;
 use crate::membership::Membership;
 use crate::policy::Accounts;
-use replicas::registration::{Registered, announce_when_possible, register};
+use replicas::registration::{NodeRegistration, announce_when_possible, register};
 
 /// A running node. Its parts hold handles to each other, and never to it.
 #[derive(Debug)]
@@ -47,7 +47,7 @@ pub struct Broker {
     replicas: Arc<Replicas>,
     drivers: Arc<Drivers>,
     applier: Arc<Applier>,
-    marks: Arc<Marks>,
+    marks: Arc<WatermarkTasks>,
     scrub: Scrub,
     indexer: Indexer,
     settings: Arc<Settings>,
@@ -60,18 +60,19 @@ pub struct Broker {
 }
 
 /// A node whose metadata is open.
-pub(crate) struct Opened {
+pub(crate) struct OpenedNode {
     pub(crate) env: Env,
     pub(crate) config: BrokerConfig,
     pub(crate) endpoints: Vec<Endpoint>,
-    pub(crate) claimed: Claimed,
+    pub(crate) claimed: ClaimedLogDirs,
     pub(crate) quorum: Quorum,
     pub(crate) guard: Arc<Guard>,
     pub(crate) bucket: Option<Bucket>,
 }
 
 impl Broker {
-    pub(crate) async fn start_now(opened: Opened) -> Result<Arc<Broker>, StartError> {
+    /// Completes the start of a node whose metadata is open, and probes its disks meanwhile.
+    pub(crate) async fn start_now(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
         let mut probes =
             crate::disk_probes::while_starting(&opened.env, &opened.quorum, &opened.config);
         let started = Broker::register_and_open(opened).await;
@@ -81,19 +82,21 @@ impl Broker {
         started
     }
 
-    async fn register_and_open(opened: Opened) -> Result<Arc<Broker>, StartError> {
-        let Opened { env, config, endpoints, claimed, quorum, guard, bucket } = opened;
+    /// Waits for the quorum, registers the node, opens its partitions, starts the background work, and asks to be unfenced.
+    async fn register_and_open(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
+        let OpenedNode { env, config, endpoints, claimed, quorum, guard, bucket } = opened;
         let known_before = quorum.image();
         let started_at = env.clock.monotonic();
 
         quorum.ready().await?;
         let mut start = Start::new(started_at, env.clock.monotonic(), &quorum.image());
+
         let changes = quorum.watch();
         let joined = tokio::select! {
             joined = register(&env, &quorum, &config, (claimed, endpoints)) => joined,
             halted = quorum.halted() => Err(halted.into()),
         };
-        let Registered { log_dirs, epoch, is_doubted, is_intact, is_alone } = match joined {
+        let NodeRegistration { log_dirs, epoch, is_doubted, is_intact, is_alone } = match joined {
             Ok(joined) => joined,
             Err(error) => {
                 quorum.shutdown().await;
@@ -101,6 +104,7 @@ impl Broker {
             }
         };
         start.is_intact = is_intact;
+
         // A node that has just joined or caught up learns only now that its cluster is secured.
         if let Err(error) = guard.check_logins_kept(quorum.image().policy()) {
             quorum.shutdown().await;
@@ -111,11 +115,13 @@ impl Broker {
                 "this cluster was secured, and now runs without logins: its users and ACLs do not count"
             );
         }
+
         let node = Arc::new(Node::new(env, quorum, config));
         let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs, bucket, start));
         if is_doubted {
             broker.replicas.replicator.context.doubt_folder();
         }
+
         let image = node.image();
         let applier = broker.applier.clone();
         applier.take_over_configuration(&image);
@@ -126,6 +132,7 @@ impl Broker {
         })
         .await;
         opened.map_err(|error| StartError::Registration(error.to_string()))?;
+
         broker.spawn(changes);
         // From here on, it can lead partitions.
         if !is_alone
@@ -161,7 +168,11 @@ impl Broker {
 
         Broker {
             applier: Arc::new(applier),
-            marks: Arc::new(Marks { node: node.clone(), replicas: replicas.clone(), cleaners }),
+            marks: Arc::new(WatermarkTasks {
+                node: node.clone(),
+                replicas: replicas.clone(),
+                cleaners,
+            }),
             settings: Arc::new(Settings { node: node.clone(), guard: guard.clone() }),
             accounts: Accounts { node: node.clone(), guard: guard.clone() },
             cluster: Arc::new(Cluster {
@@ -184,7 +195,7 @@ impl Broker {
         }
     }
 
-    /// Starts the work that happens by itself.
+    /// Starts the background tasks and threads.
     fn spawn(self: &Arc<Broker>, changes: Watch) {
         let mut tasks = self.tasks.lock();
         let Applier { node, replicas, observer, upkeep, .. } = &*self.applier;
@@ -402,7 +413,7 @@ impl Broker {
         &self.cluster
     }
 
-    /// The place of this node in its cluster.
+    /// The membership of this node in its cluster.
     #[must_use]
     pub fn membership(&self) -> &Membership {
         &self.membership

@@ -12,7 +12,7 @@ use replicas::{Node, Replicas};
 use crate::complete_at_start::{Start, StartReport};
 
 /// The result of an election, for each partition.
-pub type Elected = Vec<(TopicId, i32, Result<(), Refusal>)>;
+pub type ElectionResults = Vec<(TopicId, i32, Result<(), Refusal>)>;
 
 /// Changes the cluster as a whole.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub struct Cluster {
     pub(crate) node: Arc<Node>,
     pub(crate) replicas: Arc<Replicas>,
     pub(crate) tiers: Arc<replicas::tiers::Tiers>,
-    /// Since when this node has known each other one to be down, on the monotonic clock.
+    /// Since when each node has been down, as this node has seen it, on the monotonic clock.
     pub(crate) down_since: parking_lot::Mutex<BTreeMap<NodeId, std::time::Duration>>,
     pub(crate) start: Start,
 }
@@ -49,10 +49,11 @@ impl Cluster {
         self: &Arc<Cluster>,
         partitions: Option<Vec<(TopicId, i32)>>,
         unclean: bool,
-    ) -> Result<Elected, QuorumUnavailable> {
-        match unclean && self.node.image().is_upgraded() {
-            true => Box::pin(self.elect_longest(partitions)).await,
-            false => self.elect(partitions, unclean).await,
+    ) -> Result<ElectionResults, QuorumUnavailable> {
+        if unclean && self.node.image().is_upgraded() {
+            Box::pin(self.elect_longest(partitions)).await
+        } else {
+            self.elect(partitions, unclean).await
         }
     }
 
@@ -60,7 +61,7 @@ impl Cluster {
         &self,
         partitions: Option<Vec<(TopicId, i32)>>,
         unclean: bool,
-    ) -> Result<Elected, QuorumUnavailable> {
+    ) -> Result<ElectionResults, QuorumUnavailable> {
         match self.node.submit(Operation::ElectLeaders { partitions, unclean }).await? {
             Outcome::LeadersElected(elected) => Ok(elected),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),

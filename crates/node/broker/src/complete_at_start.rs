@@ -1,7 +1,7 @@
-//! Which replicas were complete when a node started.
+//! Records which replicas were complete when a node started. A replica is complete if it is known to have all committed records.
 //!
-//! After a crash of all, the nodes report one by one, and the first ones leave the complete replicas. Still, such a replica has all
-//! that was committed before the others started. So it can show that one of their disks was rolled back.
+//! After all nodes have crashed, they report their crashes one by one, and the first to report no longer count as complete. Still, such
+//! a replica has everything that was committed before the others started. So it can show that one of their disks was rolled back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +14,7 @@ pub(crate) type Key = (TopicId, i32);
 /// No node crashes, gets an old disk and starts again within this time. It covers the delays of the reports.
 const ROLLBACK_TIME_MIN: Duration = Duration::from_secs(1);
 
-/// What a node saw in the current metadata, before it reported its own crash.
+/// What a starting node saw in the up-to-date metadata, before it reported its own crash.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Start {
     /// The times are on the node's monotonic clock.
@@ -24,7 +24,7 @@ pub(crate) struct Start {
     /// The epoch of each node's last registration. Empty in the report of an earlier release.
     #[serde(default)]
     broker_epochs: BTreeMap<NodeId, i64>,
-    /// Whether it then found all its disks as it had left them.
+    /// Whether the node then found all its disks as it had left them.
     pub(crate) is_intact: bool,
 }
 
@@ -54,21 +54,22 @@ impl Start {
     }
 }
 
-/// Whether `second` was complete at some time since the process of `first` started.
+/// Whether the replica of `partition` on node `second` was complete at some time since the process of node `first` started, and its
+/// disk has been intact since.
 pub(crate) fn was_complete_since_start(
     reports: &BTreeMap<NodeId, StartReport>,
     partition: Key,
     first: NodeId,
     second: NodeId,
 ) -> bool {
-    let Some(own) = reports.get(&first) else { return false };
-    let uptime = own.now.saturating_sub(own.start.started_at);
+    let Some(first_report) = reports.get(&first) else { return false };
+    let uptime = first_report.now.saturating_sub(first_report.start.started_at);
 
     // `is_intact` covers only the last restart. The disk that a node saw before an earlier restart may be gone.
-    let Some(other) = reports.get(&second) else { return false };
-    let intact_since = other.start.broker_epochs.get(&second);
+    let Some(second_report) = reports.get(&second) else { return false };
+    let intact_since = second_report.start.broker_epochs.get(&second);
 
-    other.start.is_intact
+    second_report.start.is_intact
         && reports.values().any(|StartReport { start, now }| {
             now.saturating_sub(start.seen_at) <= uptime + ROLLBACK_TIME_MIN
                 && start.broker_epochs.get(&second) >= intact_since

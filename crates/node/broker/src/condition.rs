@@ -115,7 +115,8 @@ impl Cluster {
         self.replicas.log_dirs.dirs().any(|it| it.is_full() || it.fenced().is_some())
     }
 
-    /// The damage that the live nodes have found since they started, and the other nodes' trouble with the bucket. Asks them.
+    /// Asks the live nodes for the damage that they have found since they started, and the other nodes for their problems with the
+    /// bucket.
     #[env::boxed]
     pub async fn damage(&self) -> Vec<Problem> {
         let mut problems = Vec::new();
@@ -138,7 +139,7 @@ impl Cluster {
         problems
     }
 
-    /// The number of partitions that get no leader without a person.
+    /// The number of partitions that get no leader until an operator recovers them.
     #[must_use]
     pub fn partitions_awaiting_recovery(&self) -> usize {
         Leaderless::of(&self.node.image()).unsafe_count
@@ -146,12 +147,14 @@ impl Cluster {
 }
 
 impl Condition {
+    /// The condition that follows from the quorum alone: whether there is a majority, and which nodes are silent, down or drained.
     fn of(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
         let has_majority = !quorum.is_cut_off();
         let image = quorum.image();
         let is_silent = |peer: &&PeerStatus| {
             !has_majority && matches!(peer.reach, Reach::Silent | Reach::Refuses(_))
         };
+
         let mut problems = Vec::from_iter(
             (!has_majority && !quorum.is_cut_off_by_hung_disk()).then(|| no_majority(status)),
         );
@@ -174,13 +177,13 @@ impl Condition {
             services: image
                 .brokers()
                 .map(|it| (it.id.0, image.service(it.id)))
-                .filter(|it| it.1 != metadata::Service::Serving)
+                .filter(|(_, service)| *service != metadata::Service::Serving)
                 .collect(),
             problems,
         }
     }
 
-    /// A node that has its metadata, and is not registered yet.
+    /// The condition of a node that has opened its metadata, and is not registered yet.
     pub(crate) fn of_starting(node: NodeId, quorum: &Quorum) -> Condition {
         let mut condition =
             Condition { is_waiting: true, ..Condition::of(node, quorum, &quorum.status()) };
@@ -199,7 +202,8 @@ impl Condition {
         condition
     }
 
-    /// Advises the command that loses nothing, because the other nodes have probably moved too.
+    /// Adapts the advice for a node whose address has changed: `--join` instead of a recovery. That loses nothing, and the other nodes
+    /// have probably moved too.
     pub(crate) fn after_move(mut self) -> Condition {
         for problem in self.problems.iter_mut().filter(|it| it.id == "no_majority") {
             problem.command = Some("walser start --join HOST:PORT,HOST:PORT,...".to_owned());
@@ -207,7 +211,8 @@ impl Condition {
         self
     }
 
-    /// A node that looks for its cluster.
+    /// The condition of a node with an empty data directory that looks for its cluster. `obstacles` says why each address has not
+    /// admitted it.
     pub(crate) fn of_empty(obstacles: &BTreeMap<String, String>) -> Condition {
         let waits = obstacles
             .iter()
@@ -225,6 +230,7 @@ impl Condition {
     }
 }
 
+/// The problem of a node that cannot reach a majority, with the reason for each peer that does not vote.
 fn no_majority(status: &QuorumStatus) -> Problem {
     let mut summary =
         "This node cannot reach a majority of the cluster, and takes no records.".to_owned();
@@ -262,7 +268,7 @@ struct Leaderless {
     waiting_count: usize,
     /// The nodes that they wait for.
     awaited: BTreeSet<NodeId>,
-    /// No node of the cluster is known to have all their records.
+    /// The number of partitions for which no node of the cluster is known to have all records.
     unsafe_count: usize,
 }
 
@@ -277,9 +283,10 @@ impl Leaderless {
                 partition.safety.awaits_longest && partition.complete().next().is_none();
             let awaits_others =
                 image.lacks_second_replica(partition) && partition.complete().count() == 1;
-            let awaited: Vec<NodeId> = match awaits_all || awaits_others {
-                true => partition.replicas.iter().copied().filter(is_member).collect(),
-                false => partition.complete().filter(is_member).collect(),
+            let awaited: Vec<NodeId> = if awaits_all || awaits_others {
+                partition.replicas.iter().copied().filter(is_member).collect()
+            } else {
+                partition.complete().filter(is_member).collect()
             };
 
             if awaited.is_empty() && !awaits_all {
@@ -293,10 +300,12 @@ impl Leaderless {
     }
 }
 
+/// The problems of partitions that have no leader, or only one replica with all acknowledged records.
 fn partitions(image: &Image) -> Vec<Problem> {
     let Leaderless { waiting_count, awaited, unsafe_count } = Leaderless::of(image);
     let all = image.topics().flat_map(|topic| &topic.partitions);
     let single = all.filter(|it| it.replicas.len() > 1 && it.complete().count() == 1).count();
+
     let recover = Some("walser topic recover");
     let mut problems = Vec::new();
     let mut all = image.topics().flat_map(|topic| &topic.partitions);
@@ -360,6 +369,7 @@ fn ailing(image: &Image, own_node: Option<NodeId>) -> impl Iterator<Item = Probl
     })
 }
 
+/// A warning for each node whose clock is far off. `is_disputed` says that no majority agrees on the time.
 fn clocks(status: &QuorumStatus, is_disputed: bool) -> impl Iterator<Item = Problem> {
     status.clocks_far_off.iter().map(move |(node, ahead_ms)| {
         let seconds = ahead_ms.unsigned_abs().saturating_add(500) / 1_000;
@@ -380,10 +390,11 @@ let side = if *ahead_ms > 0 { "ahead of" } else { "behind" };
     })
 }
 
+/// A warning for each cluster-wide setting that some nodes were started with a different value of.
 fn settings(image: &Image) -> impl Iterator<Item = Problem> {
     image.differing_settings().into_iter().map(|(key, nodes)| {
         let nodes: Vec<String> = nodes.iter().map(|node| format!("node {node}")).collect();
-        // The other values may name topics.
+        // MQTT values other than numbers may name topics, so they are not shown.
         let is_plain = |it: &&str| !key.starts_with("mqtt.") || it.parse::<i64>().is_ok();
         let value = image.shared_setting(key).filter(is_plain).map(|it| format!(" '{it}'"));
         warning(
@@ -397,6 +408,7 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
     })
 }
 
+/// A warning that names the first feature that the cluster lacks because not all nodes are upgraded.
 fn not_upgraded(image: &Image) -> Option<Problem> {
     let missing = match image.level() {
         Level::FIRST => "does not notice restored folders yet, and compaction keeps all tombstones",

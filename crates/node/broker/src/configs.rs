@@ -142,7 +142,7 @@ impl Settings {
             RequestedChange::Replace(all) => {
                 after.clear();
                 for (key, value) in
-                    all.iter().filter(|(key, value)| is_kept(&request.resource, key, Some(value)))
+                    all.iter().filter(|(key, value)| is_stored(&request.resource, key, Some(value)))
                 {
                     after.insert(key.clone(), validate(key, value)?);
                 }
@@ -153,7 +153,7 @@ impl Settings {
                 for (key, edit) in edits {
                     let value =
                         if let RequestedEdit::Set(value) = edit { Some(&**value) } else { None };
-                    if !is_kept(&request.resource, key, value) {
+                    if !is_stored(&request.resource, key, value) {
                         continue;
                     }
 
@@ -161,15 +161,15 @@ impl Settings {
                         RequestedEdit::Set(value) => ConfigEdit::Set(validate(key, value)?),
                         RequestedEdit::Delete => ConfigEdit::Delete,
                         RequestedEdit::Append(items) => {
-                            let default = self.list_now(&request.resource, key, &after)?;
+                            let default = self.current_list(&request.resource, key, &after)?;
                             ConfigEdit::Append { items: items.clone(), default }
                         }
                         RequestedEdit::Subtract(items) => {
-                            let default = self.list_now(&request.resource, key, &after)?;
+                            let default = self.current_list(&request.resource, key, &after)?;
                             ConfigEdit::Subtract { items: items.clone(), default }
                         }
                     };
-                    edited(&mut after, key, &edit, validate)?;
+                    apply_edit(&mut after, key, &edit, validate)?;
                     checked.push((key.clone(), edit));
                 }
                 ConfigChange::Incremental(checked)
@@ -221,7 +221,7 @@ impl Settings {
     }
 
     /// The current value of a list setting.
-    fn list_now(
+    fn current_list(
         &self,
         resource: &ConfigResource,
         key: &str,
@@ -289,14 +289,14 @@ impl Settings {
     }
 }
 
-/// Whether a setting is one to keep. Topics that are mirrored from another release of Kafka bring settings
-/// along that the release Walser follows does not have.
-fn is_kept(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
+/// Whether a setting is stored rather than ignored. Topics that are mirrored from another release of Kafka bring settings along that
+/// the release Walser follows does not have.
+fn is_stored(resource: &ConfigResource, key: &str, value: Option<&str>) -> bool {
     !matches!(resource, ConfigResource::Topic(_)) || !is_of_other_release(key, value)
 }
 
 /// Applies an edit to `after`, to check the result.
-fn edited(
+fn apply_edit(
     after: &mut BTreeMap<String, String>,
     key: &str,
     edit: &ConfigEdit,

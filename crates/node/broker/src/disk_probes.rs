@@ -19,9 +19,10 @@ use metadata::Quorum;
 use replicas::{Node, Replicas};
 
 const PROBE_EVERY: Duration = Duration::from_millis(400);
-/// How often a node looks whether its hung disk has cut it off.
+/// How often a node checks whether its hung disk has cut it off.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
+/// Starts a probe for each log directory and for the metadata directory, and the task that disconnects clients when a disk hangs.
 pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: Arc<Connections>) {
     let node = &replicas.node;
     let mut disks = BTreeMap::from_iter(
@@ -44,8 +45,8 @@ pub(crate) fn spawn(tasks: &mut JoinSet<()>, replicas: &Replicas, connections: A
     tasks.spawn(disconnect_clients_when_hung(node.clone(), connections));
 }
 
-/// Probes until the result is dropped. A starting node may lead the quorum already, and its last process still has its roles.
-/// It creates no file, because nobody has checked the directories yet.
+/// Probes the disks of a starting node until the result is dropped. Such a node may lead the quorum already, and the metadata still has
+/// the roles of its previous process. The probes create no file, because nobody has checked the directories yet.
 pub(crate) fn while_starting(env: &Env, quorum: &Quorum, config: &BrokerConfig) -> JoinSet<()> {
     quorum.set_latency_limits(config.slow_nodes.limits);
 
@@ -71,6 +72,7 @@ struct Probe {
 }
 
 impl Probe {
+    /// Probes the disk at intervals and records each latency for the quorum, until `is_over` returns true.
     async fn repeat(self, quorum: Quorum, is_over: impl Fn() -> bool) {
         quorum.monitor_disk(self.latency.clone());
         quorum.until_in_cluster().await;
@@ -89,6 +91,7 @@ impl Probe {
         }
     }
 
+    /// Writes and syncs one page, and reads it back past the page cache.
     fn run(&self) -> io::Result<()> {
         let mut memory = [0; 2 * PAGE_BYTES];
         let start = memory.as_ptr().align_offset(PAGE_BYTES);
@@ -101,7 +104,8 @@ impl Probe {
     }
 }
 
-/// Requests that wait for the disk get no answer. Their clients would look for another node only after a timeout.
+/// Closes all connections whenever a hung disk cuts this node off. Requests that wait for the disk get no answer, so their clients
+/// would otherwise look for another node only after a timeout.
 async fn disconnect_clients_when_hung(node: Arc<Node>, connections: Arc<Connections>) {
     node.quorum.until_in_cluster().await;
     loop {

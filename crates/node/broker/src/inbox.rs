@@ -17,14 +17,20 @@ pub type Answer = Option<Pin<Box<dyn Future<Output = Vec<u8>> + Send>>>;
 type Handler = Box<dyn Fn(Caller, &[u8]) -> Answer + Send + Sync>;
 type Receiver = Box<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
-/// Where such messages go.
+/// Holds the gateway's callbacks: one for relayed messages, and one for administrative requests.
 #[derive(Default)]
-pub struct Inbox(OnceLock<Receiver>, OnceLock<Handler>);
+pub struct Inbox {
+    receiver: OnceLock<Receiver>,
+    handler: OnceLock<Handler>,
+}
 
 impl Inbox {
     /// Sets the one receiver of [`RELAYED`] messages. It must not wait, and returns whether it took a message.
     pub fn deliver_to(&self, receiver: impl Fn(&[u8]) -> bool + Send + Sync + 'static) {
-        assert!(self.0.set(Box::new(receiver)).is_ok(), "relayed messages have one receiver");
+        assert!(
+            self.receiver.set(Box::new(receiver)).is_ok(),
+            "relayed messages have one receiver"
+        );
     }
 
     /// Sets who carries out [`ADMINISTERED`] messages.
@@ -32,17 +38,17 @@ impl Inbox {
         &self,
         handler: impl Fn(Caller, &[u8]) -> Answer + Send + Sync + 'static,
     ) {
-        assert!(self.1.set(Box::new(handler)).is_ok(), "orders have one receiver");
+        assert!(self.handler.set(Box::new(handler)).is_ok(), "orders have one receiver");
     }
 
     /// Begins to carry out an administrative request.
     pub fn administer(&self, caller: Caller, request: &[u8]) -> Answer {
-        self.1.get()?(caller, request)
+        self.handler.get()?(caller, request)
     }
 
     /// Returns whether the receiver has taken the message.
     pub(crate) fn offer(&self, message: &[u8]) -> bool {
-        self.0.get().is_some_and(|receiver| receiver(message))
+        self.receiver.get().is_some_and(|receiver| receiver(message))
     }
 }
 

@@ -24,7 +24,7 @@ mod waiting;
 
 pub use balance::{BalanceCommand, BalanceRefusal, MoveView, NodeView, Overview};
 pub use broker::Broker;
-pub use cluster::{Cluster, Elected};
+pub use cluster::{Cluster, ElectionResults};
 pub use condition::{Condition, Problem};
 pub use configs::{AlterRefusal, AlterRequest, RequestedChange, RequestedEdit, Settings};
 pub use inbox::{ADMINISTERED, Inbox, RELAYED};
@@ -35,7 +35,7 @@ pub use recovery::cluster::{ClusterPlan, PartitionRisk, Risk};
 pub use recovery::longest::{PartitionPlan, ReplicaState};
 pub use starting::Starting;
 pub use tokens::TokenRefusal;
-pub use waiting::Waiting;
+pub use waiting::WaitingNode;
 
 // Types of the layers below for front ends, which do not depend on those layers.
 pub use drivers::delay::{Delays, PendingRefusal};

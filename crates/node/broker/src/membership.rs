@@ -1,5 +1,5 @@
-//! Whether this node counts as alive in its cluster: it comes back after it was taken for dead, and hands over
-//! before it stops.
+//! Keeps this node a live member of its cluster: asks to be unfenced after it was taken for dead, and hands its partitions over before
+//! it stops.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,11 +19,10 @@ const READMISSION_EVERY: Duration = Duration::from_millis(200);
 /// How often a node looks whether its disks still work.
 const DISKS_CHECKED_EVERY: Duration = Duration::from_secs(1);
 
-/// How long a node that was removed goes on before it looks whether it has lost its vote.
+/// How long a removed node keeps serving before it checks whether it has lost its vote.
 const REMOVAL_ANSWERED_AFTER: Duration = Duration::from_millis(500);
 
-/// The state of this node's membership.
-/// The place of this node in its cluster.
+/// The membership of this node in its cluster.
 #[derive(Debug)]
 pub struct Membership {
     node: Arc<Node>,
@@ -47,7 +46,7 @@ impl Membership {
         self.leaving.load(Ordering::Acquire)
     }
 
-    /// Looks for a change of this node's registration.
+    /// Wakes [`Membership::stay_admitted`] if `image` shows this node as fenced.
     pub(crate) fn watch_membership(&self, image: &Image) {
         if image.broker(self.node.id).is_some_and(|broker| broker.fenced) {
             self.fenced.notify_one();

@@ -11,14 +11,14 @@ use crate::broker::Broker;
 use crate::condition::Condition;
 use crate::inbox::RELAYED;
 use crate::questions::{self, Question};
-use crate::recovery::cluster::Asked;
-use crate::waiting::{Stage, Waiting};
+use crate::recovery::cluster::RecoveryNode;
+use crate::waiting::{Stage, WaitingNode};
 
 /// Answers messages of other nodes, and the questions of an operator.
 #[derive(Clone, Debug)]
 pub enum NodeMessages {
     /// The node starts.
-    Starting(Waiting),
+    Starting(WaitingNode),
     /// It runs.
     Running(Arc<Broker>),
 }
@@ -64,21 +64,27 @@ impl NodeMessages {
         }
     }
 
-    /// The node with its metadata, once that is open.
-    fn asked(&self) -> Option<Asked> {
+    /// A handle for questions about the recovery of the cluster. `None` until the node's metadata is open.
+    fn asked(&self) -> Option<RecoveryNode> {
         match self {
             NodeMessages::Running(broker) => {
                 let node = &broker.replicas().node;
-                Some(Asked::new(&node.env, node.id, node.quorum.clone(), &node.config_at_start))
+                Some(RecoveryNode::new(
+                    &node.env,
+                    node.id,
+                    node.quorum.clone(),
+                    &node.config_at_start,
+                ))
             }
             NodeMessages::Starting(waiting) => {
                 let Stage::Open(node, quorum) = waiting.stage() else { return None };
-                Some(Asked::new(&waiting.0.env, node, quorum, waiting.config()))
+                Some(RecoveryNode::new(&waiting.0.env, node, quorum, waiting.config()))
             }
         }
     }
 }
 
+/// Decodes a [`Question`] and answers it. The answer is a `Result` in JSON.
 async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
     fn json<T: Serialize>(answer: &Result<T, String>) -> Result<Vec<u8>, String> {
         serde_json::to_vec(answer).map_err(|error| error.to_string())

@@ -54,7 +54,7 @@ pub enum Question {
     },
     /// Between nodes: the [`crate::Problem`]s with the bucket.
     Bucket,
-    /// Between nodes: the saved high watermarks, and whether the folder has lost records.
+    /// Between nodes: the saved high watermarks, and whether the data directory has lost records.
     Saved,
     /// Between nodes: which replicas were complete when the node started.
     Start,

@@ -1,5 +1,5 @@
-//! Going on when no safe way is left, because a person has said so: [`longest`] for partitions without a complete
-//! replica, and [`cluster`] for a cluster without a majority.
+//! Recovery on an operator's request, when no safe option is left: [`longest`] for partitions without a complete replica, and
+//! [`cluster`] for a cluster without a majority.
 
 pub(crate) mod cluster;
 pub(crate) mod longest;

@@ -1,8 +1,8 @@
 //! The first half of a start: which node this is, and its metadata.
 //!
-//! A node with an empty folder and a join list looks for its cluster before it writes anything. A node that has other
-//! nodes takes part in the quorum from the moment its metadata is open, because it needs their help to continue. In both
-//! cases the caller has to pass their messages on before the start is complete ([`Waiting`]).
+//! A node with an empty data directory and a join list looks for its cluster before it writes anything. A node that has other nodes
+//! takes part in the quorum from the moment its metadata is open, because it needs their help to continue. In both cases the caller has
+//! to pass their messages on before the start is complete ([`WaitingNode`]).
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use metadata::{BoxFuture, ClusterClock, Endpoint, Found, NodeId, Quorum, QuorumC
 use security::Guard;
 use tokio::sync::watch;
 
-use crate::broker::{Broker, Opened};
-use crate::waiting::{Shown, Stage, Waiting, defaults};
+use crate::broker::{Broker, OpenedNode};
+use crate::waiting::{Stage, StartingState, WaitingNode, defaults};
 use config::BrokerConfig;
-use replicas::log_dirs::{Claimed, METADATA_DIR};
+use replicas::log_dirs::{ClaimedLogDirs, METADATA_DIR};
 use replicas::{StartError, address};
 
 /// A node that is about to start.
 pub struct Starting {
-    waiting: Waiting,
+    waiting: WaitingNode,
     endpoints: Vec<Endpoint>,
     clock: Arc<ClusterClock>,
     bucket: Option<Bucket>,
@@ -51,11 +51,11 @@ impl Broker {
 impl Starting {
     /// What the node shows while [`Starting::finish`] runs.
     #[must_use]
-    pub fn waiting(&self) -> Waiting {
+    pub fn waiting(&self) -> WaitingNode {
         self.waiting.clone()
     }
 
-    /// Starts the node. Dropping the future is like a kill, which the folder survives at any moment.
+    /// Starts the node. Dropping the future is like a kill, which the data directory survives at any moment.
     pub fn finish(self) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
         Box::pin(async move {
             let waiting = self.waiting();
@@ -67,9 +67,10 @@ impl Starting {
         })
     }
 
-    async fn open(self) -> Result<Opened, StartError> {
+    /// Determines the node id, locks the data directory, and opens the metadata quorum.
+    async fn open(self) -> Result<OpenedNode, StartError> {
         let Starting { waiting, endpoints, clock, bucket } = self;
-        let Shown { env, config, guard, stage } = &*waiting.0;
+        let StartingState { env, config, guard, stage } = &*waiting.0;
         let for_nodes = endpoints.iter().find(|endpoint| endpoint.name == config.node_listener);
         let address = for_nodes.or(endpoints.first()).map(address);
         let mut quorum_config = QuorumConfig {
@@ -83,7 +84,7 @@ impl Starting {
 
         let address = address.unwrap_or_default();
         let config = identify(&waiting, &address, &mut quorum_config).await?;
-        let claimed = Claimed::take(env, &config)?;
+        let claimed = ClaimedLogDirs::take(env, &config)?;
         guard.settle(&address)?;
 
         let node = NodeId(config.node_id);
@@ -105,7 +106,7 @@ impl Starting {
         }
 
         stage.send_replace(Stage::Open(node, quorum.clone()));
-        Ok(Opened {
+        Ok(OpenedNode {
             env: env.clone(),
             config,
             endpoints,
@@ -117,12 +118,13 @@ impl Starting {
     }
 }
 
+/// Sets up the bucket, the cluster clock and security: the parts of a start that need no other node.
 async fn prepare(
     env: Env,
     config: BrokerConfig,
     endpoints: Vec<Endpoint>,
 ) -> Result<Starting, StartError> {
-    // With the plain network, because the node's own has its TLS.
+    // The bucket gets the plain network, because the node's own network uses the cluster's TLS.
     let bucket = config
         .remote
         .bucket
@@ -138,20 +140,24 @@ async fn prepare(
         guard.check_for_cluster()?;
     }
 
-    let shown =
-        Shown { env: guard.env_of_node(), config, guard, stage: watch::Sender::new(Stage::Begun) };
-    Ok(Starting { waiting: Waiting(Arc::new(shown)), endpoints, clock, bucket })
+    let shown = StartingState {
+        env: guard.env_of_node(),
+        config,
+        guard,
+        stage: watch::Sender::new(Stage::Begun),
+    };
+    Ok(Starting { waiting: WaitingNode(Arc::new(shown)), endpoints, clock, bucket })
 }
 
-/// Finds the node id: the operator's choice, else that of the data directory, else one from the cluster. A folder
-/// without metadata looks for its cluster first, if the node is meant to be one of several.
+/// Returns the settings with the node id: the operator's choice, else that of the data directory, else one from the cluster. A node
+/// without metadata looks for its cluster first, if it is meant to be one of several.
 async fn identify(
-    waiting: &Waiting,
+    waiting: &WaitingNode,
     address: &str,
     quorum: &mut QuorumConfig,
 ) -> Result<BrokerConfig, StartError> {
-    let Shown { env, config, stage, .. } = &*waiting.0;
-    // `Claimed::take` reports what is wrong with the directory.
+    let StartingState { env, config, stage, .. } = &*waiting.0;
+    // `ClaimedLogDirs::take` reports what is wrong with the directory.
     let Ok(identity) = Claim::look(&*env.disk, &config.metadata_log_dir) else {
         return Ok(config.clone());
     };

@@ -1,4 +1,4 @@
-//! Delegation tokens (KIP-48): creates, renews, ends and lists them. Expired ones go when a new one comes.
+//! Delegation tokens (KIP-48): creates, renews, expires and lists them. Expired tokens are removed when a new one is created.
 
 use access::{Action, Change, Invalid, Resource, ResourceKind, Secret, Token};
 use security::Caller;
@@ -99,7 +99,7 @@ impl Accounts {
         Ok(expires_ms.unwrap_or(now_ms))
     }
 
-    /// The valid tokens that a caller may see. It gets the secrets of its own alone.
+    /// The valid tokens that a caller may see. The secret is empty unless the token belongs to the caller.
     pub fn tokens(&self, caller: &Caller) -> Result<Vec<(Token, Secret)>, TokenRefusal> {
         self.token_secret(caller, "")?;
         let policy = self.guard.policy();

@@ -1,6 +1,7 @@
-//! Before a replica goes without a successor, one that stays has to read all its records and find no damage.
+//! Verifies replicas for the balancer. Before a replica is removed without a replacement, one that stays has to read all its records
+//! and find no damage.
 //!
-//! A move that adds a replica needs none of this: the new replica's copy is checked on its way.
+//! A move that adds a replica needs none of this, because the records are checked while they are copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,22 +21,22 @@ const RETRY_AFTER: Duration = Duration::from_secs(2);
 /// A topic, a partition and a node.
 type Replica = (TopicId, i32, NodeId);
 
-/// The checks of the controller's node. A new controller begins them again.
-pub(crate) struct Vetting {
+/// The integrity checks that the controller's node has started. A new controller starts them again.
+pub(crate) struct IntegrityChecks {
     replicas: Arc<Replicas>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     tasks: JoinSet<(Replica, bool)>,
     running: BTreeSet<Replica>,
-    /// The replicas that have passed, and whether the current look has asked for them.
+    /// The replicas that have passed, and whether the balancer's current planning pass has asked for them.
     intact: BTreeMap<Replica, bool>,
 }
 
-impl Vetting {
-    pub fn new(replicas: Arc<Replicas>) -> Vetting {
+impl IntegrityChecks {
+    pub fn new(replicas: Arc<Replicas>) -> IntegrityChecks {
         let tasks = JoinSet::supervised(&replicas.node.env.supervisor);
-        Vetting {
+        IntegrityChecks {
             replicas,
-            turns: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(AT_ONCE)),
             tasks,
             running: Default::default(),
             intact: Default::default(),
@@ -51,12 +52,15 @@ impl Vetting {
         let before = self.running.len();
         while let Some(Ok((replica, is_intact))) = self.tasks.try_join_next() {
             self.running.remove(&replica);
-            self.intact.extend(is_intact.then_some((replica, false)));
+            if is_intact {
+                self.intact.insert(replica, false);
+            }
         }
         self.running.len() < before
     }
 
-    /// Whether one of the replicas on `staying` has passed. If not, one that is in sync is checked.
+    /// Whether one of the partition's replicas on the nodes `staying` has passed its check. If not, starts to check one that is in
+    /// sync.
     pub fn has_intact(&mut self, topic: TopicId, partition: i32, staying: &[NodeId]) -> bool {
         for node in staying {
             if let Some(is_needed) = self.intact.get_mut(&(topic, partition, *node)) {
@@ -75,11 +79,11 @@ impl Vetting {
             && self.running.insert((topic, partition, node))
         {
             let replicas = self.replicas.clone();
-            let turns = self.turns.clone();
+            let permits = self.permits.clone();
             self.tasks.spawn(async move {
-                let turn = turns.acquire().await;
+                let permit = permits.acquire().await;
                 let is_intact = replicas.is_intact(node, topic, partition).await;
-                drop(turn);
+                drop(permit);
                 if !is_intact {
                     env::clock::sleep(RETRY_AFTER).await;
                 }
@@ -89,7 +93,7 @@ impl Vetting {
         false
     }
 
-    /// Ends a look. A result that it has not asked for would be old when it is needed.
+    /// Drops the results that the balancer's planning pass has not asked for, because they would be stale by the time they are needed.
     pub fn forget_unused(&mut self) {
         self.intact.retain(|_, is_needed| std::mem::take(is_needed));
     }

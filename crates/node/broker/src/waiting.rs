@@ -11,15 +11,15 @@ use tokio::sync::watch;
 
 use crate::condition::Condition;
 
-/// When a waiting node first says whom it waits for, and how often it looks for a change after that.
+/// The interval at which a starting node checks whom it waits for, and logs any change.
 const TELL_EVERY: Duration = Duration::from_secs(3);
 
 /// What a starting node shows to others.
 #[derive(Clone, Debug)]
-pub struct Waiting(pub(crate) Arc<Shown>);
+pub struct WaitingNode(pub(crate) Arc<StartingState>);
 
 #[derive(Debug)]
-pub(crate) struct Shown {
+pub(crate) struct StartingState {
     pub(crate) env: Env,
     pub(crate) config: BrokerConfig,
     pub(crate) guard: Arc<Guard>,
@@ -33,7 +33,7 @@ pub(crate) enum Stage {
     Open(NodeId, Quorum),
 }
 
-impl Waiting {
+impl WaitingNode {
     pub(crate) fn stage(&self) -> Stage {
         self.0.stage.borrow().clone()
     }
@@ -63,17 +63,17 @@ impl Waiting {
         }
     }
 
-    /// Whether the node has none of the addresses under which its cluster knows it, and no list of the others.
+    /// Whether the node has none of the addresses under which its cluster knows it, and no join list.
     fn has_moved(&self, node: NodeId, quorum: &Quorum) -> bool {
         let config = &self.0.config;
-        let is_kept = |known: &metadata::Endpoint| {
+        let is_advertised = |known: &metadata::Endpoint| {
             config
                 .advertised_listeners
                 .iter()
                 .any(|it| it.host == known.host && it.port == known.port)
         };
         config.cluster_join.is_empty()
-            && quorum.image().broker(node).is_some_and(|it| !it.endpoints.iter().any(is_kept))
+            && quorum.image().broker(node).is_some_and(|it| !it.endpoints.iter().any(is_advertised))
     }
 
     /// Recognizes other nodes.

@@ -46,7 +46,7 @@ struct Point {
     totals: [f64; 3],
 }
 
-/// What a node remembers.
+/// The recent figures and elections that a node retains for charts.
 #[derive(Debug, Default)]
 pub struct History {
     points: VecDeque<Point>,
@@ -102,7 +102,7 @@ impl History {
         times.zip(values.iter().copied()).filter(|(_, lag)| !lag.is_nan()).collect()
     }
 
-    /// Notes the leaders that differ between two images.
+    /// Records an election for each partition whose leader differs between two images, and for the quorum's leader.
     pub fn compare(&mut self, old: &Image, new: &Image, time_ms: i64) {
         let mut note = |place, from, to| {
             self.elections.truncate(ELECTIONS_MAX - 1);

@@ -3,13 +3,13 @@
 use env::Env;
 use env::disk::OpenMode;
 
-/// Its resident memory.
+/// The resident memory of this process.
 #[must_use]
 pub fn resident_bytes(env: &Env) -> Option<u64> {
     bytes_in(&read(env, "/proc/self/status")?, "VmRSS:")
 }
 
-/// The memory of its container, or of its machine.
+/// The memory limit of this process: that of its container, or else the memory of its machine.
 #[must_use]
 pub fn memory_bytes_max(env: &Env) -> Option<u64> {
     let of_machine = bytes_in(&read(env, "/proc/meminfo")?, "MemTotal:")?;
@@ -17,7 +17,7 @@ pub fn memory_bytes_max(env: &Env) -> Option<u64> {
     Some(of_machine.min(of_container.unwrap_or(u64::MAX)))
 }
 
-/// The cores that it may use.
+/// The number of cores that this process may use.
 #[must_use]
 pub fn processors() -> Option<usize> {
     std::thread::available_parallelism().ok().map(usize::from)
@@ -29,7 +29,7 @@ fn bytes_in(text: &str, label: &str) -> Option<u64> {
     Some(kilobytes * 1024)
 }
 
-/// The CPU time that it has used.
+/// The CPU time that this process has used.
 pub(crate) fn cpu_seconds(env: &Env) -> Option<f64> {
     // The fields utime and stime, which Linux gives in hundredths of a second.
     let stat = read(env, "/proc/self/stat")?;

@@ -31,7 +31,7 @@ pub struct Report {
     pub(crate) disks: Vec<Disk>,
 }
 
-/// What the leader has of a partition.
+/// The offsets and the size of a partition at its leader.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct Extent {
     /// The log start offset.
@@ -55,7 +55,7 @@ pub struct Group {
     pub members: usize,
     /// The node that coordinates it.
     pub coordinator: i32,
-    /// Where it stands in each topic.
+    /// Its positions in each topic.
     pub topics: Vec<(Arc<str>, Vec<Position>)>,
     /// The sum of the known lags. The survey fills it in.
     pub lag: i64,
@@ -64,7 +64,7 @@ pub struct Group {
     pub interests: Interests,
 }
 
-/// Where a group stands in a partition.
+/// The position of a group in a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Position {
     /// The partition.
@@ -125,6 +125,7 @@ impl Report {
     }
 }
 
+/// A report with this node's disks and the partitions that it leads, and without groups.
 fn partitions(broker: &Broker) -> Report {
     let online = broker.log_dirs().online();
     let mut report =
@@ -167,7 +168,8 @@ fn disk(dir: &LogDir) -> Disk {
     }
 }
 
-/// The groups that this node coordinates, and whether some or their offsets are missing. Only share groups have a lag yet.
+/// The groups that this node coordinates, and whether some groups or their offsets are missing. Only share groups have their lag filled
+/// in; the survey computes the others. `has_interests` adds what the members subscribe to.
 #[env::boxed]
 pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec<Group>, bool) {
     let image = node.image();
@@ -208,6 +210,7 @@ pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec
 
 type Positions = Vec<(Arc<str>, Vec<Position>)>;
 
+/// A group's committed offsets by topic, or the start offsets of its queues for a share group. `None` if its coordinator fails.
 async fn positions(drivers: &Drivers, image: &Image, group: &ListedGroup) -> Option<Positions> {
     if group.group_type.eq_ignore_ascii_case("share") {
         return Box::pin(queue_positions(drivers, image, &group.group_id)).await;
@@ -239,6 +242,7 @@ async fn positions(drivers: &Drivers, image: &Image, group: &ListedGroup) -> Opt
     Some(topics.collect())
 }
 
+/// The start offset and the lag of each queue of a share group, by topic.
 async fn queue_positions(drivers: &Drivers, image: &Image, group: &str) -> Option<Positions> {
     let queues = drivers.queues.describe_queues(group, None).await.ok()?;
     let topics = queues.chunk_by(|a, b| a.0.id.topic == b.0.id.topic).filter_map(|queues| {

@@ -9,7 +9,7 @@ use broker::{Broker, Image, NodeId, PartitionImage, TopicId, TopicImage, TopicRe
 
 use crate::report::{Disk, Extent, Group, Report};
 
-/// Rates over a shorter time would jump about.
+/// The shortest time over which a rate is computed. A shorter one would make the rates erratic.
 const RATE_WINDOW_MIN: Duration = Duration::from_secs(2);
 
 /// The figures of a cluster.
@@ -49,7 +49,7 @@ pub struct TopicFigures {
     pub records_per_second: f64,
     /// In a dead-letter topic, the records that are neither redriven nor discarded.
     pub open_letters: Option<i64>,
-    /// How much they have grown since the first survey.
+    /// How much the end offsets have grown since the first survey.
     pub(crate) written: i64,
     written_when_rated: i64,
     partitions: Vec<Option<Extent>>,
@@ -145,14 +145,17 @@ impl Survey {
         survey
     }
 
-    /// Makes a topic count as one with dead letters.
+    /// Marks a topic as a dead-letter topic, so that [`Survey::count_open_letters`] includes it.
     pub fn mark_letters(&mut self, id: TopicId) {
         self.topics.entry(id).or_default().open_letters = Some(0);
     }
 
-    /// Counts the open letters of the dead-letter topics. `open` does that for the offsets of one partition.
+    /// Counts the dead letters that are neither redriven nor discarded, in all dead-letter topics. `open` counts them for the offsets
+    /// of one partition.
     pub fn count_open_letters(&mut self, open: impl Fn(TopicId, i32, Range<i64>) -> i64) {
-        for (id, figures) in self.topics.iter_mut().filter(|it| it.1.open_letters.is_some()) {
+        for (id, figures) in
+            self.topics.iter_mut().filter(|(_, figures)| figures.open_letters.is_some())
+        {
             let held =
                 (0..).zip(&figures.partitions).filter_map(|(number, it)| Some((number, (*it)?)));
             let count = held.map(|(number, it)| open(*id, number, it.start..it.end)).sum();
@@ -188,6 +191,7 @@ impl Survey {
         self.groups.iter().map(|group| group.lag).sum()
     }
 
+    /// Merges one node's disks, groups and partition offsets into the survey.
     fn add_report(&mut self, node: NodeId, report: Report) {
         self.nodes.entry(node).or_default().disks = report.disks;
         self.groups.extend(report.groups);
@@ -196,7 +200,7 @@ impl Survey {
             let extents = &mut self.topics.entry(id).or_default().partitions;
             extents.resize(topic.partitions.len(), None);
             for (number, extent) in led {
-                // During an election, two nodes may report a partition.
+                // During an election, two nodes may report a partition. The report with the higher end offset wins.
                 let known = usize::try_from(number).ok().and_then(|at| extents.get_mut(at));
                 if let Some(known) =
                     known.filter(|known| known.is_none_or(|it| it.end < extent.end))
@@ -207,6 +211,7 @@ impl Survey {
         }
     }
 
+    /// Adds a topic's partitions to the counts by state, for the cluster and for each node.
     fn count_replicas(&mut self, broker: &Broker, topic: &TopicImage) {
         let config = broker.topic(TopicRef::Id(topic.id)).ok().map(|it| it.config());
         if config.as_ref().is_some_and(|it| it.dead_letter_enabled) {
@@ -227,6 +232,7 @@ impl Survey {
         }
     }
 
+    /// Sums up records and bytes for each topic and for the cluster, and computes the write rates since the survey `before`.
     fn add_up(&mut self, before: &Survey) {
         let window =
             Some(self.taken.saturating_sub(before.rated)).filter(|it| *it >= RATE_WINDOW_MIN);
@@ -254,6 +260,7 @@ impl Survey {
         self.total.continue_from(&before.total, total_growth, window);
     }
 
+    /// Sorts the groups by name, removes duplicates, and fills in each lag that its coordinator has not reported.
     fn compute_lags(&mut self) {
         self.groups.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         self.groups.dedup_by(|a, b| a.name == b.name);

@@ -16,6 +16,7 @@ impl Cluster {
         self.slowness_of(&self.node.image(), self.node.id)
     }
 
+    /// The problem of `node`, if its latencies exceed the limits or it is still demoted.
     fn slowness_of(&self, image: &Image, node: NodeId) -> Option<Problem> {
         let latencies = self.node.quorum.latencies_of(node).unwrap_or_default();
         let limits = self.node.config().slow_nodes.limits;
@@ -46,7 +47,8 @@ impl Cluster {
     }
 }
 
-/// Without a comparison to other nodes, a warning needs more than a busy machine shows.
+/// Raises the limits for a node that is not demoted. Without a comparison to other nodes, a machine that is merely busy must not cause
+/// a warning.
 fn for_busy_machine(limits: Latencies) -> Latencies {
     Latencies {
         stall: limits.stall,

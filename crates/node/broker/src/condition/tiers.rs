@@ -1,4 +1,4 @@
-//! The problems with the bucket, and the retention that a restore holds.
+//! Reports problems with the bucket, and retention that is on hold after a restore.
 
 use std::time::Duration;
 
@@ -49,7 +49,7 @@ impl Cluster {
         problems
     }
 
-    /// What the others among these nodes see of it.
+    /// Asks `nodes`, except this one, for their problems with the bucket. Asks nobody if this node has no tiered topics.
     pub(super) async fn bucket_problems_of(
         &self,
         nodes: impl Iterator<Item = NodeId>,

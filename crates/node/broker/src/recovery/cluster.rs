@@ -59,13 +59,13 @@ pub enum Risk {
     Nothing,
     /// Those that the others took after a survivor last heard that it was in sync.
     Latest,
-    /// Those that the survivors had not copied: they were behind, or their folders are old.
+    /// Those that the survivors had not copied: they were behind, or their data directories are old.
     Behind,
     /// All, because no survivor has a replica.
     Everything,
 }
 
-/// What a survivor has saved.
+/// A survivor's saved high watermarks. `is_whole` is false if its data directory is lost, old or a copy.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Saved {
     is_whole: bool,
@@ -78,8 +78,8 @@ struct Survivor {
     offsets: BTreeMap<(TopicId, i32), i64>,
 }
 
-/// A node whose metadata is open. It may still be starting.
-pub(crate) struct Asked {
+/// A node that answers questions about the recovery of the cluster. Its metadata is open, but it may still be starting.
+pub(crate) struct RecoveryNode {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
     pub(crate) quorum: Quorum,
@@ -87,13 +87,19 @@ pub(crate) struct Asked {
     pub(crate) defaults: Defaults,
 }
 
-impl Asked {
-    pub(crate) fn new(env: &Env, node: NodeId, quorum: Quorum, config: &BrokerConfig) -> Asked {
+impl RecoveryNode {
+    pub(crate) fn new(
+        env: &Env,
+        node: NodeId,
+        quorum: Quorum,
+        config: &BrokerConfig,
+    ) -> RecoveryNode {
         let log_dirs = config.log_dirs.clone();
         let defaults = defaults(config, node);
-        Asked { env: env.clone(), node, quorum, log_dirs, defaults }
+        RecoveryNode { env: env.clone(), node, quorum, log_dirs, defaults }
     }
 
+    /// Reads the high watermarks that this node has saved in its log directories.
     pub(crate) async fn saved(&self) -> Result<Saved, String> {
         let disk = self.env.disk.clone();
         let dirs = self.log_dirs.clone();
@@ -106,6 +112,7 @@ impl Asked {
         Ok(Saved { is_whole: self.quorum.status().trust == Trust::Whole, offsets })
     }
 
+    /// Plans a recovery of the cluster. Forwards the question, at most once, to the survivor with the newest metadata.
     pub(crate) async fn plan(&self, is_forwarded: bool) -> Result<ClusterPlan, String> {
         let found = self.quorum.survivors().await.map_err(|error| error.to_string())?;
         if found.newest != self.node {
@@ -125,9 +132,10 @@ impl Asked {
 
         let mut survivors = BTreeMap::new();
         for &node in &found.nodes {
-            let Saved { is_whole, offsets } = match node == self.node {
-                true => self.saved().await?,
-                false => ask(&self.quorum, node, &Question::Saved, ANSWER_WITHIN).await?,
+            let Saved { is_whole, offsets } = if node == self.node {
+                self.saved().await?
+            } else {
+                ask(&self.quorum, node, &Question::Saved, ANSWER_WITHIN).await?
             };
             survivors.insert(node, Survivor { is_whole, offsets: offsets.into_iter().collect() });
         }
@@ -144,6 +152,7 @@ impl Asked {
         })
     }
 
+    /// What each partition of `topic` may lose if only `survivors` remain.
     fn risks(
         &self,
         image: &Image,
@@ -165,13 +174,14 @@ impl Asked {
             let missing = partition.replicas.iter().filter(|node| !is_whole(node)).count();
             let has_complete = partition.complete().any(|node| is_whole(&node));
             let min_in_sync = self.defaults.min_in_sync(image, topic, number);
-            let risk = match () {
-                () if kept_by.is_empty() => Risk::Everything,
-                () if has_complete && missing < min_in_sync.min(partition.replicas.len()) => {
-                    Risk::Nothing
-                }
-                () if has_complete => Risk::Latest,
-                () => Risk::Behind,
+            let risk = if kept_by.is_empty() {
+                Risk::Everything
+            } else if !has_complete {
+                Risk::Behind
+            } else if missing < min_in_sync.min(partition.replicas.len()) {
+                Risk::Nothing
+            } else {
+                Risk::Latest
             };
 
             // A topic without a fixed number of replicas drops those of the lost nodes, and its default follows.
@@ -189,6 +199,7 @@ impl Asked {
         risks.collect()
     }
 
+    /// Recovers the cluster with `survivors` as its only nodes. Forwards the request to `newest`, unless that is this node.
     pub(crate) async fn recover(
         &self,
         survivors: Vec<NodeId>,
@@ -204,7 +215,7 @@ impl Asked {
             .await;
         }
 
-        // The node's start goes on at once, and ends the connection that waits for this.
+        // In a task of its own, because the node's start continues at once and closes the connection that waits for this.
         let quorum = self.quorum.clone();
         let recovery = env::spawn(async move { quorum.recover(&survivors).await });
         recovery.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())

@@ -1,7 +1,8 @@
 //! Elections by comparison: asks the live replicas of a partition without a leader what they hold, and elects the longest log.
 //!
-//! That happens by itself after a crash of all complete replicas, where it loses nothing if two are back. It also does for topics with
-//! `unclean.leader.election.enable` and after a recovery of the cluster, and else on request. No replica is elected while a live one has not answered.
+//! Such an election is automatic after a crash of all complete replicas, where it loses nothing if two are back. It is also automatic
+//! for topics with `unclean.leader.election.enable` and after a recovery of the cluster. Otherwise an operator has to request it. No
+//! replica is elected while a live one has not answered.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,7 +19,7 @@ use serde::{Deserialize, Serialize};
 
 use super::waits::SecondReplicaWaits;
 use crate::cluster::Cluster;
-use crate::cluster::Elected;
+use crate::cluster::ElectionResults;
 use crate::questions::{Choice, Question};
 use crate::waiting::defaults;
 use replicas::TopicRef;
@@ -28,13 +29,13 @@ use replicas::error::QuorumUnavailable;
 /// How long a node may take to open its logs and answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
 
-/// The shortest time between two looks for partitions that are due.
+/// The shortest time between two checks for partitions that are due for an election.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// How long an election that nobody asked for waits for replicas whose nodes are starting.
+/// How long an automatic election waits for replicas whose nodes are starting.
 const STARTS_WITHIN: Duration = Duration::from_secs(10);
 
-/// How often it looks whether they have.
+/// How often an automatic election checks whether those nodes have started.
 const STARTED_EVERY: Duration = Duration::from_millis(20);
 
 type Key = (TopicId, i32);
@@ -88,16 +89,16 @@ impl PartitionPlan {
         })
     }
 
-    /// The replica with the newest records, among those that have all that any knows to be committed. A later epoch
-    /// alone may be a deposed leader's. If none has all, it is one that reaches as far. While a complete replica runs, it
-    /// is one that has the whole log of such a replica.
+    /// Chooses the replica to elect: the one with the newest records, among those that have every record that any replica knows to be
+    /// committed. A later epoch alone is not enough, because it may be a deposed leader's. If no replica has all those records, it
+    /// chooses one that reaches the highest committed offset. While a complete replica is alive, only a replica that contains the whole
+    /// log of a complete one qualifies.
     #[must_use]
     pub fn longest(&self) -> Option<NodeId> {
         let committed = self.holders().map(|(.., committed)| committed).max()?;
         let has_complete = self.holders().any(|(node, ..)| self.complete.contains(&node));
-        let may_lead = |&(node, _, end, _): &(NodeId, i32, i64, i64)| match has_complete {
-            true => self.extended_by(node).is_some(),
-            false => end >= committed,
+        let may_lead = |&(node, _, end, _): &(NodeId, i32, i64, i64)| {
+            if has_complete { self.extended_by(node).is_some() } else { end >= committed }
         };
         let rank = |&(node, epoch, end, _): &(NodeId, i32, i64, i64)| {
             (self.given_up(node).next().is_some(), std::cmp::Reverse((epoch, end)))
@@ -113,13 +114,13 @@ impl PartitionPlan {
         })
     }
 
-    /// Where the log of `leader` parts from that of `other`, whose last record has `last_epoch`.
+    /// The offset at which the log of `leader` diverges from that of `other`, whose last record has `last_epoch`.
     fn common_end(&self, leader: NodeId, other: NodeId, last_epoch: i32) -> Option<i64> {
         let (epoch, end) = self.end_of(leader, last_epoch)?;
         Some(end.min(self.end_of(other, epoch)?.1))
     }
 
-    /// A complete replica whose whole log `leader` has.
+    /// Finds a complete replica whose whole log is also in the log of `leader`.
     fn extended_by(&self, leader: NodeId) -> Option<NodeId> {
         let mut complete = self.holders().filter(|(node, ..)| self.complete.contains(node));
         // An empty log has no epoch to compare. Below its end, a deposed leader may have records that were never committed.
@@ -147,7 +148,8 @@ impl PartitionPlan {
         self.replicas.iter().all(|(_, state)| *state == ReplicaState::Removed)
     }
 
-    /// The election of `leader`, if it has answered and no live replica is silent.
+    /// Builds the operation that elects `leader`. `None` if `leader` or any other live replica has not answered. Without a `leader`, it
+    /// restarts an abandoned partition as empty.
     fn force(&self, leader: Option<NodeId>) -> Option<ForcedLeader> {
         let log_end = match leader {
             _ if self.replicas.iter().any(|(_, state)| *state == ReplicaState::Silent) => {
@@ -189,7 +191,7 @@ impl PartitionPlan {
         Some(election)
     }
 
-    /// The election that nobody has asked for. Without a second replica it needs `is_wait_over`.
+    /// Builds an automatic election. If only one complete replica is back after a crash, there is none until `is_wait_over`.
     fn force_unasked(
         &self,
         image: &Image,
@@ -198,7 +200,7 @@ impl PartitionPlan {
     ) -> Option<ForcedLeader> {
         let partition = image.topic_by_id(self.of.topic)?.partition(self.of.partition)?;
         let election = self.force(self.longest())?;
-        // A complete replica that cannot open its log is a case for a person.
+        // If a complete replica is alive but cannot open its log, an operator has to decide.
         if !self.complete.is_empty() && election.extends.is_none() {
             return None;
         }
@@ -212,7 +214,7 @@ impl PartitionPlan {
 }
 
 impl Cluster {
-    /// What this node's replicas hold.
+    /// The epochs and offsets of this node's replicas of `partitions`, in the same order. Fails if this node is not `node`.
     pub(crate) async fn holdings(
         self: Arc<Cluster>,
         node: NodeId,
@@ -242,7 +244,7 @@ impl Cluster {
         read.await.map_err(|error| error.to_string())
     }
 
-    /// Asks the live replicas of the partitions without a leader that `is_wanted` selects.
+    /// Makes a plan for each leaderless partition that `is_wanted` selects, by asking its live replicas for the state of their logs.
     async fn survey(
         self: &Arc<Cluster>,
         is_wanted: impl Fn(&Image, &TopicImage, i32, &PartitionImage) -> bool,
@@ -293,7 +295,7 @@ impl Cluster {
 
         let mut answers: BTreeMap<(NodeId, Key), ReplicaState> =
             asked.join_all().await.into_iter().flatten().collect();
-        // A node that has started again since may have lost what it told of.
+        // Drop the answers of nodes that have restarted since, because they may have lost the records that they reported.
         let now = self.node.image();
         let epoch = |image: &Image, node| image.broker(node).map(|it| it.epoch);
         answers.retain(|(node, _), _| epoch(&now, *node) == epoch(&image, *node));
@@ -308,16 +310,18 @@ impl Cluster {
         plans
     }
 
-    /// Elects replicas, and logs what each election gives up. The results are in the order of `elections`.
+    /// Submits the elections, and logs a warning for each unclean one. The results are in the order of `elections`.
     async fn force(
         &self,
         elections: &[(&PartitionPlan, ForcedLeader)],
-    ) -> Result<Elected, QuorumUnavailable> {
-        let mut results = Elected::new();
+    ) -> Result<ElectionResults, QuorumUnavailable> {
+        let mut results = ElectionResults::new();
         for some in elections.chunks(PARTITIONS_PER_OPERATION_MAX) {
             match self
                 .node
-                .submit(Operation::ForceLeaders(some.iter().map(|it| it.1.clone()).collect()))
+                .submit(Operation::ForceLeaders(
+                    some.iter().map(|(_, forced)| forced.clone()).collect(),
+                ))
                 .await?
             {
                 Outcome::LeadersElected(more) => results.extend(more),
@@ -325,7 +329,7 @@ impl Cluster {
             }
         }
 
-        let done = elections.iter().zip(&results).filter(|(_, result)| result.2.is_ok());
+        let done = elections.iter().zip(&results).filter(|(_, (_, _, result))| result.is_ok());
         for ((plan, forced), _) in done.filter(|((_, forced), _)| forced.extends.is_none()) {
             tracing::warn!(
                 topic = plan.topic, partition = plan.of.partition, leader = forced.leader.map(|it| it.0),
@@ -340,16 +344,17 @@ impl Cluster {
     pub(crate) async fn elect_longest(
         self: &Arc<Cluster>,
         partitions: Option<Vec<Key>>,
-    ) -> Result<Elected, QuorumUnavailable> {
+    ) -> Result<ElectionResults, QuorumUnavailable> {
         // The controller says which of them need an election, and this node has its metadata afterwards.
         let mut results = self.elect(partitions, true).await?;
-        let is_open =
+        let lacks_leader =
             |result: &Result<(), Refusal>| *result == Err(Refusal::EligibleLeadersNotAvailable);
         let mut open: BTreeMap<Key, _> = results
             .iter_mut()
-            .filter(|it| is_open(&it.2))
-            .map(|it| ((it.0, it.1), &mut it.2))
+            .filter(|(_, _, result)| lacks_leader(result))
+            .map(|(topic, number, result)| ((*topic, *number), result))
             .collect();
+
         let plans = self.survey(|_, topic, number, _| open.contains_key(&(topic.id, number))).await;
         let image = self.node.image();
         let elections: Vec<_> = plans
@@ -362,6 +367,7 @@ impl Cluster {
         Ok(results)
     }
 
+    /// Plans the recovery of the leaderless partitions of `topic`, or of all topics. Changes nothing.
     pub(crate) async fn plan_partitions(
         self: &Arc<Cluster>,
         topic: Option<&str>,
@@ -378,6 +384,7 @@ impl Cluster {
         Ok(self.survey(|_, it, _, _| topic.is_none_or(|name| *it.name == *name)).await)
     }
 
+    /// Elects the replicas that an operator has chosen. Returns for each choice why it failed, or `None` if it succeeded.
     pub(crate) async fn recover_partitions(
         self: &Arc<Cluster>,
         choices: &[Choice],
@@ -402,6 +409,7 @@ impl Cluster {
             self.force(&elections.collect::<Vec<_>>()).await.map_err(|error| error.to_string())?;
         let results: BTreeMap<Key, _> =
             results.into_iter().map(|(topic, number, result)| ((topic, number), result)).collect();
+
         let reason = |choice: &Choice| {
             match results.get(&key(&choice.of)) {
             Some(result) => result.as_ref().err().map(ToString::to_string),
@@ -413,8 +421,8 @@ impl Cluster {
 
     /// Waits for nodes that run but do not count as alive yet. Nodes often start together.
     async fn until_started(&self) {
-        let patience = env::clock::Deadline::after(STARTS_WITHIN);
-        while !patience.has_passed() {
+        let deadline = env::clock::Deadline::after(STARTS_WITHIN);
+        while !deadline.has_passed() {
             let image = self.node.image();
             let peers = self.node.quorum.status().peers;
             let running =
@@ -447,6 +455,7 @@ impl Cluster {
             partition.complete().any(is_alive)
                 || (defaults.allows_unclean(image, topic) && replicas.any(is_alive))
         };
+
         let mut applied = self.node.applied.subscribe();
         let mut waits = SecondReplicaWaits::default();
 
@@ -455,14 +464,14 @@ impl Cluster {
             let leads = image.controller() == Some(self.node.id)
                 && image.is_upgraded()
                 && !self.node.quorum.is_alone();
-            let patience = self.node.config().slow_nodes.crash_recovery_wait;
+            let wait_max = self.node.config().slow_nodes.crash_recovery_wait;
             let now = self.node.env.clock.monotonic();
             waits.update(&image, now, |topic| leads && !defaults.allows_unclean(&image, topic));
             waits.ask_for_starts(&self, &image).await;
 
             let is_wait_over = |image: &Image, topic: &TopicImage, number: i32| {
                 defaults.allows_unclean(image, topic)
-                    || waits.waited((topic.id, number), now) >= patience
+                    || waits.waited((topic.id, number), now) >= wait_max
             };
             let is_due = |image: &Image, topic: &TopicImage, number, partition: &PartitionImage| {
                 let has_to_wait =
@@ -492,6 +501,7 @@ impl Cluster {
             if let Err(error) = self.force(&elections).await {
                 tracing::debug!(%error, "cannot hold unclean elections yet");
             }
+
             if plans.is_empty() && waits.is_empty() && applied.changed().await.is_err() {
                 return;
             }

@@ -16,21 +16,21 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 #[derive(Default)]
 pub(super) struct SecondReplicaWaits {
     since: BTreeMap<Key, Wait>,
-    /// Of the live nodes, while a partition waits.
+    /// What each live node saw at its start. Empty unless a partition waits.
     starts: BTreeMap<NodeId, StartReport>,
-    /// The broker epochs in which they were asked.
+    /// The broker epoch of each node when it was asked for that report.
     epochs: BTreeMap<NodeId, i64>,
 }
 
 #[derive(Debug)]
 struct Wait {
     since: Duration,
-    /// The complete replicas whose nodes were alive at the last look.
+    /// The number of complete replicas whose nodes were alive at the last update.
     alive: usize,
 }
 
 impl SecondReplicaWaits {
-    /// Whether only one of the replicas that were complete at the crash is back. Those on `absent` nodes are not.
+    /// Whether only one of the replicas that were complete at the crash is back. Replicas on `absent` nodes do not count as back.
     pub(super) fn lacks_second_replica(
         &self,
         image: &Image,
@@ -42,8 +42,9 @@ impl SecondReplicaWaits {
             return false;
         }
 
-        // No node has seen the new replica of a move at its start.
-        if image.topic_by_id(key.0).is_some_and(|it| it.reassignments.contains_key(&key.1)) {
+        // The start reports say nothing about a replica that a reassignment has added since.
+        let (topic, number) = key;
+        if image.topic_by_id(topic).is_some_and(|it| it.reassignments.contains_key(&number)) {
             return true;
         }
 
@@ -59,6 +60,8 @@ impl SecondReplicaWaits {
         !others.any(|second| was_complete_since_start(&self.starts, key, first, second))
     }
 
+    /// Starts or continues the wait of each leaderless partition that has a live complete replica after a crash, and ends all other
+    /// waits. Only topics for which `may_wait` returns true are considered.
     pub(super) fn update(
         &mut self,
         image: &Image,
@@ -74,7 +77,7 @@ impl SecondReplicaWaits {
                     && partition.safety.awaits_longest
                     && partition.complete().any(|node| image.is_alive(node))
                 {
-                    // It begins again when a second node dies, which may only have been slow to answer.
+                    // The wait restarts when a second node dies, because that node may only have been slow to answer.
                     let alive = partition.complete().filter(|node| image.is_alive(*node)).count();
                     let known = before.get(&key).filter(|wait| wait.alive <= alive);
                     self.since
@@ -84,7 +87,8 @@ impl SecondReplicaWaits {
         }
     }
 
-    /// Asks all live nodes at once, so that their times compare.
+    /// Fetches the start reports while a partition waits, unless they are current. Asks all live nodes at once, so that their times are
+    /// comparable.
     pub(super) async fn ask_for_starts(&mut self, cluster: &Cluster, image: &Image) {
         let asked = image.brokers().filter(|it| !it.fenced && !self.since.is_empty());
         let epochs: BTreeMap<NodeId, i64> = asked.map(|it| (it.id, it.epoch)).collect();
@@ -93,11 +97,10 @@ impl SecondReplicaWaits {
         }
 
         let asking = epochs.keys().copied().map(async |node| {
-            let report = match node == cluster.node.id {
-                true => cluster.start_report(),
-                false => {
-                    ask(&cluster.node.quorum, node, &Question::Start, ANSWER_WITHIN).await.ok()?
-                }
+            let report = if node == cluster.node.id {
+                cluster.start_report()
+            } else {
+                ask(&cluster.node.quorum, node, &Question::Start, ANSWER_WITHIN).await.ok()?
             };
             Some((node, report))
         });

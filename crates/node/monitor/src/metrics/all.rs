@@ -3,7 +3,7 @@
 use super::row::Metric;
 use super::table;
 
-/// The node's own rows, and those of its protocols.
+/// All metrics: the node's own, and `more`, which are those of its protocols.
 pub(super) fn all(more: &[&'static Metric]) -> Vec<&'static Metric> {
     table::TRAFFIC.iter().chain(more.iter().copied()).chain(table::CLUSTER).collect()
 }

@@ -31,6 +31,7 @@ fn source() -> Value {
     json!({ "type": "prometheus", "uid": "${source}" })
 }
 
+/// The dashboard's panel number `at`, which shows `metric` with one line for each value of the labels `by`.
 fn panel(at: usize, metric: &Metric, title: &str, by: &str) -> Value {
     let series = format!(r#"{}{{job="$job"}}"#, sample_name(metric));
     let rate = format!("rate({series}[$__rate_interval])");

@@ -128,6 +128,7 @@ impl Samples<'_> {
         });
     }
 
+    /// Adds a histogram of durations, in seconds.
     pub(super) fn durations(&mut self, labels: &[(&str, &str)], totals: &Totals) {
         let seconds = |us: u64| if us == u64::MAX { f64::INFINITY } else { us as f64 / 1e6 };
         let buckets: Vec<_> = BOUNDS_US.into_iter().map(seconds).zip(totals.buckets).collect();
@@ -138,6 +139,7 @@ impl Samples<'_> {
         });
     }
 
+    /// Writes one sample through `encode`, with sanitized label values. The first error is retained in `outcome`.
     pub(super) fn write(
         &mut self,
         labels: &[(&str, &str)],

@@ -1,4 +1,4 @@
-//! The ways in which metrics read their samples from a scrape.
+//! The methods with which metrics read their samples from a scrape.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -17,7 +17,8 @@ use crate::survey::{NodeFigures, Survey};
 type Counter = fn(&Traffic) -> &AtomicU64;
 
 impl Scrape {
-    /// The broker stays inside, so that a front end can hold this.
+    /// Creates a scrape for `caller`. `more` are the metrics of the protocols. The broker is not exposed, so a front end can hold a
+    /// scrape.
     #[must_use]
     pub fn new(
         broker: Arc<Broker>,
@@ -38,7 +39,7 @@ impl Scrape {
     pub fn waiting_dropped(&self, out: &mut Samples<'_>, reader: Reader) {
         // A cluster without queues needs no row of zeros for them.
         let has_queues = self.broker.image().topic(SHARE_STATE_TOPIC).is_some();
-        let is_shown = |it: &(_, u64)| has_queues || reader == Reader::Timer || it.1 > 0;
+        let is_shown = |&(_, total): &(_, u64)| has_queues || reader == Reader::Timer || total > 0;
         for (label, total) in self.broker.drivers().drops.totals(reader).filter(is_shown) {
             out.add(&[("reason", label)], total);
         }
@@ -48,6 +49,7 @@ impl Scrape {
         self.broker.guard().permits(&self.caller, Action::Describe, resource)
     }
 
+    /// Whether this scrape includes what `node` leads or coordinates. The exporter's view has all nodes, the others only this one.
     fn reports_for(&self, node: Option<i32>) -> bool {
         self.view == View::Exporter || node == Some(self.broker.node().0)
     }
@@ -60,12 +62,13 @@ impl Scrape {
         self.survey.nodes.get(&self.broker.node()).map_or(0, value)
     }
 
-    /// A figure of the whole cluster on the controller, and 0 elsewhere.
+    /// Returns `value`, a figure of the whole cluster, on the controller and 0 elsewhere, so that a sum over all nodes counts it once.
     pub(super) fn as_controller(&self, value: usize) -> usize {
         let leads = self.broker.member().quorum_status().leader == Some(self.broker.node());
         if leads && !self.broker.member().is_cut_off() { value } else { 0 }
     }
 
+    /// Adds a sample for each of this node's disks for which `value` has one.
     pub(super) fn disks(&self, out: &mut Samples<'_>, value: fn(&Disk) -> Option<u64>) {
         for disk in self.survey.nodes.get(&self.broker.node()).iter().flat_map(|it| &it.disks) {
             if let Some(value) = value(disk) {
@@ -80,24 +83,22 @@ impl Scrape {
         }
     }
 
-    /// A node without a bucket has no sample.
+    /// Adds a sample from the counters of the bucket. A node without a bucket has no sample.
     pub(super) fn bucket(
         &self,
         out: &mut Samples<'_>,
         value: impl Fn(&broker::bucket::Traffic) -> u64,
     ) {
-        self.broker
-            .replicas()
-            .downloads
-            .bucket()
-            .into_iter()
-            .for_each(|it| out.one(value(it.traffic())));
+        if let Some(bucket) = self.broker.replicas().downloads.bucket() {
+            out.one(value(bucket.traffic()));
+        }
     }
 
     pub(super) fn traffic(&self, counter: Counter) -> u64 {
         self.broker.log_dirs().online().iter().map(|it| counter(&it.traffic).load(Relaxed)).sum()
     }
 
+    /// Adds the sum of `counter` for each topic that has had traffic, and that the caller may describe.
     pub(super) fn topic_traffic(&self, out: &mut Samples<'_>, counter: Counter) {
         for topic in self.broker.topics() {
             let sum: u64 =
@@ -112,7 +113,8 @@ impl Scrape {
         self.survey.image.topics().filter(|topic| self.sees(Resource::topic(&topic.name)))
     }
 
-    /// The partitions that this scrape reports.
+    /// The partitions of `topic` that this scrape reports: all for the exporter's view, otherwise those with records that this node
+    /// leads.
     pub(super) fn led<'a>(
         &'a self,
         topic: &'a TopicImage,
@@ -126,6 +128,7 @@ impl Scrape {
         })
     }
 
+    /// Adds a sample for each reported partition for which `value` has one.
     pub(super) fn partitions<T: TryInto<u64>>(
         &self,
         out: &mut Samples<'_>,
@@ -150,6 +153,7 @@ impl Scrape {
             .for_each(|group| out.add(&[(self.group_label(), &group.name)], value(group)));
     }
 
+    /// The labels and the positions of each pair of a reported group and a topic that the caller may describe.
     fn subscriptions(&self) -> impl Iterator<Item = ([(&str, &str); 2], &[Position])> {
         self.coordinated().flat_map(|group| {
             let topics = group.topics.iter().filter(|(topic, _)| self.sees(Resource::topic(topic)));
@@ -165,6 +169,7 @@ impl Scrape {
         }
     }
 
+    /// Adds a sample for each group and partition for which `value` has one.
     pub(super) fn group_partitions(
         &self,
         out: &mut Samples<'_>,

@@ -252,7 +252,7 @@ fn sync_times(scrape: &Scrape, out: &mut Samples<'_>) {
     }
 }
 
-/// The leader of a topic's first partition reports for all.
+/// Adds the number of unresolved dead letters of each dead-letter topic. The leader of a topic's first partition reports for all of them.
 fn open_letters(scrape: &Scrape, out: &mut Samples<'_>) {
     for topic in scrape.topics() {
         if let Some(count) = scrape.survey.topic(topic.id).open_letters
