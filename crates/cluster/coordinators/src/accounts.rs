@@ -7,7 +7,7 @@ use access::Policy;
 
 /// What a shard may ask about users.
 pub trait Accounts: Send + Sync {
-    /// The policy of the metadata.
+    /// The access policy in the current metadata, which has the ACLs.
     fn policy(&self) -> Arc<Policy>;
 
     /// Whether a principal may publish or read anything.

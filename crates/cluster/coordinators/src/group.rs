@@ -46,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What happens when the join timer fires.
+/// Which wait the join timer measures, and so what happens when it fires.
 #[derive(Clone, Copy, Debug)]
 enum JoinPhase {
     /// The first rebalance of an empty group waits for more members. `delay` is running now, and may be
@@ -86,7 +86,7 @@ pub(crate) struct Group {
     pub(crate) offsets_timer: Timer,
     pub(crate) offsets: GroupOffsets,
     recoveries: Seen,
-    /// The record named no leader, so no member watches the topics until the group rebalances.
+    /// The stored record named no leader, so no member watches the topics for changes until the group rebalances.
     is_leaderless: bool,
     pub(crate) managed: Option<Box<ManagedGroup>>,
     pub(crate) member_list: Option<Box<GroupMembers>>,
@@ -143,7 +143,7 @@ impl Group {
         self.member_list.as_deref().filter(|member_list| member_list.has_members())
     }
 
-    /// Whether it has a member list with members or locks.
+    /// Whether the group has a member list with members or locks. Guests do not count.
     pub(crate) fn has_member_list(&self) -> bool {
         self.member_list.as_ref().is_some_and(|it| !it.has_only_guests())
     }
@@ -234,13 +234,14 @@ impl Group {
         Some(topics)
     }
 
-    /// Checks that the member exists, and that its instance id belongs to it.
+    /// Checks that the member exists, and that `instance_id`, if there is one, belongs to that member.
     fn validate_member(
         &self,
         member_id: &str,
         instance_id: Option<&str>,
     ) -> Result<(), GroupError> {
-        // After a session timeout, librdkafka sends an empty member id. Nobody has replaced that member, and fencing would end it.
+        // After a session timeout, librdkafka sends an empty member id with its instance id. Nobody has replaced that member, and
+        // `FencedInstanceId` would be fatal for it, so it gets `UnknownMemberId`.
         if let Some(instance_id) = instance_id.filter(|_| !member_id.is_empty()) {
             let current = self.statics.get(instance_id).ok_or(GroupError::UnknownMemberId)?;
             if **current != *member_id {
@@ -250,6 +251,7 @@ impl Group {
         if self.members.contains_key(member_id) { Ok(()) } else { Err(GroupError::UnknownMemberId) }
     }
 
+    /// Adds a member's protocols to the totals in `supported` and `metadata_bytes`.
     fn count_protocols(&mut self, protocols: &[Protocol]) {
         self.metadata_bytes += protocols_len(protocols);
         for protocol in protocols {
@@ -257,6 +259,7 @@ impl Group {
         }
     }
 
+    /// Subtracts a member's protocols from the totals in `supported` and `metadata_bytes`.
     fn discount_protocols(&mut self, protocols: &[Protocol]) {
         self.metadata_bytes -= protocols_len(protocols);
         for protocol in protocols {
@@ -269,6 +272,7 @@ impl Group {
         }
     }
 
+    /// Adds a member and updates the indexes. The member becomes the leader if the group has none.
     fn insert_member(&mut self, member: Member) {
         if let Some(instance_id) = &member.instance_id {
             self.statics.insert(Arc::clone(instance_id), Arc::clone(&member.id));
@@ -309,6 +313,7 @@ impl Group {
         self.pending_sync.remove(member_id);
     }
 
+    /// Removes a pending member and cancels its timer. Returns whether the member was pending.
     fn remove_pending(&mut self, timers: &mut Timers, member_id: &str) -> bool {
         self.pending.remove(member_id).map(|mut timer| timers.cancel(&mut timer)).is_some()
     }
@@ -360,10 +365,12 @@ impl Group {
 #[cfg(test)]
 mod check;
 
-/// What a group has seen of the topics. It is not stored, because the offsets show a new coordinator what is outdated.
+/// The topic recoveries that a group has reacted to. This is not stored, because the committed offsets show a new coordinator
+/// which of them are outdated.
 #[derive(Debug, Default)]
 struct Seen {
+    /// The version of the topics at the last check.
     version: Option<u64>,
-    /// The sum of the epochs of the last recoveries.
+    /// The sum, over the group's partitions, of the leader epoch of each one's last recovery.
     epochs: i64,
 }

@@ -1,11 +1,11 @@
 //! The member list of a group whose members divide the partitions among themselves: who is there, their filters, and their locks.
 //!
-//! Members do not speak to the coordinator. The node of each member vouches for it again and again.
+//! Members do not talk to the coordinator. The node that a member is connected to renews its membership periodically.
 //!
 //! Invariants:
 //! - a partition has at most one lock, and a change of its holder is stored before it is answered;
-//! - after a replay, every member and every lock counts as just renewed. So a new coordinator gives no lock away early;
-//! - a guest is only shown. It is not stored, and blocks nothing.
+//! - after a replay, every member and every lock counts as just renewed. So a new coordinator expires no lock early;
+//! - a guest, which is a consumer of a share group's queues, only appears in descriptions. It is not stored, and blocks nothing.
 
 mod calls;
 mod stored;
@@ -29,16 +29,16 @@ use crate::limits::{
 use crate::schema::cursor::Malformed;
 use crate::timers::Timer;
 
-/// How often a node vouches for a member.
+/// How often a node renews the membership of each of its clients.
 pub const RENEWAL_PERIOD: Duration = Duration::from_secs(10);
 
-/// A member stays for so long. The clients of a dead node need 30 seconds to find another.
+/// A member expires this long after its last renewal. The clients of a dead node need 30 seconds to find another node.
 const MEMBER_TIME: Duration = Duration::from_secs(40);
 
-/// Clients trust a lock for half of this time.
+/// A lock expires this long after its last renewal. Clients trust a lock for half of this time.
 const LOCK_TIME: Duration = Duration::from_secs(60);
 
-/// How often a member list drops what has ended.
+/// How often a member list removes expired members and locks.
 pub(crate) const SWEEP_PERIOD: Duration = Duration::from_secs(2);
 
 type Records = Vec<CoordinatorRecord>;
@@ -68,7 +68,7 @@ struct Lock {
 }
 
 impl GroupMembers {
-    /// Whether it has members that are no guests.
+    /// Whether the list has members other than guests.
     pub(crate) fn has_members(&self) -> bool {
         self.members.values().any(|it| !it.is_guest)
     }
@@ -83,7 +83,7 @@ impl GroupMembers {
     }
 
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        self.of_kind(false).flat_map(|it| it.1).any(|it| *it.0 == *topic)
+        self.of_kind(false).flat_map(|(_, filters)| filters).any(|(name, _)| **name == *topic)
     }
 
     /// All members and guests, each with the partitions that it reads.
@@ -91,24 +91,25 @@ impl GroupMembers {
         self.members.values().map(|it| (&it.member, &it.queues))
     }
 
-    /// The guests or the members, each with its filters.
+    /// The guests if `are_guests`, otherwise the regular members, each with its filters.
     pub(crate) fn of_kind(&self, are_guests: bool) -> impl Iterator<Item = (&Member, &Filters)> {
-        let own = self.members.values().filter(move |it| it.is_guest == are_guests);
-        own.map(|it| (&it.member, &it.filters))
+        let selected = self.members.values().filter(move |it| it.is_guest == are_guests);
+        selected.map(|it| (&it.member, &it.filters))
     }
 
     /// A number that changes with the set of members.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let ids: Vec<_> = self.of_kind(false).map(|it| &it.0.id).collect();
+        let ids: Vec<_> = self.of_kind(false).map(|(member, _)| &member.id).collect();
         BuildHasherDefault::<DefaultHasher>::new().hash_one(ids)
     }
 
     /// The filters of all members, each once.
     pub(crate) fn filters(&self) -> Filters {
-        let all: BTreeSet<_> = self.of_kind(false).flat_map(|it| it.1).collect();
+        let all: BTreeSet<_> = self.of_kind(false).flat_map(|(_, filters)| filters).collect();
         all.into_iter().cloned().collect()
     }
 
+    /// Adds a member or guest, or renews it. Writes a record if a member is new or has changed.
     pub(crate) fn attend(
         &mut self,
         group: &str,
@@ -118,26 +119,31 @@ impl GroupMembers {
     ) -> Result<(), GroupError> {
         let Attendance { member, queues, mut filters, connection, is_renewal, is_guest } =
             attendance;
-        let known = self.members.get(&member.id);
+        let existing = self.members.get(&member.id);
 
-        // An old connection that nobody has closed must not take the member back.
-        if is_renewal && known.is_some_and(|it| it.connection.is_some_and(|it| it != connection)) {
+        // Ignore a renewal for an old connection that nobody has closed: the member has moved to a newer one.
+        if is_renewal
+            && existing.is_some_and(|it| it.connection.is_some_and(|last| last != connection))
+        {
             return Ok(());
         }
-        if is_guest && known.is_some_and(|it| !it.is_guest) {
+        if is_guest && existing.is_some_and(|it| !it.is_guest) {
             return Err(GroupError::InconsistentGroupProtocol);
         }
 
-        let known = known.filter(|it| it.is_guest == is_guest);
-        if known.is_none() && self.of_kind(is_guest).count() >= MEMBER_LIST_MEMBERS_MAX {
+        let existing = existing.filter(|it| it.is_guest == is_guest);
+        if existing.is_none() && self.of_kind(is_guest).count() >= MEMBER_LIST_MEMBERS_MAX {
             return Err(GroupError::GroupMaxSizeReached);
         }
 
         filters.sort_unstable();
-        if !is_guest && known.is_none_or(|it| it.member != member || it.filters != filters) {
-            let others = self.of_kind(false).filter(|it| it.0.id != member.id);
-            let all = bytes_of(&filters) + others.map(|it| bytes_of(it.1)).sum::<usize>();
-            if bytes_of(&filters) > MEMBER_FILTER_BYTES_MAX || all > MEMBER_LIST_FILTER_BYTES_MAX {
+        if !is_guest && existing.is_none_or(|it| it.member != member || it.filters != filters) {
+            let others = self.of_kind(false).filter(|(other, _)| other.id != member.id);
+            let total_bytes =
+                bytes_of(&filters) + others.map(|(_, filters)| bytes_of(filters)).sum::<usize>();
+            if bytes_of(&filters) > MEMBER_FILTER_BYTES_MAX
+                || total_bytes > MEMBER_LIST_FILTER_BYTES_MAX
+            {
                 return Err(GroupError::GroupMaxSizeReached);
             }
             records.push(put(group, &Entry::Member(member.id.clone()), &(&member, &filters)));
@@ -155,7 +161,7 @@ impl GroupMembers {
     /// Removes a member, unless it has come back on another connection. Its locks stay: it may still be at work.
     pub(crate) fn leave(&mut self, group: &str, id: &str, connection: u64, records: &mut Records) {
         self.drop_members(group, records, |it| {
-            *it.member.id == *id && it.connection.is_none_or(|it| it == connection)
+            *it.member.id == *id && it.connection.is_none_or(|last| last == connection)
         });
     }
 
@@ -165,11 +171,12 @@ impl GroupMembers {
         records: &mut Records,
         is_gone: impl Fn(&Present) -> bool,
     ) {
-        let gone = self.members.extract_if(.., |_, it| is_gone(it)).filter(|it| !it.1.is_guest);
+        let gone =
+            self.members.extract_if(.., |_, it| is_gone(it)).filter(|(_, entry)| !entry.is_guest);
         records.extend(gone.map(|(id, _)| remove(group, &Entry::Member(id))));
     }
 
-    /// Takes or renews locks. Returns those that the client has now.
+    /// Takes or renews locks on `queues` for `client`. Returns the queues among them that the client now holds.
     pub(crate) fn lock(
         &mut self,
         group: &str,
@@ -179,10 +186,10 @@ impl GroupMembers {
         records: &mut Records,
     ) -> Vec<Queue> {
         queues.retain(|queue| {
-            let known = self.locks.get(queue);
-            let is_own = known.is_some_and(|it| it.holder == *client);
+            let current = self.locks.get(queue);
+            let is_own = current.is_some_and(|it| it.holder == *client);
             let is_free =
-                known.map_or(self.locks.len() < MEMBER_LIST_LOCKS_MAX, |it| it.until <= now);
+                current.map_or(self.locks.len() < MEMBER_LIST_LOCKS_MAX, |it| it.until <= now);
             if is_own || is_free {
                 records.extend((!is_own).then(|| put(group, &Entry::Lock(queue.clone()), client)));
                 self.locks
@@ -208,7 +215,7 @@ impl GroupMembers {
         }
     }
 
-    /// Drops the members and locks that end until `now`.
+    /// Removes the members and locks that have expired by `now`.
     pub(crate) fn sweep(&mut self, group: &str, now: Duration, records: &mut Records) {
         self.drop_members(group, records, |it| it.until <= now);
         let ended = self.locks.extract_if(.., |_, it| it.until <= now);
@@ -235,7 +242,7 @@ impl GroupMembers {
         Ok(())
     }
 
-    /// Ends the replay.
+    /// Ends the replay, and counts every member and lock as just renewed.
     pub(crate) fn begin(&mut self, now: Duration) {
         self.members.values_mut().for_each(|it| it.until = now + MEMBER_TIME);
         self.locks.values_mut().for_each(|it| it.until = now + LOCK_TIME);

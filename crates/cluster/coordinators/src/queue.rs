@@ -1,14 +1,14 @@
-//! Queues: many consumers share the records of a partition, and settle each record by itself.
+//! Queues: many consumers share the records of a partition, and acknowledge (settle) each record individually.
 //!
 //! A [`Queue`] runs at the partition's leader, one for each group. It knows offsets, and neither records nor
 //! protocols. A [`StateShard`] stores the progress of queues in one partition of `__share_group_state`.
 //!
 //! Invariants:
 //! - at most one consumer holds a record at a time;
-//! - a record is done only if it was accepted, or given up, or is not in the log;
-//! - a group with a dead-letter topic gives a record up only once that topic has it;
+//! - a record is done only if it was accepted, or discarded, or is not in the log;
+//! - a group with a dead-letter topic discards a record only once that topic has it;
 //! - stored progress only moves up, so writes may be repeated or arrive late. Only a reset takes it back;
-//! - stored progress is about the log as the leader of its stored epoch had it.
+//! - stored progress refers to the log as it was under the leader of the stored epoch.
 //!
 //! Leases and retry times are stored. The lock of a consumer with a session is not, because the session ends
 //! with the leader.

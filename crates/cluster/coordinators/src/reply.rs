@@ -82,14 +82,14 @@ pub struct JoinRefused {
     pub member_id: Arc<str>,
 }
 
-/// A member's share of the assignment.
+/// A member's part of the assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Synced {
     /// The group's protocol type.
     pub protocol_type: Option<Arc<str>>,
     /// The protocol of this generation.
     pub protocol_name: Option<Arc<str>>,
-    /// The share, opaque; empty if the leader gave none.
+    /// The member's assignment, opaque; empty if the leader gave none.
     pub assignment: Arc<[u8]>,
 }
 
@@ -167,10 +167,10 @@ pub struct Interests {
     pub filters: Vec<(Arc<str>, String)>,
 }
 
-/// How the members of a group differ.
+/// How the subscriptions of a group's members differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mixture {
-    /// Guests use its name too, and keep their progress elsewhere.
+    /// Guests (consumers of queues) use the same group id as the members, but store their progress elsewhere.
     Protocols,
     /// They have different filters for one topic.
     Filters,

@@ -95,12 +95,12 @@ pub struct JoinRequest {
     pub random: u128,
 }
 
-/// One member's share of an assignment, opaque.
+/// One member's part of an assignment, opaque.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
     /// The member.
     pub member_id: String,
-    /// Its share.
+    /// Its assignment.
     pub assignment: Arc<[u8]>,
 }
 
@@ -296,12 +296,12 @@ impl GroupRequest {
             Self::Join(r) => {
                 GroupReply::Join(Err(JoinRefused { error, member_id: r.member_id.as_str().into() }))
             }
-            // As in Kafka: the members have to join again anyway, and older clients give up on the other error.
+            // As in Kafka: the members have to rejoin anyway, and older clients treat `CoordinatorLoadInProgress` as fatal.
             Self::Sync(_) if error == GroupError::CoordinatorLoadInProgress => {
                 GroupReply::Sync(Err(GroupError::RebalanceInProgress))
             }
             Self::Sync(_) => GroupReply::Sync(Err(error)),
-            // As in Kafka: the member is probably still there, and clients take this for a failure.
+            // As in Kafka: the member is probably still in the group, and clients treat `CoordinatorLoadInProgress` as a failure.
             Self::Heartbeat(_) if error == GroupError::CoordinatorLoadInProgress => {
                 GroupReply::Heartbeat(Ok(()))
             }

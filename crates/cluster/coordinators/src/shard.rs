@@ -52,7 +52,7 @@ pub struct GroupShard {
     unsettled: Unsettled,
     timers: Timers,
     replayed: Replayed,
-    /// Tombstones for the rest of conversions that the previous coordinator did not finish.
+    /// Tombstones that complete the group conversions which the previous coordinator did not finish.
     leftovers: Vec<CoordinatorRecord>,
     doubt_ms: i64,
 }
@@ -81,7 +81,8 @@ impl GroupShard {
         Self { cluster, ..self }
     }
 
-    /// The time of day may turn out to be later by so much. Records get the later time, and offsets expire by the earlier one.
+    /// Sets by how many milliseconds the wall clock may be behind. Records get the latest possible time, and offsets expire by
+    /// the earliest.
     pub fn doubt_time(&mut self, ms: i64) {
         self.doubt_ms = ms;
     }
@@ -117,7 +118,8 @@ impl GroupShard {
             group.follow_recoveries(turn, &*self.cluster.topics());
         }
 
-        // A commit takes its records back, or puts them into a transaction. That must not happen to the record of the removal.
+        // `follow_recoveries` has written a record. A commit may clear the records of its effects or put them into a transaction,
+        // which must not happen to that one.
         if !effects.records.is_empty() && matches!(request, GroupRequest::CommitOffsets(_)) {
             effects.replies.push((token, request.refuse(GroupError::UnknownMemberId)));
             return effects;
@@ -210,6 +212,7 @@ impl GroupShard {
         effects
     }
 
+    /// Passes a popped timer to its group, member or member list. Does nothing if the timer was postponed or its owner is gone.
     fn fire(&mut self, now: Duration, wall: Timestamp, key: TimerKey, effects: &mut Effects) {
         let (TimerKey::Session { group, .. }
         | TimerKey::Rebalance { group, .. }

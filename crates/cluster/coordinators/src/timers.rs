@@ -16,7 +16,7 @@ type Entry = (Duration, u64);
 pub(crate) enum TimerKey {
     /// The session of a member, joined or pending, ends.
     Session { group: Arc<str>, member: Arc<str> },
-    /// A member of a managed group has not given up its partitions in time.
+    /// A member of a managed group has not revoked its partitions in time.
     Rebalance { group: Arc<str>, member: Arc<str> },
     /// The join phase or its initial delay ends.
     Join { group: Arc<str> },
@@ -24,7 +24,7 @@ pub(crate) enum TimerKey {
     Sync { group: Arc<str> },
     /// The group's offsets are checked for expiry.
     Offsets { group: Arc<str> },
-    /// The group's member list drops what has ended.
+    /// The group's member list removes expired members and locks.
     MemberList { group: Arc<str> },
 }
 

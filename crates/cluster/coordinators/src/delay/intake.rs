@@ -56,7 +56,7 @@ pub fn hold(
         return Ok(None);
     }
 
-    // `stored` stands for the section up to `copied`.
+    // Invariant: `stored` has the converted form of `section[..copied]`. It stays empty until a record has a delay.
     let mut stored = Vec::new();
     let mut copied = 0;
     let mut position = 0;
@@ -71,11 +71,11 @@ pub fn hold(
             }
 
             stored.extend_from_slice(section.get(copied..position).unwrap_or_default());
-            let deltas = (record.timestamp_delta, index);
             let label = label(WAITING, &[due.0]);
             Content::without(&record, &[DELIVER_AT, DELIVER_AFTER]).write(
                 &mut stored,
-                deltas,
+                record.timestamp_delta,
+                index,
                 HIDDEN,
                 &label,
             );
@@ -93,11 +93,11 @@ pub fn hold(
     built.map(Some).map_err(|error| (0, HoldRefusal::Unwritable(error.to_string())))
 }
 
-/// When a record is due, if that is after `now`.
+/// Reads a record's delay header, and returns the delivery time if that is after `now`.
 ///
 /// A time in the past does not count. So a consumer can send a delivered record again with one more header.
 fn delay(record: &Record<'_>, now: Timestamp) -> Result<Option<Timestamp>, HoldRefusal> {
-    let mut found = None;
+    let mut due_at = None;
     for (name, value) in record.headers {
         let (header, since) = match std::str::from_utf8(name) {
             Ok(DELIVER_AT) => (DELIVER_AT, Timestamp(0)),
@@ -111,9 +111,9 @@ fn delay(record: &Record<'_>, now: Timestamp) -> Result<Option<Timestamp>, HoldR
         if due.ms_since(now) > DELAY_MS_MAX {
             return Err(HoldRefusal::TooFar(header));
         }
-        if due > now && found.replace(due).is_some() {
+        if due > now && due_at.replace(due).is_some() {
             return Err(HoldRefusal::Ambiguous);
         }
     }
-    Ok(found)
+    Ok(due_at)
 }

@@ -1,4 +1,4 @@
-//! Whose share each half record or recall takes.
+//! Tracks which user owns each half record or recall, to enforce per-user limits.
 //!
 //! Snapshots name no owners. A new leader reads them from the log once the limit is near, in the order of the keys.
 
@@ -11,7 +11,7 @@ use access::share::{self, Holdings};
 pub(super) struct Owners<K> {
     by_key: BTreeMap<K, Box<str>>,
     counts: Holdings,
-    /// The keys before this need no read.
+    /// The lower bound of the keys whose owners have not been read from the log yet.
     unread: Bound<K>,
 }
 
@@ -34,11 +34,13 @@ impl<K: Copy + Ord> Owners<K> {
         }
     }
 
+    /// The range of keys whose owners have not been read from the log yet.
     pub fn unread(&self) -> (Bound<K>, Bound<K>) {
         (self.unread, Bound::Unbounded)
     }
 
-    /// Whether an owner may have one more. Near the limit, it first `read`s the owners of some `unread` keys.
+    /// Whether `owner` may add one more entry while `used` of `max` are taken. Near the limit, this first calls `read` to learn
+    /// the owners of some `unread` keys.
     pub fn admit(
         &mut self,
         owner: &str,

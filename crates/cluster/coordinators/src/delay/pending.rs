@@ -29,22 +29,22 @@ pub enum Note {
 /// How a half record ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// A visible copy follows in the same batch.
+    /// Its producer committed it. A visible copy follows in the same batch.
     Committed = 0,
-    /// Nobody gets it.
+    /// Its producer rolled it back, so no consumer gets it.
     RolledBack = 1,
-    /// No producer decided, and a dead-letter topic has it.
+    /// No producer committed it or rolled it back, so it was moved to a dead-letter topic.
     SetAside = 2,
 }
 
 /// The open half records and the recalls of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
-    /// The time of the next check, and the number of checks so far.
+    /// For each open half record: the time of its next check, and the number of checks so far.
     halves: BTreeMap<Offset, (Timestamp, i16)>,
     checks: BTreeSet<Key>,
     recalled: BTreeSet<Key>,
-    /// Not in snapshots.
+    /// The half records that ended most recently, the newest first. Snapshots leave them out.
     ends: VecDeque<(Offset, End)>,
     half_owners: Owners<Offset>,
     recall_owners: Owners<Key>,
@@ -66,7 +66,7 @@ impl Pending {
         }
     }
 
-    /// Whether the limits allow a note.
+    /// Whether the partition's limits on half records and recalls allow one more note of this kind.
     #[must_use]
     pub fn has_room_for(&self, note: Note) -> bool {
         match note {
@@ -76,7 +76,8 @@ impl Pending {
         }
     }
 
-    /// Whether the share of an owner allows a note. `read` finds the owner of the record at an offset.
+    /// Whether the per-user limit of `owner` allows one more note of this kind. `read` finds the owner of the record at an
+    /// offset.
     pub fn has_share_for(
         &mut self,
         note: Note,
@@ -85,7 +86,8 @@ impl Pending {
     ) -> bool {
         match note {
             Note::Half(_) => {
-                let unread = self.halves.range(self.half_owners.unread()).map(|it| *it.0);
+                let unread =
+                    self.halves.range(self.half_owners.unread()).map(|(offset, _)| *offset);
                 self.half_owners.admit(owner, self.halves.len(), HALVES_MAX, unread, read)
             }
             Note::Recalled(_) => {
@@ -97,7 +99,7 @@ impl Pending {
         }
     }
 
-    /// Counts the note that was applied at `offset` for its owner.
+    /// Counts the note that was applied at `offset` against the per-user limit of `owner`.
     pub fn charge(&mut self, note: Note, offset: Offset, owner: &str) {
         match note {
             Note::Half(_) => self.half_owners.insert(offset, owner),
@@ -129,7 +131,7 @@ impl Pending {
         self.reschedule(key, 0);
     }
 
-    /// The first open half record.
+    /// The offset of the oldest open half record.
     #[must_use]
     pub fn floor(&self) -> Option<Offset> {
         self.halves.keys().next().copied()
@@ -166,13 +168,14 @@ impl Pending {
         }
     }
 
+    /// Moves the next check of an open half record to `key.due`, and adds `counted` to its number of checks.
     fn reschedule(&mut self, key: Key, counted: i16) {
         if let Some(checks) = self.checks_of(key.origin) {
             self.open(key, checks.saturating_add(counted));
         }
     }
 
-    /// The end of a snapshot: keys, each with its number of checks, or with -1 for a recall.
+    /// Encodes the state as the last part of a snapshot: each key, followed by its number of checks, or by -1 for a recall.
     pub(super) fn numbers(&self) -> impl Iterator<Item = i64> {
         let halves =
             self.halves.iter().map(|(at, (due, checks))| [due.0, at.0, i64::from(*checks)]);

@@ -16,7 +16,7 @@ use records::{Offset, Timestamp};
 use super::key::Key;
 use super::timers::{Mark, Span, Timer, Timers};
 
-/// What a round is for.
+/// What a round does with the timers that it selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     /// Fires the timers that are due at this time, in the order of their keys.
@@ -25,12 +25,12 @@ pub enum Purpose {
     Move(Offset),
 }
 
-/// A timer that a round took.
+/// A timer that a round has selected.
 #[derive(Debug)]
 pub struct Taken<T> {
     /// The timer.
     pub timer: Timer,
-    /// What the driver offered with it.
+    /// The content that the driver offered with the timer.
     pub content: T,
     /// Covers this timer and those that the round took before it.
     pub mark: Mark,
@@ -44,15 +44,15 @@ struct Candidate<T> {
     cost: usize,
 }
 
-/// A selection in progress.
+/// One pass that selects a batch of timers to fire or to move.
 #[derive(Debug)]
 pub struct Round<'a, T> {
     timers: &'a mut Timers,
     purpose: Purpose,
-    /// The spans to visit with their lowest ranks. The next one is last.
+    /// The spans still to visit, each as its lowest rank and its index. The next span is the last element.
     ahead: Vec<(Key, usize)>,
     visiting: usize,
-    /// Only timers of a lower rank are taken. Falls when the budget is used up.
+    /// Only timers of a lower rank are selected. The bound is lowered when the budget is used up.
     bound: Key,
     candidates: BTreeMap<Key, Candidate<T>>,
     cost: usize,
@@ -60,6 +60,7 @@ pub struct Round<'a, T> {
 }
 
 impl Purpose {
+    /// The sort key of a timer in a round: its own key for firing, and its offset for moving.
     fn rank(self, key: Key, offset: Offset) -> Key {
         match self {
             Purpose::Fire(_) => key,
@@ -85,7 +86,7 @@ impl<'a, T> Round<'a, T> {
     /// The offsets to read next.
     pub fn next_range(&mut self) -> Option<Range<Offset>> {
         (_, self.visiting) = self.ahead.pop().filter(|(rank, _)| *rank < self.bound)?;
-        // The timers that stay build the span anew.
+        // Empty the span. `leave` rebuilds it from the timers that the round does not select.
         let span = std::mem::replace(self.timers.spans.get_mut(self.visiting)?, Span::EMPTY);
         Some(span.start..span.end)
     }
@@ -121,13 +122,14 @@ impl<'a, T> Round<'a, T> {
         }
     }
 
+    /// Puts a timer that the round does not select back into the span with index `span`.
     fn leave(&mut self, timer: Timer, span: usize) {
         if let Some(span) = self.timers.spans.get_mut(span) {
             span.add(timer);
         }
     }
 
-    /// Ends the round. The machine counts the returned timers as done.
+    /// Ends the round and returns the selected timers in order. From now on, [`Timers`] counts them as done.
     #[must_use]
     pub fn finish(self) -> Vec<Taken<T>> {
         let Round { timers, purpose, candidates, .. } = self;

@@ -100,20 +100,21 @@ impl Content {
         Content { bytes, codec: Codec::None }
     }
 
-    /// Appends the record to a section, with its timestamp and offset deltas and its last header.
+    /// Appends the record to the records section of a batch. `name` and `value` become its last header.
     pub(super) fn write(
         &self,
         section: &mut Vec<u8>,
-        deltas: (i64, i32),
+        timestamp_delta: i64,
+        offset_delta: i32,
         name: &str,
         value: &[u8],
     ) {
         let with_len = |len: usize| varint::len_i32(i32::try_from(len).unwrap_or(i32::MAX)) + len;
-        let front = 1 + varint::len_i64(deltas.0) + varint::len_i32(deltas.1);
+        let front = 1 + varint::len_i64(timestamp_delta) + varint::len_i32(offset_delta);
         put_len(section, front + self.bytes.len() + with_len(name.len()) + with_len(value.len()));
         section.push(0);
-        varint::write_i64(section, deltas.0);
-        varint::write_i32(section, deltas.1);
+        varint::write_i64(section, timestamp_delta);
+        varint::write_i32(section, offset_delta);
         section.extend_from_slice(&self.bytes);
         put_bytes(section, Some(name.as_bytes()));
         put_bytes(section, Some(value));
@@ -130,11 +131,12 @@ fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
     out.extend_from_slice(bytes);
 }
 
-/// The value of a [`HIDDEN`] header.
+/// Encodes the value of a [`HIDDEN`] header: the kind, then the numbers in big-endian order.
 pub(super) fn label(kind: u8, numbers: &[i64]) -> Vec<u8> {
     std::iter::once(kind).chain(numbers.iter().flat_map(|number| number.to_be_bytes())).collect()
 }
 
+/// The value of a record's [`HIDDEN`] header. `None` if the record is visible.
 fn label_of<'a>(record: &Record<'a>) -> Option<&'a [u8]> {
     record.headers.last().filter(|(name, _)| *name == HIDDEN.as_bytes())?.1
 }
@@ -174,17 +176,19 @@ pub(super) fn with_bytes<'a>(
 pub fn each_hidden(batch: &Batch<'_>, mut visit: impl FnMut(Hidden<'_>)) -> Result<(), Unreadable> {
     batch.check_crc()?;
     let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
-    for found in with_bytes(batch, &section) {
-        let (record, bytes) = found?;
+    for entry in with_bytes(batch, &section) {
+        let (record, bytes) = entry?;
         let offset = batch.header.base_offset.plus(record.offset_delta.into());
-        let share = bytes.len().saturating_mul(batch.bytes.len()).div_ceil(section.len());
-        if let Some(hidden) = parse(record, offset, u32::try_from(share).unwrap_or(u32::MAX)) {
+        let stored_bytes = bytes.len().saturating_mul(batch.bytes.len()).div_ceil(section.len());
+        if let Some(hidden) = parse(record, offset, u32::try_from(stored_bytes).unwrap_or(u32::MAX))
+        {
             visit(hidden);
         }
     }
     Ok(())
 }
 
+/// Decodes a hidden record that takes about `bytes` in the log. `None` if the record is visible, malformed or of an unknown kind.
 fn parse(record: Record<'_>, offset: Offset, bytes: u32) -> Option<Hidden<'_>> {
     let (&kind, numbers) = label_of(&record)?.split_first()?;
     let mut reader = Reader::new(numbers);
@@ -239,18 +243,18 @@ pub fn note_batch(
     let mut last = 0;
     match (what, record.map(|record| Content::without(record, &[HIDDEN]))) {
         (_, None) => section = note(&label, None),
-        (Note::Half(_), Some(content)) => content.write(&mut section, (0, 0), HIDDEN, &label),
+        (Note::Half(_), Some(content)) => content.write(&mut section, 0, 0, HIDDEN, &label),
         (_, Some(content)) => {
             section = note(&label, None);
             last = 1;
-            content.write(&mut section, (0, last), DELIVER_AT, now.to_string().as_bytes());
+            content.write(&mut section, 0, last, DELIVER_AT, now.to_string().as_bytes());
         }
     }
     assemble(own_header(Codec::None, last, now), &section, true)
 }
 
-/// A batch with only its visible records from an offset on, as if compaction had removed the others. No bytes
-/// if no record is left. Also returns how many bytes had to be unpacked.
+/// Rebuilds a batch with only its visible records at or after `from`, as if compaction had removed the others. The result is
+/// empty if no record is left. Also returns how many bytes had to be decompressed.
 pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unreadable> {
     // The result gets a new checksum, which must not vouch for damaged bytes.
     batch.check_crc()?;
@@ -275,8 +279,9 @@ pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unrea
     Ok((visible, section.len()))
 }
 
-/// Moves a consumer past a batch of hidden records: a commit marker at its last offset, of a producer that does
-/// not exist. An empty batch would not do, because several clients fail on a response without any record.
+/// Builds a batch that moves a consumer past a batch of hidden records. It is a commit marker at the hidden batch's last offset,
+/// from a producer that does not exist. An empty batch would not do, because several clients fail on a response without any
+/// record.
 pub fn stand_in(hidden: &BatchHeader) -> Result<Vec<u8>, Unreadable> {
     let marker = EndTxnMarker { committed: true, coordinator_epoch: 0 };
     let nobody = ProducerId(i64::MAX);
@@ -318,7 +323,7 @@ pub fn next_batch(
             Purpose::Move(_) => (HIDDEN, label(MOVED, &[due.0, origin.0])),
         };
         last += 1;
-        content.write(&mut section, (0, last), name, &value);
+        content.write(&mut section, 0, last, name, &value);
     }
 
     let codec = records.iter().map(|it| it.content.codec).find(|codec| *codec != Codec::None);
@@ -340,10 +345,11 @@ pub fn snapshot_batch(timers: &Timers, now: Timestamp) -> Result<Vec<u8>, Unread
 fn note(label: &[u8], value: Option<&[u8]>) -> Vec<u8> {
     let mut section = Vec::new();
     let content = Content::without(&Record { value, ..Record::default() }, &[]);
-    content.write(&mut section, (0, 0), HIDDEN, label);
+    content.write(&mut section, 0, 0, HIDDEN, label);
     section
 }
 
+/// The header of a batch that the broker writes itself, without a producer.
 fn own_header(codec: Codec, last_offset_delta: i32, now: Timestamp) -> BatchHeader {
     BatchHeader {
         base_offset: Offset::ZERO,

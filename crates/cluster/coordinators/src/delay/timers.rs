@@ -20,7 +20,7 @@ use crate::schema::cursor::{Malformed, Reader};
 /// A timer in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timer {
-    /// Its place in the order of firing.
+    /// Its position in the firing order.
     pub key: Key,
     /// Where it is stored now.
     pub offset: Offset,
@@ -48,7 +48,7 @@ pub(super) struct Span {
     pub end: Offset,
     pub first: Key,
     pub bytes: u64,
-    /// Its timers that are not done. A snapshot does not have this number.
+    /// How many of its timers are not done. `None` for a span from a snapshot, which does not store the number.
     pub count: Option<i64>,
 }
 
@@ -56,7 +56,7 @@ pub(super) struct Span {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Timers {
     pub(super) spans: Vec<Span>,
-    /// No mark covers another.
+    /// Which timers are done. No mark in the list covers another.
     marks: Vec<Mark>,
     scanned: Offset,
     /// Half records and recalls.
@@ -112,13 +112,14 @@ impl Span {
 }
 
 impl Timers {
-    /// The machine knows all timers below this offset.
+    /// All timers below this offset have been added.
     #[must_use]
     pub fn scanned(&self) -> Offset {
         self.scanned
     }
 
-    /// Takes the next timer of the log. Timers from `batch` on share a span, because they are read together.
+    /// Adds the next timer of the log. `batch` is the base offset of its batch: the timers of one batch share a span, because
+    /// they are read together.
     pub fn add(&mut self, timer: Timer, batch: Offset) {
         if timer.offset < self.scanned || self.is_done(timer) {
             return;
@@ -137,18 +138,18 @@ impl Timers {
         }
     }
 
-    /// All timers below `end` were added.
+    /// Records that all timers below `end` have been added.
     pub fn scanned_to(&mut self, end: Offset) {
         self.scanned = self.scanned.max(end);
     }
 
     /// Applies a mark.
     pub fn mark(&mut self, mark: Mark) {
-        if self.marks.iter().any(|known| known.covers(mark)) {
+        if self.marks.iter().any(|applied| applied.covers(mark)) {
             return;
         }
 
-        self.marks.retain(|known| !mark.covers(*known));
+        self.marks.retain(|applied| !mark.covers(*applied));
         self.marks.push(mark);
         if mark.through == Key::MAX {
             self.spans.retain(|span| span.end > mark.below);
@@ -169,7 +170,7 @@ impl Timers {
         !self.is_done(timer) && !self.pending.is_recalled(timer.key)
     }
 
-    /// The offsets among which the waiting timers are.
+    /// The offset ranges that contain all waiting timers.
     pub fn ranges(&self) -> impl Iterator<Item = Range<Offset>> {
         self.spans.iter().map(|span| span.start..span.end)
     }
@@ -208,16 +209,17 @@ impl Timers {
         below.fold(0, |sum, span| sum.saturating_add(span.bytes))
     }
 
-    /// How many timers are not done. `read` visits the timers in a range. It is called once for each span of a snapshot.
+    /// Counts the timers that are not done. `read` must visit the timers in an offset range. It is called once for each span that
+    /// came from a snapshot, because such a span has no count.
     pub fn count<E>(
         &mut self,
         mut read: impl FnMut(Range<Offset>, &mut dyn FnMut(Timer)) -> Result<(), E>,
     ) -> Result<i64, E> {
-        for place in 0..self.spans.len() {
-            if let Span { start, end, count: None, .. } = self.spans[place] {
+        for index in 0..self.spans.len() {
+            if let Span { start, end, count: None, .. } = self.spans[index] {
                 let mut count = 0;
                 read(start..end, &mut |timer| count += i64::from(!self.is_done(timer)))?;
-                self.spans[place].count = Some(count);
+                self.spans[index].count = Some(count);
             }
         }
         Ok(self.spans.iter().filter_map(|span| span.count).sum())
@@ -244,7 +246,7 @@ impl Timers {
         });
     }
 
-    /// The whole state, so that the next leader need not read the whole log.
+    /// Encodes the whole state, so that the next leader need not read the whole log.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         let count = |len: usize| i64::try_from(len).unwrap_or(i64::MAX);
@@ -272,7 +274,8 @@ impl Timers {
 
         for _ in 0..spans {
             let from = timers.spans.last().map_or(Offset::ZERO, |last| last.end);
-            let fits = |it: &Span| from <= it.start && it.start < it.end && it.end <= scanned;
+            let fits =
+                |span: &Span| from <= span.start && span.start < span.end && span.end <= scanned;
             timers.spans.push(Span::decode(&mut reader).ok().filter(fits)?);
         }
 

@@ -34,7 +34,7 @@ impl Group {
         }
     }
 
-    /// The group in a list.
+    /// The group's entry in a `ListGroups` response.
     pub(crate) fn list(&self) -> ListedGroup {
         let present =
             self.member_list.as_ref().map_or(0, |member_list| member_list.present().len());
@@ -65,12 +65,13 @@ impl Group {
         }
     }
 
-    /// What its members subscribe to.
+    /// Sums up which topics and filters the members subscribe to, and how the members differ in them.
     pub(crate) fn interests(&self) -> Interests {
-        let each: BTreeSet<BTreeSet<&str>> = match (self.attended(), &self.managed) {
-            (Some(list), _) => {
-                list.of_kind(false).map(|it| it.1.iter().map(|it| &*it.0).collect()).collect()
-            }
+        let topic_sets: BTreeSet<BTreeSet<&str>> = match (self.attended(), &self.managed) {
+            (Some(list), _) => list
+                .of_kind(false)
+                .map(|(_, filters)| filters.iter().map(|(topic, _)| &**topic).collect())
+                .collect(),
             (None, Some(managed)) => managed.subscribed_names().collect(),
             (None, None) => {
                 let members = self.members.values().filter(|_| self.uses_consumer_protocol());
@@ -80,25 +81,29 @@ impl Group {
             }
         };
 
-        let topics = BTreeSet::from_iter(each.iter().flatten());
+        let topics = BTreeSet::from_iter(topic_sets.iter().flatten());
         let is_share = self.managed.as_ref().is_some_and(|it| it.kind == Kind::Share);
         let list = self.member_list.as_deref();
         let has_guests = list.is_some_and(|it| it.of_kind(true).next().is_some());
         let filters = BTreeSet::from_iter(
-            list.into_iter().flat_map(|it| it.of_kind(is_share)).flat_map(|it| it.1),
+            list.into_iter()
+                .flat_map(|list| list.of_kind(is_share))
+                .flat_map(|(_, filters)| filters),
         );
         let mixture = match () {
-            () if has_guests && !is_share && !each.is_empty() => Some(Mixture::Protocols),
+            () if has_guests && !is_share && !topic_sets.is_empty() => Some(Mixture::Protocols),
             () if filters.iter().zip(filters.iter().skip(1)).any(|(one, next)| one.0 == next.0) => {
                 Some(Mixture::Filters)
             }
-            () if each.len() < 2 => None,
+            () if topic_sets.len() < 2 => None,
             () if self.attended().is_some() => Some(Mixture::UnassignedTopics),
             () => Some(Mixture::Topics),
         };
 
-        let filters =
-            filters.into_iter().map(|it| (Arc::from(&*it.0), it.1.text.to_string())).collect();
+        let filters = filters
+            .into_iter()
+            .map(|(topic, filter)| (Arc::from(&**topic), filter.text.to_string()))
+            .collect();
         Interests {
             filters,
             topics: topics.into_iter().map(|it| Arc::from(*it)).collect(),

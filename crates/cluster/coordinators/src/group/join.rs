@@ -44,7 +44,8 @@ impl Group {
         }
     }
 
-    /// Checks the member's protocols, which replace those that it offered before.
+    /// Whether the group stays within its limit on metadata bytes if the request's protocols replace those that the member
+    /// offered before.
     fn has_room_for_metadata(&self, request: &JoinRequest) -> bool {
         let member = self.members.get(request.member_id.as_str()).or_else(|| {
             let id = self.statics.get(request.instance_id.as_deref()?)?;
@@ -71,6 +72,7 @@ impl Group {
         }
     }
 
+    /// Handles a join without a member id: generates one, then adds a member, adds a pending member, or replaces a static member.
     fn join_new(&mut self, turn: &mut Turn<'_>, token: Token, request: JoinRequest) {
         let prefix = request.instance_id.as_deref().unwrap_or(&request.client_id);
         let member_id: Arc<str> = new_member_id(prefix, request.random).into();
@@ -91,6 +93,7 @@ impl Group {
         }
     }
 
+    /// Reserves `member_id` for one session timeout, and tells the client to join again with it (KIP-394).
     fn add_pending(
         &mut self,
         turn: &mut Turn<'_>,
@@ -112,6 +115,8 @@ impl Group {
         self.pending.insert(member_id, timer);
     }
 
+    /// Handles a join with a member id, from a pending member or from one that is in the group. An unchanged member may get the
+    /// current generation again. Any other join leads to a rebalance.
     fn join_existing(&mut self, turn: &mut Turn<'_>, token: Token, request: JoinRequest) {
         if let Some((member_id, _)) = self.pending.get_key_value(request.member_id.as_str()) {
             if request.instance_id.is_some() {
@@ -127,7 +132,7 @@ impl Group {
             return refuse(turn, token, error, &request.member_id);
         }
 
-        let same = self
+        let has_same_protocols = self
             .members
             .get(request.member_id.as_str())
             .is_some_and(|m| m.protocols == request.protocols);
@@ -135,12 +140,12 @@ impl Group {
 
         match self.state {
             // The reply to its join may have been lost: send it again.
-            GroupState::CompletingRebalance if same => {
+            GroupState::CompletingRebalance if has_same_protocols => {
                 let members =
                     if self.is_leader(member_id) { self.joined_members() } else { Vec::new() };
                 self.answer_current(turn, token, member_id, members);
             }
-            GroupState::Stable if same && !self.is_leader(member_id) => {
+            GroupState::Stable if has_same_protocols && !self.is_leader(member_id) => {
                 self.answer_current(turn, token, member_id, Vec::new());
             }
             // The leader rejoins to cause a rebalance, for example because a topic has more partitions.
@@ -156,6 +161,7 @@ impl Group {
         }
     }
 
+    /// Adds a new member with its join parked, and starts a rebalance or continues the current one.
     fn add_member(
         &mut self,
         turn: &mut Turn<'_>,
@@ -288,6 +294,7 @@ impl Group {
         turn.reply(token, GroupReply::Join(Ok(joined)));
     }
 
+    /// Answers a join with the current generation, without a rebalance.
     fn answer_current(
         &self,
         turn: &mut Turn<'_>,

@@ -46,6 +46,7 @@ pub(super) fn protocols_len(protocols: &[Protocol]) -> usize {
     protocols.iter().map(|p| p.name.len() + p.metadata.len()).sum()
 }
 
+/// Removes each protocol whose name repeats that of an earlier one.
 pub(crate) fn keep_first_of_each_name(protocols: &mut Vec<Protocol>) {
     let mut names = std::collections::BTreeSet::new();
     protocols.retain(|p| names.insert(Arc::clone(&p.name)));
@@ -60,8 +61,8 @@ pub(crate) fn new_member_id(prefix: &str, random: u128) -> String {
     let mut id = String::with_capacity(prefix.len() + 37);
     id.push_str(prefix);
 
-    for (place, digit) in hex.chars().enumerate() {
-        if matches!(place, 0 | 8 | 12 | 16 | 20) {
+    for (index, digit) in hex.chars().enumerate() {
+        if matches!(index, 0 | 8 | 12 | 16 | 20) {
             id.push('-');
         }
         id.push(digit);

@@ -1,7 +1,7 @@
 //! Changes a group between the classic protocol and a managed one. The offsets stay.
 //!
-//! A change may take several batches. The classic record decides: it is deleted last and written first.
-//! A replay that finds both forms keeps the classic one.
+//! A conversion may take several batches, so a crash can leave the records of both forms. The classic record decides: an upgrade
+//! deletes it last, and a downgrade writes it first. A replay that finds both forms keeps the classic one.
 
 use super::Group;
 use super::turn::Turn;
@@ -49,7 +49,7 @@ impl Group {
         }
     }
 
-    /// Makes a managed group a classic one, unless it exceeds the limits of those.
+    /// Converts a managed group to a classic one, unless it would exceed a classic group's limits on members or record size.
     pub(crate) fn downgrade(&mut self, turn: &mut Turn<'_>, view: &View) {
         let Some(metadata) = self.managed.as_ref().and_then(|m| m.to_classic(turn, view)) else {
             return;

@@ -118,7 +118,8 @@ impl Group {
         };
     }
 
-    /// Adds a member from a record. If a record names a member or an instance id twice, the last wins.
+    /// Removes any member with the same member id or instance id as `member`. So if a record names one twice, the last entry
+    /// wins.
     fn remove_duplicate(&mut self, member: &MemberMetadata) {
         let same_instance =
             member.instance_id.as_ref().and_then(|id| self.statics.get(id)).cloned();

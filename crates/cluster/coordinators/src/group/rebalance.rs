@@ -21,7 +21,8 @@ impl Group {
         }
     }
 
-    /// Ends the join phase if all members have joined. The first one of a group lasts for its whole delay.
+    /// Ends the join phase if all members have joined. The first join phase of an empty group always lasts for its whole initial
+    /// delay.
     pub(super) fn complete_if_all_joined(&mut self, turn: &mut Turn<'_>) {
         if self.state == GroupState::PreparingRebalance
             && self.previous != GroupState::Empty
@@ -114,6 +115,7 @@ impl Group {
         }
     }
 
+    /// Ends a rebalance that has left no members: raises the generation and writes the record of the empty group.
     fn become_empty(&mut self, turn: &mut Turn<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = None;
@@ -125,6 +127,7 @@ impl Group {
         }
     }
 
+    /// Starts the next generation: selects its protocol, answers all parked joins, and starts the timer for the members' syncs.
     fn begin_generation(&mut self, turn: &mut Turn<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = self.select_protocol();

@@ -1,7 +1,8 @@
-//! Makes the members of a classic group join again after one of their partitions has given records up.
+//! Makes the members of a classic group rejoin after a recovery has discarded records of one of their partitions.
 //!
-//! A running consumer that does not check leader epochs (KIP-320) would go on at its old offset, and skip the new records
-//! below it. One that joins again asks for the committed offset, which the driver corrects. All clients of managed groups check.
+//! A running consumer that does not check leader epochs (KIP-320) would continue at its old offset, and skip the new records
+//! below it. A consumer that rejoins fetches the committed offset, which the driver corrects. Managed groups need none of this,
+//! because all their clients check leader epochs.
 
 use records::LeaderEpoch;
 
@@ -11,7 +12,8 @@ use crate::managed::cluster::Topics;
 use crate::request::LeavingMember;
 
 impl Group {
-    /// Removes all members, once for each recovery. Runs before a request can correct or replace an outdated offset.
+    /// Removes all members if a recovery has outdated a committed offset of a subscribed topic, once for each recovery. Must run
+    /// before a request can correct or replace that offset.
     pub(crate) fn follow_recoveries(&mut self, turn: &mut Turn<'_>, topics: &dyn Topics) {
         if self.recoveries.version.replace(topics.version()) == Some(topics.version()) {
             return;

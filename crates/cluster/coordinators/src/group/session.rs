@@ -80,6 +80,7 @@ impl Group {
         left
     }
 
+    /// Removes one member, pending or joined, without starting a rebalance.
     fn leave_one(
         &mut self,
         turn: &mut Turn<'_>,

@@ -1,4 +1,4 @@
-//! SyncGroup: the leader sends the assignment, and every member fetches its share.
+//! SyncGroup: the leader sends the assignments of all members, and every member fetches its own.
 
 use super::Group;
 use super::state::GroupState;
@@ -66,16 +66,16 @@ impl Group {
 
     /// Stores the assignment, writes the group's record and answers all parked syncs.
     fn assign(&mut self, turn: &mut Turn<'_>, assignments: Vec<Assignment>) {
-        let mut shares: BTreeMap<String, Arc<[u8]>> =
+        let mut by_member: BTreeMap<String, Arc<[u8]>> =
             assignments.into_iter().map(|a| (a.member_id, a.assignment)).collect();
         let empty: Arc<[u8]> = Arc::from([]);
         for member in self.members.values_mut() {
-            member.assignment = shares.remove(&*member.id).unwrap_or_else(|| Arc::clone(&empty));
+            member.assignment = by_member.remove(&*member.id).unwrap_or_else(|| Arc::clone(&empty));
         }
 
         self.transition(GroupState::Stable, turn.wall);
         let Some(record) = self.to_record(turn.config.records_bytes_max) else {
-            // The record is too large for the log. As in Kafka the members rejoin, perhaps with less.
+            // The record is too large for the log. As in Kafka, the members rejoin, perhaps with less metadata.
             self.drop_assignment(turn, GroupError::UnknownServerError);
             return self.prepare_rebalance(turn);
         };

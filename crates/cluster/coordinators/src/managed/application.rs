@@ -1,4 +1,4 @@
-//! What a streams group has besides its members: the topology, its status, and the endpoints for queries.
+//! The state that only a streams group has: its topology, its status, and the endpoints for interactive queries.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::messages::EndpointPartitions;
 use super::topology::{Layout, Status, Subtopology, Topology};
 use crate::limits;
 
-/// Only `topology` and `is_ready` are in records.
+/// The state of a Kafka Streams application. Only `topology` and `is_ready` are stored in records.
 #[derive(Debug, Default)]
 pub(super) struct Application {
     /// Its subtopologies are sorted by id.
@@ -19,10 +19,12 @@ pub(super) struct Application {
     pub(super) readers: BTreeMap<Arc<str>, Vec<usize>>,
     /// All topics exist and have the right size.
     pub(super) is_ready: bool,
+    /// The member that asked the whole application to shut down.
     pub(super) shutdown_by: Option<Arc<str>>,
     pub(super) layout: Layout,
     /// The version of the topics that `layout` is for.
     pub(super) layout_version: Option<u64>,
+    /// The driver is not asked to create missing internal topics before this time.
     pub(super) create_after: Duration,
     pub(super) endpoints_epoch: i32,
     /// Computed when the first member needs them.
@@ -42,11 +44,13 @@ impl Application {
         all.get(all.binary_search_by_key(&id, |sub| &sub.id).ok()?)
     }
 
-    /// Whether the group's obstacle goes away without the user's help; `None` if it has none.
+    /// Whether the group will become ready without the user's help, because it lacks only internal topics. `None` if nothing
+    /// blocks it.
     pub(super) fn will_be_ready(&self) -> Option<bool> {
         self.layout.obstacle.as_ref().map(|(status, _)| *status == Status::MissingInternalTopics)
     }
 
+    /// The stateful and stateless tasks to assign. There are none while the group is not ready.
     pub(super) fn tasks(&self) -> Tasks {
         let mut tasks = Tasks::default();
         for sub in self.topology.subtopologies.iter().filter(|_| self.is_ready) {
@@ -57,7 +61,8 @@ impl Application {
         tasks
     }
 
-    /// The member with this profile has changed, or its tasks have.
+    /// Invalidates the cached endpoints if the member with this profile has one. Call it when the member or its tasks have
+    /// changed.
     pub(super) fn outdate_endpoints(&mut self, profile: &Profile) {
         if profile.process.endpoint.is_some() {
             self.next_endpoints_epoch();
@@ -69,6 +74,7 @@ impl Application {
         self.endpoints = None;
     }
 
+    /// The member's endpoint, with the input partitions of its active and standby tasks. `None` if it has no endpoint.
     pub(super) fn partitions_of(&self, member: &Member) -> Option<EndpointPartitions> {
         let endpoint = member.profile.process.endpoint.clone()?;
         let mut active = Vec::new();
@@ -84,7 +90,8 @@ impl Application {
         Some(EndpointPartitions { endpoint, active, standby })
     }
 
-    /// Drops the offsets of unknown subtopologies. The others share their id with the topology.
+    /// Filters the task offsets that a member has reported: drops those of unknown subtopologies, and keeps at most the member's
+    /// part of the group's limit. To save memory, the result shares its subtopology ids with the topology.
     pub(super) fn known_offsets(&self, offsets: &TaskOffsets, members: usize) -> TaskOffsets {
         let known = offsets.iter().filter_map(|(task, offset)| {
             let source = Source::Active(Arc::clone(&self.subtopology(&task.source)?.id));

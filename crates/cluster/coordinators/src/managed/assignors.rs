@@ -15,7 +15,8 @@ use crate::limits;
 use balance::balance;
 use std::collections::BTreeMap;
 
-/// Moves a partition only to a subscriber that has at least two fewer than its owner.
+/// The `uniform` assignor: balances the number of partitions per member. It moves a partition only to a subscriber that has at
+/// least two fewer than the current owner.
 pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
     let previous = previous(members);
     let mut loads = vec![0; members.len()];
@@ -43,15 +44,15 @@ pub(super) fn uniform(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
     targets
 }
 
-/// Cuts each topic into consecutive ranges, one for each subscriber.
+/// The `range` assignor: cuts each topic into consecutive ranges, one for each subscriber.
 pub(super) fn range(slots: usize, pools: &[Pool]) -> Vec<Units> {
     let mut targets = vec![Units::new(); slots];
     for pool in pools {
         for (source, count) in &pool.sources {
-            let mut left = 0..*count;
-            for (served, &slot) in pool.slots.iter().enumerate().take(left.len()) {
-                let share = left.len().div_ceil(pool.slots.len() - served);
-                targets[slot].extend(source.clone().units(left.by_ref().take(share)));
+            let mut unassigned = 0..*count;
+            for (served, &slot) in pool.slots.iter().enumerate().take(unassigned.len()) {
+                let range_len = unassigned.len().div_ceil(pool.slots.len() - served);
+                targets[slot].extend(source.clone().units(unassigned.by_ref().take(range_len)));
             }
         }
     }
@@ -75,17 +76,18 @@ pub(super) fn simple(members: &[&Member], pools: &[Pool]) -> Vec<Units> {
         }
 
         // With more members than partitions, the members are spread over the partitions.
-        let mut read = BTreeMap::new();
-        for (place, unit) in units.iter().enumerate() {
-            read.extend(pool.holders(unit, &previous).map(|slot| (slot, place)));
+        let mut unit_of_slot = BTreeMap::new();
+        for (index, unit) in units.iter().enumerate() {
+            unit_of_slot.extend(pool.holders(unit, &previous).map(|slot| (slot, index)));
         }
 
-        let mut places: Vec<_> = pool.slots.iter().map(|slot| read.get(slot).copied()).collect();
-        let mut readers = vec![0; units.len()];
-        add_loads(&mut readers, &places);
-        balance(&Vec::from_iter(0..units.len()), &mut places, &mut readers);
-        for (&slot, place) in pool.slots.iter().zip(places) {
-            targets[slot].extend(place.map(|place| units[place].clone()));
+        let mut unit_indexes: Vec<_> =
+            pool.slots.iter().map(|slot| unit_of_slot.get(slot).copied()).collect();
+        let mut member_counts = vec![0; units.len()];
+        add_loads(&mut member_counts, &unit_indexes);
+        balance(&Vec::from_iter(0..units.len()), &mut unit_indexes, &mut member_counts);
+        for (&slot, index) in pool.slots.iter().zip(unit_indexes) {
+            targets[slot].extend(index.map(|index| units[index].clone()));
         }
     }
     targets

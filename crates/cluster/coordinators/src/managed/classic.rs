@@ -27,6 +27,7 @@ use std::sync::Arc;
 const PLAIN_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
 impl Member {
+    /// Encodes the member's assigned partitions as a `ConsumerProtocolAssignment`.
     pub(super) fn classic_assignment(&self, view: &View) -> Arc<[u8]> {
         let topics = Unit::by_source(self.progress.assigned.keys()).into_iter();
         let named =
@@ -39,7 +40,7 @@ impl Member {
     }
 }
 
-/// The partitions that exist.
+/// Converts partitions by topic name to units, leaving out those that do not exist.
 fn units(view: &View, named: NamedPartitions) -> Units {
     let topics = named.into_iter().filter_map(|(name, mut numbers)| {
         let shape = view.topics.shape(&name)?;
@@ -52,24 +53,26 @@ fn units(view: &View, named: NamedPartitions) -> Units {
 /// A classic member's profile, and what it owned when it joined. `None` if its metadata has another format.
 fn read_member(
     view: &View,
-    said: &MemberMetadata,
+    metadata: &MemberMetadata,
     protocols: Vec<Protocol>,
 ) -> Option<(Profile, Units)> {
-    let wanted = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
+    let subscribed = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
     let profile = Profile {
-        instance_id: said.instance_id.clone(),
-        rack_id: wanted.rack_id,
-        client_id: Arc::clone(&said.client_id),
-        client_host: Arc::clone(&said.client_host),
-        rebalance_timeout_ms: said.rebalance_timeout_ms,
-        subscription: Subscription { names: sorted_names(wanted.topics), regex: None },
-        classic: Some(Classic { session_timeout_ms: said.session_timeout_ms, protocols }),
+        instance_id: metadata.instance_id.clone(),
+        rack_id: subscribed.rack_id,
+        client_id: Arc::clone(&metadata.client_id),
+        client_host: Arc::clone(&metadata.client_host),
+        rebalance_timeout_ms: metadata.rebalance_timeout_ms,
+        subscription: Subscription { names: sorted_names(subscribed.topics), regex: None },
+        classic: Some(Classic { session_timeout_ms: metadata.session_timeout_ms, protocols }),
         ..Profile::default()
     };
-    Some((profile, units(view, wanted.owned)))
+    Some((profile, units(view, subscribed.owned)))
 }
 
 impl ManagedGroup {
+    /// Handles a classic member's JoinGroup: enrolls or updates the member, and takes its next step towards its target. Unlike in
+    /// a classic group, the reply is immediate.
     pub(crate) fn classic_join(
         &mut self,
         turn: &mut Turn<'_>,
@@ -96,7 +99,7 @@ impl ManagedGroup {
             true => new_member_id(instance_id.unwrap_or(&request.client_id), request.random).into(),
             false => Arc::clone(&sent_id),
         };
-        let known = match (sent_id.is_empty(), instance_id) {
+        let existing = match (sent_id.is_empty(), instance_id) {
             _ if id.len() > limits::ID_BYTES_MAX => return Err(refuse(GroupError::InvalidRequest)),
             (true, None) if request.requires_known_member_id => {
                 return Err(JoinRefused { error: GroupError::MemberIdRequired, member_id: id });
@@ -106,7 +109,7 @@ impl ManagedGroup {
             (false, Some(_)) => Some(self.roster.find(&id, instance_id).map_err(refuse)?),
         };
 
-        let said = MemberMetadata {
+        let metadata = MemberMetadata {
             member_id: Arc::clone(&id),
             instance_id: instance_id.map(Arc::from),
             client_id: request.client_id.into(),
@@ -117,12 +120,12 @@ impl ManagedGroup {
             assignment: Arc::default(),
         };
 
-        let (profile, owned) = read_member(view, &said, request.protocols)
+        let (profile, owned) = read_member(view, &metadata, request.protocols)
             .ok_or_else(|| refuse(GroupError::InconsistentGroupProtocol))?;
-        let known_epoch = known.map_or(0, |member| member.progress.epoch);
-        if known.is_none_or(|member| member.id != id || member.profile != profile) {
-            self.check_room(turn, &view.rules, known, &profile).map_err(|r| refuse(r.error))?;
-            let known_id = known.map(|member| Arc::clone(&member.id));
+        let known_epoch = existing.map_or(0, |member| member.progress.epoch);
+        if existing.is_none_or(|member| member.id != id || member.profile != profile) {
+            self.check_room(turn, &view.rules, existing, &profile).map_err(|r| refuse(r.error))?;
+            let known_id = existing.map(|member| Arc::clone(&member.id));
             self.enroll(turn, view, known_id.as_deref(), &id, profile);
         }
 
@@ -130,7 +133,7 @@ impl ManagedGroup {
         self.update_target(turn, view).map_err(|refused| refuse(refused.error))?;
         self.reconcile(turn, &id, known_epoch, Some(&owned), true);
 
-        // It has joined in time. Now it has to sync.
+        // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
         self.await_member(turn, &id, false);
         self.await_member(turn, &id, true);
         turn.effects.barrier = true;
@@ -152,6 +155,7 @@ impl ManagedGroup {
         names.find(|name| index.protocols.get(*name).copied().unwrap_or(0) == index.classic_members)
     }
 
+    /// Finds a classic member, and checks that `generation` is its member epoch.
     fn classic_member(
         &self,
         id: &str,
@@ -166,6 +170,8 @@ impl ManagedGroup {
         }
     }
 
+    /// Handles a classic member's SyncGroup. Returns its assignment, or `RebalanceInProgress` if it has to rejoin for a newer
+    /// target.
     pub(crate) fn classic_sync(
         &mut self,
         turn: &mut Turn<'_>,
@@ -194,6 +200,8 @@ impl ManagedGroup {
         if is_behind { Err(GroupError::RebalanceInProgress) } else { Ok(synced) }
     }
 
+    /// Handles a classic member's Heartbeat. Returns `RebalanceInProgress` to make the member rejoin whenever it can move towards
+    /// its target.
     pub(crate) fn classic_heartbeat(
         &mut self,
         turn: &mut Turn<'_>,
@@ -207,7 +215,7 @@ impl ManagedGroup {
 
         let member = self.roster.find(id, None)?;
         let Progress { epoch, assigned, revoking, is_waiting, .. } = &member.progress;
-        // A join may stop all of its work, so it waits until it can get the whole rest.
+        // A rejoin may stop all of the member's work, so ask for one only when the whole rest of its target is free.
         let is_ready = |unit| assigned.contains_key(unit) || self.roster.is_free(member, unit);
         let can_finish = *is_waiting && member.target.iter().all(is_ready);
         if *epoch < self.target_epoch || !revoking.is_empty() || can_finish {
@@ -258,11 +266,11 @@ impl ManagedGroup {
         self.target_epoch = epoch.max(1);
 
         let is_plain = classic.protocol.as_deref().is_some_and(|p| PLAIN_ASSIGNORS.contains(&p));
-        for said in &classic.members {
+        for metadata in &classic.members {
             let (profile, owned) =
-                read_member(view, said, protocols(&said.member_id)).ok_or_else(foreign)?;
+                read_member(view, metadata, protocols(&metadata.member_id)).ok_or_else(foreign)?;
             let (named, has_user_data) =
-                subscription::decode_assignment(&said.assignment).map_err(|_| foreign())?;
+                subscription::decode_assignment(&metadata.assignment).map_err(|_| foreign())?;
             if has_user_data && !is_plain {
                 return Err(foreign());
             }
@@ -279,7 +287,7 @@ impl ManagedGroup {
             let revoking = held(&(&owned - &target));
             let progress =
                 Progress { epoch, previous_epoch: epoch, assigned, revoking, is_waiting: false };
-            let member = Member::new(Arc::clone(&said.member_id));
+            let member = Member::new(Arc::clone(&metadata.member_id));
             self.roster.insert(Box::new(Member { profile, target, progress, ..member }));
         }
         Ok(())

@@ -15,7 +15,7 @@ pub trait Cluster: Debug + Send + Sync {
     /// The settings of a group.
     fn rules(&self, group_id: &str, kind: Kind) -> Rules;
 
-    /// The prefix of the groups that have one share with this one: [`access::Acls::scope`].
+    /// The prefix of the group ids that share a limit with this group, because one ACL allows them all: [`access::Acls::scope`].
     fn scope<'a>(&self, _group_id: &'a str) -> Option<&'a str> {
         None
     }
@@ -42,13 +42,12 @@ pub trait Topics: Debug + Send + Sync {
         false
     }
 
-    /// The last epoch in which a partition may have lost its end; zero if there was none.
+    /// The leader epoch of the last recovery in which a partition may have lost its newest records; zero if there was none.
     fn last_recovery(&self, _topic: &str, _partition: i32) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }
 
-    /// The last epoch in which the partition that stores a share group's queues may have lost its end; zero if there
-    /// was none.
+    /// Like [`Topics::last_recovery`], for the partition that stores a share group's queues.
     fn last_state_recovery(&self, _group: &str) -> records::LeaderEpoch {
         records::LeaderEpoch::ZERO
     }

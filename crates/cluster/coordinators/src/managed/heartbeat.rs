@@ -28,13 +28,14 @@ impl ManagedGroup {
             self.leave(turn, &view.rules, request)?;
             return Ok(Accepted { epoch: request.epoch, ..Accepted::default() });
         }
-        let known = self.sender(request)?;
-        let missed_reply = known.is_none_or(|member| member.progress.epoch != request.epoch);
-        let profile = request.profile(known.map(|member| &member.profile));
-        let is_changed = known.is_none_or(|member| member.id != *id || member.profile != profile);
-        let known_id = known.map(|member| Arc::clone(&member.id));
+        let existing = self.sender(request)?;
+        let missed_reply = existing.is_none_or(|member| member.progress.epoch != request.epoch);
+        let profile = request.profile(existing.map(|member| &member.profile));
+        let is_changed =
+            existing.is_none_or(|member| member.id != *id || member.profile != profile);
+        let known_id = existing.map(|member| Arc::clone(&member.id));
         if is_changed {
-            self.check_room(turn, &view.rules, known, &profile)?;
+            self.check_room(turn, &view.rules, existing, &profile)?;
         }
         if let Some(topology) = &request.streams.topology {
             self.adopt_topology(turn, topology)?;
@@ -65,7 +66,8 @@ impl ManagedGroup {
         Ok(Accepted { epoch: member.progress.epoch, interval, assignment, streams })
     }
 
-    /// The member that sent a heartbeat, or that the sender replaces; `None` for a new one.
+    /// Finds the member that sent a heartbeat, or the static member that the sender replaces. `None` for a new member. Fails if
+    /// the sender's epoch or instance id is fenced.
     fn sender(&self, request: &Heartbeat) -> Result<Option<&Member>, Refused> {
         let id = &request.member_id;
         let instance_id = request.instance_id.as_deref();
@@ -74,8 +76,8 @@ impl ManagedGroup {
             return match self.roster.by_instance(instance_id).filter(|holder| holder.id != *id) {
                 None => Ok(same_id),
                 Some(_) if same_id.is_some() => Err(GroupError::FencedInstanceId.into()),
-                // A classic static member stops without saying so. Epoch 0 is left by a replacement
-                // that reached the log only in part.
+                // The instance id is free in two more cases. A classic static member stops without leaving. And a member has
+                // epoch 0 if its replacement of an earlier one reached the log only in part.
                 Some(old) if old.progress.epoch <= 0 || old.profile.classic.is_some() => {
                     Ok(Some(old))
                 }
@@ -97,7 +99,7 @@ impl ManagedGroup {
         Err(GroupError::FencedMemberEpoch.because(message))
     }
 
-    /// Checks the limits for a profile, which replaces that of `known`.
+    /// Checks that the group's limits allow a member with `profile`. `known` is the member whose profile it replaces, if any.
     pub(super) fn check_room(
         &self,
         turn: &Turn<'_>,
@@ -184,12 +186,14 @@ impl ManagedGroup {
         self.drop_unused_patterns();
     }
 
+    /// Whether the profile subscribes to `topic`, by name or by regular expression.
     fn wants(&self, profile: &Profile, topic: &Arc<str>) -> bool {
         let pattern = profile.subscription.regex.as_ref().and_then(|text| self.patterns.get(text));
         profile.subscription.names.binary_search(topic).is_ok()
             || pattern.is_some_and(|pattern| pattern.is_match(topic))
     }
 
+    /// Compiles a member's regular expression and adds it to `patterns`, unless it is there already.
     pub(super) fn compile(&mut self, regex: Option<&Arc<str>>) {
         if let Some(text) = regex.filter(|text| !self.patterns.contains_key(*text))
             && let Ok(pattern) = Pattern::new(text)
@@ -202,6 +206,8 @@ impl ManagedGroup {
         self.patterns.retain(|text, _| self.roster.index.regexes.contains_key(text));
     }
 
+    /// Handles a heartbeat with a negative epoch. A static member that will return keeps its assignment until its session ends.
+    /// Any other member is removed.
     fn leave(
         &mut self,
         turn: &mut Turn<'_>,
@@ -210,7 +216,7 @@ impl ManagedGroup {
     ) -> Result<(), GroupError> {
         let id = &request.member_id;
         let member = self.roster.find(id, request.instance_id.as_deref())?;
-        // Its successor starts with whichever epoch the group has then.
+        // Reset the units' epochs to 0, because the member's successor starts with whichever epoch the group has then.
         let assigned: Held =
             member.progress.assigned.keys().map(|unit| (unit.clone(), 0)).collect();
         self.note_streams(request);
@@ -248,13 +254,14 @@ impl ManagedGroup {
     /// Restarts a member's session.
     pub(super) fn touch(&mut self, turn: &mut Turn<'_>, rules: &Rules, id: &str) {
         let Some(member) = self.roster.members.get_mut(id) else { return };
-        let own = member.profile.classic.as_ref().map(|c| duration_ms(c.session_timeout_ms));
-        let due = turn.at(own.unwrap_or(rules.session_timeout));
+        let classic_timeout =
+            member.profile.classic.as_ref().map(|c| duration_ms(c.session_timeout_ms));
+        let due = turn.at(classic_timeout.unwrap_or(rules.session_timeout));
         let key = || TimerKey::Session { group: self.id.clone(), member: member.id.clone() };
         turn.timers.arm(&mut member.session, due, key);
     }
 
-    /// Starts a member's rebalance timeout unless it is running, or stops it.
+    /// If `is_awaited`, starts the member's rebalance timeout unless it is running. Otherwise cancels that timeout.
     pub(super) fn await_member(&mut self, turn: &mut Turn<'_>, id: &str, is_awaited: bool) {
         let Some(member) = self.roster.members.get_mut(id) else { return };
         if !is_awaited {
@@ -266,7 +273,7 @@ impl ManagedGroup {
         }
     }
 
-    /// Removes a member if the timer whose entry was popped is due.
+    /// Handles a popped session or rebalance timer: removes the member, unless the timer was postponed or cancelled.
     pub(crate) fn fire(&mut self, turn: &mut Turn<'_>, id: &str, key: &TimerKey) {
         let Some(member) = self.roster.members.get_mut(id) else { return };
         let is_session = matches!(key, TimerKey::Session { .. });

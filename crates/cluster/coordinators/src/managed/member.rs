@@ -84,7 +84,7 @@ impl Unit {
     }
 }
 
-/// What a member has said about itself.
+/// The settings and the subscription that a member has sent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Profile {
     /// `group.instance.id` of a static member.
@@ -95,7 +95,7 @@ pub struct Profile {
     pub client_id: Arc<str>,
     /// Its address.
     pub client_host: Arc<str>,
-    /// How long it may take to give up units.
+    /// How long it may take to revoke units.
     pub rebalance_timeout_ms: i32,
     /// The topics that it wants. Empty in a streams group.
     pub subscription: Subscription,
@@ -159,9 +159,9 @@ pub(super) struct Progress {
     /// The epoch that the member still has if it missed the last reply.
     pub(super) previous_epoch: i32,
     pub(super) assigned: Held,
-    /// The member was told to give these up, and has not confirmed that yet.
+    /// The units that the member was told to revoke. It has not confirmed that yet.
     pub(super) revoking: Held,
-    /// Others still hold a part of its target.
+    /// Other members still hold a part of its target.
     pub(super) is_waiting: bool,
 }
 
@@ -183,7 +183,8 @@ pub(super) struct Member {
     /// The positions of its local state. No record has them.
     pub(super) task_offsets: TaskOffsets,
     pub(super) task_end_offsets: TaskOffsets,
-    /// This coordinator has sent it the endpoints. Their epoch starts again with each coordinator.
+    /// This coordinator has sent the endpoints to the member. Their epoch alone cannot tell, because it restarts with each
+    /// coordinator.
     pub(super) knows_endpoints: bool,
 }
 

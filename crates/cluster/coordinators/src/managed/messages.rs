@@ -31,7 +31,7 @@ pub struct Heartbeat {
     pub client_id: Arc<str>,
     /// The client's address as Kafka shows it.
     pub client_host: Arc<str>,
-    /// How long the member may take to give up units.
+    /// How long the member may take to revoke units.
     pub rebalance_timeout_ms: Option<i32>,
     /// The topics that it wants.
     pub topics: Option<Vec<Arc<str>>>,
@@ -84,6 +84,7 @@ impl Heartbeat {
         self.epoch == JOINING
     }
 
+    /// Checks what needs no group state: the fields, the assignor's name, the regular expression and the topology.
     pub(crate) fn validate(&self, rules: &Rules) -> Result<(), Refused> {
         if let Some(fault) = self.fault() {
             return Err(GroupError::InvalidRequest.because(fault));
@@ -102,6 +103,7 @@ impl Heartbeat {
         self.streams.topology.as_ref().map_or(Ok(()), Topology::validate)
     }
 
+    /// The first protocol rule that the heartbeat's fields violate, as a message for the client.
     fn fault(&self) -> Option<&'static str> {
         let streams = &self.streams;
         let ids = [&self.instance_id, &self.rack_id, &streams.process_id];

@@ -18,6 +18,7 @@ impl Kind {
 }
 
 impl ManagedGroup {
+    /// Checks that the sender may commit these offsets, by its membership and its member epoch.
     pub(crate) fn accept_commit(&self, request: &CommitOffsets) -> Result<(), GroupError> {
         if self.kind == Kind::Share {
             return Err(GroupError::GroupIdNotFound);
@@ -51,7 +52,7 @@ impl ManagedGroup {
     fn has_held(&self, member: &Member, topic: &CommitTopic, epoch: i32) -> bool {
         let Progress { assigned, revoking, .. } = &member.progress;
         let readers = self.streams.readers.get(topic.topic.as_str()).into_iter().flatten();
-        let readers = readers.filter_map(|&place| self.streams.topology.subtopologies.get(place));
+        let readers = readers.filter_map(|&index| self.streams.topology.subtopologies.get(index));
         let tasks = readers.map(|sub| Source::Active(Arc::clone(&sub.id)));
         let sources: Vec<Source> = tasks.chain(topic.topic_id.map(Source::Topic)).collect();
         topic.partitions.iter().all(|committed| {
@@ -62,6 +63,7 @@ impl ManagedGroup {
         })
     }
 
+    /// Checks that a member that fetches offsets exists and has the current member epoch.
     pub(crate) fn accept_fetch(&self, member_id: &str, epoch: i32) -> Result<(), GroupError> {
         let member = self.roster.find(member_id, None)?;
         match member.profile.classic {

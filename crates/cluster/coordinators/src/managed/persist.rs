@@ -27,7 +27,7 @@ impl ManagedGroup {
         CoordinatorRecord { key, value }
     }
 
-    /// One of [`Part::OF_GROUP`].
+    /// Encodes the group's current record for `part`, which is one of [`Part::OF_GROUP`].
     pub(super) fn group_record(&self, part: Part) -> CoordinatorRecord {
         let validated: Tag<_> = Tag(self.streams.is_ready.then_some(self.streams.topology.epoch));
         let time: Tag<_> = Tag(self.target_time.is_some().then_some(self.target_time.0));
@@ -41,7 +41,7 @@ impl ManagedGroup {
         self.record(part, "", Some(value))
     }
 
-    /// One of [`Part::OF_MEMBER`].
+    /// Encodes a member's current record for `part`, which is one of [`Part::OF_MEMBER`].
     pub(super) fn member_record(&self, part: Part, member: &Member) -> CoordinatorRecord {
         let value = match part {
             Part::Profile => schema::encode_profile(self.kind, &member.profile),
@@ -57,12 +57,12 @@ impl ManagedGroup {
 
     /// The records that create the group as it is.
     pub(crate) fn to_records(&self) -> Vec<CoordinatorRecord> {
-        let own = Part::OF_GROUP
+        let group_parts = Part::OF_GROUP
             .into_iter()
             .filter(|p| (*p, self.kind) != (Part::Topics, Kind::Consumer));
         let members =
             self.roster.iter().flat_map(|m| Part::OF_MEMBER.map(|p| self.member_record(p, m)));
-        own.map(|part| self.group_record(part)).chain(members).collect()
+        group_parts.map(|part| self.group_record(part)).chain(members).collect()
     }
 
     /// Ends the group. Returns the records that delete it.
@@ -92,6 +92,7 @@ impl ManagedGroup {
         Ok(())
     }
 
+    /// Decodes a replayed record, and stores its value in the group or in one of its members.
     fn restore(&mut self, key: &RecordKey<'_>, value: &[u8]) -> Result<(), Malformed> {
         let kind = self.kind;
         let reader = &mut schema::open(value)?;
@@ -123,11 +124,13 @@ impl ManagedGroup {
         Ok(())
     }
 
+    /// The member that a replayed record is about. Creates it if this is its first record.
     fn replayed(&mut self, key: &RecordKey<'_>) -> &mut Member {
         let entry = self.roster.members.entry(key.member.into());
         entry.or_insert_with_key(|id| Box::new(Member::new(Arc::clone(id))))
     }
 
+    /// Applies a replayed tombstone: clears the part of the group or of the member that `key` names.
     fn forget(&mut self, key: &RecordKey<'_>) {
         match (key.part, self.roster.members.get_mut(key.member)) {
             (Part::Profile, _) => drop(self.roster.members.remove(key.member)),

@@ -1,8 +1,8 @@
 //! Moves one member towards its target.
 //!
-//! The member first gives up what is not in its target, and keeps its epoch until it confirms that. It
-//! then enters the target's epoch and gets the units that are free. It gets the others with later
-//! heartbeats. The work depends on the member's own units, not on the size of the group.
+//! The member first revokes the units that are not in its target, and keeps its epoch until it confirms that. It then enters the
+//! target's epoch and gets the units that are free. It gets the others with later heartbeats. The cost depends on the member's
+//! own units, not on the size of the group.
 
 use super::group::ManagedGroup;
 use super::kind::Kind;
@@ -44,6 +44,8 @@ impl ManagedGroup {
             && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
     }
 
+    /// Computes a member's next step. While it may still own units outside of its target, it has to revoke them. After that it
+    /// enters the target epoch, and gets those units of its target that no other member holds.
     fn next_progress(&self, member: &Member, owned: Option<&Units>) -> Progress {
         let Progress { epoch, previous_epoch, .. } = member.progress;
         let held = member.progress.assigned.clone().into_iter();

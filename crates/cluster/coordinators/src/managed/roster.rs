@@ -87,9 +87,9 @@ impl Roster {
         let Progress { assigned, revoking, .. } = &member.progress;
         let holds = |unit: &Unit| assigned.contains_key(unit) || revoking.contains_key(unit);
         claims(self.index.kind, &member.profile, unit).all(|claim| {
-            let copy = claim.1.as_ref().and_then(|_| unit.in_role(Source::Standby));
-            let own = usize::from(holds(&claim.0) || copy.as_ref().is_some_and(holds));
-            self.index.claims.get(&claim).is_none_or(|&holders| holders <= own)
+            let standby = claim.1.as_ref().and_then(|_| unit.in_role(Source::Standby));
+            let own_claims = usize::from(holds(&claim.0) || standby.as_ref().is_some_and(holds));
+            self.index.claims.get(&claim).is_none_or(|&holders| holders <= own_claims)
         })
     }
 
@@ -102,13 +102,15 @@ impl Roster {
 }
 
 impl Index {
+    /// Adds a member to the indexes if `step` is 1, or removes it from them if `step` is -1.
     fn count_member(&mut self, member: &Member, step: isize) {
         let profile = &member.profile;
         if let Some(instance_id) = &profile.instance_id {
-            match step > 0 {
-                true => self.statics.insert(Arc::clone(instance_id), Arc::clone(&member.id)),
-                false => self.statics.remove(instance_id),
-            };
+            if step > 0 {
+                self.statics.insert(Arc::clone(instance_id), Arc::clone(&member.id));
+            } else {
+                self.statics.remove(instance_id);
+            }
         }
 
         count(&mut self.names, profile.subscription.names.iter().cloned(), step);
@@ -129,6 +131,8 @@ impl Index {
     }
 }
 
+/// The claims that a member makes by holding `unit`: one in the group if the unit is exclusive, and one in its process if it is a
+/// task.
 fn claims(kind: Kind, profile: &Profile, unit: &Unit) -> impl Iterator<Item = Claim> + use<> {
     let is_exclusive = kind != Kind::Share && !matches!(unit.source, Source::Standby(_));
     // The threads of a process share one state directory for each task.
@@ -136,6 +140,7 @@ fn claims(kind: Kind, profile: &Profile, unit: &Unit) -> impl Iterator<Item = Cl
     is_exclusive.then(|| (unit.clone(), None)).into_iter().chain(local)
 }
 
+/// Adds `step` to the count of each key, and removes the keys whose count reaches zero.
 fn count<K: Ord>(counts: &mut BTreeMap<K, usize>, keys: impl IntoIterator<Item = K>, step: isize) {
     for key in keys {
         let mut entry = match counts.entry(key) {

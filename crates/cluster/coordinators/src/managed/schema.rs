@@ -85,7 +85,8 @@ impl<'a> RecordKey<'a> {
     }
 }
 
-/// Refuses a value that the log might not take. The rest of a batch is left for the records before it.
+/// Refuses a record value of `bytes` that might not fit into one batch. A third of the batch is reserved for the records before
+/// it.
 pub(super) fn check_size(config: &GroupConfig, what: &str, bytes: usize) -> Result<(), Refused> {
     let bytes_max = config.records_bytes_max / 3 * 2;
     if bytes <= bytes_max {
@@ -191,7 +192,7 @@ fn put_units<'a>(
     }
 }
 
-/// Units without an epoch of their own get `epoch`. Warm-up tasks become standby tasks.
+/// Decodes what [`put_units`] wrote. Units without an epoch of their own get `epoch`. Warm-up tasks become standby tasks.
 fn get_units(reader: &mut Reader<'_>, kind: Kind, epoch: i32) -> Result<Held, Malformed> {
     let mut held = Held::new();
     let mut add = |source: Source, partitions: Vec<i32>, epochs: Tag<Vec<i32>>| {
@@ -270,7 +271,7 @@ pub(super) fn encode_used<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> V
     value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), END))
 }
 
-/// A topic that is growing appears twice, the larger one last.
+/// Decodes the topics that a share group has used. A topic that is gaining partitions appears twice, the larger entry last.
 pub(super) fn decode_used(reader: &mut Reader<'_>) -> Result<Vec<ShareTopic>, Malformed> {
     let (initializing, initialized): (UsedTopics, UsedTopics) = get(reader)?;
     let topics = initialized.into_iter().chain(initializing).map(|(id, name, numbers, tag)| {

@@ -13,6 +13,8 @@ use crate::group::turn::Turn;
 use std::sync::Arc;
 
 impl ManagedGroup {
+    /// Applies `change` to the topics that a share group has used, and returns those that still exist. Only an empty group can be
+    /// changed.
     pub(crate) fn change_share(
         &mut self,
         turn: &mut Turn<'_>,
@@ -39,6 +41,7 @@ impl ManagedGroup {
         Ok(ShareTopics { epoch: self.epoch, is_empty: self.is_empty(), topics })
     }
 
+    /// Records the subscribed topics in `shapes` as used, before their partitions are assigned.
     pub(super) fn use_shapes(
         &mut self,
         turn: &mut Turn<'_>,
@@ -62,8 +65,8 @@ impl ManagedGroup {
         used.retain(|id, _| view.topics.name(*id).is_some());
         let state_recovery = view.topics.last_state_recovery(&self.id);
         for topic @ ShareTopic { partitions, .. } in topics {
-            let known = used.entry(topic.id).or_insert(ShareTopic { state_recovery, ..topic });
-            known.partitions = known.partitions.max(partitions);
+            let entry = used.entry(topic.id).or_insert(ShareTopic { state_recovery, ..topic });
+            entry.partitions = entry.partitions.max(partitions);
         }
 
         if used != self.used {

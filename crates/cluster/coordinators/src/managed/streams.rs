@@ -37,7 +37,8 @@ impl ManagedGroup {
         Ok(())
     }
 
-    /// Applies the topology to the topics, if they have changed.
+    /// Recomputes the layout of a streams group if the cluster's topics have changed. Raises the group epoch if the group becomes
+    /// ready, or stops being ready.
     pub(super) fn follow_topology(&mut self, turn: &mut Turn<'_>, view: &View) {
         let streams = &mut self.streams;
         let version = view.topics.version();
@@ -56,7 +57,7 @@ impl ManagedGroup {
         }
     }
 
-    /// Keeps the parts of a heartbeat that get no record.
+    /// Remembers the fields of a streams heartbeat that are not stored in records: a shutdown request and the task offsets.
     pub(super) fn note_streams(&mut self, request: &Heartbeat) {
         let members = self.roster.members.len();
         let Some(member) = self.roster.members.get_mut(&request.member_id) else { return };
@@ -71,6 +72,8 @@ impl ManagedGroup {
         }
     }
 
+    /// Builds the streams part of a heartbeat's reply: the statuses, the internal topics to create, and the endpoints if the
+    /// member does not have the current ones.
     pub(super) fn streams_reply(&mut self, turn: &Turn<'_>, request: &Heartbeat) -> StreamsReply {
         let mut reply = StreamsReply::default();
         if self.kind != Kind::Streams {

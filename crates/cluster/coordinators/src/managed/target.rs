@@ -47,6 +47,7 @@ impl ManagedGroup {
         Ok(())
     }
 
+    /// The id and size of every existing topic that the group reads by name, by regular expression or through its topology.
     fn shapes(&mut self, view: &View) -> Shapes {
         self.patterns.values_mut().for_each(|pattern| pattern.follow(&view.topics));
         let matched = self.patterns.values().flat_map(|pattern| &pattern.matched);
@@ -55,9 +56,10 @@ impl ManagedGroup {
         names.filter_map(|name| Some((Arc::clone(name), view.topics.shape(name)?))).collect()
     }
 
+    /// Runs the assignor, and writes a record for each target that has changed.
     fn assign(&mut self, turn: &mut Turn<'_>, view: &View, shapes: &Shapes) -> Result<(), Refused> {
         let mut members: Vec<&Member> = self.roster.iter().collect();
-        // A static member keeps its place when it returns with another member id.
+        // Sort by instance id, so that a static member keeps its slot when it returns with another member id.
         members.sort_by_key(|member| member.profile.instance_id.as_ref().unwrap_or(&member.id));
         let pools = self.pools(&members, shapes);
         let targets = match (self.kind, self.assignor(&view.rules)) {

@@ -88,8 +88,10 @@ impl Subtopology {
     /// Gives joined repartition topics the size of their partners.
     fn align(&self, join: &Copartition, sizes: &mut Sizes) -> Result<(), String> {
         let internal = pick(&self.repartition_sources, &join.repartition_sources).flatten();
-        let (set, free): (Vec<_>, Vec<_>) = internal.partition(|topic| topic.partitions > 0);
-        let fixed = pick(&self.sources, &join.sources).flatten().chain(set.iter().map(|t| &t.name));
+        let (sized, unsized_topics): (Vec<_>, Vec<_>) =
+            internal.partition(|topic| topic.partitions > 0);
+        let fixed =
+            pick(&self.sources, &join.sources).flatten().chain(sized.iter().map(|t| &t.name));
         let fixed: Vec<(&Arc<str>, i32)> =
             fixed.filter_map(|n| Some((n, *sizes.get(n)?))).collect();
         let size = fixed.first().map(|&(_, size)| size);
@@ -97,8 +99,10 @@ impl Subtopology {
             let topics = listed(fixed.iter().map(|(name, size)| format!("{name} has {size}")));
             return Err(format!("joined topics need the same number of partitions: {topics}"));
         }
-        if let Some(size) = size.or(free.iter().filter_map(|t| sizes.get(&t.name)).copied().max()) {
-            sizes.extend(free.iter().map(|topic| (Arc::clone(&topic.name), size)));
+        if let Some(size) =
+            size.or(unsized_topics.iter().filter_map(|t| sizes.get(&t.name)).copied().max())
+        {
+            sizes.extend(unsized_topics.iter().map(|topic| (Arc::clone(&topic.name), size)));
         }
         Ok(())
     }
@@ -119,6 +123,7 @@ impl Topology {
         self.subtopologies.iter().flat_map(|s| s.repartition_sources.iter().chain(&s.changelogs))
     }
 
+    /// Refuses a topology that reads topics by pattern, is too large, or contradicts itself.
     pub(super) fn validate(&self) -> Result<(), Refused> {
         let invalid = |message: String| Err(GroupError::StreamsInvalidTopology.because(message));
         if self.subtopologies.iter().any(|sub| !sub.source_regexes.is_empty()) {
@@ -163,8 +168,8 @@ impl Topology {
     /// The subtopologies that read each topic, by position.
     pub(super) fn readers(&self) -> BTreeMap<Arc<str>, Vec<usize>> {
         let mut readers: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for (place, sub) in self.subtopologies.iter().enumerate() {
-            sub.inputs().for_each(|name| readers.entry(Arc::clone(name)).or_default().push(place));
+        for (index, sub) in self.subtopologies.iter().enumerate() {
+            sub.inputs().for_each(|name| readers.entry(Arc::clone(name)).or_default().push(index));
         }
         readers
     }
@@ -191,6 +196,7 @@ impl Topology {
         sizes
     }
 
+    /// Applies the topology to the cluster's topics. If no task can run, the layout says why.
     pub(super) fn layout(&self, topics: &dyn Topics) -> Layout {
         let blocked =
             |status, detail| Layout { obstacle: Some((status, detail)), ..Layout::default() };
@@ -203,6 +209,8 @@ impl Topology {
             .unwrap_or_else(|detail| blocked(Status::IncorrectlyPartitionedTopics, detail))
     }
 
+    /// Computes the partition counts of all topics, and finds the internal topics that are missing. The source topics must exist.
+    /// Fails with a message if a topic has the wrong number of partitions, or if there are too many tasks.
     fn fit(&self, topics: &dyn Topics) -> Result<Layout, String> {
         let actual = |name: &str| topics.shape(name).map(|shape| shape.partitions);
         let sources = self.sources().filter_map(|name| Some((Arc::clone(name), actual(name)?)));

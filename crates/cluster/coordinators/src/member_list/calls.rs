@@ -1,6 +1,7 @@
 //! The requests to a member list, and their answer.
 //!
-//! They travel between nodes by position, and [`Member`] and [`Filter`] are stored so. New variants go to the end.
+//! They are sent between nodes in a positional encoding, and [`Member`] and [`Filter`] are stored in it. So add new variants at
+//! the end.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ pub type Filters = Vec<(Arc<str>, Filter)>;
 /// A request about the member list of one group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
-    /// Adds a member, or keeps it.
+    /// Adds a member, or renews its membership.
     Attend(Attendance),
     /// Removes the member with this id and this connection.
     Leave(Arc<str>, u64),
@@ -36,7 +37,7 @@ pub enum Call {
     Guests,
 }
 
-/// What a node says about one of its clients.
+/// A node's report that one of its clients is in the group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Attendance {
     /// The client.
@@ -49,7 +50,7 @@ pub struct Attendance {
     pub connection: u64,
     /// The node only repeats what the client has said before.
     pub is_renewal: bool,
-    /// It reads the queues of a share group, and is only shown.
+    /// The client consumes the queues of a share group, and only appears in descriptions.
     pub is_guest: bool,
 }
 
@@ -84,7 +85,7 @@ pub struct Commit {
     pub offset: i64,
 }
 
-/// The answer to any call. Each fills in what it asks for.
+/// The answer to any call. Only the fields that the call asks for are filled in.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Answer {
     /// After [`Call::Attend`] and [`Call::Leave`], a number that changes with the set of members.

@@ -1,6 +1,6 @@
-//! Anchored queues: the name of such a queue says where it begins.
+//! Anchored queues: the name of such a queue contains its start offset.
 //!
-//! So any node can open one without first storing its start. They belong to no group, and never give a record up.
+//! So any node can open one without first storing its start. They belong to no group, and never discard a record.
 
 use std::sync::Arc;
 

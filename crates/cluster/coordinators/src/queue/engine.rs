@@ -21,7 +21,7 @@ use super::terms::{
     Standing, Tally, Verdict,
 };
 
-/// Decides which consumer gets which record, and when a record is given up.
+/// Decides which consumer gets which record, and when a record is discarded or dead-lettered.
 #[derive(Clone, Debug)]
 pub struct Queue {
     end: Offset,
@@ -30,9 +30,10 @@ pub struct Queue {
     /// Progress that the driver has not taken yet.
     changes: Ledger,
     version: u64,
-    /// Records whose last delivery failed without a dead-letter topic, until the driver takes the count.
+    /// How many records were discarded after their last delivery, without a dead-letter topic, since the driver last took this
+    /// count.
     exhausted: i64,
-    /// The limit on open records, for a driver that deals them out itself.
+    /// The limit on open records for a driver that dispatches them itself (see `direct`).
     direct_max: i64,
 }
 
@@ -62,7 +63,7 @@ impl Queue {
                     }
                 }
                 Progress::Failed(count, _) => (count, Phase::Ready),
-                // The schema has no place for the cause.
+                // The stored state does not have the cause, so infer it from the delivery count.
                 Progress::Dead(count) if count < rules.deliveries_max => {
                     (count, Phase::Dead(Cause::Rejected))
                 }
@@ -103,7 +104,7 @@ impl Queue {
         tally
     }
 
-    /// The first so many runs of open records that reach an offset.
+    /// Describes up to `runs` runs of open records at or after `from`, for an operator.
     #[must_use]
     pub fn excerpt(&self, from: Offset, runs: usize) -> Excerpt {
         let open = self.open.since(from).take(runs).map(|run| {
@@ -119,7 +120,7 @@ impl Queue {
         Excerpt { end: self.end, open: open.collect() }
     }
 
-    /// The first offset at or after `from` that an answer can acquire, if the log has a record there.
+    /// The first offset at or after `from` that a fetch with this allowance can acquire, if the log has a record there.
     #[must_use]
     pub fn next(&self, from: Offset, allowance: &Allowance, rules: &Rules) -> Option<Offset> {
         let offer = self.offer(from, allowance, rules).filter(|_| allowance.left > 0)?;
@@ -188,8 +189,8 @@ impl Queue {
         allowance.left < before
     }
 
-    /// The log has nothing to deliver at these offsets. Records that a consumer holds stay with it. Returns how
-    /// many offsets are done now that were not before.
+    /// Marks offsets as done because the log has nothing to deliver at them. Records that a consumer holds stay with it. Returns
+    /// how many offsets became done.
     pub fn skip(&mut self, offsets: Range<Offset>) -> i64 {
         self.lines.pass(&offsets);
         let mut skipped = 0;
@@ -265,7 +266,7 @@ impl Queue {
         self.open.next_timer().map(|(until, _)| until)
     }
 
-    /// Ends the locks and waits whose time is over.
+    /// Expires the locks and retry delays that have ended by `now`.
     pub fn tick(&mut self, now: Duration, rules: &Rules) {
         while let Some((_, offsets)) = self.open.next_timer().filter(|(until, _)| *until <= now) {
             for run in self.open.take(&offsets) {
@@ -288,7 +289,7 @@ impl Queue {
         })
     }
 
-    /// The dead-letter topic has acknowledged these records.
+    /// Marks dead records as done, once the dead-letter topic has acknowledged them.
     pub fn dead_lettered(&mut self, offsets: &Range<Offset>) {
         for run in self.open.take(offsets) {
             match run.phase {
@@ -304,12 +305,13 @@ impl Queue {
         self.version
     }
 
-    /// Asks for a write although nothing has changed. It shows whether the stored state is still this queue's.
+    /// Raises the version to force a write although nothing has changed. The write fails if the stored state no longer belongs to
+    /// this queue.
     pub fn touch(&mut self) {
         self.version += 1;
     }
 
-    /// The start, and the progress since the last call. Once they are stored, so is the current version.
+    /// Takes the start offset and the progress since the last call. Once they are stored, so is the current version.
     pub fn take_changes(&mut self) -> (Offset, Vec<StateRange>) {
         let start = self.start();
         let mut changes = std::mem::take(&mut self.changes);
@@ -322,11 +324,13 @@ impl Queue {
         std::mem::take(&mut self.exhausted)
     }
 
-    /// Takes back changes that may not have been stored.
+    /// Puts back changes from [`Queue::take_changes`] whose write may have failed, so that the next write repeats them.
     pub fn keep_changes(&mut self, ranges: &[StateRange]) {
         self.changes.merge(None, ranges);
     }
 
+    /// Handles a failed delivery of `run`: schedules a retry after the backoff, or gives the records up after their last
+    /// delivery.
     fn fail(&mut self, run: Run, now: Duration, rules: &Rules) {
         if run.deliveries >= rules.deliveries_max {
             return self.give_up(run, Cause::Exhausted, rules);
@@ -338,6 +342,7 @@ impl Queue {
         self.open.put(Run { phase, ..run });
     }
 
+    /// Stops delivering `run`. Its records wait for the dead-letter topic if the group has one, and are discarded otherwise.
     fn give_up(&mut self, run: Run, cause: Cause, rules: &Rules) {
         if !rules.has_dead_letters {
             if cause == Cause::Exhausted {
@@ -349,6 +354,7 @@ impl Queue {
         self.open.put(Run { phase: Phase::Dead(cause), ..run });
     }
 
+    /// Notes progress for the next write. Records that are done unblock the next records with their ordering keys.
     fn record(&mut self, offsets: Range<Offset>, progress: Progress) {
         if progress == Progress::Done {
             self.lines.leave(&offsets).into_iter().for_each(|head| self.unblock(head));
@@ -358,8 +364,8 @@ impl Queue {
     }
 }
 
-/// A record that crashes its consumer fails all records of the same answer. So an answer with a last retry has
-/// no other record, and only the culprit is given up.
+/// Whether delivery number `delivery` is a last retry, which must be the only record of its response. A record that crashes its
+/// consumer fails all records of the same response, and only the culprit should be discarded.
 fn goes_alone(delivery: i16, rules: &Rules) -> bool {
     delivery > 1 && delivery >= rules.deliveries_max
 }

@@ -39,13 +39,13 @@ pub fn key_of(name: &str) -> Option<&str> {
 
 /// Where the records of each key are in one partition.
 ///
-/// Invariant: it may name an offset in vain, but it leaves out no record below its end. So it can trade precision
-/// for memory.
+/// Invariant: the index may name an offset that does not have the key, but it misses no record below its end. So it can trade
+/// precision for memory.
 #[derive(Debug, Default)]
 pub struct KeyIndex {
-    /// Any key may be below the first offset. Nothing is known from the end on.
+    /// The offsets that are indexed. Any key may occur before this range, and nothing is known after it.
     covered: Range<Offset>,
-    /// By the hash of the key, in order.
+    /// The offset ranges that may have each key, in order, by the hash of the key.
     spans: HashMap<u64, Vec<Range<Offset>>>,
     count: usize,
 }
@@ -82,7 +82,8 @@ impl KeyIndex {
         Some(spans.get(spans.partition_point(|span| span.end <= from))?.start.max(from))
     }
 
-    /// Keeps at most so many spans. It first joins the old spans of each key, and then forgets the oldest keys.
+    /// Shrinks the index to at most `spans_max` spans. It merges the old spans of each key, and forgets the keys that were
+    /// written longest ago.
     pub fn limit(&mut self, spans_max: usize) {
         if self.count <= spans_max {
             return;

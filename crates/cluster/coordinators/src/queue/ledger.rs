@@ -9,7 +9,7 @@ use std::ops::Range;
 use records::Offset;
 use records::delivery::{Progress, StateRange};
 
-/// A start and ranges.
+/// The progress of a queue: its start offset, below which all records are done, and the progress of ranges after it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Ledger {
     start: Option<Offset>,
@@ -29,7 +29,7 @@ impl Ledger {
         self.ranges.last_key_value().map(|(_, (end, _))| *end).or(self.start).unwrap_or_default()
     }
 
-    /// Counts ranges and their holds.
+    /// The number of ranges plus the number of their holds, because a hold takes about as many bytes as a range.
     pub(super) fn len(&self) -> usize {
         self.ranges.len() + self.holds
     }
@@ -57,16 +57,17 @@ impl Ledger {
         }
     }
 
+    /// Raises the progress of `offsets` to at least `progress`. Splits the ranges that overlap only in part.
     pub(super) fn add(&mut self, offsets: Range<Offset>, progress: Progress) {
         let mut at = offsets.start.max(self.start.unwrap_or_default());
         let end = offsets.end;
-        let known: Vec<_> = std::iter::from_fn(|| self.take_last(at..end)).collect();
-        for (old, before) in known.into_iter().rev() {
-            let both = old.start.max(at)..old.end.min(end);
+        let overlapping: Vec<_> = std::iter::from_fn(|| self.take_last(at..end)).collect();
+        for (old, before) in overlapping.into_iter().rev() {
+            let overlap = old.start.max(at)..old.end.min(end);
             self.put(old.start..at, before);
             self.put(at..old.start, progress);
-            at = both.end;
-            self.put(both, before.max(progress));
+            at = overlap.end;
+            self.put(overlap, before.max(progress));
             self.put(end..old.end, before);
         }
         self.put(at..end, progress);
@@ -86,7 +87,7 @@ impl Ledger {
         Some((first..end, progress))
     }
 
-    /// Inserts offsets that no range has.
+    /// Inserts a range that overlaps no other, and merges it with neighbours that have the same progress.
     fn put(&mut self, mut offsets: Range<Offset>, progress: Progress) {
         if offsets.is_empty() {
             return;
@@ -116,8 +117,9 @@ impl Ledger {
 pub fn unfinished(start: Offset, ranges: &[StateRange], offsets: Range<Offset>) -> i64 {
     let from = offsets.start.max(start);
     let end = offsets.end;
-    let done = ranges.iter().filter(|it| it.progress == Progress::Done);
-    let done = done.map(|it| (it.offsets.end.min(end) - it.offsets.start.max(from)).max(0));
+    let done = ranges.iter().filter(|range| range.progress == Progress::Done);
+    let done =
+        done.map(|range| (range.offsets.end.min(end) - range.offsets.start.max(from)).max(0));
     (end - from).max(0) - done.sum::<i64>()
 }
 

@@ -1,7 +1,7 @@
 //! Builds one batch for a dead-letter topic, with the headers of KIP-1191.
 //!
-//! Every dead record gets a letter. The letter only names the record if that is no longer in the log, or if
-//! the topic would refuse a copy as too large.
+//! Every dead record gets a dead letter. It has only the record's topic, partition and offset if the record is no longer in the
+//! log, or if the dead-letter topic would refuse a copy as too large.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use records::{Batch, BatchBuilder, BatchError, Codec, Offset, Record, Timestamp}
 use super::terms::{Cause, DeadRange};
 use crate::delay::stored::HIDDEN;
 
-/// A batch takes no further letter once it has this size.
+/// A batch takes no further dead letter once it has this size.
 const BATCH_BYTES: usize = 512 * 1024;
 
 /// Records of a batch that decompresses to more than this are not copied.
@@ -23,10 +23,10 @@ const UNPACKED_BYTES_MAX: usize = 256 << 20;
 const RECORD_OVERHEAD: usize = 32;
 const HEADER_OVERHEAD: usize = 10;
 
-/// What the names of a letter's own headers begin with.
+/// The prefix of the headers that the broker adds to a dead letter.
 const PREFIX: &[u8] = b"__dlq.errors.";
 
-/// A batch of letters that is being filled.
+/// Builds one batch of dead letters.
 #[derive(Debug)]
 pub struct Letters {
     /// The group, the topic and the partition.
@@ -40,7 +40,8 @@ pub struct Letters {
 }
 
 impl Letters {
-    /// An empty batch for dead records of a group, a topic and a partition. They are in order.
+    /// Starts an empty batch. `origin` is the group, the topic and the partition of the records in `dead`, which are in offset
+    /// order.
     #[must_use]
     pub fn new(
         origin: (Arc<str>, Arc<str>, i32),
@@ -60,25 +61,25 @@ impl Letters {
         }
     }
 
-    /// Adds the source's id to letters without a copy, so that they name no record of a later topic with the same name.
+    /// Adds the source topic's id to dead letters without a copy, so that they cannot refer to a later topic with the same name.
     #[must_use]
     pub fn with_topic_id(self, id: String) -> Letters {
         Letters { topic_id: Some(id), ..self }
     }
 
-    /// The offset of the next record. `None` if the batch is complete.
+    /// The offset of the next record that needs a dead letter. `None` if the batch is complete.
     #[must_use]
     pub fn wanted(&self) -> Option<Offset> {
         self.left.front().map(|range| range.offsets.start)
     }
 
-    /// Adds a letter that names the next record.
+    /// Adds a dead letter that refers to the next record, without a copy of it.
     pub fn add_reference(&mut self) {
         self.add(None);
     }
 
-    /// Adds the next letter, and all others up to the end of a batch. It is the first batch that the log has at
-    /// or after the next record.
+    /// Adds dead letters with copies for the next record, and for all other dead records up to the end of the batch in `bytes`.
+    /// That must be the first batch that the log has at or after the next record.
     pub fn add_copies(&mut self, bytes: &[u8]) -> Result<(), BatchError> {
         let batch = Batch::parse(bytes)?;
         batch.check_crc()?;
@@ -91,32 +92,35 @@ impl Letters {
         while let Some(wanted) = next {
             while records.next_if(|record| offset_of(record) < wanted).is_some() {}
             let record = records.next_if(|record| offset_of(record) == wanted);
-            let id = record.as_ref().filter(|it| !{ it.headers }.any(is_id)).map(|it| {
-                let time = it.timestamp(&batch.header).0;
-                full_id(
-                    &derived_id(&self.origin.1, self.origin.2, wanted.0, time),
-                    [it.key, it.value],
-                    it.headers,
-                )
-            });
+            let id = record.as_ref().filter(|original| !{ original.headers }.any(is_id)).map(
+                |original| {
+                    let time = original.timestamp(&batch.header).0;
+                    full_id(
+                        &derived_id(&self.origin.1, self.origin.2, wanted.0, time),
+                        [original.key, original.value],
+                        original.headers,
+                    )
+                },
+            );
             self.add_named(record.as_ref(), id.as_deref());
             next = self.wanted().filter(|wanted| *wanted < batch.header.next_offset());
         }
         Ok(())
     }
 
-    /// The batch, and the records that have a letter in it.
+    /// Returns the batch, and the records that have a dead letter in it.
     #[must_use]
     pub fn finish(self) -> (BatchBuilder, Vec<DeadRange>) {
         (self.batch, self.written)
     }
 
-    /// Adds the letter for the next record, with a copy if there is one.
+    /// Adds the dead letter for the next record, with a copy of `original` if there is one.
     pub fn add(&mut self, original: Option<&Record<'_>>) {
         self.add_named(original, None);
     }
 
-    /// `id` is the one that the original has from its place.
+    /// Adds the dead letter for the next record, or completes the batch if it has no room. `id` is the message id that `original`
+    /// derives from its topic, partition and offset.
     fn add_named(&mut self, original: Option<&Record<'_>>, id: Option<&str>) {
         let Some(dead) = self.left.front().cloned() else { return };
         let offset = dead.offsets.start;
@@ -128,7 +132,7 @@ impl Letters {
             Cause::Exhausted => "Offset delivery count exceeded the threshold.",
             Cause::Unresolved => "No producer resolved the transaction.",
         };
-        let own = [
+        let dlq_headers = [
             ("__dlq.errors.topic", topic.to_string()),
             ("__dlq.errors.partition", partition.to_string()),
             ("__dlq.errors.offset", offset.to_string()),
@@ -144,15 +148,15 @@ impl Letters {
             .collect();
         let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();
         headers.extend(id.map(|it| (FIRST_ID, Some(it.as_bytes()))));
-        headers.extend(own.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
+        headers.extend(dlq_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
 
         let topic_id = self.topic_id.as_ref().filter(|_| original.is_none());
         headers.extend(topic_id.map(|it| ("__dlq.errors.topic.id", Some(it.as_bytes()))));
         let (key, value) = original.map_or((None, None), |record| (record.key, record.value));
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-        let of_headers =
+        let header_sizes =
             headers.iter().map(|(name, value)| HEADER_OVERHEAD + name.len() + len(*value));
-        let bytes = RECORD_OVERHEAD + len(key) + len(value) + of_headers.sum::<usize>();
+        let bytes = RECORD_OVERHEAD + len(key) + len(value) + header_sizes.sum::<usize>();
         if original.is_some() && HEADER_LEN + bytes > self.bytes_max {
             return self.add(None);
         }

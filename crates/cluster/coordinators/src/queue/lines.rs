@@ -26,17 +26,19 @@ impl Lines {
         self.by_line.insert((*self.by_offset.entry(offset).or_insert(line), offset));
     }
 
+    /// The previous open record with the same ordering key.
     pub(super) fn before(&self, offset: Offset) -> Option<Offset> {
         let line = *self.by_offset.get(&offset)?;
         Some(self.by_line.range((line, Offset::ZERO)..(line, offset)).next_back()?.1)
     }
 
+    /// The next open record with the same ordering key.
     pub(super) fn after(&self, offset: Offset) -> Option<Offset> {
         let line = *self.by_offset.get(&offset)?;
         Some(self.by_line.range((line, offset.next())..=(line, Offset::MAX)).next()?.1)
     }
 
-    /// These records need not be read any more.
+    /// Removes `offsets` from `unread`, because their ordering keys are no longer needed.
     pub(super) fn pass(&mut self, offsets: &Range<Offset>) {
         while let Some(&offset) = self.unread.range(offsets.start..).next()
             && offset < offsets.end
@@ -45,7 +47,7 @@ impl Lines {
         }
     }
 
-    /// Removes records. Returns those that have become the first of their lines.
+    /// Removes the records at `offsets` from their lines. Returns the records that have become the first of their lines.
     pub(super) fn leave(&mut self, offsets: &Range<Offset>) -> Vec<Offset> {
         self.pass(offsets);
         let mut heads = Vec::new();

@@ -12,7 +12,7 @@ use records::Offset;
 
 use super::terms::{Cause, Holder};
 
-/// Where open records are.
+/// The delivery state of open records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     /// Any consumer may acquire them.
@@ -35,7 +35,7 @@ pub(super) struct Run {
     pub(super) phase: Phase,
 }
 
-/// All runs. Each is known by its end, so that a look-up finds the first run at or after an offset.
+/// All runs of open records. They are keyed by their end offsets, so that a look-up finds the first run at or after an offset.
 #[derive(Clone, Debug, Default)]
 pub(super) struct OpenRecords {
     runs: BTreeMap<Offset, Run>,
@@ -75,7 +75,7 @@ impl OpenRecords {
         Some((until, self.runs.get(end)?.offsets.clone()))
     }
 
-    /// Adds records that are not open.
+    /// Inserts a run, none of whose records may be open yet. Merges it with the run before it if their states are equal.
     pub(super) fn put(&mut self, mut run: Run) {
         if run.offsets.is_empty() {
             return;
@@ -117,6 +117,7 @@ impl OpenRecords {
         taken
     }
 
+    /// Removes the run that ends at `end`, also from the counts and the indexes.
     fn remove(&mut self, end: Offset) -> Option<Run> {
         let run = self.runs.remove(&end)?;
         let len = end - run.offsets.start;

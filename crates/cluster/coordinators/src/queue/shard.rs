@@ -42,13 +42,14 @@ pub struct StateEffects {
     pub records: Vec<CoordinatorRecord>,
     /// The answer for each queue. It is released once these records and all earlier ones are committed.
     pub outcomes: Vec<StateOutcome>,
-    /// The last so many records are a checkpoint. Once they are committed, the log before them is not needed.
+    /// If set, this many records at the end of `records` are a checkpoint. Once they are committed, the log before them is not
+    /// needed.
     pub checkpoint: Option<usize>,
-    /// A queue was not created, because the shard is full or its group has its share.
+    /// A queue was not created, because the shard is full or its group has reached its own limit.
     pub has_met_limit: bool,
 }
 
-/// A sweep writes no checkpoint for less.
+/// A sweep writes a checkpoint only after this many bytes have been written since the last one.
 const SWEPT_BYTES_MIN: usize = 16 << 10;
 
 type Key = (Arc<str>, QueueId);
@@ -62,11 +63,12 @@ pub struct StateShard {
     /// The bytes written since the last checkpoint.
     written: usize,
     checkpoint_bytes_min: usize,
-    /// The last checkpoint shares a segment with much that it has replaced. Only another checkpoint frees that segment.
+    /// The last checkpoint shares a log segment with many records that it has replaced. Only another checkpoint frees that
+    /// segment.
     checkpoint_keeps_segment: bool,
     /// Grows with every queue that is created and every record that is replayed.
     sequence: i64,
-    /// The rules that say which groups have one share.
+    /// The source of the ACLs, which say which groups share one limit.
     accounts: Option<Arc<dyn Accounts>>,
     has_met_limit: bool,
 }
@@ -86,13 +88,13 @@ impl StateShard {
         StateShard { checkpoint_bytes_min, ..StateShard::default() }
     }
 
-    /// Gives all groups that one rule allows one share.
+    /// Enables limits per ACL: all groups that one ACL allows share one part of the shard's capacity.
     #[must_use]
     pub fn with_shares(self, accounts: Arc<dyn Accounts>) -> StateShard {
         StateShard { accounts: Some(accounts), ..self }
     }
 
-    /// Applies the next record of the log. A malformed one is left out, so its records are delivered again.
+    /// Applies the next record of the log. A malformed record is ignored, so the messages that it settled are delivered again.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.sequence += 1;
         self.written += key.len() + value.map_or(0, <[u8]>::len);
@@ -194,8 +196,9 @@ impl StateShard {
         self.written = 0;
     }
 
-    /// The queues of a topic, each with its partition and with how many of the offsets that `held` names for that partition
-    /// are not done. A keyed queue counts only the offsets that it has reached, because most others are not its own.
+    /// Lists the queues of a topic as (name, partition, backlog). `held` gives an offset range for each partition, and the
+    /// backlog counts the offsets in it that are not done. A keyed queue counts only the offsets that it has reached, because
+    /// most others have other keys.
     pub fn waiting_in(
         &self,
         topic: [u8; 16],
@@ -211,7 +214,8 @@ impl StateShard {
         })
     }
 
-    /// The leader epoch of `asked` says which log the new start is about.
+    /// Discards a queue's progress and sets its start to that of `asked`, under a new state epoch. Creates the queue if
+    /// necessary. The leader epoch of `asked` says which leader's log the new start refers to.
     fn reset(
         &mut self,
         key: Key,
@@ -242,6 +246,7 @@ impl StateShard {
         Ok(state)
     }
 
+    /// Returns a queue's whole state to the partition's leader, and fences earlier leaders. Creates the queue if necessary.
     fn open(
         &mut self,
         key: &Key,
@@ -257,7 +262,8 @@ impl StateShard {
         Ok(stored.state(asked.id, stored.ledger.ranges()))
     }
 
-    /// As in Kafka, a negative epoch is not checked.
+    /// Merges the progress in `asked` into a stored queue, unless its leader epoch or state epoch is fenced. As in Kafka, a
+    /// negative epoch is not checked.
     fn write(
         &mut self,
         key: &Key,
@@ -322,7 +328,7 @@ impl StateShard {
         let mut blank = Stored { state_epoch, ..Stored::default() };
         blank.ledger.merge(start, &[]);
 
-        // A mark is how a group makes room.
+        // A group deletes old keyed queues through its mark, the queue with the empty key. So a mark gets the higher limit.
         let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
         let bytes_max = if has_key { KEYED_BYTES_MAX } else { SHARD_BYTES_MAX };
         if !self.has_room(&key.0, numbers.len() * blank.bytes(key), bytes_max) {
@@ -338,6 +344,8 @@ impl StateShard {
         Ok(())
     }
 
+    /// Whether the queue `name` may add `more` bytes to the shard. Near `bytes_max`, the groups that one ACL allows get only a
+    /// part of the capacity.
     fn has_room(&self, name: &str, more: usize, bytes_max: usize) -> bool {
         if share::admits((self.bytes, bytes_max), more, || self.bytes) {
             return true;
@@ -350,16 +358,20 @@ impl StateShard {
             return self.bytes + more <= bytes_max;
         };
 
-        // A group that a rule names alone can still have very many keyed queues.
+        // The limit also applies to a group that has an ACL of its own, because it can have very many keyed queues.
         let scope = acls.scope(resource);
         let prefix = scope.unwrap_or(group);
         let first = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
-        let near = self.queues.range(first..).take_while(|it| it.0.0.starts_with(prefix));
-        let own = near.filter(|it| scope.is_some() || keyed::group_of(&it.0.0) == group);
-        share::admits((self.bytes, bytes_max), more, || own.map(|(key, it)| it.bytes(key)).sum())
+        let with_prefix =
+            self.queues.range(first..).take_while(|((queue, _), _)| queue.starts_with(prefix));
+        let in_scope = with_prefix
+            .filter(|((queue, _), _)| scope.is_some() || keyed::group_of(queue) == group);
+        share::admits((self.bytes, bytes_max), more, || {
+            in_scope.map(|(key, it)| it.bytes(key)).sum()
+        })
     }
 
-    /// Deletes the keyed queues of a mark that end below an offset.
+    /// Deletes a group's keyed queues on one partition whose progress ends below `below`. `mark` is its queue with the empty key.
     fn delete_keyed(&mut self, mark: &Key, below: Offset, out: &mut Vec<CoordinatorRecord>) {
         let of_group = self.queues.range(mark..).take_while(|(key, _)| key.0.starts_with(&*mark.0));
         let gone = of_group.filter(|(key, it)| key.1 == mark.1 && it.ledger.end() < below);
@@ -396,7 +408,8 @@ impl Stored {
         self.ledger.merge(change.start, &change.ranges);
     }
 
-    /// Also refuses ranges that are out of order, because each of them could touch every stored range.
+    /// Whether the queue has at most `most` ranges and holds after `change`. Also refuses ranges that are out of order, because
+    /// each of them could touch every stored range.
     fn has_room_for(&self, change: &QueueState, most: usize) -> bool {
         let ranges = &change.ranges;
         let holds = ranges.iter().filter(|it| matches!(it.progress, Progress::Failed(_, Some(_))));
@@ -431,7 +444,7 @@ impl Stored {
         self.records(key, Kind::Snapshot, written, &self.ledger.ranges())
     }
 
-    /// One record of a kind, and then updates for the ranges that do not fit into it.
+    /// Encodes `ranges` as one record of kind `first`, followed by updates for the ranges that do not fit into it.
     fn records(
         &self,
         key: &Key,

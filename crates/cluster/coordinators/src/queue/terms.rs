@@ -1,4 +1,4 @@
-//! What goes into a [`Queue`](super::Queue), and what comes out.
+//! The inputs and outputs of a [`Queue`](super::Queue).
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,17 +15,18 @@ pub type Holder = Arc<str>;
 pub struct Rules {
     /// How long a consumer holds a record.
     pub lock: Duration,
-    /// A record is given up after so many deliveries.
+    /// A record is discarded or dead-lettered after this many deliveries.
     pub deliveries_max: i16,
-    /// How many records all consumers hold together.
+    /// The most records that all consumers may hold together.
     pub held_max: i64,
-    /// The wait before the second delivery. It doubles with each further one,
+    /// The wait before the second delivery. It doubles with each further one, up to `backoff_max`.
     pub backoff: Duration,
-    /// up to this.
+    /// The longest wait between two deliveries.
     pub backoff_max: Duration,
-    /// Records that are given up go to a dead-letter topic.
+    /// Records that are rejected or out of deliveries go to a dead-letter topic.
     pub has_dead_letters: bool,
-    /// The wall clock's time when the queue's clock was zero. Other leaders know only the former.
+    /// The wall-clock time at which the queue's monotonic clock was zero. Deadlines are stored in wall-clock time, which other
+    /// leaders know too.
     pub origin: Timestamp,
 }
 
@@ -47,7 +48,7 @@ impl Rules {
     }
 }
 
-/// How many more records one answer takes, from all of its queues together.
+/// How many more records one fetch response may take, from all of its queues together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Allowance {
     pub(super) left: i64,
@@ -56,7 +57,7 @@ pub struct Allowance {
 }
 
 impl Allowance {
-    /// Unless the limit is strict, the answer also takes the rest of its last batch.
+    /// Allows `records` records. Unless the limit is strict, the response also takes the rest of its last batch.
     #[must_use]
     pub fn new(records: i64, is_strict: bool) -> Allowance {
         Allowance { left: records, is_strict, is_untouched: true }
@@ -99,7 +100,7 @@ pub type Settlement = (Range<Offset>, Verdict);
 #[error("the consumer does not hold the record at offset {0}; its lock may have expired")]
 pub struct NotHeld(pub Offset);
 
-/// Why records were given up.
+/// Why records are dead-lettered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// A consumer rejected them.
@@ -117,7 +118,7 @@ pub struct DeadRange {
     pub offsets: Range<Offset>,
     /// How often they were delivered.
     pub deliveries: i16,
-    /// Why they were given up.
+    /// Why they are dead-lettered.
     pub cause: Cause,
 }
 
@@ -132,7 +133,7 @@ pub struct Tally {
     pub waiting: i64,
 }
 
-/// Where a record is that is not done.
+/// The delivery state of a record that is not done.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Standing {
     /// It waits for a consumer.
@@ -147,7 +148,7 @@ pub enum Standing {
     Dead,
 }
 
-/// Some offsets of a queue, for an operator.
+/// The state of a part of a queue, for an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Excerpt {
     /// No record from this offset on was delivered.
@@ -157,7 +158,7 @@ pub struct Excerpt {
 }
 
 impl Excerpt {
-    /// Where a record is, and how often it was delivered. `None` if it is done.
+    /// A record's delivery state, and how often it was delivered. `None` if it is done.
     #[must_use]
     pub fn standing(&self, offset: Offset) -> Option<(Standing, i16)> {
         let run = self.open.get(self.open.partition_point(|it| it.0.end <= offset));
@@ -174,7 +175,7 @@ impl Excerpt {
     }
 }
 
-/// The terms on which one answer takes records.
+/// The token and the deadline under which one response locks its records.
 #[derive(Clone, Debug)]
 pub struct Lease {
     pub(super) token: i64,
@@ -184,8 +185,8 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// The token names the answer. It is positive, and no other answer may use it. A sequential consumer processes
-    /// an answer in order, so it may get several records of a line.
+    /// `token` identifies the response. It is positive, and no other response may use it. A sequential consumer processes a
+    /// response in order, so it may get several records with the same ordering key.
     #[must_use]
     pub fn new(token: i64, until: Duration, is_sequential: bool) -> Lease {
         Lease { token, holder: Lease::holder_of(token), until, is_sequential }

@@ -41,7 +41,7 @@ pub struct MemberMetadata {
     pub session_timeout_ms: i32,
     /// Its metadata for the leader, under the chosen protocol.
     pub subscription: Arc<[u8]>,
-    /// Its share of the assignment.
+    /// Its part of the assignment.
     pub assignment: Arc<[u8]>,
 }
 

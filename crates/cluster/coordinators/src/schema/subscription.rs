@@ -48,7 +48,7 @@ pub(crate) fn decode_assignment(bytes: &[u8]) -> Result<(NamedPartitions, bool),
     Ok((partitions(reader)?, !user_data(reader)?.is_empty()))
 }
 
-/// Version 0, which every client reads.
+/// Encodes a `ConsumerProtocolSubscription` in version 0, which every client reads.
 pub(crate) fn encode_subscription(topics: &[Arc<str>]) -> Vec<u8> {
     let mut out = vec![0, 0];
     put_len(&mut out, topics.len());
@@ -57,7 +57,7 @@ pub(crate) fn encode_subscription(topics: &[Arc<str>]) -> Vec<u8> {
     out
 }
 
-/// Version 0. Later versions have the same fields.
+/// Encodes a `ConsumerProtocolAssignment` in version 0. Later versions have the same fields.
 pub(crate) fn encode_assignment(topics: &NamedPartitions) -> Vec<u8> {
     let mut out = vec![0, 0];
     put_len(&mut out, topics.len());

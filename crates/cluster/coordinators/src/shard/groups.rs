@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
+    /// Handles JoinGroup: passes it to the classic or managed group, or creates a classic group for a first member.
     pub(super) fn join(
         &mut self,
         now: Duration,
@@ -167,7 +168,7 @@ impl GroupShard {
     }
 
     pub(super) fn list(&self, filter: &ListFilter) -> Vec<ListedGroup> {
-        let wanted = |words: &[String], word: &str| {
+        let matches_filter = |words: &[String], word: &str| {
             words.is_empty() || words.iter().any(|w| w.eq_ignore_ascii_case(word))
         };
         self.groups
@@ -177,12 +178,13 @@ impl GroupShard {
                 false => group.list(),
             })
             .filter(|group| {
-                wanted(&filter.states, group.state.as_str())
-                    && wanted(&filter.types, group.group_type)
+                matches_filter(&filter.states, group.state.as_str())
+                    && matches_filter(&filter.types, group.group_type)
             })
             .collect()
     }
 
+    /// Deletes a group with all its offsets. Fails if the group has members.
     pub(super) fn delete(
         &mut self,
         group_id: &str,
@@ -203,7 +205,8 @@ impl GroupShard {
     /// Removes a group that has neither members nor offsets.
     pub(super) fn delete_empty(&mut self, group_id: &str, effects: &mut Effects) {
         if let Some(mut group) = self.groups.remove(group_id) {
-            // Without the classic record, the next replay would take these for a group.
+            // Write the pending tombstones first. Once the classic record is deleted, a replay would take the records that they
+            // delete for a managed group.
             effects.records.append(&mut self.leftovers);
             if let Some(mut member_list) = group.member_list.take() {
                 member_list.sweep(group_id, Duration::MAX, &mut effects.records);

@@ -18,7 +18,7 @@ use records::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The group that a request is for.
+/// The group that a request is for, and whether the request may create it.
 struct Wanted<'a> {
     id: &'a str,
     kind: Kind,
@@ -26,6 +26,7 @@ struct Wanted<'a> {
 }
 
 impl GroupShard {
+    /// Validates a heartbeat and passes it to its managed group. A heartbeat that joins may create or convert the group.
     pub(super) fn managed_heartbeat(
         &mut self,
         time: (Duration, Timestamp),
@@ -88,6 +89,8 @@ impl GroupShard {
         Ok(description)
     }
 
+    /// Runs `change` on a managed group. If `creates` is set, it first creates the group or converts a classic one. A new group
+    /// is kept only if `change` wrote records.
     fn change_managed<T>(
         &mut self,
         (now, wall): (Duration, Timestamp),

@@ -24,7 +24,8 @@ use crate::timers::TimerKey;
 const PROTOCOL: &str = "rocketmq";
 
 impl GroupShard {
-    /// Why a Kafka client may not use a group whose member list has members.
+    /// The error for a Kafka client's join or commit while the group's member list has members. `None` if the request may
+    /// proceed.
     pub(super) fn refusal_by_member_list(&self, request: &GroupRequest) -> Option<GroupError> {
         let error = match request {
             GroupRequest::Join(_) | GroupRequest::ManagedHeartbeat(_) => {
@@ -36,6 +37,8 @@ impl GroupShard {
         self.groups.get(request.group_id()?)?.attended().map(|_| error)
     }
 
+    /// Handles a call to a group's member list. A member that attends resets what Kafka consumers have left of the group, except
+    /// for the offsets.
     pub(super) fn call_member_list(
         &mut self,
         now: Duration,
@@ -57,7 +60,7 @@ impl GroupShard {
         self.admit(id, &call, now, wall)?;
         let Some(group) = self.groups.get_mut(id) else { return Ok(Answer::default()) };
         if matches!(&call, Call::Attend(it) if !it.is_guest) && group.protocol_type.is_some() {
-            // Otherwise its offsets would expire by the time at which the last Kafka consumer has left.
+            // Reset the classic state. Otherwise the offsets would expire counting from when the last Kafka consumer left.
             effects.records.append(&mut self.leftovers);
             effects.records.push(group.to_tombstone());
             group.reset(&mut self.timers, wall);
@@ -68,7 +71,8 @@ impl GroupShard {
         outcome
     }
 
-    /// Fails if the call would mix members of two kinds. Any group shows guests. Creates the group where the call needs one.
+    /// Checks that a call may add a member or a lock, and creates the group if it needs one. Fails if the group is a share group
+    /// or has Kafka members. Guests may attend any group that exists.
     fn admit(
         &mut self,
         id: &str,
@@ -111,7 +115,7 @@ impl GroupShard {
         }
     }
 
-    /// Drops a member list that has nothing, and keeps the timer of any other running.
+    /// Drops the group's member list if it is empty. Otherwise makes sure that its sweep timer is running.
     fn tend_member_list(&mut self, id: &str, now: Duration) {
         let Some(group) = self.groups.get_mut(id) else { return };
         if let Some(mut unused) = group.member_list.take_if(|it| it.is_unused()) {
@@ -125,6 +129,7 @@ impl GroupShard {
     }
 }
 
+/// Applies a call to a member list, and builds the answer. The caller handles commits.
 fn perform(
     member_list: &mut GroupMembers,
     group: &str,
@@ -140,8 +145,8 @@ fn perform(
         Call::Attend(attendance) => member_list.attend(group, now, attendance, records)?,
         Call::Leave(id, connection) => member_list.leave(group, &id, connection, records),
         Call::Members | Call::Guests => {
-            let own = member_list.of_kind(call == Call::Guests);
-            answer.members = own.map(|it| it.0.clone()).collect();
+            let selected = member_list.of_kind(call == Call::Guests);
+            answer.members = selected.map(|(member, _)| member.clone()).collect();
         }
         Call::Filters => answer.filters = member_list.filters(),
         Call::Lock(client, queues) => {
@@ -181,7 +186,7 @@ fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
     }
 }
 
-/// A member list as a group of Kafka consumers.
+/// Describes a member list as if it were a group of Kafka consumers.
 pub(super) fn describe(group_id: String, member_list: &GroupMembers) -> GroupDescription {
     let members = member_list.present().map(|(member, queues)| DescribedMember {
         member_id: member.id.clone(),
@@ -203,7 +208,7 @@ pub(super) fn describe(group_id: String, member_list: &GroupMembers) -> GroupDes
 }
 
 impl GroupShard {
-    /// The guests of a share group as its members. They have the epoch 0, and leave the group's state as it is.
+    /// Describes the guests of a share group as its members. They have the epoch 0, and do not affect the group's state.
     pub(super) fn guests<'a>(
         &'a self,
         member_list: &'a GroupMembers,

@@ -27,6 +27,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
+    /// Commits offsets, and returns an outcome for each partition. Refuses the whole request if the sender may not commit or if a
+    /// limit is exceeded. Creates the group for a consumer that does not join.
     pub(super) fn commit(
         &mut self,
         now: Duration,
@@ -49,16 +51,17 @@ impl GroupShard {
         let mut added = 0;
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for p in &topic.partitions {
-                let partition = p.partition;
-                if is_too_long(&p.metadata, self.config.metadata_bytes_max) {
+            for requested in &topic.partitions {
+                let partition = requested.partition;
+                if is_too_long(&requested.metadata, self.config.metadata_bytes_max) {
                     let error = Some(GroupError::OffsetMetadataTooLarge);
                     partitions.push(PartitionResult { partition, error });
                     continue;
                 }
 
-                let mut offset = committed(p, topic.topic_id, wall, expire_timestamp);
-                // A consumer that repeats its commit has read nothing since, and may have missed a recovery.
+                let mut offset = committed(requested, topic.topic_id, wall, expire_timestamp);
+                // A consumer that repeats its commit has read nothing since, and may have missed a recovery. So the offset keeps
+                // the epoch of its first commit.
                 let before = existing.and_then(|it| it.offsets.get(&topic.topic, partition));
                 offset.committed_in = before
                     .filter(|it| (it.offset, it.topic_id) == (offset.offset, offset.topic_id))
@@ -148,7 +151,7 @@ impl GroupShard {
         effects
     }
 
-    /// A producer's transaction has ended: its marker is in this shard's partition.
+    /// Applies a transaction marker in this shard's partition: the producer's pending offsets take effect or are dropped.
     pub fn end_transaction(&mut self, producer: ProducerId, is_committed: bool) {
         for ((group_id, topic, partition), offset) in self.unsettled.settle(producer, is_committed)
         {
@@ -158,6 +161,8 @@ impl GroupShard {
         }
     }
 
+    /// Checks that the sender may commit for the group. For a group that does not exist, only a commit without a generation is
+    /// accepted.
     fn accept_commit(
         &mut self,
         now: Duration,
@@ -183,6 +188,7 @@ impl GroupShard {
         }
     }
 
+    /// Returns a group's committed offsets. With `require_stable`, flags those that an open transaction may change.
     pub(super) fn fetch(&self, request: FetchOffsets) -> Result<Vec<FetchedTopic>, GroupError> {
         if let Some((member_id, epoch)) = &request.member
             && let Some(Group { managed: Some(managed), .. }) = self.groups.get(&*request.group_id)
@@ -191,17 +197,18 @@ impl GroupShard {
         }
 
         let group_id = request.group_id.clone();
-        let is_open = request.require_stable && self.unsettled.has_group(&group_id);
+        let may_be_unstable = request.require_stable && self.unsettled.has_group(&group_id);
         let mut topics = self.fetch_settled(request);
-        for topic in topics.iter_mut().filter(|_| is_open) {
-            for found in &mut topic.partitions {
-                found.is_unstable =
-                    self.unsettled.contains(&group_id, &topic.topic, found.partition);
+        for topic in topics.iter_mut().filter(|_| may_be_unstable) {
+            for fetched in &mut topic.partitions {
+                fetched.is_unstable =
+                    self.unsettled.contains(&group_id, &topic.topic, fetched.partition);
             }
         }
         Ok(topics)
     }
 
+    /// Returns the requested offsets, ignoring open transactions. A group that does not exist has none.
     fn fetch_settled(&self, request: FetchOffsets) -> Vec<FetchedTopic> {
         let group = self.groups.get(request.group_id.as_str());
         match (group, request.topics) {
@@ -377,6 +384,7 @@ impl Base {
     }
 }
 
+/// Builds the offset to store for one partition of a commit.
 fn committed(
     partition: &CommitPartition,
     topic_id: Option<[u8; 16]>,

@@ -35,6 +35,7 @@ impl GroupShard {
         self.replayed
     }
 
+    /// Decodes and applies one record of the log. Returns false if its type is not one that this coordinator uses.
     fn apply(
         &mut self,
         key: &[u8],
@@ -104,6 +105,7 @@ impl GroupShard {
         self.drop_if_unused(id);
     }
 
+    /// Removes a group during a replay if tombstones have left it without any record or offset.
     fn drop_if_unused(&mut self, id: &str) {
         let Some(group) = self.groups.get(id) else { return };
         let has_records =

@@ -1,4 +1,4 @@
-//! The limits on groups and offsets. A group has no owner, so all groups that one rule allows have one share.
+//! The limits on groups and offsets. A group has no owner, so all groups that one ACL allows share one limit.
 
 use access::share::{admits, in_scope};
 

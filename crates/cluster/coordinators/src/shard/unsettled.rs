@@ -11,7 +11,7 @@ use records::ProducerId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A partition and the group that reads it.
+/// A group, a topic and a partition.
 pub(super) type Place = (Arc<str>, Arc<str>, i32);
 
 /// The commits for each partition, in their order.
@@ -34,12 +34,17 @@ struct Entry {
 
 impl Unsettled {
     /// Adds an offset. It replaces what the same transaction has committed for the partition.
-    pub(super) fn add(&mut self, producer: ProducerId, place: Place, offset: CommittedOffset) {
-        let (group, topic, partition) = place.clone();
+    pub(super) fn add(
+        &mut self,
+        producer: ProducerId,
+        group_partition: Place,
+        offset: CommittedOffset,
+    ) {
+        let (group, topic, partition) = group_partition.clone();
         let entries = self.groups.entry(group).or_default().entry((topic, partition)).or_default();
         entries.retain(|entry| entry.producer != producer);
         entries.push(Entry { producer, offset: Some(offset) });
-        self.producers.entry(producer).or_default().insert(place);
+        self.producers.entry(producer).or_default().insert(group_partition);
     }
 
     /// Whether a transaction that concerns the group is open.
@@ -49,19 +54,21 @@ impl Unsettled {
 
     /// Whether an open transaction may give the group an offset.
     pub(super) fn has_offsets(&self, group: &str) -> bool {
-        let places = self.groups.get(group).into_iter().flat_map(BTreeMap::values);
-        places.flatten().any(|entry| entry.offset.is_some())
+        let commits = self.groups.get(group).into_iter().flat_map(BTreeMap::values);
+        commits.flatten().any(|entry| entry.offset.is_some())
     }
 
     /// Whether an open transaction may change the offset of a partition.
     pub(super) fn contains(&self, group: &str, topic: &str, partition: i32) -> bool {
-        self.groups.get(group).is_some_and(|places| places.contains_key(&(topic.into(), partition)))
+        self.groups
+            .get(group)
+            .is_some_and(|commits| commits.contains_key(&(topic.into(), partition)))
     }
 
     /// Makes all earlier commits for a partition void, because its offset was set or removed since.
     pub(super) fn outdate(&mut self, group: &str, topic: &str, partition: i32) {
-        let Some(places) = self.groups.get_mut(group) else { return };
-        let entries = places.get_mut(&(topic.into(), partition));
+        let Some(commits) = self.groups.get_mut(group) else { return };
+        let entries = commits.get_mut(&(topic.into(), partition));
         entries.into_iter().flatten().for_each(|entry| entry.offset = None);
     }
 
@@ -72,8 +79,8 @@ impl Unsettled {
         records: &mut Vec<CoordinatorRecord>,
         selects: impl Fn(&str, &CommittedOffset) -> bool,
     ) {
-        let Some(places) = self.groups.get_mut(group) else { return };
-        for ((topic, partition), entries) in places {
+        let Some(commits) = self.groups.get_mut(group) else { return };
+        for ((topic, partition), entries) in commits {
             let mut is_selected = false;
             for entry in entries {
                 if entry.offset.take_if(|offset| selects(topic, offset)).is_some() {
@@ -93,25 +100,25 @@ impl Unsettled {
         is_committed: bool,
     ) -> Vec<(Place, CommittedOffset)> {
         let mut settled = Vec::new();
-        for place in self.producers.remove(&producer).unwrap_or_default() {
-            let (group, topic, partition) = &place;
-            let Some(places) = self.groups.get_mut(group) else { continue };
+        for group_partition in self.producers.remove(&producer).unwrap_or_default() {
+            let (group, topic, partition) = &group_partition;
+            let Some(commits) = self.groups.get_mut(group) else { continue };
             let key = (Arc::clone(topic), *partition);
-            let Some(entries) = places.get_mut(&key) else { continue };
+            let Some(entries) = commits.get_mut(&key) else { continue };
             if let Some(at) = entries.iter().position(|entry| entry.producer == producer) {
                 let entry = entries.remove(at);
                 if let Some(offset) = entry.offset.filter(|_| is_committed) {
                     // Earlier commits of transactions that end later do not count any more.
                     entries.iter_mut().take(at).for_each(|earlier| earlier.offset = None);
-                    settled.push((place.clone(), offset));
+                    settled.push((group_partition.clone(), offset));
                 }
             }
 
             if entries.is_empty() {
-                places.remove(&key);
+                commits.remove(&key);
             }
-            if places.is_empty() {
-                self.groups.remove(&place.0);
+            if commits.is_empty() {
+                self.groups.remove(&group_partition.0);
             }
         }
         settled

@@ -55,7 +55,8 @@ pub struct Ending {
     pub committed: bool,
     /// The transaction version: 2 if the epoch of the markers is above that of the transaction.
     pub version: i8,
-    /// A recovery may have lost that the markers were written, so they could commit a later transaction.
+    /// A recovery may have lost the record that the markers were written. Writing them again could then commit a later
+    /// transaction.
     pub may_be_over: bool,
     /// See [`EndRequest::starts`](super::EndRequest::starts).
     pub starts: Starts,

@@ -34,6 +34,7 @@ impl TransactionShard {
         })
     }
 
+    /// Lists the transactional ids that match all filters of the request, and the state names in it that do not exist.
     pub(super) fn list(&self, wall: Timestamp, request: ListRequest) -> TransactionList {
         let mut states = Vec::new();
         let mut unknown_states = Vec::new();
@@ -69,7 +70,7 @@ impl TransactionShard {
     }
 }
 
-/// The producer that partitions know.
+/// The producer id and epoch that the partitions know: those of the markers while a transaction is ending.
 fn current(entry: &Entry) -> Producer {
     match entry.state.phase {
         Phase::Ending { marker, .. } => marker,

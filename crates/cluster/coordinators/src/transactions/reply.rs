@@ -8,13 +8,13 @@ use std::sync::Arc;
 /// The reply to the [`TransactionRequest`](super::TransactionRequest) of the same name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionReply {
-    /// To an init: who the client is from now on.
+    /// To an init: the client's producer id and epoch from now on.
     Init(Result<Producer, TransactionError>),
     /// To a request to add or verify partitions: those that are not in the transaction. The client has to
     /// abort it (`TRANSACTION_ABORTABLE`). Empty if they were added.
     AddPartitions(Result<Vec<TopicPartition>, TransactionError>),
-    /// To an end: who the client is from now on. Requests before version 5 have no field for it, and do not
-    /// change it.
+    /// To an end: the client's producer id and epoch from now on. Requests before version 5 have no field for them, and do not
+    /// change them.
     End(Result<Producer, TransactionError>),
     /// To a report.
     MarkersWritten,

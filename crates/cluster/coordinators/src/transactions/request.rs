@@ -8,7 +8,8 @@ use records::ProducerId;
 use std::fmt;
 use std::sync::Arc;
 
-/// The transactional ids of gateways begin with this. They expire early, and count against no limit or share.
+/// The prefix of the transactional ids of gateways. They expire early, and count against neither the shard's limit nor a per-user
+/// limit.
 pub const GATEWAY_PREFIX: &str = "__walser-gateway-";
 
 /// Whether only gateways may use a transactional id.
@@ -44,7 +45,7 @@ pub struct InitRequest {
     pub transactional_id: String,
     /// The coordinator aborts a transaction after this time.
     pub timeout_ms: i32,
-    /// From version 3, who the client is so far: it wants to go on after an error (KIP-360).
+    /// From version 3, the client's producer id and epoch so far, if it wants to continue after an error (KIP-360).
     pub known: Option<Producer>,
     /// An unused producer id, after [`TransactionReply::NeedsProducerId`].
     pub fresh: Option<ProducerId>,
@@ -65,7 +66,8 @@ pub struct AddPartitionsRequest {
     /// Adds nothing and answers which partitions are in the transaction. Leaders ask for clients that add
     /// partitions themselves.
     pub verify_only: bool,
-    /// The partitions that have had an unclean election, each with a checksum of its last. The driver fills this in.
+    /// The partitions that have had an unclean election, each with a checksum of its last such election. The driver fills this
+    /// in.
     pub losses: Vec<(TopicPartition, u32)>,
 }
 
@@ -80,7 +82,8 @@ pub struct EndRequest {
     pub commit: bool,
     /// The client's transaction version: 2 from version 5 of the request, else 0.
     pub version: i8,
-    /// For a commit before version 2, what the leaders of its partitions have open. The driver fills this in.
+    /// For a commit before version 2: where the open transaction starts in each partition, as the leaders report it. The driver
+    /// fills this in.
     pub starts: Starts,
     /// The transaction that the driver has checked, by `TransactionShard::mark_of`. The check takes time, in which the client
     /// can repeat its commit and begin another transaction.

@@ -25,9 +25,9 @@ impl From<TransactionError> for Refused {
 /// What an accepted request leads to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
-    /// The state stays. The client gets its producer.
+    /// The state does not change. The client gets the current producer id and epoch.
     Keep,
-    /// The new state. The client gets its producer.
+    /// The new state. The client gets the producer id and epoch in it.
     Change(State),
     /// The new state. The client has to try again.
     Retry(State),
@@ -53,7 +53,8 @@ pub(super) fn create(
 }
 
 impl State {
-    /// A client starts to use the transactional id (`known` is `None`), or goes on after an error.
+    /// Handles InitProducerId: a new client takes over the transactional id (`known` is `None`), or its client continues after an
+    /// error. An open transaction is aborted first, and the client has to retry.
     pub(super) fn init(
         &self,
         known: Option<Producer>,
@@ -118,7 +119,7 @@ impl State {
         Ok(partitions)
     }
 
-    /// The producer ends its transaction.
+    /// Handles EndTxn: commits or aborts the sender's transaction. From transaction version 2, this also raises the epoch.
     pub(super) fn end(
         &self,
         sender: Producer,
@@ -127,14 +128,14 @@ impl State {
         fresh: Option<ProducerId>,
         wall: Timestamp,
     ) -> Result<Decision, Refused> {
-        let raises = version >= 2;
-        if raises && Some(sender) == self.previous {
+        let raises_epoch = version >= 2;
+        if raises_epoch && Some(sender) == self.previous {
             return self.end_again(commit, fresh, wall);
         }
 
         self.check_sender(sender)?;
         match &self.phase {
-            Phase::Ongoing { .. } if raises => {
+            Phase::Ongoing { .. } if raises_epoch => {
                 let producer = self.successor(fresh)?;
                 let state = self.ending(commit, sender.raised(), version, wall);
                 Ok(Decision::Change(Self { producer, previous: Some(sender), ..state }))
@@ -143,9 +144,11 @@ impl State {
                 Ok(Decision::Change(self.ending(commit, sender, version, wall)))
             }
             // The client has begun its next transaction, and no partition of it was added yet.
-            Phase::Ending { .. } if raises => Err(TransactionError::ConcurrentTransactions.into()),
+            Phase::Ending { .. } if raises_epoch => {
+                Err(TransactionError::ConcurrentTransactions.into())
+            }
             // Records may be under way that would begin the transaction. The new epoch fences them.
-            Phase::Empty | Phase::Ended { .. } if raises && !commit => {
+            Phase::Empty | Phase::Ended { .. } if raises_epoch && !commit => {
                 let producer = self.successor(fresh)?;
                 let state = self.with(Phase::Ended { committed: false }, wall);
                 let previous = Some(sender);
@@ -153,7 +156,7 @@ impl State {
             }
             // The client did not get the answer.
             Phase::Ending { committed, .. } | Phase::Ended { committed }
-                if !raises && *committed == commit =>
+                if !raises_epoch && *committed == commit =>
             {
                 Ok(Decision::Keep)
             }
@@ -199,13 +202,14 @@ impl State {
         Self { producer: marker, previous: owner, ..state }
     }
 
-    /// The state after later ones were given up. Their epochs are unknown, so this takes the largest: no client goes on, and
-    /// the next one gets a new producer id. An open transaction may lack partitions, and is aborted.
+    /// Returns the state to continue with after a recovery has lost later states. Their epochs are unknown, so this takes the
+    /// largest epoch: every client is fenced, and the next one gets a new producer id. An open transaction may lack partitions,
+    /// and is aborted.
     pub(super) fn fenced(&self, wall: Timestamp) -> Self {
         let producer = Producer { epoch: ProducerEpoch(i16::MAX), ..self.producer };
         let state = match self.phase {
             Phase::Ongoing { .. } => self.ending(false, producer, 1, wall),
-            // An outcome stays.
+            // A transaction that already has an outcome keeps it.
             Phase::Ending { .. } => self.clone(),
             _ => self.with(self.phase.clone(), wall),
         };
@@ -216,13 +220,13 @@ impl State {
     pub(super) fn with_starts(&self, mut known: Starts) -> Self {
         let mut state = self.clone();
         if let Phase::Ending { committed: true, partitions, starts, .. } = &mut state.phase {
-            known.retain(|place, _| partitions.contains(place));
+            known.retain(|partition, _| partitions.contains(partition));
             *starts = known;
         }
         state
     }
 
-    /// Every partition has its marker.
+    /// Returns the state once every partition has its marker.
     pub(super) fn complete(&self, wall: Timestamp) -> Self {
         let committed = matches!(self.phase, Phase::Ending { committed: true, .. });
         self.with(Phase::Ended { committed }, wall)
@@ -263,19 +267,20 @@ impl State {
         }
     }
 
-    /// The producer for a client that should have it already. After a timeout it may be exhausted.
+    /// The current producer id and epoch, for a client that repeats a request. If a timeout has exhausted the epochs, it is the
+    /// `fresh` id.
     fn held(&self, fresh: Option<ProducerId>) -> Result<Producer, Refused> {
         if self.producer.is_exhausted() { first(fresh) } else { Ok(self.producer) }
     }
 
-    /// The next producer that a client may get.
+    /// The producer id with its next epoch, or the `fresh` id if the epochs are exhausted.
     fn successor(&self, fresh: Option<ProducerId>) -> Result<Producer, Refused> {
         let raised = self.producer.raised();
         if raised.is_exhausted() { first(fresh) } else { Ok(raised) }
     }
 }
 
-/// The first producer of an unused id.
+/// The unused producer id `fresh` with epoch 0. Asks the driver for an id if there is none.
 fn first(fresh: Option<ProducerId>) -> Result<Producer, Refused> {
     let id = fresh.ok_or(Refused::NeedsProducerId)?;
     Ok(Producer { id, epoch: ProducerEpoch(0) })

@@ -102,6 +102,7 @@ pub fn encode(state: &State) -> Vec<u8> {
     out
 }
 
+/// Encodes the field [`STARTS`]: where the ending transaction starts in each partition. `None` if no start is known.
 fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
     let Phase::Ending { partitions, starts, .. } = phase else { return None };
     let mut out = Vec::new();
@@ -114,8 +115,8 @@ fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
 
 /// The number of a state in records.
 fn status(state: TransactionState) -> u8 {
-    let place = TransactionState::ALL.iter().position(|s| *s == state);
-    place.and_then(|place| u8::try_from(place).ok()).unwrap_or_default()
+    let index = TransactionState::ALL.iter().position(|s| *s == state);
+    index.and_then(|index| u8::try_from(index).ok()).unwrap_or_default()
 }
 
 /// Appends partitions, grouped by topic.
@@ -216,6 +217,8 @@ fn producer(id: i64, epoch: i16) -> Result<Producer, Malformed> {
     Ok(Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })
 }
 
+/// Builds the phase of a decoded record. `marker` is the record's producer, and `starts` has an entry for each partition, in
+/// order.
 fn phase(
     status: TransactionState,
     marker: Producer,
@@ -234,8 +237,10 @@ fn phase(
             Phase::Ended { committed }
         }
         TransactionState::PrepareCommit | TransactionState::PrepareAbort => {
-            let known = partitions.iter().zip(starts);
-            let starts: Starts = known.filter_map(|(at, it)| Some((at.clone(), (*it)?))).collect();
+            let pairs = partitions.iter().zip(starts);
+            let starts: Starts = pairs
+                .filter_map(|(partition, start)| Some((partition.clone(), (*start)?)))
+                .collect();
             Phase::Ending { committed, marker, partitions, starts }
         }
         TransactionState::CompleteCommit | TransactionState::CompleteAbort => {
@@ -244,7 +249,7 @@ fn phase(
     }
 }
 
-/// The client's producer, while the record has that of the markers.
+/// The client's producer id and epoch in a record whose main fields have those of the markers.
 fn next(marker: Producer, tagged: &Tagged) -> Result<Producer, Malformed> {
     match (tagged.next_id, tagged.next_epoch) {
         (Some(id), epoch) => producer(id, epoch.unwrap_or(0)),
@@ -253,6 +258,7 @@ fn next(marker: Producer, tagged: &Tagged) -> Result<Producer, Malformed> {
     }
 }
 
+/// Decodes [`State::previous`]. Kafka stores no previous epoch, so for its records the epoch is derived from the current one.
 fn previous(producer: Producer, phase: &Phase, tagged: &Tagged) -> Option<Producer> {
     let id = ProducerId(tagged.previous_id?);
     let epoch = match tagged.previous_epoch {
@@ -295,7 +301,8 @@ fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, Malforme
     }
 }
 
-/// Kafka's default for absent fields is -1, which some writers spell out.
+/// Decodes one tagged field into `tagged`, and skips unknown ones. -1 means absent, as some writers spell out that default of
+/// Kafka's.
 fn read_tagged(tagged: &mut Tagged, tag: u32, bytes: &[u8]) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
     match tag {

@@ -73,7 +73,7 @@ impl Entry {
         Self { state, timer: Timer::default(), ending: 0, unmarked: BTreeSet::new() }
     }
 
-    /// The order to write the markers of a transaction that has an outcome.
+    /// If the transaction has an outcome, gives its ending the next number and returns it, for the driver to write the markers.
     fn begin_ending(&mut self, id: &Arc<str>, endings: &mut u64) -> Option<Ending> {
         let Phase::Ending { committed, marker, partitions, starts } = &self.state.phase else {
             return None;
@@ -170,6 +170,7 @@ impl TransactionShard {
         effects
     }
 
+    /// Handles InitProducerId: checks the id and the timeout, then creates the transactional id or gives it a new producer epoch.
     fn init(&mut self, turn: &mut Turn<'_>, request: &InitRequest) -> Result<Producer, Refused> {
         let id = request.transactional_id.as_str();
         let timeout = u64::try_from(request.timeout_ms).map(Duration::from_millis);
@@ -197,6 +198,7 @@ impl TransactionShard {
         }
     }
 
+    /// Adds partitions to the producer's transaction. With `verify_only`, changes nothing and returns those that are not in it.
     fn add_partitions(
         &mut self,
         turn: &mut Turn<'_>,
@@ -213,7 +215,8 @@ impl TransactionShard {
         };
 
         let is_new = |it: &TopicPartition| !matches!(&entry.state.phase, Phase::Ongoing { partitions } if partitions.contains(it));
-        let added: BTreeMap<_, _> = losses.into_iter().filter(|it| is_new(&it.0)).collect();
+        let added: BTreeMap<_, _> =
+            losses.into_iter().filter(|(partition, _)| is_new(partition)).collect();
         state.losses = entry.state.losses + added.values().map(|it| i64::from(*it)).sum::<i64>();
         let record = record(&id, &state);
         let bytes_max = self.config.records_bytes_max.saturating_sub(limits::END_BYTES);
@@ -226,6 +229,7 @@ impl TransactionShard {
         Ok(Vec::new())
     }
 
+    /// Handles EndTxn. The client has to retry if the open transaction is no longer the one that the driver has checked.
     fn end(&mut self, turn: &mut Turn<'_>, request: EndRequest) -> Result<Producer, Refused> {
         let (id, entry) = self.find(&request.transactional_id)?;
         let EndRequest { producer, commit, version, fresh, starts, checked, .. } = request;
@@ -248,6 +252,8 @@ impl TransactionShard {
         self.decide(turn, &id, decision)
     }
 
+    /// Notes the partitions that have their marker, and completes the transaction once all have. Ignores reports about earlier
+    /// endings.
     fn markers_written(&mut self, turn: &mut Turn<'_>, report: &MarkersWritten) {
         let Some(entry) = self.entries.get_mut(&report.transactional_id) else { return };
         if entry.ending != report.ending || !matches!(entry.state.phase, Phase::Ending { .. }) {
@@ -273,6 +279,7 @@ impl TransactionShard {
         Ok((Arc::clone(id), entry))
     }
 
+    /// Stores the state that `decision` has, if any, and returns the producer id and epoch for the reply.
     fn decide(
         &mut self,
         turn: &mut Turn<'_>,
@@ -351,6 +358,7 @@ impl TransactionShard {
         effects
     }
 
+    /// Handles a popped timer: aborts a transaction that has timed out, or deletes an idle transactional id.
     fn fire(&mut self, turn: &mut Turn<'_>, id: &Arc<str>) {
         let Some(entry) = self.entries.get_mut(id) else { return };
         if !self.timers.fires(&mut entry.timer, turn.now, Arc::clone(id)) {
@@ -386,16 +394,21 @@ impl TransactionShard {
         self.availability = Availability::Closed(error);
     }
 
-    /// Whether an id is known, or the ids of its [scope](access::Acls::scope) are within their share.
+    /// Whether `id` may be used: it exists, belongs to a gateway, or the ids of its [scope](access::Acls::scope) are within their
+    /// part of the limit.
     #[must_use]
     pub fn has_room_for(&self, id: &str, scope: Option<&str>) -> bool {
-        let own = || {
+        let count_in_scope = || {
             let in_scope = access::share::in_scope(&self.entries, scope);
             in_scope.filter(|it| !it.state.producer.id.is_reserved()).count()
         };
         is_of_gateway(id)
             || self.entries.contains_key(id)
-            || access::share::admits((self.client_id_count(), self.config.ids_max), 1, own)
+            || access::share::admits(
+                (self.client_id_count(), self.config.ids_max),
+                1,
+                count_in_scope,
+            )
     }
 
     fn client_id_count(&self) -> usize {

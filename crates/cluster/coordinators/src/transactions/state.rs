@@ -60,9 +60,8 @@ impl Producer {
 pub struct State {
     /// The producer whose requests are accepted. No client has it yet if its epoch is exhausted.
     pub producer: Producer,
-    /// What `producer` was until its own last request or the timeout of its transaction. It may not know that
-    /// it has changed, so its next request may still come from here. `None` once a new transaction begins,
-    /// and if another client has taken over.
+    /// The value of `producer` before its own last request, or a timeout, changed it. The client may not know of the change, so
+    /// its next request may still carry this value. `None` once a new transaction begins, and if another client has taken over.
     pub previous: Option<Producer>,
     /// The timeout of its transactions.
     pub timeout_ms: i32,

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-/// Gives each item one of `holders` as its owner. Afterwards no owner has a load that exceeds that of
-/// another holder by two. Returns whether an owner has changed.
+/// Makes one of `holders` the owner of each item, where `owners[i]` is the owner of item `i`. Afterwards no owner's load exceeds
+/// that of another holder by two or more. Returns whether any owner has changed.
 ///
 /// `loads` counts the items of each holder, and may include other work. Among holders with the same load,
 /// the earlier one gets an item first.
@@ -20,8 +20,8 @@ pub(super) fn balance(
         }
     }
 
-    // Each holder's quota: starting from its other work, the lightest holder takes the next item. One that
-    // has an item to keep wins a tie.
+    // Compute each holder's quota. Starting from the loads of their other work, the holder with the lowest load takes the next
+    // item. In a tie, a holder that can keep an item that it already owns wins.
     let owned = |rank: usize| items.get(&holders[rank]).map_or(&[][..], Vec::as_slice);
     let mut quotas = vec![0; holders.len()];
     let mut lightest = BinaryHeap::with_capacity(holders.len());
@@ -42,7 +42,7 @@ pub(super) fn balance(
     for (rank, quota) in quotas.into_iter().enumerate() {
         let owned = owned(rank);
         let surplus = owned.len().saturating_sub(quota);
-        // Taken at even distances, so that the holder gives up a part of each topic.
+        // Release the surplus at even distances, so that the holder loses a part of each topic.
         (1..=surplus).for_each(|nth| owners[owned[nth * owned.len() / surplus - 1]] = None);
     }
 

@@ -22,6 +22,7 @@ impl Pool {
         units.iter().map(|unit| self.holders(unit, previous).next()).collect()
     }
 
+    /// The slots of this pool's subscribers that had `unit` in their previous target.
     pub(super) fn holders(
         &self,
         unit: &Unit,
@@ -47,6 +48,7 @@ pub(super) fn add_loads(loads: &mut [usize], owners: &[Option<usize>]) {
     owners.iter().flatten().for_each(|&owner| loads[owner] += 1);
 }
 
+/// Adds each unit to the target of its owner.
 pub(super) fn hand_out(targets: &mut [Units], units: &[Unit], owners: &[Option<usize>]) {
     for (unit, owner) in units.iter().zip(owners) {
         if let Some(slot) = *owner {

@@ -57,7 +57,7 @@ impl<'a> Plan<'a> {
         &self.members[slot].profile.process.id
     }
 
-    /// The slots that have state of a task, the best first.
+    /// The slots that have local state of a task, the best candidate first.
     fn warm_slots(&self, task: &Unit) -> Vec<usize> {
         let roles = [task.in_role(Source::Standby), Some(task.clone())];
         let held = roles.iter().flatten().filter_map(|unit| self.previous.get(unit)).flatten();
@@ -65,7 +65,7 @@ impl<'a> Plan<'a> {
         held.chain(reported).copied().take(limits::TASK_CANDIDATES_MAX).collect()
     }
 
-    /// Returns each task with its owner.
+    /// Assigns the active tasks of `sources`, preferring members that have their state. Returns each task with its owner's slot.
     fn place_active(&mut self, sources: &[(Source, i32)]) -> Vec<(Unit, usize)> {
         let pool = Pool { slots: (0..self.members.len()).collect(), sources: sources.to_vec() };
         let tasks = pool.units();
@@ -89,7 +89,7 @@ impl<'a> Plan<'a> {
             }
         }
 
-        // The first threads of all processes come first, so that few tasks do not end up in one process.
+        // Order the slots by their thread number within their process, so that a few tasks do not all end up in one process.
         let threads = self.processes.values().flat_map(|slots| slots.iter().copied().enumerate());
         let order: Vec<usize> = BTreeSet::from_iter(threads).into_iter().map(|(_, s)| s).collect();
         balance(&order, &mut owners, &mut self.loads);
@@ -102,6 +102,8 @@ impl<'a> Plan<'a> {
         (self.loads.iter().sum::<usize>() + more).div_ceil(self.members.len().max(1))
     }
 
+    /// Assigns the standby copies of stateful tasks, each given with the slot of its active owner. No process gets two copies of
+    /// a task.
     fn place_standbys(&mut self, mut tasks: Vec<(Unit, usize)>, rules: &Rules) {
         let copies = rules.standby_replicas.min(self.processes.len().saturating_sub(1));
         let quota = self.quota(tasks.len() * copies);
@@ -113,7 +115,7 @@ impl<'a> Plan<'a> {
         let mut lightest: BTreeSet<_> =
             threads.values().filter_map(|t| t.first().copied()).collect();
 
-        // Copies that can stay go first, before others take their room.
+        // Place first the copies that can stay where their state is, before other copies fill those slots.
         tasks.sort_by_cached_key(|(task, owner)| self.warm_slots(task).iter().all(|s| s == owner));
         for (task, owner) in tasks {
             let mut holders = vec![owner];

@@ -1,6 +1,6 @@
-//! Moves for a driver that decides by itself which record goes to whom, and which is given up.
+//! Operations for a driver that decides by itself which consumer gets a record, and which record is discarded.
 //!
-//! Locks never expire here, and no count of deliveries ends a record.
+//! Locks never expire here, and there is no limit on the number of deliveries.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -27,13 +27,14 @@ impl Queue {
         self.direct_max = DIRECT_RECORDS_MAX;
     }
 
-    /// Whether the limit on open records allows to touch this one.
+    /// Whether the record at `offset` can become open without exceeding the limit on open records.
     #[must_use]
     pub fn reaches(&self, offset: Offset) -> bool {
         offset < self.end || offset - self.end < self.direct_max - self.open.count()
     }
 
-    /// Makes all records below an offset open, unless they are done. Returns false past the limit.
+    /// Opens all records below `end` that were never delivered. Returns false, and changes nothing, if that would exceed the
+    /// limit on open records.
     pub fn open_until(&mut self, end: Offset) -> bool {
         let reaches = self.reaches(end - 1);
         if reaches && end > self.end {
@@ -82,7 +83,7 @@ impl Queue {
         }
     }
 
-    /// Frees the records of a holder among the offsets. Without `counts`, they were never delivered.
+    /// Releases the records among `offsets` that `holder` has. If `counts` is false, their last delivery is not counted.
     pub fn put_back(&mut self, holder: &Holder, offsets: Range<Offset>, counts: bool) {
         let held = self.open.since(offsets.start).take_while(|run| run.offsets.start < offsets.end);
         let held = held

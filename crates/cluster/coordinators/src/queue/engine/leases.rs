@@ -1,8 +1,9 @@
 //! Leases: locks on single records, each with its own deadline, in the order of their keys.
 //!
-//! Invariant: a record is leased only if the records before it in its line are done, or are in the same answer.
+//! Invariant: a record is leased only if the earlier records in its line (those with the same ordering key) are done, or are in
+//! the same response.
 //!
-//! A new lease asks for no write, and is stored with the next one. Losing it only repeats a delivery.
+//! A new lease does not trigger a write, and is stored with the next one. Losing it only repeats a delivery.
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ impl Queue {
         Some(self.lines.unread.first().map_or(next, |unread| next.min(*unread)))
     }
 
-    /// Leases the [`Queue::candidate`] and returns its delivery count. `None` if it has to wait in its line, or
-    /// if only its line was needed.
+    /// Leases the [`Queue::candidate`] and returns its delivery count. `line` is the hash of its ordering key. `None` if the
+    /// record has to wait for an earlier one with that key, or if an earlier leader leased it and only its key was missing.
     pub fn lease(&mut self, line: Option<Line>, lease: &Lease, rules: &Rules) -> Option<i16> {
         let offset = self.candidate(rules)?;
         if let Some(line) = line {
@@ -37,13 +38,14 @@ impl Queue {
         let failed = self.open.take(&offsets).first().map_or(0, |run| run.deliveries);
         self.end = self.end.max(offsets.end);
 
-        // Nothing follows a retry, so a failing record does not use up the attempts of its line.
-        let leads_on =
+        // Only a first delivery lets the next record of its line into the same response. So a record that keeps failing does not
+        // use up the attempts of those behind it.
+        let lets_next_follow =
             |run: &Run| lease.is_sequential && run.deliveries == 1 && holds(&lease.holder, run);
         if self
             .lines
             .before(offset)
-            .is_some_and(|before| !self.run_at(before).is_some_and(leads_on))
+            .is_some_and(|before| !self.run_at(before).is_some_and(lets_next_follow))
         {
             self.open.put(Run { offsets, deliveries: failed, phase: Phase::Blocked });
             return None;
@@ -51,7 +53,7 @@ impl Queue {
 
         let phase = Phase::Held { by: lease.holder.clone(), until: lease.until };
         let run = Run { offsets, deliveries: failed.saturating_add(1), phase };
-        if let Some(next) = self.lines.after(offset).filter(|_| leads_on(&run)) {
+        if let Some(next) = self.lines.after(offset).filter(|_| lets_next_follow(&run)) {
             self.unblock(next);
         }
 
@@ -69,9 +71,9 @@ impl Queue {
         (extension, until): (Extension, Duration),
         rules: &Rules,
     ) -> Result<(), NotHeld> {
-        let heir = token.saturating_add((extension != Extension::Renew).into());
+        let next_token = token.saturating_add((extension != Extension::Renew).into());
         let run = self.run_at(offset).ok_or(NotHeld(offset))?;
-        let by = Lease::holder_of(heir);
+        let by = Lease::holder_of(next_token);
         if !holds(&Lease::holder_of(token), run) {
             let is_repeated = holds(&by, run);
             return if is_repeated { Ok(()) } else { Err(NotHeld(offset)) };
@@ -79,7 +81,10 @@ impl Queue {
 
         let offsets = offset..offset.next();
         let mut deliveries = run.deliveries;
-        self.record(offsets.clone(), Progress::Failed(deliveries, Some(rules.hold(heir, until))));
+        self.record(
+            offsets.clone(),
+            Progress::Failed(deliveries, Some(rules.hold(next_token, until))),
+        );
         if extension == Extension::Suspend {
             deliveries = (deliveries - 1).max(0);
         }
@@ -99,6 +104,7 @@ impl Queue {
         .collect()
     }
 
+    /// Makes the record at `offset` ready, if it was waiting for an earlier record with its ordering key.
     pub(super) fn unblock(&mut self, offset: Offset) {
         if self.run_at(offset).is_some_and(|run| run.phase == Phase::Blocked) {
             for run in self.open.take(&(offset..offset.next())) {

@@ -26,6 +26,7 @@ impl TransactionShard {
         self.replayed
     }
 
+    /// Decodes and applies one record of the log. Returns false if its key has an unknown version.
     fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, Malformed> {
         let Key::TransactionalId(id) = schema::decode_key(key)? else { return Ok(false) };
         match value {
@@ -63,7 +64,7 @@ impl TransactionShard {
         self.entries.get(id).map_or(0, |it| it.state.losses)
     }
 
-    /// Tells the open transaction of an id from its earlier and later ones.
+    /// A value that distinguishes the open transaction of `id` from its earlier and later ones.
     #[must_use]
     pub fn mark_of(&self, id: &str) -> (u64, records::Timestamp) {
         self.entries
@@ -71,7 +72,8 @@ impl TransactionShard {
             .map_or((0, records::Timestamp::NONE), |it| (it.ending, it.state.started))
     }
 
-    /// An unclean election has given up the end of the replayed log. The first request or tick fences every producer.
+    /// Notes that an unclean election has discarded the end of the replayed log. The first request or tick then fences every
+    /// producer.
     pub fn recovered(&mut self) {
         self.has_lost_records = true;
     }
@@ -111,7 +113,7 @@ impl TransactionShard {
     }
 }
 
-/// What is left at `wall` of a time that began at `since`. The clock may have been set back meanwhile.
+/// How much of the period `whole`, which began at `since`, is left at `wall`. The clock may have been set back meanwhile.
 fn left(whole: Duration, since: Timestamp, wall: Timestamp) -> Duration {
     let passed = Duration::from_millis(u64::try_from(wall.ms_since(since)).unwrap_or(0));
     whole.saturating_sub(passed)
