@@ -1,7 +1,8 @@
 //! The time between accepting a connection and serving it: TLS, and the first login.
 //!
-//! A stranger has a few small requests, one at a time, and none but negotiation and SASL. It gets nothing from the
-//! byte budget, and nothing that it sends is decompressed. Nothing is read past the last frame of the login.
+//! A client that has not logged in (a stranger) may send a few small requests, one at a time, and only for version negotiation
+//! and SASL. It gets nothing from the byte budget, and nothing that it sends is decompressed. Nothing is read past the last frame
+//! of the login.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -45,7 +46,7 @@ pub(crate) async fn admit(
 /// Answers requests until the SASL exchange has succeeded. `None` if it fails or takes too many requests.
 async fn log_in(shared: &Arc<Shared>, stream: &mut Stream, session: &mut Session) -> Option<()> {
     let peer = session.peer(&shared.broker).clone();
-    // After version 0 of the handshake, the messages of SASL are frames of their own.
+    // After version 0 of the handshake, SASL messages are bare frames without a request header.
     let mut is_bare = false;
     for _ in 0..LOGIN_REQUESTS_MAX {
         let frame = read_frame(stream).await?;
@@ -81,6 +82,7 @@ async fn read_frame(stream: &mut Stream) -> Option<Bytes> {
     (read == len).then(|| frame.into())
 }
 
+/// Waits for a reply and writes it to the stream. `None` if the write fails, or if the reply is of a kind that no login has.
 async fn write_reply(stream: &mut Stream, reply: Reply) -> Option<()> {
     let answer = match reply {
         Reply::Now(answer) => answer,

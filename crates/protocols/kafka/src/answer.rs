@@ -21,7 +21,7 @@ pub(crate) enum Closing {
     Broken,
     /// The node cannot reach its cluster.
     Isolated,
-    /// The client has lost a right while its request waited.
+    /// The client has lost a permission while its request waited.
     Denied,
 }
 

@@ -1,4 +1,4 @@
-//! One request: its header, its peer and its rights. It encodes the response.
+//! The context of one request: its header, its peer and its permissions. It also encodes the response.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ pub(crate) struct Call {
     pub(crate) version: i16,
     pub(crate) client_id: Option<Str>,
     pub(crate) peer: SocketAddr,
-    /// `None` on an open broker without quotas.
+    /// The sender's permissions and quotas. `None` on a broker without authentication and quotas.
     pub(crate) rights: Option<Arc<Rights>>,
     pub(crate) correlation_id: i32,
     pub(crate) api: ApiKey,
@@ -40,7 +40,7 @@ impl Call {
     pub(crate) fn answer_with<R: Response>(&self, response: &R, regions: &[FilePiece]) -> Answer {
         let finished = match &self.rights {
             None => None,
-            // The client's next fetch gets the error.
+            // A permission was revoked while the fetch waited. Close the connection: the client's next fetch gets the error.
             Some(rights) if rights.has_lost(response) => {
                 return Answer { closing: Some(Closing::Denied), ..Answer::broken() };
             }

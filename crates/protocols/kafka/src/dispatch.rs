@@ -161,7 +161,7 @@ pub(crate) fn dispatch(
                 .map_err(Ended::Malformed)?;
     }
 
-    // After the login, so that a stranger cannot put findings into health.
+    // Checked after the login, so that an unauthenticated client cannot add findings to the health report.
     if (0..*call.api.versions().start()).contains(&call.version) {
         return Err(refuse_outdated(&call));
     }
@@ -214,6 +214,7 @@ fn run<R: Row>(
     Ok(reply)
 }
 
+/// Decodes the body of a request. `Err` says why the version is not served or the body is malformed.
 pub(crate) fn decode<R: Request>(call: &Call, mut body: Bytes) -> Result<R, String> {
     if !R::VERSIONS.contains(&call.version) {
         return Err(format!("{} version {} is not served", R::NAME, call.version));

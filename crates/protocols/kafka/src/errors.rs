@@ -252,7 +252,7 @@ impl Coded for ConfigError {
     }
 }
 
-/// Admin clients then know that the request may have taken effect.
+/// Maps to a timeout, which tells admin clients that the request may have taken effect.
 impl Coded for QuorumUnavailable {
     fn code(&self) -> ErrorCode {
         ErrorCode::RequestTimedOut

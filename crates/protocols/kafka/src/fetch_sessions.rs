@@ -3,8 +3,8 @@
 //!
 //! A session has a client's partitions, their fetch offsets, and what the last reply said of each. A
 //! client has one fetch in flight. The number of sessions is limited
-//! (`max.incremental.fetch.session.cache.slots`). When all slots are taken, or its user has its share of them, a
-//! new session replaces one that was idle for two minutes; if there is none, the client gets no session and sends full requests.
+//! (`max.incremental.fetch.session.cache.slots`). When all slots are taken, or the user has reached its per-user limit, a new
+//! session replaces one that was idle for two minutes. If there is none, the client gets no session and sends full requests.
 //!
 //! Invariant: the epoch of a session increases by one with each request. A request with another epoch is
 //! refused. This detects lost replies; the client then starts a new session.
@@ -255,8 +255,8 @@ impl Session {
     fn put(&mut self, requested: RequestedPartition) {
         match self.indexes.entry((requested.topic.clone(), requested.partition)) {
             Entry::Occupied(entry) => {
-                if let Some(known) = self.partitions.get_mut(*entry.get()) {
-                    *known = RequestedPartition { reported: known.reported, ..requested };
+                if let Some(existing) = self.partitions.get_mut(*entry.get()) {
+                    *existing = RequestedPartition { reported: existing.reported, ..requested };
                 }
             }
             Entry::Vacant(entry) => {
@@ -266,6 +266,7 @@ impl Session {
         }
     }
 
+    /// Removes the partitions that the client no longer reads, and rebuilds the indexes of the others.
     fn forget(&mut self, forgotten: &[ForgottenTopic]) {
         if forgotten.is_empty() {
             return;
@@ -279,19 +280,21 @@ impl Session {
         }
 
         let indexes = &self.indexes;
-        self.partitions
-            .retain(|known| indexes.contains_key(&(known.topic.clone(), known.partition)));
-        for (at, known) in self.partitions.iter().enumerate() {
-            self.indexes.insert((known.topic.clone(), known.partition), at);
+        self.partitions.retain(|remaining| {
+            indexes.contains_key(&(remaining.topic.clone(), remaining.partition))
+        });
+        for (at, remaining) in self.partitions.iter().enumerate() {
+            self.indexes.insert((remaining.topic.clone(), remaining.partition), at);
         }
     }
 
-    /// Records what the reply says of a partition. Returns whether that is news.
+    /// Remembers what the reply says about a partition. Returns whether the client needs it: records, an error, a preferred
+    /// replica or changed offsets.
     fn record(&mut self, topic: &TopicKey, response: &PartitionData) -> bool {
         let Some(&index) = self.indexes.get(&(topic.clone(), response.partition_index)) else {
             return true;
         };
-        let Some(known) = self.partitions.get_mut(index) else { return true };
+        let Some(stored) = self.partitions.get_mut(index) else { return true };
         let reported = Reported {
             high_watermark: response.high_watermark,
             log_start: response.log_start_offset,
@@ -305,10 +308,10 @@ impl Session {
         let news = has_records
             || response.error_code != 0
             || response.preferred_read_replica >= 0
-            || known.reported != Some(reported);
+            || stored.reported != Some(reported);
 
         // As in Kafka, errors are repeated in every reply.
-        known.reported = (response.error_code == 0).then_some(reported);
+        stored.reported = (response.error_code == 0).then_some(reported);
         news
     }
 }

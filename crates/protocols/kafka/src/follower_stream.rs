@@ -1,6 +1,6 @@
 //! A connection that a follower has turned into a stream. One task reads its reports and sends its answers.
 //!
-//! The next answer is put together only when the socket has taken the last one. So a slow follower holds at most one.
+//! The next answer is built only when the socket has taken the last one. So a slow follower holds the memory of at most one.
 
 use std::future::poll_fn;
 use std::io;

@@ -12,9 +12,10 @@ use broker::transactions::{InitRequest, Producer, TransactionRequest};
 
 use crate::call::Call;
 
-/// Longer than the sessions that brokers allow.
+/// How long a membership is remembered: longer than any session timeout that brokers allow.
 const MEMBER_TIME: Duration = Duration::from_secs(3_600);
-/// A newer producer begins a transaction without a request to its coordinator, after any pause.
+/// How long a producer is remembered. It is long, because a newer producer can begin a transaction after any pause without a
+/// request to its coordinator.
 const PRODUCER_TIME: Duration = Duration::from_secs(24 * 3_600);
 
 impl Call {

@@ -148,14 +148,14 @@ impl Input {
     /// Makes room for the next read, once the budget allows it.
     fn poll_room(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let held = self.buffer.len();
-        let rest = match self.declared_len() {
+        let frame_rest = match self.declared_len() {
             Ok(Some(len)) => (LENGTH_BYTES + len).saturating_sub(held),
             Ok(None) | Err(BadLength(_)) => 0,
         };
-        let needed = growth(held, rest);
-        let wanted = needed.max(self.read_bytes.saturating_sub(held));
+        let needed = growth(held, frame_rest);
+        let preferred = needed.max(self.read_bytes.saturating_sub(held));
         let room = self.buffer.capacity() - held;
-        if room >= wanted {
+        if room >= preferred {
             return Poll::Ready(());
         }
 
@@ -164,19 +164,19 @@ impl Input {
         let reclaimable = self.allocated.saturating_sub(held);
         if is_fitting
             && reclaimable >= ROOM_BYTES_MIN
-            && self.buffer.try_reclaim(wanted.min(reclaimable))
+            && self.buffer.try_reclaim(preferred.min(reclaimable))
         {
             return Poll::Ready(());
         }
-        if room >= ROOM_BYTES_MIN || (rest > 0 && room >= rest) {
+        if room >= ROOM_BYTES_MIN || (frame_rest > 0 && room >= frame_rest) {
             return Poll::Ready(());
         }
 
-        let bytes = if wanted > needed && self.grant.try_hold(counted(held + wanted)) {
-            held + wanted
+        let bytes = if preferred > needed && self.grant.try_hold(counted(held + preferred)) {
+            held + preferred
         } else {
             let bytes = held + needed;
-            ready!(self.grant.poll_hold(context, counted(bytes), counted(held + rest)));
+            ready!(self.grant.poll_hold(context, counted(bytes), counted(held + frame_rest)));
             bytes
         };
 
@@ -206,8 +206,8 @@ impl Input {
     }
 }
 
-/// How much free space to add after `held` bytes, of a frame that lacks `rest` bytes. At most in
-/// proportion to what was received, in few large steps, as each step copies.
+/// How much free space to add to a buffer that has `held` bytes of a frame and lacks `rest` bytes of it. The growth is at most
+/// proportional to what was received, and takes few large steps, because each step copies.
 fn growth(held: usize, rest: usize) -> usize {
     rest.min(held.saturating_mul(4)).max(FIRST_BYTES.saturating_sub(held))
 }

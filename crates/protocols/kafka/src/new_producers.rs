@@ -1,10 +1,10 @@
-//! Keeps each user within its share of the producers that partitions remember.
+//! Enforces the per-user limit on the producers whose state partitions remember.
 //!
-//! Producer ids do not run out, and a client can make them up. But a partition keeps the state of each one that has written
-//! to it. That state names no user, and is the same on all replicas. So the leader counts for whom it has begun one, until an
-//! idle producer would have expired. Nothing of this is stored: a node that starts counts from zero.
+//! Producer ids do not run out, and a client can make them up. But a partition keeps state for each one that has written to it.
+//! That state names no user, and is the same on all replicas. So the leader counts the new producers of each user, each for as
+//! long as an idle producer takes to expire. Nothing of this is stored: a node that starts counts from zero.
 //!
-//! While the limit is far, a produce of a known producer only reads one flag.
+//! While the total is far below the limit, a produce of a known producer only reads one flag.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ const PERIODS: u32 = 24;
 /// The new producers of all partitions that this node leads.
 #[derive(Default)]
 pub(crate) struct NewProducers {
-    /// Whether the total is so near the limit that some user may have used up its share.
+    /// Whether the total is so near the limit that some user may have reached its per-user limit.
     is_near: AtomicBool,
     counts: Mutex<Counts>,
 }
@@ -43,7 +43,7 @@ struct Period {
 }
 
 impl NewProducers {
-    /// The refusal, if a batch would begin a producer beyond its user's share.
+    /// The refusal for a batch from a new producer whose user has reached its limit. `None` if the batch may be appended.
     #[inline]
     pub(crate) fn refusal(
         &self,
@@ -55,6 +55,7 @@ impl NewProducers {
         if self.is_near.load(Relaxed) { self.check(broker, call, partition, batch) } else { None }
     }
 
+    /// The slow path of [`NewProducers::refusal`], for when the total is near the limit.
     #[cold]
     fn check(
         &self,
@@ -76,7 +77,7 @@ impl NewProducers {
         Some(AppendError::InvalidRecord { message, records: Vec::new() }.into())
     }
 
-    /// Counts a producer that the partition has begun to remember, against the caller's share.
+    /// Counts a producer that is new to the partition against the caller's per-user limit.
     #[cold]
     pub(crate) fn add(&self, broker: &Broker, call: &Call, partition: &Arc<Partition>) {
         let Some(user) = call.user() else { return };
@@ -104,6 +105,7 @@ impl NewProducers {
 }
 
 impl Counts {
+    /// Counts one new producer for `user` in the current period. Starts a new period if the last one is over.
     fn add(&mut self, user: &Arc<str>, now: Duration, expiration: Duration) {
         let is_over = |period: &Period| now.saturating_sub(period.start) > expiration / PERIODS;
         if self.periods.back().is_none_or(is_over) {

@@ -187,8 +187,8 @@ impl Output {
         self.cold_read.is_some()
     }
 
-    /// Sends until the queue is empty, the socket is full, a read from disk is needed, or the connection's
-    /// turn is over. Adds the bytes sent to `sent`.
+    /// Sends until the queue is empty, the socket is full, a read from disk is needed, or the connection has sent
+    /// [`TURN_BYTES_MAX`] and yields to others. Adds the bytes sent to `sent`.
     pub(crate) fn poll_flush(
         &mut self,
         context: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! Connections from inside this process. They have a node's rights, and count towards no limit on connections.
+//! Connections from inside this process. They have a node's permissions, and do not count towards any limit on connections.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::connection::Connection;
 use crate::listener::Server;
 use crate::session::{LoginState, Session};
 
-/// What a pipe holds in each direction: two of the parts in which files are copied.
+/// The capacity of a pipe in each direction: two of the chunks in which files are copied.
 const PIPE_BYTES: usize = 128 << 10;
 
 impl Server {

@@ -1,4 +1,4 @@
-//! What the sender of one request may do and use. It turns the guard's decisions into Kafka's error codes.
+//! The permissions and quotas of one request's sender. Turns the guard's decisions into Kafka's error codes.
 //!
 //! A request that is allowed to create, delete or alter something is a change. It goes to the audit log when its
 //! [`Rights`] are dropped, so also if the client leaves before the answer.
@@ -18,23 +18,23 @@ use wire::{ApiKey, ErrorCode, Response, Str};
 
 use crate::session::{LoginState, Peer, Session};
 
-/// Yes, or the error for the client.
+/// The outcome of a permission check: allowed, or the error for the client.
 pub(crate) type Allowed = Result<(), ErrorCode>;
 
 /// Changes a handler's response, which it gets as `Any`.
 pub(crate) type Amendment = Box<dyn Fn(&Rights, &mut dyn Any) + Send + Sync>;
 
-/// How nodes name themselves. An open broker has no better way to keep quotas from slowing them down.
+/// The prefixes of the client ids of nodes. A broker without authentication has no better way to exempt them from quotas.
 const NODE_CLIENT_IDS: [&str; 3] = ["walser-node", "walser-broker-", "walser-replica-"];
 
-/// The rights of one request.
+/// Checks permissions and charges quotas for one request.
 pub(crate) struct Rights {
     pub(crate) peer: Arc<Peer>,
     pub(crate) caller: Caller,
     pub(crate) version: i16,
     pub(crate) amendment: OnceLock<Amendment>,
     key: ApiKey,
-    /// For a fetch: the policy that has allowed it.
+    /// For a fetch: the access policy at its start, to notice a change while it waits.
     policy: Option<Arc<Policy>>,
     client_id: Str,
     /// When a thread began to work on the request, until that time is charged.
@@ -104,7 +104,7 @@ impl Rights {
         self.peer.broker.guard()
     }
 
-    /// Checks something that the client asked for.
+    /// Checks that the caller may do `action` on `resource`. If that is an allowed change, notes it for the audit log.
     pub(crate) fn on(&self, action: Action, resource: Resource<'_>) -> Allowed {
         if !self.guard().allows(&self.caller, action, resource) {
             return Err(match resource.kind {
@@ -128,7 +128,7 @@ impl Rights {
         self.on(action, Resource::topic(name))
     }
 
-    /// For a topic that is named by its id, unless that is nil.
+    /// Checks a permission on the topic with this `id`, or on the one called `name` if the id is nil.
     pub(crate) fn topic_or_id(&self, action: Action, name: &str, id: Uuid) -> Allowed {
         if id.is_nil() || self.guard().is_open() {
             return self.topic(action, name);
@@ -137,7 +137,7 @@ impl Rights {
         self.topic(action, &image.topic_by_id(TopicId(id)).ok_or(ErrorCode::UnknownTopicId)?.name)
     }
 
-    /// A right on the cluster covers the creation of every topic.
+    /// Checks that the caller may create a topic. `Create` on the cluster covers every topic.
     pub(crate) fn create(&self, name: &str) -> Allowed {
         if !self.has(Action::Create, Resource::CLUSTER) {
             return self.topic(Action::Create, name);
@@ -158,7 +158,7 @@ impl Rights {
         self.on(action, Resource::CLUSTER)
     }
 
-    /// No ACL gives this right, and super users do not have it.
+    /// Checks that the caller is a node of the cluster. No ACL gives this permission, and super users do not have it.
     pub(crate) fn act_as_node(&self) -> Allowed {
         if self.guard().is_open() || self.caller.is_node() {
             return Ok(());
@@ -172,7 +172,8 @@ impl Rights {
         Err(ErrorCode::ClusterAuthorizationFailed)
     }
 
-    /// Checks something that the client did not ask for, without a trace in the audit log.
+    /// Whether the caller has a permission that the request did not ask for, such as to filter a list. Writes nothing to the
+    /// audit log.
     pub(crate) fn has(&self, action: Action, resource: Resource<'_>) -> bool {
         self.guard().permits(&self.caller, action, resource)
     }
@@ -203,26 +204,26 @@ impl Rights {
         }
     }
 
-    /// Keeps a request out of the audit log, because it only asks whether it would succeed.
+    /// Keeps a request out of the audit log, for example because it only asks whether it would succeed.
     pub(crate) fn forget_changes(&self) {
         self.changes.lock().resources.clear();
     }
 
-    /// The most bytes for one fetch, so that its pause is about a second.
+    /// Limits the bytes that a fetch has `asked` for to one second of the client's quota, so that its pause is about a second.
     pub(crate) fn fetch_bytes(&self, asked: i32) -> i32 {
         let rate = self.guard().rate(&self.caller, &self.client_id, QuotaKind::Fetch);
         rate.map_or(asked, |rate| asked.min(rate.ceil() as i32))
     }
 
-    /// Counts what the client uses, and makes it pause for as long as the result says.
+    /// Charges `amount` to the client's quota of this kind, and pauses the connection if that is exceeded. Returns the pause.
     pub(crate) fn charge(&self, kind: QuotaKind, amount: f64) -> Duration {
         let pause = self.guard().charge(&self.caller, &self.client_id, kind, amount);
         self.peer.pause(pause);
         pause
     }
 
-    /// Counts partitions that are created or deleted. Versions that know the error are refused while earlier
-    /// changes are not paid off (KIP-599).
+    /// Charges the mutation quota for partitions that are created or deleted (KIP-599). Requests from version `refused_since` on
+    /// know the error, and are refused while earlier mutations still exceed the quota.
     pub(crate) fn mutate(&self, partitions: usize, refused_since: i16) -> Allowed {
         if self.version >= refused_since && !self.charge(QuotaKind::Mutations, 0.0).is_zero() {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
@@ -231,7 +232,7 @@ impl Rights {
         Ok(())
     }
 
-    /// Charges the time up to the answer, or up to the moment at which the request is parked.
+    /// Charges the request-time quota for the time up to the answer, or up to the moment at which the request is parked.
     pub(crate) fn stop_clock(&self) {
         if let Some(began) = self.began.lock().take() {
             let spent = self.broker().env().clock.monotonic().saturating_sub(began);
@@ -239,7 +240,7 @@ impl Rights {
         }
     }
 
-    /// Whether a fetch has lost the right to a topic of its response while it waited.
+    /// Whether a fetch has lost the permission to read a topic of its response while it waited.
     pub(crate) fn has_lost(&self, response: &dyn Any) -> bool {
         if self.policy.as_ref().is_none_or(|it| Arc::ptr_eq(it, &self.guard().policy())) {
             return false;
@@ -253,7 +254,8 @@ impl Rights {
         topics.any(|(name, id)| self.topic_or_id(Action::Read, name, id).is_err())
     }
 
-    /// The response as this client gets it, if that differs from the handler's.
+    /// Charges the quotas for a response, and notes its result for the audit log. Returns a copy with the authorization table's
+    /// amendment and the throttle time, or `None` if neither applies.
     pub(crate) fn finish<R: Response>(&self, response: &R) -> Option<R> {
         self.stop_clock();
         if matches!(R::KEY, ApiKey::Fetch | ApiKey::ShareFetch) && self.guard().has_quotas() {

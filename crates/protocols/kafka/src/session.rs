@@ -75,7 +75,7 @@ impl Session {
         self.client_id.clone()
     }
 
-    /// The peer. It begins as a stranger, unless the broker is open.
+    /// The shared state of the peer, created on first use. The peer has to log in, unless the broker has no authentication.
     pub(crate) fn peer(&mut self, broker: &Arc<Broker>) -> &Arc<Peer> {
         self.peer.get_or_insert_with(|| {
             let login_state = if broker.guard().is_open() {
@@ -111,7 +111,8 @@ impl Session {
         self.logout.poll(context).is_ready()
     }
 
-    /// Ready once quotas let the next request pass. Clients pause by themselves (KIP-219); this stops the others.
+    /// Ready once quotas let the next request pass. Most clients pause by themselves (KIP-219); this holds back those that do
+    /// not.
     #[inline]
     pub(crate) fn poll_turn(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(peer) = &self.peer else { return Poll::Ready(()) };

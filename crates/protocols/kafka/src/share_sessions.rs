@@ -61,7 +61,7 @@ impl ShareSessions {
         let peer = call.peer;
         if epoch == OPENING && !sessions.contains_key(&key) {
             let user = call.user().cloned();
-            let Some(share) = self.users.take_for(user, 1, broker.config().share_sessions_max)
+            let Some(portion) = self.users.take_for(user, 1, broker.config().share_sessions_max)
             else {
                 let message = "The broker has reached group.share.max.share.sessions, or the user has its share.";
                 broker::refusals::note("kafka", &message);
@@ -69,7 +69,7 @@ impl ShareSessions {
             };
             let consumer =
                 Arc::new(Consumer::new(broker.queues().clone(), key.0.clone(), key.1.clone()));
-            sessions.insert(key.clone(), Session { consumer, epoch, peer, _share: share });
+            sessions.insert(key.clone(), Session { consumer, epoch, peer, _share: portion });
         }
 
         let Some(session) = sessions.get_mut(&key) else {

@@ -1,11 +1,11 @@
 //! Answers messages of other nodes while this one starts.
 //!
-//! A node needs the help of the others to start: their votes, and what it has missed. So they must be able to
-//! reach its quorum before it serves anything else. When the start is complete, the listener goes to the
-//! [`Server`](crate::listener::Server); the others connect again.
+//! A node needs the other nodes to start: their votes, and the metadata that it has missed. So they must be able to reach its
+//! quorum before it serves anything else. When the start is complete, the listener goes to the
+//! [`Server`](crate::listener::Server), and the other nodes connect again.
 //!
-//! Clients get no answer until then. If a client heard which requests are served now, it would keep that in
-//! mind, and librdkafka would report that the broker lacks features.
+//! Clients get no answer until then. A client would cache the short list of APIs that are served now, and librdkafka would report
+//! that the broker lacks features.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -62,12 +62,13 @@ struct StartingNode {
     listener: Arc<str>,
 }
 
+/// Accepts connections and answers other nodes until `closed` fires. Then returns the listener.
 async fn serve(
     node: StartingNode,
     mut listener: Listener,
     closed: oneshot::Receiver<()>,
 ) -> Listener {
-    // No limit here, because the guard already limits these connections as strangers.
+    // No limit here, because the guard already limits the connections that have not logged in.
     let unlimited = (usize::MAX, "none");
     let counts =
         Counts::new("kafka", move |_| Limits { total: unlimited, of_address: unlimited }, None);
@@ -129,10 +130,10 @@ async fn answer_all(node: StartingNode, stream: Stream, address: IpAddr) -> Opti
 /// A response that advertises no API but ApiVersions itself.
 fn versions() -> ApiVersionsResponse {
     let versions = ApiVersionsRequest::VERSIONS;
-    let own = ApiVersion {
+    let api_versions = ApiVersion {
         api_key: ApiKey::ApiVersions.number(),
         min_version: *versions.start(),
         max_version: *versions.end(),
     };
-    ApiVersionsResponse { api_keys: vec![own], ..ApiVersionsResponse::default() }
+    ApiVersionsResponse { api_keys: vec![api_versions], ..ApiVersionsResponse::default() }
 }

@@ -4,15 +4,15 @@
 //! handler. A row takes what is denied out of the request, so the handler never sees it, and adds the refusals to
 //! the response. It also removes from lists what the client may not see. The rules are those of Kafka.
 //!
-//! Three handlers ask for more, because their request does not name all it is about: Fetch and ShareFetch continue
-//! a session, and DescribeTopicPartitions lists in pages.
+//! Three handlers check more themselves, because their request does not name all its resources: Fetch and ShareFetch continue a
+//! session, and DescribeTopicPartitions lists in pages.
 
 use uuid::Uuid;
 use wire::{Request, Str};
 
 use crate::rights::{Allowed, Rights};
 
-/// What an API needs.
+/// A row of the authorization table: the permission checks of one API.
 pub(crate) trait Row: Request {
     /// Checks the request, and takes out of it what is denied.
     fn screen(&mut self, may: &Rights) -> Verdict<Self::Response>;
@@ -35,7 +35,7 @@ macro_rules! rows {
     )+};
 }
 
-/// The request as a whole needs this. The response has one error code.
+/// Checks one permission for the whole request, whose response has a top-level error code.
 macro_rules! whole {
     ($allowed:expr) => {
         $crate::table::unless($allowed, |response: &mut Self::Response, code| {
@@ -44,7 +44,7 @@ macro_rules! whole {
     };
 }
 
-/// The request as a whole needs this. The response has an entry for each item, which `refusal` fills in.
+/// Checks one permission for the whole request, whose response has an entry for each item. `refusal` fills in those entries.
 macro_rules! all {
     ($allowed:expr, $items:expr => $list:ident, $refusal:expr) => {
         $crate::table::unless($allowed, |response: &mut Self::Response, code| {
@@ -53,7 +53,8 @@ macro_rules! all {
     };
 }
 
-/// Each item needs its own permission, and the handler runs with the rest. `after` is for the whole request.
+/// Checks a permission for each item, and lets the handler run with the allowed ones. `after` first checks one for the whole
+/// request.
 macro_rules! each {
     ($items:expr => $list:ident, $allowed:expr, $refusal:expr) => {
         $crate::table::sift(&mut $items, |response: &mut Self::Response| &mut response.$list, $allowed, $refusal)
@@ -118,7 +119,8 @@ fn take_denied<T, E: Default>(
     entries
 }
 
-/// See [`each`]. If no item is left, the handler does not run: an empty list may mean "all".
+/// Removes the denied items from a request, and adds their refusals to the response's `list`. This implements [`each`]. If no
+/// item is left, the handler does not run, because an empty list may mean "all".
 fn sift<T, R: Default + 'static, E: Clone + Default + Send + Sync + 'static>(
     items: &mut Vec<T>,
     list: fn(&mut R) -> &mut Vec<E>,
@@ -182,7 +184,7 @@ fn add<E: Default>(entries: &mut Vec<E>) -> &mut E {
     entries.push_mut(E::default())
 }
 
-/// A copy of a field that does not keep the request's frame in memory.
+/// Copies a field of a request, so that the copy does not keep the request's frame in memory.
 trait Own<Copy = Self> {
     fn own(&self) -> Copy;
 }

@@ -21,8 +21,8 @@ pub(crate) enum Ended {
     SlowReader,
     /// The node cannot reach its cluster.
     Isolated,
-    /// The login has ended, or a right that a waiting request needs.
+    /// The login has ended, or a waiting request has lost a permission that it needs.
     LoggedOut,
-    /// A follower has turned it into a stream.
+    /// A follower has turned the connection into a replication stream.
     Upgraded(Box<broker::FollowerStream>),
 }

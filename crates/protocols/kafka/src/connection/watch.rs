@@ -113,12 +113,12 @@ impl Watch {
         track(&mut self.frame, waits.frame);
         track(&mut self.reply, waits.reader);
 
-        let wanted = self.required_interval(waits.holds_memory);
-        if wanted >= self.check_interval {
+        let required = self.required_interval(waits.holds_memory);
+        if required >= self.check_interval {
             return None;
         }
-        self.check_interval = wanted;
-        Some(wanted)
+        self.check_interval = required;
+        Some(required)
     }
 
     /// How soon the progress of a partial frame or of unread replies has to be checked.
@@ -168,8 +168,8 @@ impl Watch {
             return Ok(());
         }
 
-        let share = if blocks_others { situation.frame_bytes / FRAME_PRESSED_SHARE } else { 0 };
-        if frame.bytes < share.max(FRAME_PROGRESS_BYTES) {
+        let bytes_min = if blocks_others { situation.frame_bytes / FRAME_PRESSED_SHARE } else { 0 };
+        if frame.bytes < bytes_min.max(FRAME_PROGRESS_BYTES) {
             return Err(Ended::Stalled);
         }
 

@@ -24,7 +24,7 @@ use crate::call::Call;
 use crate::errors::Coded;
 use crate::shared::Shared;
 
-/// The first version of leaders. It has several transactions.
+/// The first version that partition leaders send. It can have several transactions.
 const LEADERS_SINCE: i16 = 4;
 
 /// The first version that knows `ProducerFenced`.
@@ -88,7 +88,7 @@ fn detached(transaction: AddPartitionsToTxnTransaction) -> AddPartitionsToTxnTra
     }
 }
 
-/// The results if some partitions do not exist.
+/// The results that refuse the whole request because some of its partitions do not exist. `None` if all exist.
 fn missing(
     broker: &Broker,
     topics: &[AddPartitionsToTxnTopic],
@@ -97,8 +97,8 @@ fn missing(
     let exists = |name: &Str, number: i32| {
         image.topic(name).is_some_and(|topic| topic.partition(number).is_some())
     };
-    let mut places = topics.iter().flat_map(|it| it.partitions.iter().map(|at| (&it.name, *at)));
-    if places.all(|(name, number)| exists(name, number)) {
+    let mut requested = topics.iter().flat_map(|it| it.partitions.iter().map(|at| (&it.name, *at)));
+    if requested.all(|(name, number)| exists(name, number)) {
         return None;
     }
 
@@ -111,6 +111,8 @@ fn missing(
     }))
 }
 
+/// Adds the partitions of one transaction at its coordinator, or only verifies them. Returns a result for each partition.
+/// `version` is the transaction version, not that of the request.
 async fn add(
     broker: &Broker,
     call: &Call,
@@ -151,6 +153,7 @@ async fn add(
     })
 }
 
+/// Builds a result for each partition of `topics`, with the error that `code` returns for it.
 fn results(
     topics: &[AddPartitionsToTxnTopic],
     code: impl Fn(&Str, i32) -> ErrorCode,

@@ -32,6 +32,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterClientQuota
     })
 }
 
+/// Converts one entry of the request into quota changes, or into the entry's error.
 fn item(broker: &Broker, entry: &RequestEntryData) -> Item {
     let parts = entry.entity.iter().map(|it| (it.entity_type.as_str(), it.entity_name.as_deref()));
     let entity = Entity::from_parts(parts).ok_or_else(|| {

@@ -1,6 +1,6 @@
 //! AlterConfigs (33), versions 0 to 2: replaces all settings of a resource. Old clients only.
 //!
-//! What is not named goes back to its default. Otherwise as
+//! Settings that the request does not name go back to their defaults. Everything else works as in
 //! [`super::incremental_alter_configs`].
 
 use std::collections::BTreeMap;
@@ -46,6 +46,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
     })
 }
 
+/// Converts one resource of the request into a change that replaces all its settings.
 fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
     check_keys(resource.configs.iter().map(|config| (&config.name, config.value.is_some())))?;
     let target = to_alter(broker, resource.resource_type, &resource.resource_name)?;

@@ -38,7 +38,7 @@ pub(crate) fn handle(
         let error_code = outcome.code().number();
         let error_message = outcome.as_ref().err().and_then(text);
 
-        // The Java client reports an error of the whole only for partitions that the response has.
+        // The Java client reports a top-level error only for the partitions in the response, so repeat it for each.
         let failed = std::iter::repeat((error_code, error_message.clone()));
         let answers = outcome.unwrap_or_default().into_iter();
         let mut answers = answers

@@ -56,6 +56,7 @@ pub(crate) fn users(request: &AlterUserScramCredentialsRequest) -> Vec<Str> {
     by_user(request).into_keys().map(Str::from).collect()
 }
 
+/// Groups the upsertions and deletions of a request by user name.
 fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Alteration<'_>>> {
     let mut all = BTreeMap::<&str, Vec<_>>::new();
     for upsertion in &request.upsertions {

@@ -29,7 +29,7 @@ pub(crate) fn respond(
     }
 
     let image = shared.broker.image();
-    // A client may say whom it means to reach, in case another node has taken over the address (KIP-1242).
+    // A client may name the cluster and node that it means to reach, in case another node has taken over the address (KIP-1242).
     match (request.cluster_id.as_deref(), request.node_id) {
         (None, -1) => {}
         (None, _) | (_, -1) => return malformed(),
@@ -48,7 +48,7 @@ pub(crate) fn respond(
         max_version_level: feature.level(&image),
         min_version_level: feature.level(&image),
     });
-    let own = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
+    let walser_feature = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
         name: Str::from_static(WALSER),
         max_version_level: broker::read::STORED_SINCE,
         min_version_level: 1,
@@ -59,7 +59,10 @@ pub(crate) fn respond(
         supported_features: supported
             .filter(|key| key.min_version > 0 || version >= ZERO_SINCE)
             .collect(),
-        finalized_features: finalized.filter(|key| key.max_version_level > 0).chain(own).collect(),
+        finalized_features: finalized
+            .filter(|key| key.max_version_level > 0)
+            .chain(walser_feature)
+            .collect(),
         finalized_features_epoch: image.feature_epoch(),
         ..ApiVersionsResponse::default()
     }
@@ -85,6 +88,7 @@ fn refused(error: ErrorCode) -> ApiVersionsResponse {
     ApiVersionsResponse { error_code: error.number(), ..ApiVersionsResponse::default() }
 }
 
+/// The APIs and versions to advertise to clients, sorted by key.
 fn api_keys() -> Vec<ApiVersion> {
     let for_clients = served().into_iter().filter(|api| api.key != ApiKey::Envelope);
     let mut keys: Vec<ApiVersion> = for_clients

@@ -1,7 +1,7 @@
 //! Brokers as responses show them: id, host and port.
 //!
-//! A client gets the endpoints of the listener it came in on (`via`), because it may not reach another
-//! one. A broker without an endpoint of that name is shown with its first.
+//! A client gets the endpoints of the listener that it connected to (`via`), because it may not reach another one. A broker
+//! without an endpoint of that name is shown with its first endpoint.
 
 use broker::{BrokerImage, Image, NodeId};
 use wire::Str;
@@ -49,6 +49,7 @@ pub(super) fn controller(image: &Image) -> i32 {
     leader.or_else(anybody).map_or(NOBODY, |id| id.0)
 }
 
+/// A broker with its endpoint for the listener `via`, or else its first one. `None` if it has no endpoint.
 fn node(broker: &BrokerImage, via: &str) -> Option<Node> {
     let named = broker.endpoints.iter().find(|endpoint| endpoint.name == via);
     let endpoint = named.or(broker.endpoints.first())?;

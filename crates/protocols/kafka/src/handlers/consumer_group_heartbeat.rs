@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat (68), versions 0 to 1: joins, stays in or leaves a consumer group (KIP-848).
 //!
-//! Version 1 adds regular expressions. In version 0 a member may leave its id to the broker.
+//! Version 1 adds regular expressions. In version 0 a member may let the broker generate its id.
 //!
 //! Gap: the assignors ignore racks, as Kafka's do.
 

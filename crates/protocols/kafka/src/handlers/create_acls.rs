@@ -1,4 +1,4 @@
-//! CreateAcls (30), versions 1 to 3: adds rules. A host may also be a network.
+//! CreateAcls (30), versions 1 to 3: adds ACLs. A host may also be a network.
 
 use std::sync::Arc;
 
@@ -13,11 +13,18 @@ use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateAclsRequest) -> Reply {
     let broker = shared.broker.clone();
-    let items = request.creations.iter().map(|it| {
+    let items = request.creations.iter().map(|creation| {
         check_enforced(&broker)?;
-        let numbers =
-            [it.resource_type, it.resource_pattern_type, it.operation, it.permission_type];
-        let acl = exact(filter(numbers, [&it.resource_name, &it.principal, &it.host].map(Some))?);
+        let numbers = [
+            creation.resource_type,
+            creation.resource_pattern_type,
+            creation.operation,
+            creation.permission_type,
+        ];
+        let acl = exact(filter(
+            numbers,
+            [&creation.resource_name, &creation.principal, &creation.host].map(Some),
+        )?);
         Ok(vec![Change::AddAcl(
             acl.ok_or_else(|| Fault::invalid_request("ANY and MATCH are only for filters."))?,
         )])
@@ -32,7 +39,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateAclsReques
     })
 }
 
-/// The one rule that a filter without any blanks selects.
+/// Converts a filter that has an exact value in every field into the ACL that it selects. `None` for any other filter.
 fn exact(filter: AclFilter) -> Option<Acl> {
     Some(Acl {
         kind: filter.kind?,

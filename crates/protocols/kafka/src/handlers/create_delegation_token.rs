@@ -32,24 +32,26 @@ pub(crate) fn handle(
     let lifetime_ms = Some(request.max_lifetime_ms).filter(|ms| *ms > 0);
     Reply::later(async move {
         let created = broker.accounts().create_token(&caller, owner, renewers, lifetime_ms).await;
-        let mut it = CreateDelegationTokenResponse {
+        let mut response = CreateDelegationTokenResponse {
             error_code: created.code().number(),
             ..Default::default()
         };
 
         if let Ok((token, secret)) = created {
-            (it.principal_type, it.principal_name) = split(&token.owner);
+            (response.principal_type, response.principal_name) = split(&token.owner);
             if call.version >= REQUESTER_SINCE {
-                (it.token_requester_principal_type, it.token_requester_principal_name) =
-                    split(&token.requester);
+                (
+                    response.token_requester_principal_type,
+                    response.token_requester_principal_name,
+                ) = split(&token.requester);
             }
-            it.issue_timestamp_ms = token.issued_ms;
-            it.expiry_timestamp_ms = token.expires_ms;
-            it.max_timestamp_ms = token.expires_ms_max;
-            it.token_id = token.id.into();
-            it.hmac = secret.expose().to_vec().into();
+            response.issue_timestamp_ms = token.issued_ms;
+            response.expiry_timestamp_ms = token.expires_ms;
+            response.max_timestamp_ms = token.expires_ms_max;
+            response.token_id = token.id.into();
+            response.hmac = secret.expose().to_vec().into();
         }
-        call.answer(&it)
+        call.answer(&response)
     })
 }
 

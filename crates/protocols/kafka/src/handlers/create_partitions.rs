@@ -2,7 +2,7 @@
 //!
 //! A topic that is named twice is refused once and not changed.
 //!
-//! Gaps: no quota (KIP-599); the timeout is not looked at, as in [`super::create_topics`].
+//! Gaps: no quota (KIP-599); the timeout is ignored, as in [`super::create_topics`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ use crate::shared::Shared;
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitionsRequest) -> Reply {
     let mut seen = HashSet::new();
     let names = request.topics.iter().map(|topic| &topic.name);
-    let doubled: HashSet<&Str> = names.filter(|name| !seen.insert(*name)).collect();
-    let wanted: Vec<GrowTopic> = request
+    let duplicates: HashSet<&Str> = names.filter(|name| !seen.insert(*name)).collect();
+    let to_grow: Vec<GrowTopic> = request
         .topics
         .iter()
-        .filter(|topic| !doubled.contains(&topic.name))
+        .filter(|topic| !duplicates.contains(&topic.name))
         .map(to_request)
         .collect();
-    let mut results: Vec<_> = doubled
+    let mut results: Vec<_> = duplicates
         .iter()
         .map(|name| {
             let fault = Fault::invalid_request("Duplicate topic name.");
@@ -40,8 +40,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitions
     let broker = shared.broker.clone();
     let validate_only = request.validate_only;
     Reply::later(async move {
-        let names: Vec<Str> = wanted.iter().map(|topic| Str::from(&topic.name)).collect();
-        let outcomes = broker.replicas().grow_topics(wanted, validate_only).await;
+        let names: Vec<Str> = to_grow.iter().map(|topic| Str::from(&topic.name)).collect();
+        let outcomes = broker.replicas().grow_topics(to_grow, validate_only).await;
         for (name, outcome) in names.into_iter().zip(outcomes) {
             results.push(result(name, outcome.map_err(|refusal| Fault::of(&refusal))));
         }

@@ -1,12 +1,10 @@
 //! CreateTopics (19), versions 2 to 7.
 //!
-//! -1 stands for the broker's numbers in every version, as in Kafka (whose clients send it from 4).
-//! A name that is given twice is refused once. That a topic exists is said before anything else is looked
-//! at, its settings included. Versions from 5 return the settings the topic has,
-//! those that were only validated too (KIP-525); 7 returns the id (KIP-516).
+//! As in Kafka, -1 partitions or replicas means the broker's default in every version (clients send it from version 4). A name
+//! that occurs twice gets one error. Whether a topic exists is checked before anything else, its settings included. From version
+//! 5 the response has the topic's settings, also if it was only validated (KIP-525). Version 7 adds its id (KIP-516).
 //!
-//! Gaps: no quota (KIP-599); the timeout is not looked at, a creation takes as long as one write of
-//! the metadata.
+//! Gaps: no quota (KIP-599); the timeout is ignored, because a creation takes only as long as one write of the metadata.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -24,20 +22,20 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
-/// First version that tells what was created.
+/// The first version whose response has the partition count, replication factor and settings of a topic.
 const DETAILS_SINCE: i16 = 5;
 
-/// The topic Kafka keeps its metadata in: nobody may make one of this name.
+/// The topic in which Kafka stores its metadata. Nobody may create a topic with this name.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequest) -> Reply {
     let mut seen = HashSet::new();
     let names = request.topics.iter().map(|topic| &topic.name);
-    let doubled: HashSet<&Str> = names.filter(|name| !seen.insert(*name)).collect();
+    let duplicates: HashSet<&Str> = names.filter(|name| !seen.insert(*name)).collect();
     let mut results = Vec::with_capacity(request.topics.len());
-    let mut wanted = Vec::with_capacity(request.topics.len());
+    let mut to_create = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
-        if doubled.contains(&topic.name) {
+        if duplicates.contains(&topic.name) {
             continue;
         }
         let checked = match shared.broker.replicas().check_new_name(&topic.name) {
@@ -49,12 +47,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
             Err(refusal) => Err(Fault::of(&refusal)),
         };
         match checked {
-            Ok(topic) => wanted.push(topic),
+            Ok(topic) => to_create.push(topic),
             Err(fault) => results.push(refused(topic.name.detach(), fault)),
         }
     }
 
-    for name in doubled {
+    for name in duplicates {
         let fault = Fault::invalid_request("Duplicate topic name.");
         results.push(refused(name.detach(), fault));
     }
@@ -63,8 +61,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
     let validate_only = request.validate_only;
     Reply::later(async move {
         let asked: Vec<_> =
-            wanted.iter().map(|topic| (topic.name.clone(), topic.configs.clone())).collect();
-        let outcomes = broker.replicas().create_topics(wanted, validate_only).await;
+            to_create.iter().map(|topic| (topic.name.clone(), topic.configs.clone())).collect();
+        let outcomes = broker.replicas().create_topics(to_create, validate_only).await;
         let config = broker.config();
         for ((name, overrides), outcome) in asked.into_iter().zip(outcomes) {
             results.push(match outcome {
@@ -82,7 +80,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
     })
 }
 
-/// What is to be created, or how the request contradicts itself.
+/// Converts one topic of the request for the controller. Fails if a setting has no value, or if the assignments are invalid.
 fn to_request(topic: &CreatableTopic) -> Result<CreateTopic, Fault> {
     let mut configs = BTreeMap::new();
     let mut valueless = Vec::new();
@@ -110,6 +108,7 @@ fn to_request(topic: &CreatableTopic) -> Result<CreateTopic, Fault> {
     })
 }
 
+/// The manually assigned replicas of each partition. Fails if the request also gives counts, or names a partition twice.
 fn assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, Fault> {
     let mut by_partition = BTreeMap::new();
     if topic.assignments.is_empty() {
@@ -140,6 +139,7 @@ fn assignments(topic: &CreatableTopic) -> Result<BTreeMap<i32, Vec<i32>>, Fault>
     Ok(by_partition)
 }
 
+/// The result for a created topic in versions from 5, with its size and its effective settings.
 fn with_details(
     created: &CreatedTopic,
     overrides: &BTreeMap<String, String>,

@@ -1,4 +1,5 @@
-//! DeleteAcls (31), versions 1 to 3: removes the rules that filters select, and lists each under the first one.
+//! DeleteAcls (31), versions 1 to 3: removes the ACLs that filters select. The response lists each ACL under the first filter
+//! that matches.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsReques
 
     let filters: Vec<_> = filters.collect();
     Reply::later(async move {
-        // A rule that was just added through another node must not survive.
+        // Read the newest policy, so that an ACL that was just added through another node does not survive.
         let policy = broker.accounts().newest_policy().await.map_err(|error| Fault::of(&error));
         let mut left: Vec<&Acl> = policy.iter().flat_map(|policy| policy.acls().iter()).collect();
         let mut items = Vec::new();

@@ -1,10 +1,10 @@
-//! DeleteRecords (21), versions 0 to 2: moves the beginning of partitions up.
+//! DeleteRecords (21), versions 0 to 2: raises the log start offset of partitions.
 //!
-//! -1 is the high watermark. What lies above it is OffsetOutOfRange; a topic whose cleanup.policy is
-//! compact alone is PolicyViolation, one of the broker's own InvalidTopicException. The new beginning is
-//! on stable storage before it is answered.
+//! The offset -1 means the high watermark, and an offset above that gets OffsetOutOfRange. A topic whose cleanup.policy is only
+//! `compact` gets PolicyViolation, and an internal topic InvalidTopicException. The new log start offset is on stable storage
+//! before the response is sent.
 //!
-//! Gap: one replica, so the low watermark is the log start and the timeout is not looked at.
+//! Gap: the low watermark is the log start offset of this replica alone, and the timeout is ignored.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use crate::call::Call;
 use crate::errors::Coded;
 use crate::shared::Shared;
 
-/// What stands for the high watermark.
+/// The offset in a request that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, mut request: DeleteRecordsRequest) -> Reply {
@@ -40,6 +40,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, mut request: DeleteRecord
     })
 }
 
+/// Deletes the records of every requested partition, and builds the response. Blocks on the disk.
 fn delete(broker: &Broker, request: DeleteRecordsRequest) -> DeleteRecordsResponse {
     let topics = request.topics.into_iter().map(|asked| {
         let topic = broker.topic(TopicRef::Name(&asked.name));
@@ -59,6 +60,8 @@ fn delete(broker: &Broker, request: DeleteRecordsRequest) -> DeleteRecordsRespon
     DeleteRecordsResponse { topics: topics.collect(), ..DeleteRecordsResponse::default() }
 }
 
+/// Deletes a partition's records below `offset`, and returns the new log start offset. `deletable` says whether the topic's
+/// cleanup policy allows that.
 fn delete_from(
     broker: &Broker,
     partition: Result<Arc<Partition>, PartitionError>,

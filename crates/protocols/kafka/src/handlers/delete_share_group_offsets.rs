@@ -1,4 +1,4 @@
-//! DeleteShareGroupOffsets (92), version 0: a share group without members forgets topics.
+//! DeleteShareGroupOffsets (92), version 0: deletes a share group's offsets for some topics. The group must have no members.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -43,6 +43,7 @@ pub(crate) fn handle(
     })
 }
 
+/// The result for one topic. `deleted` is its id, or `None` if the group had no offsets for it.
 fn topic(name: &str, deleted: Option<[u8; 16]>) -> Topic {
     let unknown = || {
         Fault::new(ErrorCode::UnknownTopicOrPartition, "The group has no offsets for this topic.")

@@ -1,10 +1,9 @@
 //! DeleteTopics (20), versions 1 to 6.
 //!
-//! From version 6 topics are named by name or by id (KIP-516), by one of them only. What is named
-//! twice is refused once and not deleted; a topic that is named by both ways is deleted once.
+//! From version 6 each topic is given either by name or by id (KIP-516). A name or id that occurs twice gets one error, and its
+//! topic is not deleted. A topic that is given once by name and once by id is deleted once.
 //!
-//! Gaps: no quota (KIP-599); the timeout is not looked at, a deletion takes as long as one write of
-//! the metadata.
+//! Gaps: no quota (KIP-599); the timeout is ignored, because a deletion takes only as long as one write of the metadata.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -24,7 +23,7 @@ use crate::shared::Shared;
 /// First version that names topics in a struct, by name or id.
 const STATES_SINCE: i16 = 6;
 
-/// First version that knows that deletion may be off.
+/// The first version that knows `TopicDeletionDisabled`.
 const DISABLED_SINCE: i16 = 3;
 
 /// How a request names a topic.
@@ -34,7 +33,7 @@ enum Named {
     Id(Uuid),
 }
 
-/// A topic that is to go, and the name the client used.
+/// A topic to delete, and how the client referred to it.
 struct TopicToDelete {
     named: Named,
     id: TopicId,
@@ -79,7 +78,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequ
     })
 }
 
-/// What the request names once; what it says wrongly is refused.
+/// Returns the topic names and ids that occur exactly once in the request. Adds errors to `results` for duplicates, and for
+/// entries that have both a name and an id, or neither.
 fn named(
     version: i16,
     request: DeleteTopicsRequest,
@@ -108,10 +108,10 @@ fn named(
     }
 
     let mut seen = HashSet::new();
-    let doubled: HashSet<Named> =
+    let duplicates: HashSet<Named> =
         all.iter().filter(|named| !seen.insert(*named)).cloned().collect();
-    all.retain(|named| !doubled.contains(named));
-    for named in doubled {
+    all.retain(|named| !duplicates.contains(named));
+    for named in duplicates {
         let message = match named {
             Named::Name(_) => "Duplicate topic name.",
             Named::Id(_) => "Duplicate topic id.",
@@ -121,6 +121,7 @@ fn named(
     all
 }
 
+/// Resolves names and ids to existing topics. Adds errors to `results` for unknown topics, and for a second reference to a topic.
 fn look_up(
     image: &Image,
     named: Vec<Named>,

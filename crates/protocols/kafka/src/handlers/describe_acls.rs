@@ -1,4 +1,4 @@
-//! DescribeAcls (29), versions 1 to 3: the rules that a filter selects, by resource pattern.
+//! DescribeAcls (29), versions 1 to 3: the ACLs that a filter selects, grouped by resource pattern.
 
 use std::sync::Arc;
 
@@ -20,6 +20,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeAclsRequ
     Reply::Now(call.answer(&response))
 }
 
+/// Lists the ACLs that the request's filter selects, grouped by resource pattern.
 fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsResource>, Fault> {
     check_enforced(broker)?;
     let filter = filter(
@@ -27,11 +28,11 @@ fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsRes
         [&it.resource_name_filter, &it.principal_filter, &it.host_filter].map(Option::as_ref),
     )?;
 
-    let mut found: Vec<DescribeAclsResource> = Vec::new();
+    let mut resources: Vec<DescribeAclsResource> = Vec::new();
     for acl in broker.guard().policy().acls().iter().filter(|acl| filter.selects(acl)) {
         let resource_type = acl.kind.number();
         let (pattern_type, permission_type) = types(acl);
-        let rule = AclDescription {
+        let description = AclDescription {
             principal: acl.principal.as_str().into(),
             host: acl.host.as_str().into(),
             operation: acl.action.number(),
@@ -39,18 +40,18 @@ fn find(broker: &Broker, it: &DescribeAclsRequest) -> Result<Vec<DescribeAclsRes
         };
 
         let pattern = (resource_type, pattern_type, acl.name.as_str());
-        match found
+        match resources
             .last_mut()
             .filter(|it| (it.resource_type, it.pattern_type, it.resource_name.as_str()) == pattern)
         {
-            Some(same) => same.acls.push(rule),
-            None => found.push(DescribeAclsResource {
+            Some(same) => same.acls.push(description),
+            None => resources.push(DescribeAclsResource {
                 resource_type,
                 resource_name: acl.name.as_str().into(),
                 pattern_type,
-                acls: vec![rule],
+                acls: vec![description],
             }),
         }
     }
-    Ok(found)
+    Ok(resources)
 }

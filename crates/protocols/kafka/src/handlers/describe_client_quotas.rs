@@ -24,15 +24,15 @@ pub(crate) fn handle(
     request: DescribeClientQuotasRequest,
 ) -> Reply {
     let mut response = DescribeClientQuotasResponse::default();
-    let wanted = &request.components;
+    let components = &request.components;
     let is_valid = |it: &ComponentData| {
         matches!((it.match_type, &it.r#match), (EXACT, Some(_)) | (DEFAULT | ANY, None))
     };
     let named = Entity::from_parts(
-        wanted.iter().map(|it| (it.entity_type.as_str(), it.r#match.as_deref())),
+        components.iter().map(|it| (it.entity_type.as_str(), it.r#match.as_deref())),
     );
 
-    let Some(named) = named.filter(|_| wanted.iter().all(is_valid)) else {
+    let Some(named) = named.filter(|_| components.iter().all(is_valid)) else {
         let fault = Fault::invalid_request(
             "A filter names user, client-id or ip at most once, with a name only for an exact match.",
         );
@@ -41,11 +41,13 @@ pub(crate) fn handle(
     };
 
     let is_any =
-        |kind: &str| wanted.iter().any(|it| it.entity_type == *kind && it.match_type == ANY);
+        |kind: &str| components.iter().any(|it| it.entity_type == *kind && it.match_type == ANY);
     let is_selected = |entity: &Entity| {
-        (!request.strict || entity.parts().count() == wanted.len())
+        (!request.strict || entity.parts().count() == components.len())
             && named.parts().all(|(kind, name)| {
-                entity.parts().any(|it| it.0 == kind && (it.1 == name || is_any(kind)))
+                entity.parts().any(|(part_kind, part_name)| {
+                    part_kind == kind && (part_name == name || is_any(kind))
+                })
             })
     };
 

@@ -56,6 +56,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeClusterR
     }))
 }
 
+/// Refuses every endpoint type other than that of brokers, with Kafka's messages.
 fn check(endpoint_type: i8) -> Result<(), Fault> {
     match endpoint_type {
         BROKERS => Ok(()),

@@ -1,11 +1,9 @@
-//! DescribeConfigs (32), versions 1 to 4: settings of topics, groups and brokers, all of them out of the
-//! broker's registry.
+//! DescribeConfigs (32), versions 1 to 4: the settings of topics, groups and brokers, from the broker's registry of settings.
 //!
-//! Null or no keys mean all keys. A broker answers for itself, and under the empty name for what was
-//! set at run time for all brokers.
+//! A null or empty list of keys means all keys. A broker describes only itself. The empty broker name means the settings that
+//! were changed at run time for all brokers.
 //!
-//! Gaps: loggers and client metrics (KIP-714) have no settings here; asked for
-//! properly they are shown without any.
+//! Gaps: loggers and client metrics (KIP-714) have no settings here. A valid request for them gets an empty list.
 
 use std::sync::Arc;
 
@@ -43,6 +41,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeConfigsR
     Reply::Now(call.answer(&DescribeConfigsResponse { results, ..Default::default() }))
 }
 
+/// All settings of one resource. Fails if the resource is invalid, is an unknown topic, or is another broker.
 fn describe(broker: &Broker, resource_type: i8, name: &str) -> Result<Vec<DescribedConfig>, Fault> {
     match resource_type {
         TOPIC => {
@@ -86,6 +85,7 @@ fn not_a_broker(name: &str) -> Fault {
     Fault::invalid_request(format!("Broker id must be an integer, but it is: {name}"))
 }
 
+/// The result for one resource: its error, or those of its settings that the request names.
 fn answer(
     asked: DescribeConfigsResource,
     described: Result<Vec<DescribedConfig>, Fault>,
@@ -109,6 +109,7 @@ fn answer(
     }
 }
 
+/// Converts one setting for the response. Leaves out sensitive values.
 fn show(config: DescribedConfig, options: DescribeOptions) -> DescribeConfigsResourceResult {
     let synonyms = config.synonyms.into_iter().filter(|_| options.synonyms);
     DescribeConfigsResourceResult {

@@ -46,6 +46,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeGroupsRe
     })
 }
 
+/// Converts a group's description for a response of this version. `operations` says whether to include the authorized operations.
 fn show(version: i16, group: GroupDescription, operations: bool) -> DescribedGroup {
     let (error, message) = match group.error {
         None => (ErrorCode::None, None),

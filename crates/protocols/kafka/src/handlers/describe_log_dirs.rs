@@ -43,6 +43,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeLogDirsR
     Reply::Now(call.answer(&DescribeLogDirsResponse { results, ..Default::default() }))
 }
 
+/// The result for one log directory, with its total and free space. It has an error if the directory has failed.
 fn describe(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsResult {
     let size = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let (mut error, total_bytes, usable_bytes) = match dir.space() {
@@ -66,12 +67,14 @@ fn describe(dir: &LogDir, topics: Vec<DescribeLogDirsTopic>) -> DescribeLogDirsR
     }
 }
 
+/// All partitions that this broker has in one log directory, sorted by topic.
 fn all(broker: &Broker, storage: &Arc<Storage>) -> Vec<DescribeLogDirsTopic> {
     let mut topics = broker.topics();
     topics.sort_unstable_by(|left, right| left.name.cmp(&right.name));
     topics.iter().filter_map(|topic| show(broker, topic, storage, |_| true)).collect()
 }
 
+/// The requested partitions of one topic that are in this log directory.
 fn listed(
     broker: &Broker,
     storage: &Arc<Storage>,
@@ -81,6 +84,7 @@ fn listed(
     show(broker, &topic, storage, |number| asked.partitions.contains(&number))
 }
 
+/// The replicas of `topic` that `is_asked` selects and that are in `storage`, or are moving there. `None` if there are none.
 fn show(
     broker: &Broker,
     topic: &Topic,

@@ -16,7 +16,7 @@ use crate::call::Call;
 use crate::errors::{Coded, Fault};
 use crate::shared::Shared;
 
-/// "None" in the fields of a producer.
+/// The value of a producer's field that is not set.
 const NONE: i32 = -1;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeProducersRequest) -> Reply {

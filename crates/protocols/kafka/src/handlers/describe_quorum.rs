@@ -1,7 +1,7 @@
 //! DescribeQuorum (55), versions 0 to 2: the metadata quorum, with its leader, voters and observers (KIP-595,
 //! KIP-836).
 //!
-//! Any node answers. How far the others are is known to the leader alone.
+//! Any node answers, but only the leader knows how far the others have replicated the log.
 
 use std::sync::Arc;
 
@@ -49,6 +49,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeQuorumRe
     Reply::Now(call.answer(&DescribeQuorumResponse { topics, nodes, ..Default::default() }))
 }
 
+/// Describes the quorum as partition 0 of the metadata topic. `now` is the wall-clock time in milliseconds.
 fn partition(status: &QuorumStatus, now: i64) -> ResponsePartitionData {
     let member = |member: &MemberStatus| {
         let ago = member.heard_ms_ago.and_then(|ago| i64::try_from(ago).ok());
@@ -78,6 +79,7 @@ fn offset(index: u64) -> i64 {
     i64::try_from(index).map_or(i64::MAX, |index| index.saturating_add(1))
 }
 
+/// The addresses of all registered nodes on the listener that the client uses.
 fn nodes(shared: &Shared) -> Vec<Node> {
     let registered = brokers::registered(&shared.broker.image(), &shared.listener).into_iter();
     let nodes = registered.map(|node| Node {

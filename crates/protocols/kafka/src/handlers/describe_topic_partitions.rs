@@ -136,6 +136,7 @@ impl Page<'_> {
         self.next.is_none()
     }
 
+    /// Adds an error for a topic that does not exist. Returns false if the page is full.
     fn add_unknown(&mut self, name: &str) -> bool {
         if !self.has_room(name) {
             return false;

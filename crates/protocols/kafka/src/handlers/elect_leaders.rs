@@ -59,12 +59,12 @@ fn known(
     topics: Vec<TopicPartitions>,
     results: &mut Vec<ReplicaElectionResult>,
 ) -> Vec<(TopicId, i32)> {
-    let mut found = Vec::new();
+    let mut existing = Vec::new();
     for asked in topics {
         let topic = image.topic(&asked.topic);
         for number in asked.partitions {
             match topic.filter(|topic| topic.partition(number).is_some()) {
-                Some(topic) => found.push((topic.id, number)),
+                Some(topic) => existing.push((topic.id, number)),
                 None => {
                     let refusal = Refusal::UnknownTopic { name: asked.topic.to_string() };
                     add(results, asked.topic.detach(), number, Err(refusal));
@@ -72,9 +72,10 @@ fn known(
             }
         }
     }
-    found
+    existing
 }
 
+/// Adds the outcome for one partition to the result of its topic.
 fn add(
     results: &mut Vec<ReplicaElectionResult>,
     topic: Str,
@@ -86,8 +87,8 @@ fn add(
         error_code: outcome.code().number(),
         error_message: outcome.as_ref().err().and_then(text),
     };
-    match results.iter_mut().find(|known| known.topic == topic) {
-        Some(known) => known.partition_result.push(result),
+    match results.iter_mut().find(|entry| entry.topic == topic) {
+        Some(entry) => entry.partition_result.push(result),
         None => results.push(ReplicaElectionResult { topic, partition_result: vec![result] }),
     }
 }

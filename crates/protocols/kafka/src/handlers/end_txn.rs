@@ -1,6 +1,6 @@
 //! EndTxn (26), versions 0 to 5: commits or aborts the transaction of a producer.
 //!
-//! The reply comes as soon as the outcome is decided and stored. Until all partitions know it, the next
+//! The reply is sent as soon as the outcome is decided and stored. Until all partitions have their marker, the next
 //! transaction is refused with ConcurrentTransactions, which clients retry. From version 5 the producer gets
 //! another epoch for its next transaction (KIP-890).
 

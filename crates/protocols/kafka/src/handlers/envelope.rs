@@ -1,8 +1,8 @@
 //! Envelope (58), version 0: a message between nodes, for the metadata quorum.
 //!
-//! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand. It is served
-//! on the listener for nodes alone, and clients are not offered it. The command line also asks about recovery in it
-//! ([`broker::questions`]) and sends its administrative requests, on any listener.
+//! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand, so it is served only on the
+//! listener for nodes, and is not advertised to clients. The exception is the command line: on any listener, it uses this API to
+//! ask about recovery ([`broker::questions`]) and to send its administrative requests.
 
 use std::sync::Arc;
 
@@ -47,6 +47,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
     })
 }
 
+/// Turns the connection into a replication stream to the follower that sent `hello`, unless the replicator refuses it.
 fn open_stream(shared: &Shared, call: &Call, hello: &[u8]) -> Reply {
     let Some(follower) = shared.broker.replicas().replicator.accept_stream(hello) else {
         let error_code = ErrorCode::StaleBrokerEpoch.number();

@@ -8,11 +8,11 @@
 //!
 //! Fetches of followers are answered by [`follower`].
 //!
-//! Readers of committed records get those before the first open transaction, and the list of aborted ones.
+//! A `read_committed` consumer gets the records before the first open transaction, and the list of aborted transactions.
 //!
 //! A consumer that names its rack may read from a follower there ([`nearby`]).
 //!
-//! A consumer of records that are not in memory pauses as the budget of their disk demands. An export over loopback gets
+//! A consumer of records that are not in memory is paused as the I/O budget of their disk demands. An export over loopback gets
 //! its pause as a throttle time.
 //!
 //! Gap: no diverging epochs for clients.
@@ -54,7 +54,7 @@ const LEADERS_SINCE: i16 = 16;
 /// Some clients with older versions cannot skip markers: kafka-go, kafka-python 2.0 and rskafka.
 const MARKERS_SKIPPED_SINCE: i16 = 11;
 
-/// How the command line names itself. Of its verbs, only the export obeys a throttle time.
+/// The client id of the command line. Of its commands, only `export` obeys a throttle time.
 const CLI_CLIENT_ID: &str = "walser-cli";
 
 /// The isolation level that hides open transactions.
@@ -80,7 +80,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     let broker = shared.broker.clone();
     let now = broker.env().clock.monotonic();
 
-    // Hidden records are those of all producers, and their readers must not have them yet.
+    // The stored level also returns hidden records, of all producers, which consumers must not get yet. So it needs a cluster
+    // permission.
     if request.isolation_level == STORED_LEVEL
         && let Some(rights) = &call.rights
         && let Err(error) = rights.cluster(Action::DescribeConfigs)
@@ -368,6 +369,7 @@ fn partition_data(
     }
 }
 
+/// The response for a partition with an error. It has the high watermark and the log start offset if the log was found.
 fn refused(
     requested: &RequestedPartition,
     log: Option<&Partition>,

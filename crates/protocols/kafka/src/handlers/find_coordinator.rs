@@ -82,6 +82,8 @@ fn topic_of(key_type: i8, version: i16) -> Result<&'static str, Fault> {
     }
 }
 
+/// Finds the coordinator of each key: the leader of the key's partition in the internal `topic`, with its address on the listener
+/// `via`.
 fn locate(broker: &Broker, via: &str, topic: &str, keys: Vec<Str>) -> Vec<Coordinator> {
     let image = broker.image();
     let partition_of = |key: &str| match topic {
@@ -138,6 +140,7 @@ fn refused(key: Str, fault: Fault) -> Coordinator {
     }
 }
 
+/// Encodes the response: all coordinators from version 4, and the fields of the only one before.
 fn answer(call: &Call, coordinators: Vec<Coordinator>) -> Answer {
     if call.version >= BATCHED_SINCE {
         return call.answer(&FindCoordinatorResponse {

@@ -22,14 +22,15 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest
     };
 
     let broker = shared.broker.clone();
-    let ids = (request.group_id.detach(), request.member_id.detach());
+    let group_id = request.group_id.detach();
+    let member_id = request.member_id.detach();
     Reply::later(async move {
         let error = match broker.groups().request(GroupRequest::Heartbeat(beat)).await {
             GroupReply::Heartbeat(outcome) => outcome.code(),
             other => unreachable!("a heartbeat was answered with {other:?}"),
         };
         if error == wire::ErrorCode::None {
-            call.holds_membership(&broker, &ids.0, &ids.1);
+            call.holds_membership(&broker, &group_id, &member_id);
         }
         call.answer(&HeartbeatResponse {
             error_code: error.number(),

@@ -1,7 +1,7 @@
 //! IncrementalAlterConfigs (44), versions 0 and 1: changes single settings of a resource (KIP-339).
 //!
-//! Each resource is changed as a whole or not at all, and is answered by itself. A broker takes
-//! changes for itself, and under the empty name for all brokers.
+//! Each resource is changed as a whole or not at all, and has its own result. A broker accepts changes for itself, and under the
+//! empty name for all brokers.
 //!
 //! Gaps: loggers, client metrics (KIP-714) and groups (KIP-848) have no settings here and are refused.
 
@@ -20,7 +20,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
-/// What is done with a key.
+/// The operations on a key.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
@@ -59,6 +59,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts one resource of the request into edits of its settings.
 fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
     let has_value =
         |config: &AlterableConfig| config.config_operation == DELETE || config.value.is_some();

@@ -69,6 +69,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
     })
 }
 
+/// The request for the transaction coordinator. `None` if the producer has no transactional id.
 fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
     let transactional_id = request.transactional_id.as_deref()?.to_owned();
     let id = ProducerId(request.producer_id);
@@ -81,6 +82,7 @@ fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
     })
 }
 
+/// Refuses an empty transactional id, and a producer id without an epoch or the reverse.
 fn check(request: &InitProducerIdRequest) -> Result<(), ErrorCode> {
     if request.transactional_id.as_deref() == Some("") {
         return Err(ErrorCode::InvalidRequest);

@@ -55,8 +55,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest
     })
 }
 
+/// Converts the request for the group coordinator. Copies its fields, and adds random bits for a new member id.
 fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest {
-    let own_timeout = call.version >= 1 && request.rebalance_timeout_ms >= 0;
+    let has_rebalance_timeout = call.version >= 1 && request.rebalance_timeout_ms >= 0;
     let protocols = request.protocols.iter().map(|protocol| Protocol {
         name: Arc::from(protocol.name.as_str()),
         metadata: opaque(&protocol.metadata),
@@ -68,7 +69,7 @@ fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest 
         client_id: call.client_name(),
         client_host: format!("/{}", call.peer.ip()),
         session_timeout_ms: request.session_timeout_ms,
-        rebalance_timeout_ms: if own_timeout {
+        rebalance_timeout_ms: if has_rebalance_timeout {
             request.rebalance_timeout_ms
         } else {
             request.session_timeout_ms

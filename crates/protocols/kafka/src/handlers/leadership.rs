@@ -19,6 +19,7 @@ pub(super) struct Leadership {
 }
 
 impl Leadership {
+    /// Describes a partition from the metadata, and from the health of this broker's log directories.
     pub(super) fn of(
         broker: &Broker,
         image: &Image,
@@ -34,7 +35,7 @@ impl Leadership {
         let is_served = |node: NodeId| {
             image.is_alive(node) && (node != here || health != ReplicaHealth::Offline)
         };
-        let is_whole =
+        let is_healthy =
             |node: NodeId| image.is_alive(node) && (node != here || health == ReplicaHealth::Works);
 
         // A leader that cannot write can still be read from.
@@ -43,7 +44,7 @@ impl Leadership {
             Some(_) => ErrorCode::None,
             None => ErrorCode::LeaderNotAvailable,
         };
-        let offline = partition.replicas.iter().filter(|replica| !is_whole(**replica));
+        let offline = partition.replicas.iter().filter(|replica| !is_healthy(**replica));
         Leadership {
             error_code: error.number(),
             leader_id: leader.map_or(brokers::NOBODY, |leader| leader.0),

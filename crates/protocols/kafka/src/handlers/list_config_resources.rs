@@ -1,4 +1,4 @@
-//! ListConfigResources (74), versions 0 to 1: what DescribeConfigs can be asked about (KIP-1142).
+//! ListConfigResources (74), versions 0 to 1: lists the resources that DescribeConfigs can describe (KIP-1142).
 //!
 //! A group is listed if it has settings of its own. Version 0 lists subscriptions to client metrics
 //! (KIP-714), which Walser does not have.

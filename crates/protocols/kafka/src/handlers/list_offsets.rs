@@ -50,20 +50,20 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
             let at = if doubled.contains(&(&asked.name, index)) {
                 Err(ErrorCode::InvalidRequest)
             } else {
-                question(partition.timestamp, call.version)
+                parse_timestamp(partition.timestamp, call.version)
             };
             let found = at.and_then(|at| {
-                let led = topic
+                let replica = topic
                     .as_ref()
                     .map_err(|error| *error)
-                    .and_then(|topic| led(topic, partition))
+                    .and_then(|topic| leader_replica(topic, partition))
                     .map_err(|it| it.code())?;
-                if at.needs_bucket(&led) {
-                    searches.push(((response.topics.len(), partitions.len()), led, at));
+                if at.needs_bucket(&replica) {
+                    searches.push(((response.topics.len(), partitions.len()), replica, at));
                     // The search replaces this if it ends in time.
                     return Err(ErrorCode::RequestTimedOut);
                 }
-                find(&led, at, isolation).map_err(|it| it.code())
+                find(&replica, at, isolation).map_err(|it| it.code())
             });
             partitions.push(answer(index, found, call.version));
         }
@@ -82,15 +82,15 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
     let replicas = shared.broker.replicas().clone();
     let asked = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
     Reply::later(async move {
-        let searches = Vec::from_iter(searches.into_iter().map(|(place, partition, at)| {
+        let searches = Vec::from_iter(searches.into_iter().map(|(position, partition, at)| {
             let replicas = replicas.clone();
-            async move { (place, replicas.find_offset(&partition, at, isolation).await) }
+            async move { (position, replicas.find_offset(&partition, at, isolation).await) }
         }));
         let mut searches = futures_util::stream::iter(searches).buffer_unordered(SEARCHES_AT_ONCE);
         let searching = async {
             while let Some(((topic, partition), found)) = searches.next().await {
-                let known = &mut response.topics[topic].partitions[partition];
-                *known = answer(known.partition_index, found.map_err(|it| it.code()), call.version);
+                let entry = &mut response.topics[topic].partitions[partition];
+                *entry = answer(entry.partition_index, found.map_err(|it| it.code()), call.version);
             }
         };
 
@@ -112,7 +112,7 @@ fn error_for_version(error: ErrorCode, version: i16) -> ErrorCode {
 }
 
 /// The meaning of the timestamp field, if the version has that value.
-fn question(timestamp: i64, version: i16) -> Result<OffsetAt, ErrorCode> {
+fn parse_timestamp(timestamp: i64, version: i16) -> Result<OffsetAt, ErrorCode> {
     let (at, since) = match timestamp {
         -1 => (OffsetAt::Latest, 1),
         -2 => (OffsetAt::Earliest, 1),
@@ -126,13 +126,18 @@ fn question(timestamp: i64, version: i16) -> Result<OffsetAt, ErrorCode> {
     if version >= since { Ok(at) } else { Err(ErrorCode::UnsupportedVersion) }
 }
 
-fn led(topic: &Topic, asked: &ListOffsetsPartition) -> Result<Arc<Partition>, PartitionError> {
+/// The requested partition, if this node leads it and the client's leader epoch is current.
+fn leader_replica(
+    topic: &Topic,
+    asked: &ListOffsetsPartition,
+) -> Result<Arc<Partition>, PartitionError> {
     let partition = topic.partition(asked.partition_index)?;
     let known =
         (asked.current_leader_epoch >= 0).then_some(LeaderEpoch(asked.current_leader_epoch));
     check_epoch(&partition, known).map(|()| partition)
 }
 
+/// The response for one partition, with the fields and errors that this version knows.
 fn answer(
     partition_index: i32,
     found: Result<TimedOffset, ErrorCode>,
@@ -158,6 +163,7 @@ fn answer(
     }
 }
 
+/// The partitions that the request names more than once.
 fn doubled(topics: &[ListOffsetsTopic]) -> HashSet<(&Str, i32)> {
     let mut seen = HashSet::new();
     topics

@@ -32,6 +32,7 @@ pub(crate) fn handle(
     Reply::Now(call.answer(&ListPartitionReassignmentsResponse { topics, ..Default::default() }))
 }
 
+/// The ongoing reassignments among the partitions `numbers` of a topic. `None` if there are none.
 fn show<'a>(
     topic: &TopicImage,
     numbers: impl Iterator<Item = &'a i32>,

@@ -42,7 +42,8 @@ pub(super) fn copies(names: &[Str]) -> Vec<Arc<str>> {
     names.iter().map(copy).collect()
 }
 
-/// What a member says that it owns. Stops above the limit, as a unit is far larger here than on the wire.
+/// Collects the units that a member says it owns. Stops one above the limit, because a unit takes far more memory here than on
+/// the wire.
 pub(super) fn reported(units: impl Iterator<Item = Unit>) -> Units {
     units.take(OWNED_UNITS_MAX + 1).collect()
 }

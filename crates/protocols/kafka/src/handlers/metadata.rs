@@ -1,10 +1,10 @@
 //! Metadata (3), versions 0 to 13: brokers, topics, partitions and their leaders.
 //!
-//! Everything comes out of one image. A topic that is not there and may be created is created, and
-//! the answer waits for it: Kafka answers with an error first and lets the client ask again, which
-//! only costs time. Topics are asked for by id from version 12 (KIP-516).
+//! The whole response comes from one metadata image. A missing topic that may be auto-created is created, and the response waits
+//! for it. Kafka instead answers with an error and lets the client ask again, which only costs time. From version 12, topics can
+//! be requested by id (KIP-516).
 //!
-//! Gap: which log directories failed is known of this broker alone (KIP-858).
+//! Gap: the response reflects failed log directories only for this broker (KIP-858).
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -28,20 +28,20 @@ use crate::shared::Shared;
 /// The first version that may name a topic by its id.
 const ASKED_BY_ID_SINCE: i16 = 12;
 
-/// Which topics a client wants to know of.
+/// The topics that a client asks about.
 enum RequestedTopics {
     All,
     These(Vec<Named>),
 }
 
-/// One of them.
+/// A requested topic, by name or by id.
 #[derive(PartialEq, Eq, Hash)]
 enum Named {
     Name(Str),
     Id(Uuid),
 }
 
-/// What else the client wants to be told.
+/// Which authorized operations the client asks for.
 #[derive(Clone, Copy)]
 struct DescribeOptions {
     cluster_operations: bool,
@@ -76,7 +76,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest)
     })
 }
 
-/// Which topics are meant; or the response to a request that cannot be meant.
+/// Parses the topics of a request, without duplicates. `Err` is the response to a request that uses topic ids before version 12.
 fn asked(
     version: i16,
     topics: Option<Vec<MetadataRequestTopic>>,
@@ -108,6 +108,7 @@ fn asked(
     Ok(RequestedTopics::These(these))
 }
 
+/// The response that refuses the request and each of its topics with `InvalidRequest`.
 fn contradicts_itself(topics: Vec<MetadataRequestTopic>) -> MetadataResponse {
     let error_code = ErrorCode::InvalidRequest.number();
     let topics = topics.into_iter().map(|topic| MetadataResponseTopic {
@@ -135,7 +136,7 @@ impl RequestedTopics {
     }
 }
 
-/// The names that are asked for, could be topics and are none.
+/// The valid topic names in the request that do not exist yet, up to the limit for one request's auto-creation.
 fn missing(image: &Image, asked: &RequestedTopics) -> Vec<String> {
     let RequestedTopics::These(these) = asked else { return Vec::new() };
     let names = these.iter().filter_map(|named| match named {
@@ -149,6 +150,7 @@ fn missing(image: &Image, asked: &RequestedTopics) -> Vec<String> {
         .collect()
 }
 
+/// Auto-creates topics. Returns the errors of those that could not be created.
 async fn create(broker: &Broker, names: Vec<String>) -> NotCreated {
     let mut not_created = NotCreated::new();
     for (name, created) in names.iter().zip(broker.replicas().auto_create_all(&names).await) {
@@ -157,9 +159,10 @@ async fn create(broker: &Broker, names: Vec<String>) -> NotCreated {
     not_created
 }
 
+/// Records the error of a failed auto-creation. A topic that already exists is no failure.
 fn note(not_created: &mut NotCreated, name: &str, error: ErrorCode) {
     match error {
-        // Somebody else was faster.
+        // Another request has created it first.
         ErrorCode::None | ErrorCode::TopicAlreadyExists => {}
         error => {
             not_created.insert(Str::from(name), error);
@@ -167,6 +170,7 @@ fn note(not_created: &mut NotCreated, name: &str, error: ErrorCode) {
     }
 }
 
+/// Encodes the response from `image`: the brokers, the controller and the requested topics.
 fn answer(
     call: &Call,
     shared: &Shared,
@@ -176,7 +180,8 @@ fn answer(
     not_created: &NotCreated,
 ) -> Answer {
     let broker = &shared.broker;
-    // Such a node cannot store that it is fenced. Without it in the list, a client asks another node next.
+    // A node with a hung disk cannot store that it is fenced, so fence it in this response. The client then asks another node
+    // next.
     let corrected =
         broker.member().quorum.is_cut_off_by_hung_disk().then(|| image.with_fenced(broker.node()));
     let image = corrected.as_ref().unwrap_or(image);
@@ -207,6 +212,7 @@ fn answer(
     })
 }
 
+/// Describes one requested topic, or gives the reason why it does not exist.
 fn look_up(
     broker: &Broker,
     image: &Image,

@@ -32,7 +32,7 @@ const IDS_SINCE: i16 = 10;
 /// First version with an error for a group that does not exist.
 const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
 
-/// The response, and where the group's outcomes go in it.
+/// An OffsetCommit response under construction, with the positions that still wait for the group's outcomes.
 #[derive(Default)]
 pub(super) struct Draft {
     topics: Vec<OffsetCommitResponseTopic>,
@@ -75,7 +75,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetCommitRequ
 }
 
 impl Draft {
-    /// Adds a topic to the response. Returns the offsets that the group has to commit.
+    /// Adds a requested topic to the response, with errors for unknown partitions, or `refused` for all. Returns the remaining
+    /// offsets, for the group to commit.
     pub(super) fn take_up(
         &mut self,
         image: &Image,
@@ -91,7 +92,7 @@ impl Draft {
         let topic: Option<&TopicImage> = topic.map(|topic| &**topic);
 
         let mut partitions = Vec::with_capacity(asked.partitions.len());
-        let mut wanted = Vec::with_capacity(asked.partitions.len());
+        let mut to_commit = Vec::with_capacity(asked.partitions.len());
         for partition in &asked.partitions {
             let number = partition.partition_index;
             let error = match topic {
@@ -104,7 +105,7 @@ impl Draft {
             };
             if error.is_none() {
                 self.open.push((self.topics.len(), partitions.len()));
-                wanted.push(commit(partition));
+                to_commit.push(commit(partition));
             }
 
             partitions.push(OffsetCommitResponsePartition {
@@ -119,7 +120,7 @@ impl Draft {
             partitions,
         });
 
-        if wanted.is_empty() {
+        if to_commit.is_empty() {
             return None;
         }
 
@@ -127,26 +128,27 @@ impl Draft {
         Some(CommitTopic {
             topic: topic.name.to_string(),
             topic_id: Some(*topic.id.0.as_bytes()),
-            partitions: wanted,
+            partitions: to_commit,
         })
     }
 
-    /// Refuses everything that the group has not answered.
+    /// Sets `error` for every partition that was passed to the group.
     pub(super) fn refuse(&mut self, error: ErrorCode) {
         for (topic, partition) in &self.open {
-            let place = self.topics.get_mut(*topic);
-            if let Some(place) = place.and_then(|topic| topic.partitions.get_mut(*partition)) {
-                place.error_code = error.number();
+            let entry = self.topics.get_mut(*topic);
+            if let Some(entry) = entry.and_then(|topic| topic.partitions.get_mut(*partition)) {
+                entry.error_code = error.number();
             }
         }
     }
 
+    /// Fills in the group's outcome for every partition that was passed to it. `results` are in the same order.
     pub(super) fn settle(&mut self, results: &[TopicResult]) {
         let results = results.iter().flat_map(|topic| &topic.partitions);
         for ((topic, partition), result) in self.open.iter().zip(results) {
-            let place = self.topics.get_mut(*topic);
-            if let Some(place) = place.and_then(|topic| topic.partitions.get_mut(*partition)) {
-                place.error_code = result.error.code().number();
+            let entry = self.topics.get_mut(*topic);
+            if let Some(entry) = entry.and_then(|topic| topic.partitions.get_mut(*partition)) {
+                entry.error_code = result.error.code().number();
             }
         }
     }

@@ -91,6 +91,7 @@ fn single(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
 }
 
 impl Draft {
+    /// Prepares the request to one group, and a response without offsets. Topics with an unknown id get their error here.
     fn new(
         image: &Image,
         asked: &OffsetFetchRequestGroup,
@@ -100,17 +101,17 @@ impl Draft {
         let group_id = asked.group_id.to_string();
         let mut topics = Vec::new();
         let mut open = Vec::new();
-        let wanted = asked.topics.as_ref().map(|listed| {
-            let mut wanted = Vec::with_capacity(listed.len());
+        let to_fetch = asked.topics.as_ref().map(|listed| {
+            let mut to_fetch = Vec::with_capacity(listed.len());
             for topic in listed {
-                let known = if by_id {
+                let existing = if by_id {
                     image.topic_by_id(TopicId(topic.topic_id))
                 } else {
                     image.topic(&topic.name)
                 };
 
                 // The topic need not exist: offsets may outlive it.
-                let name = known.map(|known| known.name.to_string());
+                let name = existing.map(|existing| existing.name.to_string());
                 let name = name.or_else(|| (!by_id).then(|| topic.name.to_string()));
                 let error = match name {
                     Some(_) => ErrorCode::None,
@@ -119,9 +120,9 @@ impl Draft {
 
                 if let Some(name) = name {
                     open.push(topics.len());
-                    wanted.push(TopicPartitions {
+                    to_fetch.push(TopicPartitions {
                         topic: name,
-                        topic_id: known.map(|known| *known.id.0.as_bytes()),
+                        topic_id: existing.map(|existing| *existing.id.0.as_bytes()),
                         partitions: topic.partition_indexes.clone(),
                     });
                 }
@@ -136,15 +137,16 @@ impl Draft {
                         .collect(),
                 });
             }
-            wanted
+            to_fetch
         });
 
         let member_id = asked.member_id.as_deref().unwrap_or_default();
         let member = (asked.member_epoch >= 0).then(|| (member_id.to_owned(), asked.member_epoch));
-        let fetch = FetchOffsets { group_id, member, topics: wanted, require_stable };
+        let fetch = FetchOffsets { group_id, member, topics: to_fetch, require_stable };
         Draft { fetch, topics, open }
     }
 
+    /// Fetches the offsets from the group's coordinator, and completes the group's response with them.
     async fn ask(self, groups: &Groups, image: &Image, by_id: bool) -> OffsetFetchResponseGroup {
         let group_id = Str::from(&self.fetch.group_id);
         let everything = self.fetch.topics.is_none();
@@ -174,7 +176,8 @@ impl Draft {
     }
 }
 
-/// A topic in the response to a request for all; `None` if the version cannot name it.
+/// Converts a topic for the response to a request for all topics. `None` if the version names topics by id and this one was
+/// deleted.
 fn shown(image: &Image, found: &FetchedTopic, by_id: bool) -> Option<OffsetFetchResponseTopics> {
     let now = image.topic(&found.topic).map(|topic| topic.id.0);
     let committed = found.topic_id.map(Uuid::from_bytes);
@@ -190,6 +193,7 @@ fn shown(image: &Image, found: &FetchedTopic, by_id: bool) -> Option<OffsetFetch
     })
 }
 
+/// The response for one partition: its committed offset, none, or `UnstableOffsetCommit`.
 fn partition(found: &FetchedPartition) -> OffsetFetchResponsePartitions {
     match &found.offset {
         _ if found.is_unstable => nothing(found.partition, ErrorCode::UnstableOffsetCommit),
@@ -206,6 +210,7 @@ fn partition(found: &FetchedPartition) -> OffsetFetchResponsePartitions {
     }
 }
 
+/// The response for a partition without an offset.
 fn nothing(number: i32, error: ErrorCode) -> OffsetFetchResponsePartitions {
     OffsetFetchResponsePartitions {
         partition_index: number,
@@ -218,12 +223,11 @@ fn nothing(number: i32, error: ErrorCode) -> OffsetFetchResponsePartitions {
 
 /// The response of versions 1 to 7, which has one group.
 ///
-/// If the group was refused, every partition has the error, too. Kafka leaves the partitions out from version
-/// 2 on. aiokafka 0.14 only looks at partitions: it would take the group for one without offsets, and read
-/// everything again.
+/// If the group was refused, every partition has the error, too. Kafka leaves the partitions out from version 2 on. But aiokafka
+/// 0.14 only looks at partitions: it would conclude that the group has no offsets, and read everything again.
 fn for_one_group(group: OffsetFetchResponseGroup) -> OffsetFetchResponse {
     let refused = !is_ok(&group);
-    // Such clients look for the coordinator again after this error, and give up after the other.
+    // Such clients look for the coordinator again after `NotCoordinator`, but treat `CoordinatorNotAvailable` as fatal.
     let of_partitions = match ErrorCode::from_wire(group.error_code) {
         ErrorCode::CoordinatorNotAvailable => ErrorCode::NotCoordinator.number(),
         error => error.number(),

@@ -50,6 +50,8 @@ pub(crate) fn handle(
     Reply::Now(call.answer(&response))
 }
 
+/// The largest epoch up to the requested one, and its end offset. Fails unless this node leads the partition in the client's
+/// current epoch.
 fn look_up(
     topic: &Topic,
     asked: &OffsetForLeaderPartition,

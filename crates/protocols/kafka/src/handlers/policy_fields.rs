@@ -14,7 +14,8 @@ const ANY: i8 = 1;
 const DENY: i8 = 2;
 const ALLOW: i8 = 3;
 
-/// An open broker refuses ACLs, as Kafka does without an authorizer. They would only seem to protect it.
+/// Refuses requests about ACLs on a broker without authorization, as Kafka does without an authorizer. ACLs would only seem to
+/// protect it.
 pub(super) fn check_enforced(broker: &Broker) -> Result<(), Fault> {
     let message = "No Authorizer is configured on the broker.";
     if broker.guard().is_open() {
@@ -24,7 +25,7 @@ pub(super) fn check_enforced(broker: &Broker) -> Result<(), Fault> {
     }
 }
 
-/// A filter from the fields of a request.
+/// Parses an ACL filter from the fields of a request. `texts` are the resource name, the principal and the host.
 pub(super) fn filter(
     [kind, pattern, action, permission]: [i8; 4],
     texts: [Option<&Str>; 3],
@@ -56,7 +57,7 @@ pub(super) fn filter(
     })
 }
 
-/// The pattern type and the permission type of a rule.
+/// The wire numbers of an ACL's pattern type and permission type.
 pub(super) fn types(acl: &Acl) -> (i8, i8) {
     let pattern = if acl.is_prefix { NameFilter::Prefixed } else { NameFilter::Literal };
     (pattern as i8, if acl.allows { ALLOW } else { DENY })
@@ -75,13 +76,13 @@ pub(super) fn checked(broker: &Broker, changes: Vec<Change>) -> Item {
     Ok(changes)
 }
 
-/// Makes the changes of all items in one step. Returns the error fields for each item.
+/// Applies the changes of all items to the access policy in one step. Returns the error code and message for each item.
 pub(super) async fn change(
     broker: &Broker,
     call: &Call,
     items: Vec<Item>,
 ) -> Vec<(i16, Option<Str>)> {
-    // The broker writes more exact lines to the audit log.
+    // Drop the request's own audit entries, because the broker writes more exact ones for these changes.
     if let Some(rights) = &call.rights {
         rights.forget_changes();
     }
@@ -90,8 +91,10 @@ pub(super) async fn change(
         broker.accounts().change_policy(&call.caller(broker), all).await.map(Vec::into_iter);
     let mut outcome = |changes: Vec<Change>| {
         let results = results.as_mut().map_err(|error| Fault::of(&*error))?;
-        let own: Vec<_> = results.take(changes.len()).collect();
-        own.into_iter().try_for_each(|result| result.map_err(|invalid| Fault::of(&invalid)))
+        let item_results: Vec<_> = results.take(changes.len()).collect();
+        item_results
+            .into_iter()
+            .try_for_each(|result| result.map_err(|invalid| Fault::of(&invalid)))
     };
     items.into_iter().map(|item| Fault::fields(item.and_then(&mut outcome))).collect()
 }

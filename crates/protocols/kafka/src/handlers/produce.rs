@@ -2,14 +2,14 @@
 //!
 //! The handler appends inline, in the order of the request. With acks=all, the response waits until the high
 //! watermark of every partition has passed its batches: every in-sync replica has them then. With acks=1 it
-//! waits for this broker alone. On a topic with `durability=fsync`, to have a batch means to have it on stable
-//! storage. With acks=0 there is no response, and an error does not close the connection as it does in Kafka:
-//! such clients ignore both.
+//! waits for this broker alone. On a topic with `durability=fsync`, a replica has a batch only once that is on stable storage.
+//! With acks=0 there is no response, and an error does not close the connection as it does in Kafka: such clients ignore both.
 //!
 //! `timeout_ms` limits the wait for other replicas, as in Kafka. It does not limit the wait for this
 //! broker's disk: the records are stored, and a producer that gets an error writes them again.
 //!
-//! A broker that has lost contact to the metadata quorum takes nothing: others may lead its partitions.
+//! A broker that has lost contact with the metadata quorum accepts no records, because other brokers may lead its partitions by
+//! now.
 //!
 //! Internal topics are refused with InvalidTopicException: only the broker writes to them.
 //!
@@ -243,7 +243,7 @@ impl Appender<'_> {
         }
     }
 
-    /// Appends the batches, unless their producer id is reserved or exceeds the user's share of new producers.
+    /// Appends the batches, unless their producer id is reserved or exceeds the per-user limit on new producers.
     fn append_batches(
         &self,
         partition: &Arc<Partition>,
@@ -368,7 +368,8 @@ fn refuse(request: ProduceRequest, error: ErrorCode) -> ProduceResponse {
     ProduceResponse { responses: responses.collect(), ..ProduceResponse::default() }
 }
 
-/// Refuses a producer id of the broker. With such an id, a client could make the partition take a gateway's batch for a duplicate.
+/// The refusal for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a
+/// gateway's batch for a duplicate.
 #[cold]
 fn reserved_producer() -> AppendRefusal {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();

@@ -1,4 +1,4 @@
-//! RenewDelegationToken (39), versions 1 and 2: prolongs a token, up to its longest lifetime.
+//! RenewDelegationToken (39), versions 1 and 2: extends a token's expiry time, up to its maximum lifetime.
 
 use std::sync::Arc;
 

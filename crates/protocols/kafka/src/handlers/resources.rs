@@ -62,7 +62,7 @@ pub(super) fn doubled<'a>(
     resources.filter(|resource| !seen.insert(*resource)).collect()
 }
 
-/// The error for such a resource.
+/// The error for a resource that a request names more than once.
 pub(super) fn doubled_fault() -> Fault {
     Fault::invalid_request("Each resource must appear at most once.")
 }
@@ -86,7 +86,7 @@ pub(super) fn check_keys<'a>(keys: impl Iterator<Item = (&'a Str, bool)>) -> Res
     Err(Fault::invalid_request(format!("Null value not supported for : {}", valueless.join(","))))
 }
 
-/// Changes of several resources, in the order of the request.
+/// The config changes of one request, with an outcome for each resource in the order of the request.
 #[derive(Default)]
 pub(super) struct Altered {
     outcomes: Vec<(i8, Str, Result<(), Fault>)>,
@@ -132,6 +132,7 @@ impl Altered {
     }
 }
 
+/// Converts a refused config change into the error code and message that Kafka has for it.
 fn fault(resource_type: i8, name: &str, refusal: &AlterRefusal) -> Fault {
     let mut fault = Fault::of(refusal);
     match refusal {

@@ -36,7 +36,8 @@ pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateReque
     })
 }
 
-/// Takes a message of the client. Returns the answer, and how long the login lasts; 0 is no limit.
+/// Passes one SASL message of the client to the running login. Returns the answer, and the lifetime of a completed login in
+/// milliseconds; 0 means no limit.
 pub(crate) async fn step(peer: &Peer, message: &[u8]) -> Result<(String, i64), Fault> {
     let login = peer.login.lock().take().ok_or_else(no_login)?;
     let stepped = login.step(message).await;

@@ -1,6 +1,6 @@
 //! ShareAcknowledge (79), versions 1 and 2: accepts, releases, rejects or renews records of a share group.
 //!
-//! The acknowledgements of a partition count all or not at all. The response waits until they are stored.
+//! The acknowledgements for one partition are applied all or not at all. The response waits until they are stored.
 
 use std::sync::Arc;
 

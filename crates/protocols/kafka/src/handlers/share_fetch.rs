@@ -48,25 +48,25 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
             .min(FETCH_WAIT_MAX),
     };
 
-    let mut named = Acknowledgements::default();
+    let mut acknowledgements = Acknowledgements::default();
     for topic in &request.topics {
         for it in &topic.partitions {
             let batches = it.acknowledgement_batches.iter();
-            named.add(
+            acknowledgements.add(
                 queue_id(topic.topic_id, it.partition_index),
                 batches.map(|it| (it.first_offset, it.last_offset, &*it.acknowledge_types)),
             );
         }
     }
 
-    let consumer = match session(shared, &call, &request, &named) {
+    let consumer = match session(shared, &call, &request, &acknowledgements) {
         Ok(consumer) => consumer,
         Err(fault) => return refuse(call, fault, demand.wait),
     };
     let topics = request.topics.iter().map(|it| broker::TopicRef::Id(broker::TopicId(it.topic_id)));
     super::fetch::note_reads(&shared.broker, topics);
 
-    let stored = named.apply(&shared.broker, &call, &consumer, request.is_renew_ack);
+    let stored = acknowledgements.apply(&shared.broker, &call, &consumer, request.is_renew_ack);
     let is_closing = request.share_session_epoch == CLOSING;
     if is_closing {
         consumer.close();
@@ -75,12 +75,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
     let acquires = !is_closing && !request.is_renew_ack && request.max_records > 0;
     let shared = shared.clone();
     Reply::later(async move {
-        // First, so that the locks of new records do not run while the response waits.
+        // Wait for the acknowledgements first, so that the locks of new records do not run while the response waits.
         let settled = stored.await;
         let fetched = match (acquires, demand.bytes_max) {
             (false, _) => Fetched::new(),
             (true, 0) => {
-                // Clients ask again at once.
+                // Wait although there is nothing to fetch, because clients ask again at once.
                 env::clock::sleep(demand.wait).await;
                 Fetched::new()
             }
@@ -95,10 +95,10 @@ fn session(
     shared: &Shared,
     call: &Call,
     request: &ShareFetchRequest,
-    named: &Acknowledgements<'_>,
+    acknowledgements: &Acknowledgements<'_>,
 ) -> Result<Arc<Consumer>, Fault> {
     let epoch = request.share_session_epoch;
-    if epoch == OPENING && !named.is_empty() {
+    if epoch == OPENING && !acknowledgements.is_empty() {
         return Err(Fault::invalid_request("The first request of a session cannot acknowledge."));
     }
     if ![BATCH_OPTIMIZED, RECORD_LIMIT].contains(&request.share_acquire_mode) {
@@ -112,7 +112,7 @@ fn session(
         consumer.unsubscribe(|_| true);
     }
 
-    if let Err(error) = named.queues().try_for_each(|id| consumer.subscribe(id)) {
+    if let Err(error) = acknowledgements.queues().try_for_each(|id| consumer.subscribe(id)) {
         consumer.close();
         let _ = shared.share_sessions.advance(&shared.broker, group, member, CLOSING, call);
         return Err(Fault::new(ErrorCode::ShareSessionLimitReached, error.to_string()));
@@ -127,7 +127,7 @@ fn session(
     }
 
     if let Some(may) = &call.rights {
-        // The session may be older than a change of the rules.
+        // The ACLs may have changed since the session subscribed to these partitions.
         consumer.unsubscribe(|id| {
             may.topic_or_id(Action::Read, "", uuid::Uuid::from_bytes(id.topic)).is_err()
         });
@@ -135,10 +135,11 @@ fn session(
     Ok(consumer)
 }
 
+/// Answers the whole request with `fault`. If the limit on sessions is reached, it first waits for `wait`.
 fn refuse(call: Call, fault: Fault, wait: Duration) -> Reply {
     Reply::later(async move {
         if fault.code == ErrorCode::ShareSessionLimitReached {
-            // Clients ask again at once.
+            // Delay the refusal, because clients ask again at once.
             env::clock::sleep(wait).await;
         }
         let (error_code, error_message) = Fault::fields(Err(fault));
@@ -146,6 +147,8 @@ fn refuse(call: Call, fault: Fault, wait: Duration) -> Reply {
     })
 }
 
+/// Encodes the response from the outcomes of the acknowledgements and of the fetch. Names the new leaders of partitions that have
+/// moved.
 fn answer(
     shared: &Shared,
     call: &Call,
@@ -192,8 +195,8 @@ fn answer(
     call.answer_with(&response, &files)
 }
 
-/// Copies small regions that are in memory. The connection sends the others from their files, and ends if it
-/// cannot read them. `None` if there are too many to number.
+/// Puts acquired records into a partition's response. Copies small regions that are in memory, and appends the others to `files`:
+/// the connection sends those from their files, and ends if it cannot read them. `None` if an index or a length overflows.
 fn fill(
     data: &mut PartitionData,
     acquired: Acquired,

@@ -60,7 +60,8 @@ impl<'a> Acknowledgements<'a> {
         self.0.keys().copied()
     }
 
-    /// Applies them at once. The future waits until they are stored, and has an outcome for each partition.
+    /// Applies the acknowledgements at once. The returned future waits until they are stored, and has an outcome for each
+    /// partition.
     pub(super) fn apply(
         self,
         broker: &Broker,
@@ -73,7 +74,8 @@ impl<'a> Acknowledgements<'a> {
         for (id, batches) in self.0 {
             match settlements(&batches, may_renew) {
                 Ok(settlements)
-                    if rejects(&settlements) && is_denied_letters(broker, call, consumer) =>
+                    if rejects(&settlements)
+                        && is_denied_dead_letter_topic(broker, call, consumer) =>
                 {
                     let reason = "An ACL denies writing to the group's dead-letter topic.";
                     outcomes
@@ -99,7 +101,8 @@ fn rejects(settlements: &[Settlement]) -> bool {
     settlements.iter().any(|(_, verdict)| *verdict == Verdict::Reject)
 }
 
-fn is_denied_letters(broker: &Broker, call: &Call, consumer: &Consumer) -> bool {
+/// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's group.
+fn is_denied_dead_letter_topic(broker: &Broker, call: &Call, consumer: &Consumer) -> bool {
     let settings = broker.member().group_settings(consumer.group());
     let Some(topic) = &settings.queue.dead_letter_topic else { return false };
     call.rights.as_ref().is_some_and(|rights| {
@@ -107,6 +110,8 @@ fn is_denied_letters(broker: &Broker, call: &Call, consumer: &Consumer) -> bool 
     })
 }
 
+/// Converts the acknowledgement batches of one partition into offset ranges with verdicts, and merges equal neighbours. `Err`
+/// says why the batches are invalid.
 fn settlements(batches: &[Batch<'_>], may_renew: bool) -> Result<Vec<Settlement>, &'static str> {
     let mut all = Vec::<Settlement>::new();
     let mut at = Offset::ZERO;

@@ -1,6 +1,6 @@
 //! ShareGroupHeartbeat (76), version 1: joins, stays in or leaves a share group (KIP-932).
 //!
-//! A member gets its partitions without waiting for their queue state. The first fetch creates that.
+//! A member gets its partitions without waiting for their queue state, which the first fetch creates.
 
 use std::sync::Arc;
 

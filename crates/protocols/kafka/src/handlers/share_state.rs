@@ -50,7 +50,8 @@ macro_rules! handler {
 }
 pub(super) use handler;
 
-/// Refuses all queues if one is invalid or named twice: repeats would multiply the size of the answer.
+/// Runs `operation` on the queues at this node's share coordinator. Refuses all of them if one is invalid (`None`) or named
+/// twice, because repeats would multiply the size of the response.
 pub(super) async fn carry_out(
     broker: &Broker,
     group: &str,

@@ -46,6 +46,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts the request into the coordinator's heartbeat, with copies of its fields.
 fn translated(call: &Call, request: &StreamsGroupHeartbeatRequest) -> Result<Heartbeat, Refused> {
     let endpoint = request.user_endpoint.as_ref();
     Ok(Heartbeat {
@@ -73,6 +74,7 @@ fn translated(call: &Call, request: &StreamsGroupHeartbeatRequest) -> Result<Hea
     })
 }
 
+/// The tasks that the member says it runs; `None` if they have not changed. Warm-up tasks count as standby tasks.
 fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Units>, Refused> {
     fn units(tasks: &[TaskIds], role: fn(Arc<str>) -> Source) -> impl Iterator<Item = Unit> {
         tasks

@@ -1,5 +1,5 @@
 //! SyncGroup (14), versions 0 to 5: the leader of a classic group sends the assignment, and each member
-//! gets its share.
+//! gets its own part.
 //!
 //! From version 5 a request has to name the group's protocol type and protocol (KIP-559).
 
@@ -24,9 +24,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SyncGroupRequest
         return Reply::Now(call.answer(&refused(ErrorCode::InconsistentGroupProtocol)));
     }
 
-    let assignments = request.assignments.iter().map(|share| Assignment {
-        member_id: share.member_id.to_string(),
-        assignment: opaque(&share.assignment),
+    let assignments = request.assignments.iter().map(|entry| Assignment {
+        member_id: entry.member_id.to_string(),
+        assignment: opaque(&entry.assignment),
     });
     let sync = SyncRequest {
         group_id: request.group_id.to_string(),

@@ -29,7 +29,7 @@ const ADDS_SINCE: i16 = 5;
 /// The first version with topic ids and `StaleMemberEpoch`.
 const IDS_SINCE: i16 = 6;
 
-/// The first version whose clients can take `CoordinatorLoadInProgress`.
+/// The first version whose clients can handle `CoordinatorLoadInProgress`.
 const LOADING_SINCE: i16 = 2;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitRequest) -> Reply {
@@ -81,6 +81,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitR
     })
 }
 
+/// Converts a topic to the form of OffsetCommit, so that both handlers can share their code.
 fn translated(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
     let partitions = topic.partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
         partition_index: partition.partition_index,
@@ -109,6 +110,7 @@ fn code(refused: NoMember, version: i16) -> ErrorCode {
     }
 }
 
+/// Converts the OffsetCommit response in `draft` to a TxnOffsetCommit response, with errors that the client's version knows.
 fn response(call: &Call, draft: Draft) -> TxnOffsetCommitResponse {
     let loading = ErrorCode::CoordinatorLoadInProgress.number();
     let known = |error_code| {

@@ -45,6 +45,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRe
     })
 }
 
+/// Validates all feature updates, then applies those that change a level, unless the request only validates.
 async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), Fault> {
     let image = broker.image();
     let mut seen = HashSet::new();

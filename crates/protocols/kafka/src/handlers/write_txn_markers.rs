@@ -34,8 +34,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: WriteTxnMarkersR
                     partition_index: *partition_index,
                     error_code,
                 };
-                match topics.last_mut().filter(|known| *known.name == **topic) {
-                    Some(known) => known.partitions.push(result),
+                match topics.last_mut().filter(|last| *last.name == **topic) {
+                    Some(last) => last.partitions.push(result),
                     None => topics.push(WritableTxnMarkerTopicResult {
                         name: Str::from(&**topic),
                         partitions: vec![result],

@@ -113,11 +113,13 @@ rows! {
     };
 }
 
+/// Checks that a member may read from `group`, and may describe each topic that it subscribes to.
 fn subscribe<'a>(may: &Rights, group: &str, mut topics: impl Iterator<Item = &'a Str>) -> Allowed {
     may.group(Read, group).and_then(|()| topics.try_for_each(|topic| may.topic(Describe, topic)))
 }
 
-/// The broker creates the internal topics of a topology, so the member needs that right.
+/// Checks that a streams member may use the group and its topology's topics. It also needs `Create` for missing internal topics,
+/// because the broker creates them on its behalf.
 fn run_topology(may: &Rights, group: &str, topology: Option<&Topology>) -> Allowed {
     let parts = topology.iter().flat_map(|it| &it.subtopologies);
     let internal = parts
@@ -130,6 +132,8 @@ fn run_topology(may: &Rights, group: &str, topology: Option<&Topology>) -> Allow
     internal.filter(|name| image.topic(name).is_none()).try_for_each(|name| may.create(name))
 }
 
+/// The row for OffsetFetch from version 8: removes denied groups and topics from the request, and adds their refusals to the
+/// response.
 fn fetch_offsets_of_groups(
     request: &mut OffsetFetchRequest,
     may: &Rights,

@@ -128,7 +128,8 @@ macro_rules! alter_configs {
             let verdict = each!(
                 it.resources => responses,
                 |of| {
-                    // The broker would write there on behalf of the group.
+                    // The broker would write to a group's dead-letter topic on the group's behalf, so setting one needs `Write`
+                    // on it.
                     let targets = of.configs.iter().filter(|it| it.name.trim() == DEAD_LETTER_TOPIC);
                     let mut targets = targets.map(|it| text(&it.value).trim()).filter(|it| !it.is_empty());
                     targets.try_for_each(|topic| may.topic(Write, topic))?;
@@ -145,7 +146,7 @@ alter_configs!(AlterConfigsRequest, IncrementalAlterConfigsRequest);
 
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
-/// A topic needs Describe, whether it exists or not, and Create if asking for it would create it.
+/// The row for Metadata. A topic needs Describe, whether it exists or not, and Create if asking for it would create it.
 fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResponse> {
     let image = may.broker().image();
     let creates =
@@ -171,7 +172,8 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
         }
     }
 
-    // The client needs the brokers even then. In version 0, the handler takes an empty list for all topics.
+    // The handler runs even if all topics are refused, because the client needs the brokers. But in version 0 it would read the
+    // empty list as all topics.
     let is_all_refused = !refused.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
     showing(Ok(None), move |may, response: &mut MetadataResponse| {
         response.topics.retain(|topic| !is_all_refused && may.see(text(&topic.name)));
@@ -195,6 +197,7 @@ fn settings(may: &Rights, action: Action, resource_type: i8, name: &str) -> Allo
     }
 }
 
+/// How many partitions a topic's creation would add, for the mutation quota. Zero if the topic exists.
 fn new_partitions(may: &Rights, topic: &CreatableTopic) -> usize {
     match (topic.assignments.len(), topic.num_partitions) {
         _ if may.broker().image().topic(&topic.name).is_some() => 0,
@@ -204,7 +207,7 @@ fn new_partitions(may: &Rights, topic: &CreatableTopic) -> usize {
     }
 }
 
-/// A number of partitions. One that the controller refuses costs nothing.
+/// Converts a requested number of partitions for the mutation quota. A number that the controller refuses costs nothing.
 fn count(asked: i32) -> usize {
     usize::try_from(asked)
         .ok()

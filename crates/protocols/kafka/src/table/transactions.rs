@@ -57,7 +57,8 @@ rows! {
     });
 }
 
-/// All partitions are added, or none.
+/// The row for AddPartitionsToTxn before version 4. If one topic is denied, no partition is added, and the others get
+/// `OperationNotAttempted`.
 fn add_partitions(
     request: &AddPartitionsToTxnRequest,
     may: &Rights,

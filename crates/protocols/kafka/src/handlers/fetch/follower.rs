@@ -1,8 +1,8 @@
 //! A fetch of a follower: another node of the cluster that copies partitions from this one. Only a cluster with
 //! nodes of an older release uses it; see [`crate::follower_stream`].
 //!
-//! Followers see records above the high watermark, name only the partitions whose position changed, and tell
-//! with their position what they have stored.
+//! Followers see records above the high watermark, and name only the partitions whose position has changed. A follower's fetch
+//! offset tells the leader how much it has stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +55,7 @@ fn refused(error: ErrorCode) -> FetchResponse {
     FetchResponse { error_code: error.number(), ..FetchResponse::default() }
 }
 
+/// Converts a follower's Fetch request into the replicator's form. `node` is the follower's id.
 fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
     let positions = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| ReplicaPosition {
@@ -86,6 +87,7 @@ fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
     }
 }
 
+/// Encodes the replicator's answer as a Fetch response. Regions of up to `copy_max` bytes are copied into it.
 fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
     let mut files = Vec::new();
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();

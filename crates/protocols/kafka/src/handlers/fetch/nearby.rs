@@ -18,7 +18,7 @@ fn is_readable(image: &Image, topic: &Topic, number: i32, node: NodeId) -> bool 
         && !image.is_damaged(node, topic.id, number)
 }
 
-/// The replica on this node, if a consumer may read it although it does not lead.
+/// This node's follower replica of a partition, if consumers may read from it. Otherwise `NotLeader`.
 pub(super) fn follower(
     broker: &Broker,
     topic: &Topic,

@@ -63,7 +63,7 @@ pub(super) struct Pass {
     urgent: bool,
     /// The pass stopped because it would have had to wait for the disk.
     pub(super) needs_disk: bool,
-    /// How long the reader has to pause, by the budgets of the disks.
+    /// How long the consumer has to pause to stay within the I/O budgets of the disks.
     pub(super) pause: Duration,
 }
 
@@ -135,7 +135,8 @@ impl Pass {
         self.found.iter().filter_map(|it| it.download.clone()).collect()
     }
 
-    /// The pause of a reader that writes all this to the same disks again. It is at least a millisecond while producers write.
+    /// How long a consumer must pause if it writes all these records to the same disks again, as a local export does. At least a
+    /// millisecond while producers write there, and zero otherwise.
     pub(super) fn pause_of_copy(&self, now: Duration) -> Duration {
         let pauses = self.found.iter().filter_map(|found| {
             let bytes = found.fetched.as_ref().ok()?.slice.len() as u64;
@@ -300,7 +301,8 @@ fn read_partition(
 
         let downloads = &broker.replicas().downloads;
         match read(downloads, &log, offset, bytes_max, at_least_one, wait, limits.isolation) {
-            // A reader that does not wait takes an empty answer below the end for a gap, so it gets an error that it retries.
+            // A consumer that does not wait would mistake an empty response below the log end for a gap. So it gets an error that
+            // it retries.
             Err(refusal)
                 if !limits.may_wait
                     && (refusal.awaits_bucket() || matches!(refusal, ReadRefusal::Repairing)) =>
@@ -322,7 +324,7 @@ fn read_partition(
         }
     });
 
-    // The client may have got so far with a newer leader. "Out of range" would make it reset its position.
+    // The client may have reached this offset under a newer leader. "Out of range" would make it reset its position.
     if matches!(fetched, Err(ReadRefusal::OutOfRange { asked, end, .. }) if asked > end)
         && broker.member().may_be_deposed()
     {
@@ -333,7 +335,8 @@ fn read_partition(
         && fetched.is_stand_in
         && !(limits.skips_markers || fetched.is_cut)
     {
-        // The client stays before the delayed records until a visible one follows them.
+        // This client would mistake the stand-in marker for a record. So it stays before the delayed records until a visible one
+        // follows them.
         fetched.slice.regions.clear();
         fetched.bytes_available = 0;
         fetched.in_older_segment = false;

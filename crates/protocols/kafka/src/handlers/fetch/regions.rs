@@ -11,12 +11,12 @@ use crate::output::{FilePiece, Piece};
 /// them from the file. Not while memory is short.
 const COPY_BYTES_MAX: usize = 32 * 1024;
 
-/// Regions up to this size are copied.
+/// The size up to which regions are copied into a response. Zero while memory is short.
 pub(crate) fn copy_max(broker: &Broker) -> usize {
     if broker.budget().is_crowded() { 0 } else { COPY_BYTES_MAX }
 }
 
-/// All batches of a part for a follower. The send queue reads those that are not in memory.
+/// The pieces with all batches of one partition in an answer to a follower. The send queue reads those that are not in memory.
 pub(crate) fn pieces_of(part: &AnswerPart, copy_max: usize) -> impl Iterator<Item = Piece> {
     part.outcome.iter().flat_map(|records| &records.slice.regions).map(move |region| {
         let is_copied = region.len <= copy_max || region.file.is_buffer();
@@ -27,7 +27,8 @@ pub(crate) fn pieces_of(part: &AnswerPart, copy_max: usize) -> impl Iterator<Ite
     })
 }
 
-/// The records field: bytes, and references to `files`. `None` if there are too many to number.
+/// Builds the records field of a response. Appends file regions to `files`, and refers to them by index. `None` if an index or a
+/// length does not fit into 32 bits.
 pub(super) fn records(parts: SmallVec<[Piece; 1]>, files: &mut Vec<FilePiece>) -> Option<Records> {
     let mut pieces = Vec::with_capacity(parts.len());
     for part in parts {

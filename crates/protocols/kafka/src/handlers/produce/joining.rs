@@ -75,7 +75,7 @@ impl Joining {
                     shared.broker.topic(topic_ref(call.version, data.topic_id, &data.name))
                 });
 
-                // The append says what is wrong with the partition.
+                // Skip unknown topics and partitions: the append reports their errors.
                 let Ok(topic) = topic else { continue };
                 let Ok(partition) = topic.partition(part.index) else { continue };
                 if !shared.broker.transactions().is_transaction_open(&partition, producer) {
@@ -113,6 +113,7 @@ impl Joining {
     }
 }
 
+/// The error for a partition that could not join the transaction, as a Produce of this version reports it.
 fn error_code(refused: NoMember, version: i16) -> ErrorCode {
     match refused {
         NoMember::Concurrent if version >= ADDS_SINCE => ErrorCode::ConcurrentTransactions,

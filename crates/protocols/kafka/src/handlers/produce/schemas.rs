@@ -1,4 +1,4 @@
-//! Schemas in a produce request: the batches for a topic that demands them need ids of its subject.
+//! Schema validation in a produce request: on a topic that demands schemas, records must have schema ids of the topic's subject.
 
 use broker::schema_gate::Barred;
 use broker::{AppendRefusal, Broker};
@@ -23,9 +23,9 @@ impl Refusals {
 /// The partitions with schema ids that the registry has to be asked about.
 pub(super) fn unverified(broker: &Broker, version: i16, request: &ProduceRequest) -> Vec<Position> {
     let replicas = broker.replicas();
-    let mut found = Vec::new();
+    let mut positions = Vec::new();
     if !replicas.topics.may_demand_schemas() {
-        return found;
+        return positions;
     }
 
     for (topic_at, data) in request.topic_data.iter().enumerate() {
@@ -34,11 +34,11 @@ pub(super) fn unverified(broker: &Broker, version: i16, request: &ProduceRequest
         };
         for (partition_at, part) in data.partition_data.iter().enumerate() {
             if !replicas.schema_gate.knows(&topic, part.records.as_deref().unwrap_or_default()) {
-                found.push(Position { topic: topic_at, partition: partition_at });
+                positions.push(Position { topic: topic_at, partition: partition_at });
             }
         }
     }
-    found
+    positions
 }
 
 /// Asks the registry about each partition. If it does not answer, the remaining partitions do not wait for it again.
