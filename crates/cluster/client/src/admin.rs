@@ -30,7 +30,7 @@ pub struct Admin {
     cluster: Cluster,
 }
 
-/// Which node answers a request.
+/// The node that a request is sent to.
 #[derive(Clone, Copy, Debug)]
 enum Answerer<'a> {
     Controller,
@@ -135,6 +135,7 @@ impl Admin {
         }
     }
 
+    /// Makes one attempt of [`Admin::ask`]: connects, builds the request for the negotiated version, and reads the response.
     async fn ask_once<R: Request, T>(
         &self,
         to: Answerer<'_>,
@@ -147,7 +148,7 @@ impl Admin {
     }
 }
 
-/// Turns an error code into the error for request `R`.
+/// Fails unless `code` is zero. The error names the request `R` and its `subject`, and has the broker's `message`.
 fn check<R: Request>(
     code: i16,
     message: Option<&str>,

@@ -1,4 +1,4 @@
-//! Sends batches that their caller has built and numbered. Each call is one attempt.
+//! Sends batches that the caller has built and given sequence numbers. Each call is one attempt, without retries.
 
 use bytes::Bytes;
 use records::{Offset, ProducerEpoch, ProducerId, Timestamp};
@@ -135,11 +135,12 @@ impl Cluster {
 
         let code = ErrorCode::from_wire(answer.error_code);
         code.ok().map_err(|code| ClientError::broker(api, place.to_string(), code, None))?;
-        let known = answer.active_producers.iter().find(|it| it.producer_id == producer.0);
-        Ok(known.map(|it| it.last_sequence))
+        let state = answer.active_producers.iter().find(|it| it.producer_id == producer.0);
+        Ok(state.map(|it| it.last_sequence))
     }
 }
 
+/// Converts one partition's Produce response. A duplicate of an earlier attempt counts as success.
 fn outcome_in(
     answer: &PartitionProduceResponse,
     place: &TopicPartition,

@@ -1,27 +1,27 @@
-//! The addresses to begin with, as people write them: `host`, `host:port`, a listener out of a broker's
-//! settings (`PLAINTEXT://host:port`), an IPv6 address, or several of these.
+//! Parses bootstrap addresses as people write them: `host`, `host:port`, a listener from a broker's settings
+//! (`PLAINTEXT://host:port`), an IPv6 address, or a list of these.
 //!
-//! What cannot be meant is refused here with its cause, before anything is looked up or connected to.
+//! An invalid address is refused here with its cause, before any name is resolved or any connection is opened.
 
 use std::net::Ipv6Addr;
 
 use crate::error::ClientError;
 
-/// The port that is meant when none is given.
+/// The default port.
 const PORT: u16 = 9092;
-/// Where the range of ports begins that an unprivileged broker uses.
+/// The first unprivileged port.
 const USER_PORTS: u16 = 1024;
 
-/// What a client's connections have.
+/// Whether the client is configured for TLS and for a SASL login.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Protection {
     pub(crate) has_tls: bool,
     pub(crate) has_login: bool,
 }
 
-/// Reads a list of addresses, each of which then has a host and a port.
+/// Parses a list of addresses, and returns each as `host:port`.
 pub(crate) fn parse(list: &str, protection: Protection) -> Result<Vec<String>, ClientError> {
-    // Quotes stay where a file of environment variables has them.
+    // Strip quotes, which a file of environment variables may leave in the value.
     let list = list.trim().trim_matches(['"', '\'']);
     let entries = list.split([',', ';']).flat_map(str::split_whitespace);
     let parsed: Vec<String> = entries
@@ -37,6 +37,7 @@ pub(crate) fn parse(list: &str, protection: Protection) -> Result<Vec<String>, C
     Ok(parsed)
 }
 
+/// Normalizes one address to `host:port`. `Err` says what is wrong with it, and what to write instead.
 fn parse_one(entry: &str, protection: Protection) -> Result<String, String> {
     let address = match entry.split_once("://") {
         Some((listener, address)) => {
@@ -88,7 +89,7 @@ fn parse_one(entry: &str, protection: Protection) -> Result<String, String> {
     }
 }
 
-/// Refuses listeners that this client cannot talk to.
+/// Refuses a listener name that implies TLS or SASL which the client lacks, or that is an HTTP scheme.
 fn check_listener(name: &str, protection: Protection) -> Result<(), String> {
     let lacks_tls = (name.contains("ssl") || name.contains("tls")) && !protection.has_tls;
     let lacks_login = name.contains("sasl") && !protection.has_login;

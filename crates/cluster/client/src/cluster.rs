@@ -48,6 +48,7 @@ struct Inner {
 /// The connection to one address, if there is one.
 type Slot = Arc<tokio::sync::Mutex<Option<Connection>>>;
 
+/// The cached metadata, which all handles of a cluster share.
 #[derive(Debug, Default)]
 struct Known {
     info: ClusterInfo,
@@ -59,7 +60,7 @@ struct Known {
 #[derive(Debug)]
 struct CachedTopic {
     topic: Arc<Topic>,
-    /// Time on the monotonic clock.
+    /// When the topic was read, on the monotonic clock.
     learned: Duration,
 }
 
@@ -154,10 +155,10 @@ impl Cluster {
             address: self.inner.bootstrap.join(","),
             reason: "no address is given".to_owned(),
         };
-        for (place, address) in addresses.iter().enumerate() {
+        for (index, address) in addresses.iter().enumerate() {
             match self.at(address).await {
                 Ok(connection) => {
-                    if place > 0 {
+                    if index > 0 {
                         self.inner.known.lock().rotation.choose(address);
                     }
                     return Ok(connection);
@@ -216,6 +217,8 @@ impl Cluster {
         }
     }
 
+    /// Returns the connection to `address`, and opens a new one if there is none or it was lost. A lost connection also
+    /// invalidates the cached topics.
     async fn at(&self, address: &str) -> Result<Connection, ClientError> {
         let slot = self.slots.lock().entry(address.to_owned()).or_default().clone();
         let mut slot = slot.lock().await;
@@ -231,7 +234,7 @@ impl Cluster {
 
         let connection =
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
-                // Once the cluster has answered, this is a node that has died during the handshake.
+                // The cluster has answered before, so this is no other service, but a node that has died during the handshake.
                 Err(ClientError::NotKafka { address, reason })
                     if !self.inner.known.lock().info.brokers.is_empty() =>
                 {
@@ -293,11 +296,13 @@ impl Cluster {
         self.doubt_metadata();
     }
 
-    /// Notes a failure that stale metadata would explain. If they go on, [`Cluster::any`] returns another node.
+    /// Notes a failure that stale metadata would explain. If such failures continue, [`Cluster::any`] switches to another node.
     pub(crate) fn doubt_metadata(&self) {
         self.inner.known.lock().rotation.note_stale(self.inner.env.clock.monotonic());
     }
 
+    /// Returns a topic from the cache, or reads it from the cluster with retries. With `create`, also waits for its
+    /// auto-creation.
     async fn lookup(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {
         if let Some(topic) = self.cached(name) {
             return Ok(topic);
@@ -313,9 +318,10 @@ impl Cluster {
 
             // A topic that is being created stays unknown until it is ready.
             let is_pending = create && matches!(error, ClientError::UnknownTopic { .. });
-            let may_retry = match is_pending {
-                true => creation.wait().await,
-                false => error.is_retriable() && backoff.wait().await,
+            let may_retry = if is_pending {
+                creation.wait().await
+            } else {
+                error.is_retriable() && backoff.wait().await
             };
             if !may_retry {
                 return Err(error);
@@ -331,6 +337,7 @@ impl Cluster {
         (age <= self.inner.options.metadata_age_max).then(|| cached.topic.clone())
     }
 
+    /// Requests one topic's metadata once, and caches it. A topic that has no partitions yet gives a retriable error.
     async fn ask_topic(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {
         let response = self.ask_metadata(Some(&[name]), create).await?;
         let Some(wire) = response.topics.iter().find(|topic| topic.name.as_deref() == Some(name))
@@ -427,6 +434,7 @@ impl Cluster {
         }
     }
 
+    /// Asks any node for the coordinator of `key`, caches the answer, and connects to it.
     async fn find_coordinator(
         &self,
         kind: CoordinatorKind,
@@ -471,12 +479,12 @@ impl Cluster {
         }
     }
 
-    /// Retries within the usual request timeout.
+    /// A backoff for retries that end with the request timeout.
     pub(crate) fn backoff(&self) -> Backoff<'_> {
         self.backoff_within(self.inner.options.request_timeout)
     }
 
-    /// Retries within this time.
+    /// A backoff for retries that end after `within`.
     pub(crate) fn backoff_within(&self, within: Duration) -> Backoff<'_> {
         let options = &self.inner.options;
         Backoff::new(&self.inner.env, options.backoff_min, options.backoff_max, within)

@@ -65,7 +65,7 @@ impl Connection {
             })
         })?;
 
-        // Not within that time: a broker delays the answer to a wrong password.
+        // The login is outside of the connect timeout, because a broker delays the answer to a wrong password.
         let credential = match &options.login {
             Some(login) => Box::pin(login.run(env, &link, &versions)).await?,
             None => None,

@@ -133,15 +133,16 @@ impl Consumer {
         self.partitions.values().all(|state| state.lag() == Some(0))
     }
 
-    /// The partitions whose open transactions keep this consumer from their ends. `None` while it has more to read.
+    /// The partitions in which open transactions block this consumer before the end, each with its position. `None` while any
+    /// partition has more to read.
     #[must_use]
     pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
-        let unread = self.partitions.iter().filter(|it| it.1.lag() != Some(0));
-        let waits = |it: &PartitionState| {
+        let unread = self.partitions.iter().filter(|(_, state)| state.lag() != Some(0));
+        let waits = |state: &PartitionState| {
             self.options.isolation == offsets::Isolation::ReadCommitted
-                && it.stable_end.is_some_and(|end| end <= it.position)
+                && state.stable_end.is_some_and(|end| end <= state.position)
         };
-        unread.map(|(place, it)| waits(it).then_some((place, it.position))).collect()
+        unread.map(|(place, state)| waits(state).then_some((place, state.position))).collect()
     }
 
     /// The next records, in order within each partition. Returns none if none arrive within `wait`.
@@ -211,7 +212,8 @@ impl Consumer {
         Ok(Vec::new())
     }
 
-    /// Groups the partitions by leader. Moves a position back if a new leader's log has lost the records before it.
+    /// Builds one fetch request for each leader of the partitions that are not paused. Moves a position back if a new leader's
+    /// log was truncated below it.
     async fn plan(&mut self) -> Result<BTreeMap<i32, NodeRequest>, ClientError> {
         let mut by_node: BTreeMap<i32, NodeRequest> = BTreeMap::new();
         let mut active: Vec<_> =
@@ -222,10 +224,11 @@ impl Consumer {
         for (place, state) in active {
             let leader = self.cluster.leader(&place.topic, place.partition).await?;
             let epoch = leader.partition.leader_epoch.unwrap_or(LeaderEpoch::NONE);
-            if let Some(known) = state.checked_in.filter(|it| *it < epoch)
+            if let Some(checked_epoch) = state.checked_in.filter(|it| *it < epoch)
                 && self.options.reset != OffsetReset::Fail
             {
-                let asking = self.cluster.end_of_epoch(&place.topic, place.partition, known);
+                let asking =
+                    self.cluster.end_of_epoch(&place.topic, place.partition, checked_epoch);
                 let end = asking.await.inspect_err(|_| self.cluster.forget_topic(&place.topic))?;
                 if let Some(end) = end.filter(|it| *it < state.position) {
                     tracing::warn!(partition = %place, from = %state.position, to = %end, "the log has lost its end; going back");
@@ -252,7 +255,8 @@ impl Consumer {
         Ok(by_node)
     }
 
-    /// Takes the records out of a response and moves the positions.
+    /// Appends the records of a response to `records`, and moves the positions. Adds partitions whose offset is out of range to
+    /// `resets`, unless the options say to fail.
     fn take(
         &mut self,
         request: &NodeRequest,
@@ -296,7 +300,7 @@ impl Consumer {
         result
     }
 
-    /// Moves positions that do not exist to where [`ConsumerOptions::reset`] says.
+    /// Moves positions that are out of range to where [`ConsumerOptions::reset`] says.
     async fn reset(&mut self, places: Vec<TopicPartition>) -> Result<(), ClientError> {
         let to = match self.options.reset {
             OffsetReset::Latest => OffsetSpec::Latest,
@@ -315,6 +319,7 @@ impl Consumer {
     }
 }
 
+/// Updates a partition's state from its part of a fetch response, and appends its records to `records`.
 fn take_partition(
     options: &ConsumerOptions,
     place: &TopicPartition,
@@ -327,15 +332,16 @@ fn take_partition(
         .ok()
         .map_err(|code| ClientError::broker(api, place.to_string(), code, None))?;
 
-    let known = |offset: i64| Some(Offset(offset)).filter(|offset| offset.0 >= 0);
-    state.high_watermark = known(data.high_watermark).or(state.high_watermark);
-    state.stable_end = known(data.last_stable_offset);
-    state.log_start = known(data.log_start_offset).or(state.log_start);
+    let valid_offset = |offset: i64| Some(Offset(offset)).filter(|offset| offset.0 >= 0);
+    state.high_watermark = valid_offset(data.high_watermark).or(state.high_watermark);
+    state.stable_end = valid_offset(data.last_stable_offset);
+    state.log_start = valid_offset(data.log_start_offset).or(state.log_start);
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
     let aborted = data.aborted_transactions.as_deref().unwrap_or_default();
     decode::take_batches(options, place, state, &bytes, aborted, records)
 }
 
+/// Sends one Fetch to `node`, which may wait up to `wait` for records. Names topics by id if all have one.
 async fn fetch(
     cluster: &Cluster,
     options: &ConsumerOptions,

@@ -49,12 +49,12 @@ pub enum ClientError {
         /// Reason.
         reason: String,
     },
-    /// The issuer of bearer tokens has given none.
+    /// The token issuer returned no bearer token.
     #[error("cannot get a bearer token: {reason}")]
     NoToken {
         /// Reason.
         reason: String,
-        /// Whether the issuer has refused the client, and is not only away.
+        /// Whether the issuer has refused the client. Otherwise it could not be reached.
         is_refused: bool,
     },
     /// The connection broke while requests were outstanding.

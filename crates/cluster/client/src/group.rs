@@ -1,9 +1,9 @@
-//! A member of a classic consumer group: joins, reads its share of the partitions, commits.
+//! A member of a classic consumer group: joins, reads its assigned partitions, commits.
 //!
 //! [`GroupConsumer::poll`] joins when the group asks for it, reads the assigned partitions from
 //! their committed offsets, and returns records. A background task sends heartbeats and notes when
 //! the group rebalances; the next poll then joins again. Assignment is eager and uses the "range"
-//! assignor: a member gives up all its partitions before it joins again.
+//! assignor: a member revokes all its partitions before it joins again.
 //!
 //! [`GroupConsumer::commit`] commits what poll has returned. A caller that commits after handling a
 //! poll's records gets each record at least once. With [`GroupOptions::auto_commit`], each poll
@@ -133,15 +133,16 @@ impl GroupConsumer {
     /// partitions at once. A static member does not leave; the group removes it when its session
     /// times out.
     pub async fn close(mut self) -> Result<(), ClientError> {
-        let committed = match self.options.auto_commit && self.membership.is_member() {
-            true => self.commit().await,
-            false => Ok(()),
+        let committed = if self.options.auto_commit && self.membership.is_member() {
+            self.commit().await
+        } else {
+            Ok(())
         };
         let left = self.membership.leave().await;
         committed.and(left)
     }
 
-    /// Commits. If the group has moved on, the next poll joins again.
+    /// Commits, and ignores errors that only mean a rebalance or a new generation. The next poll then joins again.
     async fn commit_or_rejoin(&mut self) -> Result<(), ClientError> {
         match self.commit().await {
             Err(error) if matches!(Lost::by(&error), Some(Lost::Rebalance | Lost::Generation)) => {
@@ -151,13 +152,15 @@ impl GroupConsumer {
         }
     }
 
+    /// Joins the group, and positions each assigned partition at its committed offset, or as the reset option says if it has
+    /// none.
     async fn join(&mut self) -> Result<(), ClientError> {
         // Eager assignment: a member holds no partitions while the group rebalances.
         self.consumer.assign([]).await?;
         self.committed.clear();
         let assigned = self.membership.join(&self.topics).await?;
         let committed = self.membership.committed(&assigned).await?;
-        let mut wanted = Vec::with_capacity(assigned.len());
+        let mut positions = Vec::with_capacity(assigned.len());
         for place in assigned {
             let from = match (committed.get(&place), self.options.consumer.reset) {
                 (Some(offset), _) => {
@@ -172,11 +175,11 @@ impl GroupConsumer {
                     return Err(ClientError::Missing { api, subject });
                 }
             };
-            wanted.push((place, from));
+            positions.push((place, from));
         }
 
-        tracing::info!(group = %self.options.group, partitions = wanted.len(), "joined group");
-        self.consumer.assign(wanted).await
+        tracing::info!(group = %self.options.group, partitions = positions.len(), "joined group");
+        self.consumer.assign(positions).await
     }
 
     /// The cluster this member reads from.

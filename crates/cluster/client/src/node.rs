@@ -82,7 +82,7 @@ pub struct ReplicaFetched {
     pub parts: Vec<ReplicaPart>,
 }
 
-/// What a leader says of one partition.
+/// A leader's answer for one partition.
 #[derive(Clone, Debug)]
 pub struct ReplicaPart {
     /// The topic.
@@ -103,7 +103,7 @@ pub struct ReplicaRecords {
     /// Set if the follower's log ends with records that the leader does not have: the newest epoch that
     /// both know, and its end in the leader's log. There are no records then.
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// Whole batches. A follower that has to begin at the log start gets one with the leader's producers instead.
+    /// Whole batches. A follower that has to begin at the log start gets one batch with the leader's producer state instead.
     pub batches: Bytes,
 }
 
@@ -198,6 +198,7 @@ pub async fn open_node_stream(
     }
 }
 
+/// Converts a follower's fetch into a Fetch request.
 fn request(fetch: &ReplicaFetch) -> FetchRequest {
     let mut topics: Vec<FetchTopic> = Vec::new();
     for position in &fetch.positions {
@@ -247,6 +248,7 @@ fn parts(topic: FetchableTopicResponse) -> impl Iterator<Item = ReplicaPart> {
     })
 }
 
+/// Converts one partition of a Fetch response into batches for a follower, or into the reason why there are none.
 fn outcome(data: &PartitionData) -> Result<ReplicaRecords, ReplicaFault> {
     match ErrorCode::from_wire(data.error_code) {
         ErrorCode::None => {}

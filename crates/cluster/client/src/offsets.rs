@@ -1,4 +1,4 @@
-//! Looks up offsets: the first, the last, or the one at a time.
+//! Looks up offsets: the first, the last, or the one for a timestamp.
 //!
 //! Groups partitions by leader, sends one request to each node, and retries where a leader moved.
 
@@ -59,7 +59,7 @@ impl Isolation {
     }
 }
 
-/// A position in a partition, by meaning.
+/// An offset to look up in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum OffsetSpec {
     /// The log start offset.
@@ -114,16 +114,16 @@ pub(crate) async fn list_offsets(
     let mut backoff = cluster.backoff();
     loop {
         ask_once(cluster, isolation, wanted, &mut slots).await;
-        let mut passing = None;
+        let mut retriable = None;
         for slot in &mut slots {
             match slot {
                 Some(Err(error)) if !error.is_retriable() => return Err(error.clone()),
-                Some(Err(_)) => passing = slot.take().and_then(Result::err),
+                Some(Err(_)) => retriable = slot.take().and_then(Result::err),
                 Some(Ok(_)) | None => {}
             }
         }
 
-        if let Some(error) = passing {
+        if let Some(error) = retriable {
             if !backoff.wait().await {
                 return Err(error);
             }
@@ -148,7 +148,7 @@ pub(crate) async fn list_offsets_now(
     slots.into_iter().flatten().collect()
 }
 
-/// Fills in what needs no request.
+/// Creates one result slot for each lookup. Exact offsets need no request, and are filled in at once.
 fn slots(
     wanted: &[(TopicPartition, OffsetSpec)],
 ) -> Vec<Option<Result<ListedOffset, ClientError>>> {
@@ -191,9 +191,9 @@ async fn ask_once(
         }
 
         let answers = ask_node(cluster, isolation, node, &asked).await;
-        for (place, (index, (TopicPartition { topic, .. }, _))) in asked.iter().enumerate() {
+        for (position, (index, (TopicPartition { topic, .. }, _))) in asked.iter().enumerate() {
             let answer = match &answers {
-                Ok(answers) => answers.get(place).cloned(),
+                Ok(answers) => answers.get(position).cloned(),
                 Err(error) => Some(Err(error.clone())),
             };
             if !matches!(answer, Some(Ok(_))) {
@@ -206,7 +206,7 @@ async fn ask_once(
     }
 }
 
-/// One result for each lookup, in their order.
+/// Sends one ListOffsets request to `node`. Returns a result for each lookup in `asked`, in order.
 async fn ask_node(
     cluster: &Cluster,
     isolation: Isolation,

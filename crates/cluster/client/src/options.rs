@@ -89,7 +89,7 @@ pub struct Login {
     pub extensions: Vec<(String, String)>,
 }
 
-/// A bearer token that is on its way.
+/// The future of a bearer token.
 pub type PendingToken<'a> = Pin<Box<dyn Future<Output = Result<Secret, ClientError>> + Send + 'a>>;
 
 /// Issues bearer tokens. Each new connection asks it, because tokens expire.

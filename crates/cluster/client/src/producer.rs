@@ -78,9 +78,10 @@ impl Producer {
         let permits = permits.ok_or_else(too_large)?;
 
         let cluster = self.sender.cluster();
-        let topic = match options.create_topics {
-            true => cluster.topic_or_create(&record.topic).await?,
-            false => cluster.topic(&record.topic).await?,
+        let topic = if options.create_topics {
+            cluster.topic_or_create(&record.topic).await?
+        } else {
+            cluster.topic(&record.topic).await?
         };
         let count = topic.partitions.len();
         let partition = match record.partition {
@@ -117,6 +118,7 @@ impl Producer {
         self.flush().await
     }
 
+    /// The lane of a partition. Creates it and starts its sending task on first use.
     fn lane(&self, topic: &Arc<str>, partition: i32) -> Arc<Lane> {
         let place = TopicPartition { topic: topic.clone(), partition };
         let mut lanes = self.lanes.lock();

@@ -24,7 +24,8 @@ use crate::connection::Connection;
 use crate::error::ClientError;
 
 impl Connection {
-    /// Asks the coordinator that stores a group's queues. Returns an outcome for each queue, in order.
+    /// Runs `operation` on a group's queues at the share coordinator behind this connection. Returns an outcome for each queue,
+    /// in order.
     #[env::boxed]
     pub async fn queue_state(
         &self,
@@ -79,7 +80,8 @@ impl Connection {
         })
     }
 
-    /// Asks a leader for log starts and high watermarks. Returns them for each partition, in order, unless it was refused.
+    /// Asks a leader for the range from log start to high watermark of each partition, in order. `None` for a partition that it
+    /// has refused.
     #[env::boxed]
     pub async fn held_offsets(
         &self,
@@ -93,6 +95,8 @@ impl Connection {
         Ok(starts.into_iter().zip(ends).map(|(start, end)| Some(start?..end?)).collect())
     }
 
+    /// Sends one ListOffsets request for `timestamp`. Returns the offset of each partition in order, or `None` if it has an
+    /// error.
     async fn offsets_at(
         &self,
         partitions: &[(Arc<str>, i32)],
@@ -111,12 +115,15 @@ impl Connection {
         let request =
             ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() };
         let response = self.send_within(&request, within).await?;
-        let mut ends = HashMap::new();
+        let mut offsets = HashMap::new();
         for topic in &response.topics {
             let found = topic.partitions.iter().filter(|it| it.error_code == 0);
-            ends.extend(found.map(|it| ((&*topic.name, it.partition_index), Offset(it.offset))));
+            offsets.extend(found.map(|it| ((&*topic.name, it.partition_index), Offset(it.offset))));
         }
-        Ok(partitions.iter().map(|(name, number)| ends.get(&(&**name, *number)).copied()).collect())
+        Ok(partitions
+            .iter()
+            .map(|(name, number)| offsets.get(&(&**name, *number)).copied())
+            .collect())
     }
 
     /// Appends a batch to a partition, and waits for all in-sync replicas. The inner error is the leader's
@@ -206,6 +213,7 @@ fn summarized(queue: QueueState, result: &summary::PartitionResult) -> StateOutc
     })
 }
 
+/// Converts the error code of a share-state response. Any unexpected code counts as `Unavailable`.
 fn check(code: i16) -> Result<(), StateError> {
     match ErrorCode::from_wire(code) {
         ErrorCode::None => Ok(()),

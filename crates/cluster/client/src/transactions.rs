@@ -67,8 +67,8 @@ pub enum NoMember {
 }
 
 impl Connection {
-    /// Asks a leader to write the marker that ends a transaction. Returns for each partition, in order, whether it
-    /// needs the marker no more.
+    /// Asks a leader to write the marker that ends a transaction. Returns for each partition, in order, whether the marker is
+    /// written or obsolete.
     #[env::boxed]
     pub async fn write_markers(
         &self,
@@ -99,7 +99,7 @@ impl Connection {
 
         let is_done = |(topic, number): &Place| {
             let code = codes.get(&(&**topic, *number)).copied().map(ErrorCode::from_wire);
-            // After the two errors, a later marker has taken the place of this one.
+            // The two fencing errors mean that a later marker has superseded this one.
             matches!(
                 code,
                 Some(
@@ -156,6 +156,7 @@ impl Connection {
     }
 }
 
+/// Converts the coordinator's error code for one partition into the reason why it is not in the transaction.
 fn no_member(code: ErrorCode) -> Result<(), NoMember> {
     match code {
         ErrorCode::None => Ok(()),

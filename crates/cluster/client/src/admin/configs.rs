@@ -96,7 +96,7 @@ impl ConfigResource {
         }
     }
 
-    /// Each broker answers for its own settings.
+    /// The node to ask about this resource. Each broker answers for its own settings.
     fn answerer(&self) -> Answerer<'static> {
         match self.kind {
             ConfigResourceKind::Broker | ConfigResourceKind::BrokerLogger => {

@@ -6,7 +6,7 @@ use crate::metadata::TopicPartition;
 pub(super) const GUESTS: &str = "rocketmq";
 
 impl GroupDescription {
-    /// How many members keep positions of their own, and would overwrite a reset.
+    /// How many members track their own read positions, and so would overwrite an offset reset.
     #[must_use]
     pub fn members_with_positions(&self) -> usize {
         if self.kind == GroupKind::Share && self.protocol == GUESTS {
@@ -42,6 +42,7 @@ impl GroupKind {
         }
     }
 
+    /// Builds the description of a group of this kind.
     pub(super) fn group(
         self,
         id: &str,

@@ -22,7 +22,7 @@ use super::{Admin, Answerer, check, missing};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
-/// Where a share group stands in a partition.
+/// The progress of a share group in one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ShareOffset {
     /// Topic and partition.
@@ -34,6 +34,7 @@ pub struct ShareOffset {
 }
 
 impl Admin {
+    /// Describes a group with ConsumerGroupDescribe (KIP-848). Fails for a group of another kind.
     pub(super) async fn describe_consumer_group(
         &self,
         id: &str,
@@ -45,12 +46,12 @@ impl Admin {
                 subject(id)
             })?;
 
-            let members = group.members.iter().map(|it| {
-                let topics = it.assignment.topic_partitions.iter();
+            let members = group.members.iter().map(|described| {
+                let topics = described.assignment.topic_partitions.iter();
                 let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
                 member(
-                    [&it.member_id, &it.client_id, &it.client_host],
-                    it.instance_id.as_ref(),
+                    [&described.member_id, &described.client_id, &described.client_host],
+                    described.instance_id.as_ref(),
                     assigned,
                 )
             });
@@ -65,6 +66,7 @@ impl Admin {
         .await
     }
 
+    /// Describes a group with ShareGroupDescribe (KIP-932). Fails for a group of another kind.
     pub(super) async fn describe_share_group(
         &self,
         id: &str,
@@ -76,13 +78,17 @@ impl Admin {
                 subject(id)
             })?;
 
-            let members = group.members.iter().map(|it| {
-                let topics = it.assignment.topic_partitions.iter();
+            let members = group.members.iter().map(|described| {
+                let topics = described.assignment.topic_partitions.iter();
                 let assigned = topics.map(|topic| (&topic.topic_name, &topic.partitions));
-                member([&it.member_id, &it.client_id, &it.client_host], None, assigned)
+                member(
+                    [&described.member_id, &described.client_id, &described.client_host],
+                    None,
+                    assigned,
+                )
             });
 
-            // The state stays empty while only RocketMQ 5 clients read, so that Kafka's tools still reset the group.
+            // The broker reports `Empty` while only RocketMQ 5 clients consume, so that Kafka's tools can still reset the group.
             let (state, assignor) = match (&*group.group_state, group.members.is_empty()) {
                 ("Empty", false) => ("Stable", GUESTS),
                 (state, _) => (state, &*group.assignor_name),
@@ -92,6 +98,7 @@ impl Admin {
         .await
     }
 
+    /// Describes a group with StreamsGroupDescribe (KIP-1071). Fails for a group of another kind.
     pub(super) async fn describe_streams_group(
         &self,
         id: &str,
@@ -129,7 +136,7 @@ impl Admin {
         .await
     }
 
-    /// Where a share group stands in all partitions that it has begun to read.
+    /// The start offset and lag of a share group in every partition that it has begun to read.
     #[env::boxed]
     pub async fn share_offsets(&self, id: &str) -> Result<Vec<ShareOffset>, ClientError> {
         let make = |_| DescribeOffsets {
@@ -146,13 +153,15 @@ impl Admin {
 
             let mut offsets = Vec::new();
             for topic in &group.topics {
-                for it in &topic.partitions {
-                    let place = TopicPartition::new(&*topic.topic_name, it.partition_index);
-                    check::<DescribeOffsets>(it.error_code, it.error_message.as_deref(), || {
-                        place.to_string()
-                    })?;
-                    let start = Offset(it.start_offset);
-                    let lag = (it.lag >= 0).then_some(it.lag);
+                for partition in &topic.partitions {
+                    let place = TopicPartition::new(&*topic.topic_name, partition.partition_index);
+                    check::<DescribeOffsets>(
+                        partition.error_code,
+                        partition.error_message.as_deref(),
+                        || place.to_string(),
+                    )?;
+                    let start = Offset(partition.start_offset);
+                    let lag = (partition.lag >= 0).then_some(partition.lag);
                     offsets.extend((start.0 >= 0).then_some(ShareOffset { place, start, lag }));
                 }
             }
@@ -193,6 +202,7 @@ impl Admin {
     }
 }
 
+/// Builds a member without tasks from its ids and its assigned partitions by topic.
 pub(super) fn member<'a>(
     [id, client_id, host]: [&Str; 3],
     instance_id: Option<&Str>,
@@ -213,7 +223,7 @@ pub(super) fn member<'a>(
     }
 }
 
-/// A streams member reads the source partitions of its active tasks.
+/// Converts a member of a streams group. Its partitions are the source partitions of its active tasks.
 fn streams_member(it: &streams::Member, topology: &[streams::Subtopology]) -> GroupMember {
     let streams::Assignment { active_tasks, standby_tasks, warmup_tasks } = &it.assignment;
     let assigned = active_tasks.iter().flat_map(|tasks| {

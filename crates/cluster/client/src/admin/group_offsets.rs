@@ -23,7 +23,7 @@ use crate::metadata::TopicPartition;
 const BY_NAME: i16 = 9;
 /// The first version of OffsetFetch that takes several groups.
 const FETCH_GROUPS: i16 = 8;
-/// The first one that can wait for transactions.
+/// The first version of OffsetFetch that can wait for open transactions.
 const FETCH_STABLE: i16 = 7;
 
 /// An offset that a group has committed.
@@ -57,24 +57,25 @@ pub(crate) struct Committer {
 }
 
 impl Committer {
-    /// For a caller that is not a member.
+    /// The identity of a caller that is not a member of the group, such as an administrator.
     pub(crate) fn outside() -> Self {
         Committer { generation: -1, member_id: Str::EMPTY, instance_id: None }
     }
 }
 
 /// Groups partitions by topic.
-fn by_topic(places: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> {
+fn by_topic(topic_partitions: &[TopicPartition]) -> Vec<(&str, Vec<i32>)> {
     let mut topics: Vec<(&str, Vec<i32>)> = Vec::new();
-    for place in places {
-        match topics.iter_mut().find(|(topic, _)| *topic == &*place.topic) {
-            Some((_, partitions)) => partitions.push(place.partition),
-            None => topics.push((&place.topic, vec![place.partition])),
+    for entry in topic_partitions {
+        match topics.iter_mut().find(|(topic, _)| *topic == &*entry.topic) {
+            Some((_, partitions)) => partitions.push(entry.partition),
+            None => topics.push((&entry.topic, vec![entry.partition])),
         }
     }
     topics
 }
 
+/// Fetches a group's committed offsets for `places`, or for all partitions. Does not wait for open transactions.
 pub(crate) async fn fetch(
     cluster: &Cluster,
     group: &str,
@@ -83,7 +84,8 @@ pub(crate) async fn fetch(
     fetch_with(cluster, group, places, false).await
 }
 
-/// With `is_stable`, it waits for the offsets of open transactions.
+/// Fetches a group's committed offsets, and retries retriable errors. With `is_stable`, it also retries while an open transaction
+/// may change one of them.
 pub(crate) async fn fetch_with(
     cluster: &Cluster,
     group: &str,
@@ -104,6 +106,7 @@ pub(crate) async fn fetch_with(
     }
 }
 
+/// Sends one OffsetFetch to the group's coordinator, in the form that the negotiated version has.
 async fn fetch_once(
     cluster: &Cluster,
     group: &str,
@@ -145,6 +148,8 @@ async fn fetch_once(
     read_fetched(response, group)
 }
 
+/// Extracts the committed offsets from a response of any version, sorted by partition. Leaves out partitions without one, and
+/// fails on the first error.
 fn read_fetched(
     response: OffsetFetchResponse,
     group: &str,
@@ -158,27 +163,28 @@ fn read_fetched(
     let of_group = || format!("group '{group}'");
     check(response.error_code, &of_group)?;
 
-    let mut found = Vec::new();
-    let mut take = |topic: &Arc<str>, partition, offset, epoch, metadata: Option<Str>, code| {
-        let place = TopicPartition { topic: topic.clone(), partition };
-        check(code, &|| format!("{place} in group '{group}'"))?;
-        if offset >= 0 {
-            found.push(CommittedOffset {
-                place,
-                offset: Offset(offset),
-                leader_epoch: Some(LeaderEpoch(epoch)).filter(|epoch| epoch.0 >= 0),
-                metadata: metadata.filter(|text| !text.is_empty()).map(String::from),
-            });
-        }
-        Ok(())
-    };
+    let mut committed = Vec::new();
+    let mut add_offset =
+        |topic: &Arc<str>, partition, offset, epoch, metadata: Option<Str>, code| {
+            let place = TopicPartition { topic: topic.clone(), partition };
+            check(code, &|| format!("{place} in group '{group}'"))?;
+            if offset >= 0 {
+                committed.push(CommittedOffset {
+                    place,
+                    offset: Offset(offset),
+                    leader_epoch: Some(LeaderEpoch(epoch)).filter(|epoch| epoch.0 >= 0),
+                    metadata: metadata.filter(|text| !text.is_empty()).map(String::from),
+                });
+            }
+            Ok(())
+        };
 
     for topic in response.topics {
         let name = Arc::from(&*topic.name);
         for p in topic.partitions {
             let offset = p.committed_offset;
             let epoch = p.committed_leader_epoch;
-            take(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
+            add_offset(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
         }
     }
 
@@ -189,15 +195,16 @@ fn read_fetched(
             for p in topic.partitions {
                 let offset = p.committed_offset;
                 let epoch = p.committed_leader_epoch;
-                take(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
+                add_offset(&name, p.partition_index, offset, epoch, p.metadata, p.error_code)?;
             }
         }
     }
 
-    found.sort_by(|a, b| a.place.cmp(&b.place));
-    Ok(found)
+    committed.sort_by(|a, b| a.place.cmp(&b.place));
+    Ok(committed)
 }
 
+/// Commits offsets for a group, and retries retriable errors after looking up the coordinator again.
 pub(crate) async fn commit(
     cluster: &Cluster,
     group: &str,
@@ -218,6 +225,7 @@ pub(crate) async fn commit(
     }
 }
 
+/// Sends one OffsetCommit to the group's coordinator. Fails with the first error of any partition.
 async fn commit_once(
     cluster: &Cluster,
     group: &str,

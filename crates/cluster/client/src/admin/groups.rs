@@ -47,9 +47,10 @@ impl Admin {
     #[env::boxed]
     pub async fn list_groups_of(&self, every_node: bool) -> Result<Vec<GroupListing>, ClientError> {
         self.cluster.refresh().await?;
-        let nodes = match every_node {
-            true => Vec::from_iter(self.cluster.info().brokers.iter().map(|it| it.id)),
-            false => Vec::from_iter(self.cluster.all().await?.into_iter().map(|it| it.0)),
+        let nodes = if every_node {
+            Vec::from_iter(self.cluster.info().brokers.iter().map(|broker| broker.id))
+        } else {
+            Vec::from_iter(self.cluster.all().await?.into_iter().map(|(id, _)| id))
         };
 
         let mut groups = Vec::new();
@@ -63,12 +64,12 @@ impl Admin {
                     Ok(response.groups)
                 },
             );
-            let known = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
+            let non_empty = |text: &str| Some(text.to_owned()).filter(|text| !text.is_empty());
             groups.extend(listed.await?.into_iter().map(|group| GroupListing {
                 id: group.group_id.to_string(),
                 protocol_type: group.protocol_type.to_string(),
-                state: known(&group.group_state),
-                kind: known(&group.group_type),
+                state: non_empty(&group.group_state),
+                kind: non_empty(&group.group_type),
                 coordinator: node,
             }));
         }
@@ -89,7 +90,7 @@ impl Admin {
             ),
         };
 
-        // This comes first, because Walser's DescribeGroups also describes a consumer group.
+        // Try ConsumerGroupDescribe first, because Walser's DescribeGroups would describe a consumer group as a classic one.
         let consumer = self.describe_consumer_group(id).await;
         if !is_unknown(&consumer) {
             return consumer;
@@ -107,6 +108,7 @@ impl Admin {
         if is_unknown(&found) { classic } else { found }
     }
 
+    /// Describes a group with DescribeGroups. Fails with `GroupIdNotFound` if it does not exist, also on older brokers.
     async fn describe_classic_group(&self, id: &str) -> Result<GroupDescription, ClientError> {
         let make = |_| DescribeGroupsRequest {
             groups: vec![id.into()],
@@ -161,7 +163,7 @@ impl Admin {
         group_offsets::fetch(&self.cluster, id, places).await
     }
 
-    /// All committed offsets of a group, once no transaction has any of them open.
+    /// All committed offsets of a group. Waits until no open transaction may change any of them.
     #[env::boxed]
     pub async fn stable_group_offsets(
         &self,
@@ -170,7 +172,8 @@ impl Admin {
         group_offsets::fetch_with(&self.cluster, id, None, true).await
     }
 
-    /// Commits offsets of another cluster's group, with their texts. Its leader epochs mean nothing here.
+    /// Commits offsets that were read from another cluster, with their metadata strings. Drops their leader epochs, which mean
+    /// nothing here.
     #[env::boxed]
     pub async fn copy_group_offsets(
         &self,

@@ -1,4 +1,4 @@
-//! Users, ACLs and quotas. All requests go to the controller, so that a list shows the change before it.
+//! Users, ACLs and quotas. All requests go to the controller, so that a listing reflects the changes made before it.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,8 @@ impl Admin {
         self.alter_user(user, request).await.map(drop)
     }
 
-    /// Sets a user's password for all mechanisms, and ends its logins. Returns false if the broker has only done the former.
+    /// Sets a user's password for all mechanisms, and ends the user's current logins. Returns false if the broker has only set
+    /// the password.
     pub async fn replace_logins(&self, user: &str, password: &Secret) -> Result<bool, ClientError> {
         let upsertions = Hash::ALL.map(|hash| self.upsertion(user, hash, password)).into();
         self.alter_user(
@@ -77,6 +78,7 @@ impl Admin {
         .await
     }
 
+    /// Salts and hashes a password into a SCRAM credential for the request.
     fn upsertion(&self, user: &str, hash: Hash, password: &Secret) -> ScramCredentialUpsertion {
         let salt = self.cluster.env().random.id().to_vec();
         let iterations = *ITERATIONS.start();
@@ -93,6 +95,7 @@ impl Admin {
         }
     }
 
+    /// Sends a change of one user's credentials. Returns whether the broker has also ended the user's logins.
     async fn alter_user(
         &self,
         user: &str,
@@ -105,7 +108,7 @@ impl Admin {
             .ends_logins)
     }
 
-    /// All rules.
+    /// All ACLs.
     pub async fn acls(&self) -> Result<Vec<Acl>, ClientError> {
         let request = DescribeAclsRequest {
             resource_type_filter: ANY,
@@ -119,32 +122,32 @@ impl Admin {
         let pairs = response
             .resources
             .iter()
-            .flat_map(|resource| resource.acls.iter().map(move |rule| (resource, rule)));
-        let acls = pairs.filter_map(|(resource, rule)| {
+            .flat_map(|resource| resource.acls.iter().map(move |entry| (resource, entry)));
+        let acls = pairs.filter_map(|(resource, entry)| {
             Some(Acl {
                 kind: ResourceKind::numbered(resource.resource_type)?,
                 name: resource.resource_name.to_string(),
                 is_prefix: resource.pattern_type == NameFilter::Prefixed as i8,
-                principal: rule.principal.to_string(),
-                host: rule.host.to_string(),
-                action: Action::numbered(rule.operation)?,
-                allows: rule.permission_type == ALLOW,
+                principal: entry.principal.to_string(),
+                host: entry.host.to_string(),
+                action: Action::numbered(entry.operation)?,
+                allows: entry.permission_type == ALLOW,
             })
         });
         Ok(acls.collect())
     }
 
-    /// Adds rules.
+    /// Adds ACLs.
     pub async fn add_acls(&self, acls: &[Acl]) -> Result<(), ClientError> {
         let request = CreateAclsRequest { creations: acls.iter().map(fields).collect() };
         self.control(request, "the ACLs", |it| {
-            it.results.iter().find_map(|it| it.error_message.clone())
+            it.results.iter().find_map(|result| result.error_message.clone())
         })
         .await
         .map(drop)
     }
 
-    /// Removes exactly these rules.
+    /// Removes exactly these ACLs.
     pub async fn remove_acls(&self, acls: &[Acl]) -> Result<(), ClientError> {
         let filters = acls.iter().map(fields).map(|it| DeleteAclsFilter {
             resource_type_filter: it.resource_type,
@@ -200,7 +203,8 @@ impl Admin {
             .map(drop)
     }
 
-    /// Sends a request that fails as a whole if any part of it does.
+    /// Sends a request to the controller, and fails if any part of the response has an error. `message` finds the broker's text
+    /// for that error.
     async fn control<R: Request + Send + Sync>(
         &self,
         request: R,
@@ -217,6 +221,7 @@ impl Admin {
     }
 }
 
+/// Converts an ACL to its fields on the wire.
 fn fields(acl: &Acl) -> AclCreation {
     AclCreation {
         resource_type: acl.kind.number(),

@@ -184,6 +184,7 @@ fn subject(topic: &str) -> String {
     format!("topic '{topic}'")
 }
 
+/// Turns the code `UnknownTopicOrPartition` into an error that is not retried. Passes every other code.
 fn unknown_topic(code: i16, name: &str) -> Result<(), ClientError> {
     match wire::ErrorCode::from_wire(code) {
         wire::ErrorCode::UnknownTopicOrPartition => {

@@ -6,10 +6,11 @@
 use std::ops::Range;
 use std::time::Duration;
 
-/// The client moves on after failures for this long. A failover is over long before, and the next node may be the one that has failed.
+/// The client switches nodes after failures have continued for this long. A failover ends much sooner, and switching earlier
+/// could pick the node that has failed.
 const STALE_FOR: Duration = Duration::from_secs(10);
 
-/// Failures that are further apart have different causes.
+/// Failures that are further apart than this count as separate series.
 const GAP_MAX: Duration = Duration::from_secs(8);
 
 #[derive(Debug, Default)]
@@ -30,7 +31,7 @@ impl Rotation {
         self.chosen = Some(address.to_owned());
     }
 
-    /// The order in which to try the nodes.
+    /// Rotates `addresses` so that the chosen node is first. Chooses the next one if failures have continued for [`STALE_FOR`].
     pub(super) fn order(&mut self, mut addresses: Vec<String>) -> Vec<String> {
         let current = addresses.iter().position(|address| Some(address) == self.chosen.as_ref());
         addresses.rotate_left(current.unwrap_or(0));

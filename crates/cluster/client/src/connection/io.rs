@@ -91,6 +91,7 @@ pub(super) async fn write(
     let _ = socket.shutdown().await;
 }
 
+/// Writes all pieces with vectored writes, and flushes the socket.
 async fn write_all(socket: &mut WriteHalf<Stream>, pieces: Vec<Bytes>) -> io::Result<()> {
     let mut pieces = std::collections::VecDeque::from(pieces);
     while !pieces.is_empty() {
@@ -153,6 +154,7 @@ async fn read_answers(
     }
 }
 
+/// Passes every complete response in `buffer` to its caller. `Err` says why the connection has to end.
 fn deliver_all(
     buffer: &mut BytesMut,
     expected: &mut mpsc::Receiver<Waiter>,
@@ -166,6 +168,7 @@ fn deliver_all(
     Ok(())
 }
 
+/// Passes a response to the oldest waiting caller. Fails if their correlation ids differ, or if nobody waits.
 fn deliver(answer: Bytes, expected: &mut mpsc::Receiver<Waiter>) -> Result<(), String> {
     let Some(correlation_id) = frame::peek_correlation_id(&answer) else {
         return Err(format!("a response of {} bytes", answer.len()));

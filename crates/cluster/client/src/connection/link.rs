@@ -34,13 +34,14 @@ pub(crate) struct Link {
 }
 
 impl Link {
+    /// Connects to `address`, or opens an in-process pipe to it, and starts the writer and the reader.
     pub(super) async fn open(
         env: &Env,
         address: &str,
         options: &ClientOptions,
     ) -> Result<Self, ClientError> {
         let stream = match &options.shortcut {
-            Some((own, pipes)) if own == address => pipes.0(),
+            Some((local_address, pipes)) if local_address == address => pipes.0(),
             _ => io::connect(&env.net, address).await?,
         };
         let has_tls = matches!(stream, env::net::Stream::Layered(_));
@@ -62,6 +63,7 @@ impl Link {
         })
     }
 
+    /// Encodes a request under the next correlation id. Returns that id and the frame.
     pub(super) fn encode<R: Request>(
         &self,
         request: &R,

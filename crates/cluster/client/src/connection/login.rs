@@ -23,7 +23,7 @@ impl Login {
         link: &Link,
         versions: &Versions,
     ) -> Result<Option<Credential>, ClientError> {
-        // An older broker would close the connection without a word.
+        // Check the version first, because an older broker would close the connection without an error.
         let key = ApiKey::SaslAuthenticate;
         if let Err(theirs @ Some(_)) = versions.common(key, &(VERSION..=VERSION)) {
             let address = link.address.to_string();
@@ -65,6 +65,7 @@ impl Login {
         if proof.farewell.matches(&farewell) { Ok(Some(proof.credential)) } else { Err(unproven()) }
     }
 
+    /// Logs in with OAUTHBEARER: sends the bearer token and its extensions.
     async fn show_token(&self, link: &Link) -> Result<(), ClientError> {
         let token = match &self.tokens {
             Some(source) => source.token().await?,
@@ -87,6 +88,7 @@ impl Login {
         Err(self.failed(ErrorCode::SaslAuthenticationFailed, Some(&reason)))
     }
 
+    /// Sends one SASL message, and returns the broker's answer.
     async fn send(&self, link: &Link, message: String) -> Result<Bytes, ClientError> {
         let request = SaslAuthenticateRequest { auth_bytes: message.into() };
         let frame = link.exchange(&request, VERSION, link.request_timeout).await?;

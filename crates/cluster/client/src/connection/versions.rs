@@ -35,7 +35,7 @@ impl Versions {
         self.features.get(name).copied()
     }
 
-    /// The highest version in `ours` that the node supports, or else the range it supports.
+    /// The highest version in `ours` that the node supports. `Err` has the node's own range, or `None` if it lacks the API.
     pub(super) fn common(
         &self,
         key: ApiKey,
@@ -62,13 +62,14 @@ impl Versions {
     }
 }
 
+/// Asks the node for its API versions, and repeats the request in a lower version if the node refuses ours.
 pub(super) async fn negotiate(link: &Link, within: Duration) -> Result<Versions, ClientError> {
     let request = ApiVersionsRequest {
         client_software_name: Str::from_static(wire::WALSER),
         client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
         ..ApiVersionsRequest::default()
     };
-    // Not 5: a node of an earlier release closes the connection on it while it starts.
+    // Start below version 5, because a node of an earlier release closes the connection on that version while it starts.
     let mut version = 4;
     loop {
         let frame =

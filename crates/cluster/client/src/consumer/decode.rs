@@ -62,7 +62,7 @@ pub(super) fn take_batches(
     Ok(())
 }
 
-/// Returns about how much memory the records take.
+/// Appends the records of one batch from `position` on. Returns about how much memory the batch's records take.
 fn take_batch(
     options: &ConsumerOptions,
     place: &TopicPartition,
@@ -77,7 +77,7 @@ fn take_batch(
         Cow::Borrowed(section) => bytes.slice_ref(section),
         Cow::Owned(section) => Bytes::from(section),
     };
-    let share = |slice: Option<&[u8]>| slice.map(|slice| section.slice_ref(slice));
+    let to_bytes = |slice: Option<&[u8]>| slice.map(|slice| section.slice_ref(slice));
 
     for record in batch.records(&section) {
         let record = record.map_err(|error| error.to_string())?;
@@ -88,7 +88,7 @@ fn take_batch(
 
         let headers = record.headers.map(|(name, value)| RecordHeader {
             name: String::from_utf8_lossy(name).into_owned(),
-            value: share(value),
+            value: to_bytes(value),
         });
         records.push(ConsumedRecord {
             topic: place.topic.clone(),
@@ -96,8 +96,8 @@ fn take_batch(
             offset,
             timestamp: record.timestamp(&batch.header),
             timestamp_type: batch.header.attributes.timestamp_type(),
-            key: share(record.key),
-            value: share(record.value),
+            key: to_bytes(record.key),
+            value: to_bytes(record.value),
             headers: headers.collect(),
         });
     }

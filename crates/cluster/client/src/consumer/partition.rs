@@ -41,7 +41,7 @@ pub struct PartitionState {
     pub log_start: Option<Offset>,
     /// Whether the partition is paused.
     pub paused: bool,
-    /// The leader epoch in which the position was last known to be right.
+    /// The leader epoch in which the position was last validated.
     pub(super) checked_in: Option<LeaderEpoch>,
     /// The last stable offset, as of the last response.
     pub(super) stable_end: Option<Offset>,

@@ -32,16 +32,16 @@ pub fn range_assignment(
         (member.instance_id.is_none(), member.instance_id.as_deref(), member.member_id.as_str())
     });
     for (topic, &count) in partition_counts {
-        let takers: Vec<_> =
+        let consumers: Vec<_> =
             ordered.iter().filter(|member| member.topics.contains(topic)).collect();
         let (Some(each), Some(extra)) =
-            (count.checked_div(takers.len()), count.checked_rem(takers.len()))
+            (count.checked_div(consumers.len()), count.checked_rem(consumers.len()))
         else {
             continue;
         };
 
         let mut partitions = 0_i32..;
-        for (index, member) in takers.iter().enumerate() {
+        for (index, member) in consumers.iter().enumerate() {
             let len = each + usize::from(index < extra);
             if let Some(assigned) = assignment.get_mut(&member.member_id) {
                 let run = partitions.by_ref().take(len);

@@ -167,6 +167,7 @@ impl Membership {
         }
     }
 
+    /// Makes one attempt to join: sends JoinGroup, computes the assignment if this member leads, and sends SyncGroup.
     async fn join_once(&mut self, topics: &[Arc<str>]) -> Result<Vec<TopicPartition>, ClientError> {
         let subscription = ConsumerProtocolSubscription {
             topics: topics.iter().map(|topic| Str::from(&**topic)).collect(),
@@ -263,6 +264,7 @@ impl Membership {
         Ok(assignments)
     }
 
+    /// Sends SyncGroup, and returns this member's partitions. `assignments` is empty unless this member leads.
     async fn sync(
         &self,
         assignments: Vec<SyncGroupRequestAssignment>,
@@ -369,6 +371,8 @@ impl Membership {
         self.identity.check::<LeaveGroupRequest>(response.error_code)
     }
 
+    /// Starts the task that sends heartbeats. It stores in `lost` why the member has to rejoin, and ends once the member is out
+    /// of the group.
     fn start_heartbeat(&mut self) {
         let identity = self.identity.clone();
         let lost = self.lost.clone();
@@ -408,6 +412,7 @@ impl Drop for Membership {
 }
 
 impl Identity {
+    /// Sends a request to the group's coordinator. Forgets the cached coordinator if that fails.
     async fn ask<R: Request>(
         &self,
         request: &R,
@@ -421,6 +426,8 @@ impl Identity {
         result
     }
 
+    /// Turns an error code of the response to `R` into an error. Forgets the cached coordinator if the code says that it has
+    /// moved.
     fn check<R: Request>(&self, code: i16) -> Result<(), ClientError> {
         let code = ErrorCode::from_wire(code);
         if matches!(code, ErrorCode::NotCoordinator | ErrorCode::CoordinatorNotAvailable) {

@@ -2,7 +2,7 @@
 //!
 //! Invariants: batches are sent one at a time, in the order in which they were opened. A batch gets
 //! its sequence number with its first attempt and keeps it through retries, so a broker that
-//! already has the batch recognizes it. When the lane gives up a batch that may have been written,
+//! already has the batch recognizes it. When the lane abandons a batch that may have been written,
 //! it takes a new producer id, so that later batches do not depend on it.
 
 use std::collections::VecDeque;
@@ -105,7 +105,8 @@ impl Lane {
         Delivery { outcome: batch.outcome.subscribe(), partition: self.place.partition, index }
     }
 
-    /// Ends lingering. Returns the result of the last batch, unless it is already known.
+    /// Makes the open batch leave without lingering. Returns the receiver for the last batch's result, or `None` if the lane
+    /// never had a batch.
     pub(super) fn flush(&self) -> Option<OutcomeReceiver> {
         let mut waiting = self.waiting.lock();
         let last = waiting.last.clone()?;
@@ -225,8 +226,9 @@ impl Sender {
             let bytes = match &built {
                 Some(bytes) => bytes.clone(),
                 None => {
-                    if let Some(known) = identity {
-                        builder = builder.producer(known.id, known.epoch, known.next_sequence);
+                    if let Some(current) = identity {
+                        builder =
+                            builder.producer(current.id, current.epoch, current.next_sequence);
                     }
                     let bytes = builder.build().map_err(|error| ClientError::BadBatch {
                         topic: place.topic.to_string(),
@@ -239,8 +241,8 @@ impl Sender {
 
             let error = match self.cluster.append(place, None, bytes, self.options.acks).await {
                 Ok(outcome) => {
-                    if let Some(known) = identity {
-                        known.next_sequence = sequence::add(known.next_sequence, count);
+                    if let Some(current) = identity {
+                        current.next_sequence = sequence::add(current.next_sequence, count);
                     }
                     return Ok(outcome);
                 }
@@ -271,7 +273,7 @@ impl Sender {
         }
     }
 
-    /// The producer id and epoch, shared or new.
+    /// Returns the producer id and epoch that all lanes share, or requests new ones if `fresh`.
     async fn identify(&self, fresh: bool) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         if fresh {
             return self.init_producer_id().await;

@@ -26,6 +26,8 @@ struct Sticky {
 }
 
 impl Partitioner {
+    /// Chooses one of `count` partitions for a record of `bytes`: by the hash of its key, or else the topic's current sticky
+    /// partition.
     pub(super) fn choose(
         &self,
         record: &NewRecord,
@@ -41,8 +43,8 @@ impl Partitioner {
         let mut sticky = self.sticky.lock();
         if let Some(current) = sticky.get_mut(&record.topic) {
             current.bytes += bytes;
-            let known = usize::try_from(current.partition).is_ok_and(|p| p < count);
-            if known && current.bytes <= options.batch_bytes {
+            let exists = usize::try_from(current.partition).is_ok_and(|p| p < count);
+            if exists && current.bytes <= options.batch_bytes {
                 return current.partition;
             }
         }
