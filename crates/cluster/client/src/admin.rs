@@ -32,7 +32,7 @@ pub struct Admin {
 
 /// The node that a request is sent to.
 #[derive(Clone, Copy, Debug)]
-enum Answerer<'a> {
+enum TargetNode<'a> {
     Controller,
     Any,
     Node(i32),
@@ -84,12 +84,12 @@ impl Admin {
         offsets::list_offsets_now(&self.cluster, isolation, wanted).await
     }
 
-    async fn connection(&self, to: Answerer<'_>) -> Result<Connection, ClientError> {
+    async fn connection(&self, to: TargetNode<'_>) -> Result<Connection, ClientError> {
         match to {
-            Answerer::Controller => self.cluster.controller().await,
-            Answerer::Any => self.cluster.any().await,
-            Answerer::Node(id) => self.cluster.node(id).await,
-            Answerer::GroupCoordinator(group) => {
+            TargetNode::Controller => self.cluster.controller().await,
+            TargetNode::Any => self.cluster.any().await,
+            TargetNode::Node(id) => self.cluster.node(id).await,
+            TargetNode::GroupCoordinator(group) => {
                 let kind = crate::cluster::CoordinatorKind::Group;
                 self.cluster.coordinator(kind, group).await
             }
@@ -102,7 +102,7 @@ impl Admin {
     /// `make` receives the version that will be used, for requests whose fields depend on it.
     async fn ask<R: Request, T>(
         &self,
-        to: Answerer<'_>,
+        to: TargetNode<'_>,
         make: impl Fn(i16) -> R + Send,
         read: impl Fn(R::Response) -> Result<T, ClientError> + Send,
     ) -> Result<T, ClientError> {
@@ -117,16 +117,16 @@ impl Admin {
             }
 
             match to {
-                Answerer::GroupCoordinator(group) => {
+                TargetNode::GroupCoordinator(group) => {
                     self.cluster.forget_coordinator(crate::cluster::CoordinatorKind::Group, group);
                 }
                 // Another node may be the controller now.
-                Answerer::Controller => {
+                TargetNode::Controller => {
                     self.cluster.doubt_metadata();
                     drop(self.cluster.refresh().await);
                 }
-                Answerer::Any => self.cluster.doubt_metadata(),
-                Answerer::Node(_) => {}
+                TargetNode::Any => self.cluster.doubt_metadata(),
+                TargetNode::Node(_) => {}
             }
 
             if !backoff.wait().await {
@@ -138,7 +138,7 @@ impl Admin {
     /// Makes one attempt of [`Admin::ask`]: connects, builds the request for the negotiated version, and reads the response.
     async fn ask_once<R: Request, T>(
         &self,
-        to: Answerer<'_>,
+        to: TargetNode<'_>,
         make: &(impl Fn(i16) -> R + Send),
         read: &(impl Fn(R::Response) -> Result<T, ClientError> + Send),
     ) -> Result<T, ClientError> {

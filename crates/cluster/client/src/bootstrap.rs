@@ -14,19 +14,19 @@ const USER_PORTS: u16 = 1024;
 
 /// Whether the client is configured for TLS and for a SASL login.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct Protection {
+pub(crate) struct ClientSecurity {
     pub(crate) has_tls: bool,
     pub(crate) has_login: bool,
 }
 
 /// Parses a list of addresses, and returns each as `host:port`.
-pub(crate) fn parse(list: &str, protection: Protection) -> Result<Vec<String>, ClientError> {
+pub(crate) fn parse(list: &str, security: ClientSecurity) -> Result<Vec<String>, ClientError> {
     // Strip quotes, which a file of environment variables may leave in the value.
     let list = list.trim().trim_matches(['"', '\'']);
     let entries = list.split([',', ';']).flat_map(str::split_whitespace);
     let parsed: Vec<String> = entries
         .map(|entry| {
-            parse_one(entry, protection)
+            parse_one(entry, security)
                 .map_err(|reason| ClientError::BadAddress { address: entry.to_owned(), reason })
         })
         .collect::<Result<_, _>>()?;
@@ -38,10 +38,10 @@ pub(crate) fn parse(list: &str, protection: Protection) -> Result<Vec<String>, C
 }
 
 /// Normalizes one address to `host:port`. `Err` says what is wrong with it, and what to write instead.
-fn parse_one(entry: &str, protection: Protection) -> Result<String, String> {
+fn parse_one(entry: &str, security: ClientSecurity) -> Result<String, String> {
     let address = match entry.split_once("://") {
         Some((listener, address)) => {
-            check_listener(&listener.to_ascii_lowercase(), protection)?;
+            check_listener(&listener.to_ascii_lowercase(), security)?;
             address
         }
         None => entry,
@@ -90,9 +90,9 @@ fn parse_one(entry: &str, protection: Protection) -> Result<String, String> {
 }
 
 /// Refuses a listener name that implies TLS or SASL which the client lacks, or that is an HTTP scheme.
-fn check_listener(name: &str, protection: Protection) -> Result<(), String> {
-    let lacks_tls = (name.contains("ssl") || name.contains("tls")) && !protection.has_tls;
-    let lacks_login = name.contains("sasl") && !protection.has_login;
+fn check_listener(name: &str, security: ClientSecurity) -> Result<(), String> {
+    let lacks_tls = (name.contains("ssl") || name.contains("tls")) && !security.has_tls;
+    let lacks_login = name.contains("sasl") && !security.has_login;
     if lacks_tls || lacks_login {
         return Err(
             "an address does not turn on TLS or a login; give the credentials beside it, or security.protocol in a client's file"

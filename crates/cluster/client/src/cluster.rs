@@ -5,7 +5,7 @@
 //! share the cache. A caller that finds a stale entry removes it ([`Cluster::forget_topic`],
 //! [`Cluster::forget_coordinator`]), and the next use reads it again.
 //!
-//! Locks: `known` and `slots` are held for map operations only, never across an await. A slot's own
+//! Locks: `cache` and `slots` are held for map operations only, never across an await. A slot's own
 //! lock is held while its connection opens, so that many callers open only one.
 
 mod rotation;
@@ -42,7 +42,7 @@ struct Inner {
     env: Env,
     options: ClientOptions,
     bootstrap: Vec<String>,
-    known: Mutex<Known>,
+    cache: Mutex<MetadataCache>,
 }
 
 /// The connection to one address, if there is one.
@@ -50,7 +50,7 @@ type Slot = Arc<tokio::sync::Mutex<Option<Connection>>>;
 
 /// The cached metadata, which all handles of a cluster share.
 #[derive(Debug, Default)]
-struct Known {
+struct MetadataCache {
     info: ClusterInfo,
     topics: HashMap<Arc<str>, CachedTopic>,
     coordinators: HashMap<(CoordinatorKind, String), i32>,
@@ -91,13 +91,13 @@ impl Cluster {
         bootstrap: &str,
         options: ClientOptions,
     ) -> Result<Self, ClientError> {
-        let protection = bootstrap::Protection {
+        let security = bootstrap::ClientSecurity {
             has_tls: matches!(env.net, env::Net::Layered(..)),
             has_login: options.login.is_some(),
         };
-        let bootstrap = bootstrap::parse(bootstrap, protection)?;
-        let known = Mutex::default();
-        let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, known });
+        let bootstrap = bootstrap::parse(bootstrap, security)?;
+        let cache = Mutex::default();
+        let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, cache });
         let cluster = Cluster { inner, slots: Arc::default() };
         cluster.refresh().await?;
         Ok(cluster)
@@ -128,7 +128,7 @@ impl Cluster {
     /// The cluster's brokers, as of the last metadata response.
     #[must_use]
     pub fn info(&self) -> ClusterInfo {
-        self.inner.known.lock().info.clone()
+        self.inner.cache.lock().info.clone()
     }
 
     /// Reads the cluster's brokers again.
@@ -139,16 +139,16 @@ impl Cluster {
     /// A connection to any node.
     pub async fn any(&self) -> Result<Connection, ClientError> {
         let addresses = {
-            let mut known = self.inner.known.lock();
+            let mut cache = self.inner.cache.lock();
             let mut addresses =
-                Vec::from_iter(known.info.brokers.iter().map(crate::metadata::Broker::address));
+                Vec::from_iter(cache.info.brokers.iter().map(crate::metadata::Broker::address));
             // An isolated node may list no other.
             for address in &self.inner.bootstrap {
                 if !addresses.contains(address) {
                     addresses.push(address.clone());
                 }
             }
-            known.rotation.order(addresses)
+            cache.rotation.order(addresses)
         };
 
         let mut failure = ClientError::Resolve {
@@ -159,7 +159,7 @@ impl Cluster {
             match self.at(address).await {
                 Ok(connection) => {
                     if index > 0 {
-                        self.inner.known.lock().rotation.choose(address);
+                        self.inner.cache.lock().rotation.choose(address);
                     }
                     return Ok(connection);
                 }
@@ -172,8 +172,8 @@ impl Cluster {
     /// A connection to the node with this id.
     pub async fn node(&self, id: i32) -> Result<Connection, ClientError> {
         let address = {
-            let known = self.inner.known.lock();
-            known
+            let cache = self.inner.cache.lock();
+            cache
                 .info
                 .brokers
                 .iter()
@@ -188,7 +188,7 @@ impl Cluster {
 
     /// A connection to the node that takes administrative requests.
     pub async fn controller(&self) -> Result<Connection, ClientError> {
-        let controller = self.inner.known.lock().info.controller;
+        let controller = self.inner.cache.lock().info.controller;
         match controller {
             Some(id) => match self.node(id).await {
                 Err(error) if error.is_retriable() => self.any().await,
@@ -228,7 +228,7 @@ impl Cluster {
 
         if slot.take().is_some() {
             // An isolated node closes its connections, so that its clients look for the new leaders.
-            self.inner.known.lock().topics.clear();
+            self.inner.cache.lock().topics.clear();
             self.doubt_metadata();
         }
 
@@ -236,7 +236,7 @@ impl Cluster {
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
                 // The cluster has answered before, so this is no other service, but a node that has died during the handshake.
                 Err(ClientError::NotKafka { address, reason })
-                    if !self.inner.known.lock().info.brokers.is_empty() =>
+                    if !self.inner.cache.lock().info.brokers.is_empty() =>
                 {
                     return Err(ClientError::ConnectionLost { address, reason });
                 }
@@ -287,18 +287,18 @@ impl Cluster {
 
     /// Removes a topic from the cache, although nothing suggests that the node's metadata is stale.
     pub fn uncache_topic(&self, name: &str) {
-        self.inner.known.lock().topics.remove(name);
+        self.inner.cache.lock().topics.remove(name);
     }
 
     /// Removes a coordinator from the cache because another node may have taken over.
     pub fn forget_coordinator(&self, kind: CoordinatorKind, key: &str) {
-        self.inner.known.lock().coordinators.remove(&(kind, key.to_owned()));
+        self.inner.cache.lock().coordinators.remove(&(kind, key.to_owned()));
         self.doubt_metadata();
     }
 
     /// Notes a failure that stale metadata would explain. If such failures continue, [`Cluster::any`] switches to another node.
     pub(crate) fn doubt_metadata(&self) {
-        self.inner.known.lock().rotation.note_stale(self.inner.env.clock.monotonic());
+        self.inner.cache.lock().rotation.note_stale(self.inner.env.clock.monotonic());
     }
 
     /// Returns a topic from the cache, or reads it from the cluster with retries. With `create`, also waits for its
@@ -331,8 +331,8 @@ impl Cluster {
 
     fn cached(&self, name: &str) -> Option<Arc<Topic>> {
         let now = self.inner.env.clock.monotonic();
-        let known = self.inner.known.lock();
-        let cached = known.topics.get(name)?;
+        let cache = self.inner.cache.lock();
+        let cached = cache.topics.get(name)?;
         let age = now.saturating_sub(cached.learned);
         (age <= self.inner.options.metadata_age_max).then(|| cached.topic.clone())
     }
@@ -360,7 +360,7 @@ impl Cluster {
         let topic = Arc::new(topic);
         let learned = self.inner.env.clock.monotonic();
         let cached = CachedTopic { topic: topic.clone(), learned };
-        self.inner.known.lock().topics.insert(topic.name.clone(), cached);
+        self.inner.cache.lock().topics.insert(topic.name.clone(), cached);
         topic
     }
 
@@ -386,7 +386,7 @@ impl Cluster {
 
         let info = ClusterInfo::from_wire(&response);
         if !info.brokers.is_empty() {
-            self.inner.known.lock().info = info;
+            self.inner.cache.lock().info = info;
         }
         Ok(response)
     }
@@ -417,7 +417,7 @@ impl Cluster {
     ) -> Result<Connection, ClientError> {
         let mut backoff = self.backoff();
         loop {
-            let cached = self.inner.known.lock().coordinators.get(&(kind, key.to_owned())).copied();
+            let cached = self.inner.cache.lock().coordinators.get(&(kind, key.to_owned())).copied();
             let found = match cached {
                 Some(node) => self.node(node).await,
                 None => self.find_coordinator(kind, key).await,
@@ -467,7 +467,7 @@ impl Cluster {
             let api = FindCoordinatorRequest::KEY.name();
             ClientError::broker(api, key, code, message.as_deref())
         })?;
-        self.inner.known.lock().coordinators.insert((kind, key.to_owned()), node);
+        self.inner.cache.lock().coordinators.insert((kind, key.to_owned()), node);
 
         match self.node(node).await {
             // The broker may have joined after the last metadata response.

@@ -27,7 +27,7 @@ use crate::consumer::partition::{ConsumedRecord, PartitionState};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 use crate::offsets::OffsetSpec;
-use membership::{Lost, Membership};
+use membership::{Membership, MembershipLoss};
 
 pub use assignor::{Subscriber, range_assignment};
 
@@ -65,15 +65,15 @@ impl GroupConsumer {
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
         match self.membership.lost() {
             None if self.membership.is_member() => {}
-            None | Some(Lost::Generation) => self.join().await?,
-            Some(Lost::Rebalance) => {
+            None | Some(MembershipLoss::Generation) => self.join().await?,
+            Some(MembershipLoss::Rebalance) => {
                 // Still a member until it joins again, so it may commit what it has read.
                 if self.options.auto_commit {
                     self.commit_or_rejoin().await?;
                 }
                 self.join().await?;
             }
-            Some(Lost::Refused(error)) => return Err(error),
+            Some(MembershipLoss::Refused(error)) => return Err(error),
         }
         if self.options.auto_commit {
             self.commit_or_rejoin().await?;
@@ -145,7 +145,12 @@ impl GroupConsumer {
     /// Commits, and ignores errors that only mean a rebalance or a new generation. The next poll then joins again.
     async fn commit_or_rejoin(&mut self) -> Result<(), ClientError> {
         match self.commit().await {
-            Err(error) if matches!(Lost::by(&error), Some(Lost::Rebalance | Lost::Generation)) => {
+            Err(error)
+                if matches!(
+                    MembershipLoss::by(&error),
+                    Some(MembershipLoss::Rebalance | MembershipLoss::Generation)
+                ) =>
+            {
                 Ok(())
             }
             result => result,

@@ -57,4 +57,4 @@ pub use producer::delivery::{Delivered, Delivery};
 pub use producer::options::{Acks, ProducerOptions};
 pub use producer::record::{NewRecord, RecordHeader};
 pub use records::murmur2::{murmur2, partition_for_key};
-pub use transactions::{EndOfTransaction, NoMember, TransactionMember};
+pub use transactions::{EndOfTransaction, NotInTransaction, TransactionMember};

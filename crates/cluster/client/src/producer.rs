@@ -33,7 +33,7 @@ use self::record::NewRecord;
 use crate::cluster::Cluster;
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-use lane::{Lane, Sealing, Sender};
+use lane::{BatchOptions, Lane, Sender};
 use partitioner::Partitioner;
 
 /// Sends records. Share it by reference or in an `Arc`.
@@ -127,9 +127,9 @@ impl Producer {
         }
 
         let options = self.sender.options();
-        let sealing =
-            Sealing { codec: options.codec, level: options.level, bytes: options.batch_bytes };
-        let lane = Arc::new(Lane::new(place.clone(), sealing));
+        let batch_options =
+            BatchOptions { codec: options.codec, level: options.level, bytes: options.batch_bytes };
+        let lane = Arc::new(Lane::new(place.clone(), batch_options));
         let task = env::spawn(self.sender.clone().run(lane.clone())).abort_handle();
         lanes.insert(place, RunningLane { lane: lane.clone(), task });
         lane

@@ -17,7 +17,7 @@ use crate::connection::Connection;
 use crate::error::ClientError;
 
 /// A topic and the number of a partition.
-type Place = (Arc<str>, i32);
+type PartitionName = (Arc<str>, i32);
 
 /// The end of a transaction, for the partitions that belong to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct TransactionMember {
 
 /// Why a partition does not belong to a transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum NoMember {
+pub enum NotInTransaction {
     /// The last transaction is still being ended. The coordinator can be asked again in a moment.
     Concurrent,
     /// The coordinator cannot answer now, or another node coordinates the transaction.
@@ -73,7 +73,7 @@ impl Connection {
     pub async fn write_markers(
         &self,
         end: &EndOfTransaction,
-        partitions: &[Place],
+        partitions: &[PartitionName],
         within: Duration,
     ) -> Result<Vec<bool>, ClientError> {
         let topics = by_topic(partitions)
@@ -97,7 +97,7 @@ impl Connection {
             }
         }
 
-        let is_done = |(topic, number): &Place| {
+        let is_done = |(topic, number): &PartitionName| {
             let code = codes.get(&(&**topic, *number)).copied().map(ErrorCode::from_wire);
             // The two fencing errors mean that a later marker has superseded this one.
             matches!(
@@ -118,9 +118,9 @@ impl Connection {
     pub async fn join_transaction(
         &self,
         member: &TransactionMember,
-        partitions: &[Place],
+        partitions: &[PartitionName],
         within: Duration,
-    ) -> Result<Vec<Result<(), NoMember>>, ClientError> {
+    ) -> Result<Vec<Result<(), NotInTransaction>>, ClientError> {
         let topics = by_topic(partitions)
             .map(|(name, partitions)| AddPartitionsToTxnTopic { name, partitions });
         let request = AddPartitionsToTxnRequest {
@@ -136,7 +136,7 @@ impl Connection {
 
         let response = self.send_within(&request, within).await?;
         if response.error_code != ErrorCode::None.number() {
-            let refused = no_member(ErrorCode::from_wire(response.error_code));
+            let refused = join_outcome(ErrorCode::from_wire(response.error_code));
             return Ok(partitions.iter().map(|_| refused).collect());
         }
 
@@ -148,31 +148,33 @@ impl Connection {
             }
         }
 
-        let outcome = |(topic, number): &Place| match codes.get(&(&**topic, *number)) {
-            Some(code) => no_member(ErrorCode::from_wire(*code)),
-            None => Err(NoMember::Refused),
+        let outcome = |(topic, number): &PartitionName| match codes.get(&(&**topic, *number)) {
+            Some(code) => join_outcome(ErrorCode::from_wire(*code)),
+            None => Err(NotInTransaction::Refused),
         };
         Ok(partitions.iter().map(outcome).collect())
     }
 }
 
 /// Converts the coordinator's error code for one partition into the reason why it is not in the transaction.
-fn no_member(code: ErrorCode) -> Result<(), NoMember> {
+fn join_outcome(code: ErrorCode) -> Result<(), NotInTransaction> {
     match code {
         ErrorCode::None => Ok(()),
-        ErrorCode::ConcurrentTransactions => Err(NoMember::Concurrent),
+        ErrorCode::ConcurrentTransactions => Err(NotInTransaction::Concurrent),
         ErrorCode::CoordinatorNotAvailable
         | ErrorCode::CoordinatorLoadInProgress
-        | ErrorCode::NotCoordinator => Err(NoMember::Unavailable),
-        ErrorCode::TransactionAbortable => Err(NoMember::Missing),
-        ErrorCode::InvalidTxnState => Err(NoMember::InvalidState),
-        ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch => Err(NoMember::Fenced),
-        ErrorCode::InvalidProducerIdMapping => Err(NoMember::InvalidMapping),
-        _ => Err(NoMember::Refused),
+        | ErrorCode::NotCoordinator => Err(NotInTransaction::Unavailable),
+        ErrorCode::TransactionAbortable => Err(NotInTransaction::Missing),
+        ErrorCode::InvalidTxnState => Err(NotInTransaction::InvalidState),
+        ErrorCode::ProducerFenced | ErrorCode::InvalidProducerEpoch => {
+            Err(NotInTransaction::Fenced)
+        }
+        ErrorCode::InvalidProducerIdMapping => Err(NotInTransaction::InvalidMapping),
+        _ => Err(NotInTransaction::Refused),
     }
 }
 
-fn by_topic(partitions: &[Place]) -> impl Iterator<Item = (Str, Vec<i32>)> {
+fn by_topic(partitions: &[PartitionName]) -> impl Iterator<Item = (Str, Vec<i32>)> {
     let mut topics: Vec<(Str, Vec<i32>)> = Vec::new();
     for (topic, number) in partitions {
         match topics.iter_mut().find(|(name, _)| **name == **topic) {

@@ -25,7 +25,7 @@ mod tests;
 pub use self::intake::{HoldRefusal, hold};
 pub use self::key::Key;
 pub use self::pending::{End, Note, Pending};
-pub use self::round::{Purpose, Round, Taken};
+pub use self::round::{Purpose, Round, SelectedTimer};
 pub use self::stored::{
     Content, DELIVER_AFTER, DELIVER_AT, Hidden, Unreadable, each_hidden, has_hidden,
     is_delayed_until, mark_batch, next_batch, note_batch, reveal, snapshot_batch, stand_in,

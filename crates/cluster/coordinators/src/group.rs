@@ -31,7 +31,7 @@ pub(crate) mod turn;
 use self::member::{Member, duration_ms, protocols_len};
 use self::protocol::Protocol;
 use self::state::CONSUMER;
-use self::turn::Turn;
+use self::turn::Context;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::managed::group::ManagedGroup;
@@ -85,7 +85,7 @@ pub(crate) struct Group {
     pub(crate) sync_timer: Timer,
     pub(crate) offsets_timer: Timer,
     pub(crate) offsets: GroupOffsets,
-    recoveries: Seen,
+    recoveries: SeenRecoveries,
     /// The stored record named no leader, so no member watches the topics for changes until the group rebalances.
     is_leaderless: bool,
     pub(crate) managed: Option<Box<ManagedGroup>>,
@@ -112,7 +112,7 @@ impl Group {
             awaiting_join: 0,
             metadata_bytes: 0,
             subscribed: None,
-            recoveries: Seen::default(),
+            recoveries: SeenRecoveries::default(),
             new_member_added: false,
             join_phase: JoinPhase::Deadline,
             join_timer: Timer::default(),
@@ -131,7 +131,7 @@ impl Group {
 
     /// Whether the group has no members of any protocol.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.has_kafka_members() && self.attended().is_none()
+        !self.has_kafka_members() && self.active_member_list().is_none()
     }
 
     pub(crate) fn has_kafka_members(&self) -> bool {
@@ -139,7 +139,7 @@ impl Group {
     }
 
     /// The member list, if it has members.
-    pub(crate) fn attended(&self) -> Option<&GroupMembers> {
+    pub(crate) fn active_member_list(&self) -> Option<&GroupMembers> {
         self.member_list.as_deref().filter(|member_list| member_list.has_members())
     }
 
@@ -155,7 +155,7 @@ impl Group {
     /// Whether the group may be subscribed to `topic`. If the metadata cannot be decoded, it may be
     /// subscribed to any topic.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        if let Some(member_list) = self.attended() {
+        if let Some(member_list) = self.active_member_list() {
             return member_list.is_subscribed(topic);
         }
         if let Some(managed) = &self.managed {
@@ -286,9 +286,9 @@ impl Group {
     }
 
     /// Removes a member and answers its parked requests with `error`. The caller starts the rebalance.
-    fn remove_member(&mut self, turn: &mut Turn<'_>, member_id: &str, error: GroupError) {
+    fn remove_member(&mut self, context: &mut Context<'_>, member_id: &str, error: GroupError) {
         if let Some(mut member) = self.members.remove(member_id) {
-            turn.timers.cancel(&mut member.session);
+            context.timers.cancel(&mut member.session);
             self.discount_protocols(&member.protocols);
             if let Some(instance_id) = &member.instance_id {
                 self.statics.remove(instance_id);
@@ -297,11 +297,11 @@ impl Group {
             if let Some(token) = member.join.take() {
                 self.awaiting_join -= 1;
                 let refused = JoinRefused { error, member_id: "".into() };
-                turn.reply(token, GroupReply::Join(Err(refused)));
+                context.reply(token, GroupReply::Join(Err(refused)));
             }
 
             if let Some(token) = member.sync.take() {
-                turn.reply(token, GroupReply::Sync(Err(error)));
+                context.reply(token, GroupReply::Sync(Err(error)));
             }
         }
 
@@ -309,7 +309,7 @@ impl Group {
             self.leader = self.members.keys().next().cloned();
         }
 
-        self.remove_pending(turn.timers, member_id);
+        self.remove_pending(context.timers, member_id);
         self.pending_sync.remove(member_id);
     }
 
@@ -327,10 +327,10 @@ impl Group {
     }
 
     /// Restarts the member's session.
-    fn touch(&mut self, turn: &mut Turn<'_>, member_id: &str) {
+    fn touch(&mut self, context: &mut Context<'_>, member_id: &str) {
         if let Some(member) = self.members.get_mut(member_id) {
             let timeout = member.session_timeout();
-            turn.arm_session(&self.id, member, timeout);
+            context.arm_session(&self.id, member, timeout);
         }
     }
 
@@ -368,7 +368,7 @@ mod check;
 /// The topic recoveries that a group has reacted to. This is not stored, because the committed offsets show a new coordinator
 /// which of them are outdated.
 #[derive(Debug, Default)]
-struct Seen {
+struct SeenRecoveries {
     /// The version of the topics at the last check.
     version: Option<u64>,
     /// The sum, over the group's partitions, of the leader epoch of each one's last recovery.

@@ -48,12 +48,12 @@ pub use hash::partition_for;
 pub use managed::{ShareChange, ShareTopic, ShareTopics};
 pub use reply::{
     CommittedOffset, DescribedMember, FetchedPartition, FetchedTopic, GroupDescription, GroupReply,
-    Interests, JoinRefused, Joined, JoinedMember, LeftMember, ListedGroup, Mixture,
-    PartitionResult, Synced, TopicResult,
+    GroupSubscriptions, JoinRefused, Joined, JoinedMember, LeftMember, ListedGroup,
+    PartitionResult, SubscriptionMismatch, Synced, TopicResult,
 };
 pub use request::{
     Assignment, CommitOffsets, CommitPartition, CommitTopic, DeleteOffsets, FetchOffsets,
     GroupRequest, HeartbeatRequest, JoinRequest, LeaveRequest, LeavingMember, ListFilter, Protocol,
     SyncRequest, TopicPartitions,
 };
-pub use shard::{GroupShard, Replayed};
+pub use shard::{GroupShard, ReplayCounts};

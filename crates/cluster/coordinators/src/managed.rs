@@ -42,7 +42,7 @@ pub use kind::Kind;
 pub use member::{
     Classic, Endpoint, Process, Profile, Source, Subscription, TaskOffsets, Unit, Units,
 };
-pub use messages::{Accepted, EndpointPartitions, Heartbeat, StreamsHeartbeat, StreamsReply};
+pub use messages::{EndpointPartitions, Heartbeat, HeartbeatReply, StreamsHeartbeat, StreamsReply};
 pub use refused::Refused;
 pub use share_topics::{ShareChange, ShareTopic, ShareTopics};
 pub use topology::{Copartition, InternalTopic, Status, Subtopology, Topology};

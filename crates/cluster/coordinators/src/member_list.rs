@@ -45,13 +45,13 @@ type Records = Vec<CoordinatorRecord>;
 
 #[derive(Debug, Default)]
 pub(crate) struct GroupMembers {
-    members: BTreeMap<Arc<str>, Present>,
+    members: BTreeMap<Arc<str>, MemberEntry>,
     locks: BTreeMap<Queue, Lock>,
     pub(crate) timer: Timer,
 }
 
 #[derive(Debug)]
-struct Present {
+struct MemberEntry {
     member: Member,
     filters: Filters,
     queues: Queues,
@@ -83,7 +83,7 @@ impl GroupMembers {
     }
 
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        self.of_kind(false).flat_map(|(_, filters)| filters).any(|(name, _)| **name == *topic)
+        self.regular_members().flat_map(|(_, filters)| filters).any(|(name, _)| **name == *topic)
     }
 
     /// All members and guests, each with the partitions that it reads.
@@ -97,15 +97,27 @@ impl GroupMembers {
         selected.map(|it| (&it.member, &it.filters))
     }
 
+    /// The members that are not guests, each with its filters.
+    pub(crate) fn regular_members(&self) -> impl Iterator<Item = (&Member, &Filters)> {
+        let are_guests = false;
+        self.of_kind(are_guests)
+    }
+
+    /// The guests, each with its filters.
+    pub(crate) fn guests(&self) -> impl Iterator<Item = (&Member, &Filters)> {
+        let are_guests = true;
+        self.of_kind(are_guests)
+    }
+
     /// A number that changes with the set of members.
     pub(crate) fn fingerprint(&self) -> u64 {
-        let ids: Vec<_> = self.of_kind(false).map(|(member, _)| &member.id).collect();
+        let ids: Vec<_> = self.regular_members().map(|(member, _)| &member.id).collect();
         BuildHasherDefault::<DefaultHasher>::new().hash_one(ids)
     }
 
     /// The filters of all members, each once.
     pub(crate) fn filters(&self) -> Filters {
-        let all: BTreeSet<_> = self.of_kind(false).flat_map(|(_, filters)| filters).collect();
+        let all: BTreeSet<_> = self.regular_members().flat_map(|(_, filters)| filters).collect();
         all.into_iter().cloned().collect()
     }
 
@@ -138,7 +150,7 @@ impl GroupMembers {
 
         filters.sort_unstable();
         if !is_guest && existing.is_none_or(|it| it.member != member || it.filters != filters) {
-            let others = self.of_kind(false).filter(|(other, _)| other.id != member.id);
+            let others = self.regular_members().filter(|(other, _)| other.id != member.id);
             let total_bytes =
                 bytes_of(&filters) + others.map(|(_, filters)| bytes_of(filters)).sum::<usize>();
             if bytes_of(&filters) > MEMBER_FILTER_BYTES_MAX
@@ -153,7 +165,7 @@ impl GroupMembers {
         let until = now + MEMBER_TIME;
         self.members.insert(
             member.id.clone(),
-            Present { member, filters, queues, connection, is_guest, until },
+            MemberEntry { member, filters, queues, connection, is_guest, until },
         );
         Ok(())
     }
@@ -169,7 +181,7 @@ impl GroupMembers {
         &mut self,
         group: &str,
         records: &mut Records,
-        is_gone: impl Fn(&Present) -> bool,
+        is_gone: impl Fn(&MemberEntry) -> bool,
     ) {
         let gone =
             self.members.extract_if(.., |_, it| is_gone(it)).filter(|(_, entry)| !entry.is_guest);
@@ -230,7 +242,14 @@ impl GroupMembers {
                 let queues = Queues::new();
                 self.members.insert(
                     id,
-                    Present { member, filters, queues, connection: None, is_guest: false, until },
+                    MemberEntry {
+                        member,
+                        filters,
+                        queues,
+                        connection: None,
+                        is_guest: false,
+                        until,
+                    },
                 );
             }
             (Entry::Lock(queue), Some(value)) => {

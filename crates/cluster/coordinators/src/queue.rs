@@ -27,12 +27,12 @@ mod terms;
 
 pub use engine::Queue;
 pub use ledger::unfinished;
-pub use letters::Letters;
+pub use letters::DeadLetterBatch;
 pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};
 pub use terms::{
-    Allowance, Cause, DeadRange, Delivery, Excerpt, Extension, Holder, Lease, NotHeld, Rules,
-    Settlement, Standing, Tally, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Extension, Holder, Lease, NotHeld, OpenRecordState,
+    QueueExcerpt, Rules, Settlement, Tally, Verdict,
 };
 
 #[cfg(test)]

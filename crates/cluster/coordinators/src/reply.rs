@@ -3,7 +3,7 @@
 use crate::error::GroupError;
 use crate::group::state::GroupState;
 use crate::managed::description::Description;
-use crate::managed::messages::Accepted;
+use crate::managed::messages::HeartbeatReply;
 use crate::managed::refused::Refused;
 use crate::managed::share_topics::ShareTopics;
 use crate::member_list;
@@ -34,7 +34,7 @@ pub enum GroupReply {
     /// To the deletion of offsets.
     DeleteOffsets(Result<Vec<TopicResult>, GroupError>),
     /// To a heartbeat in a managed group.
-    ManagedHeartbeat(Result<Accepted, Refused>),
+    ManagedHeartbeat(Result<HeartbeatReply, Refused>),
     /// To the describe of a managed group.
     DescribeManaged(Result<Description, Refused>),
     /// To a request about the topics of a share group.
@@ -153,23 +153,23 @@ pub struct ListedGroup {
     /// The number of its members.
     pub members: usize,
     /// Empty unless the filter has asked for them.
-    pub interests: Interests,
+    pub interests: GroupSubscriptions,
 }
 
 /// What the members of a group subscribe to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Interests {
+pub struct GroupSubscriptions {
     /// The topics that any member names, in order.
     pub topics: Vec<Arc<str>>,
     /// How the members differ.
-    pub mixture: Option<Mixture>,
+    pub mixture: Option<SubscriptionMismatch>,
     /// The topics and the texts of their filters.
     pub filters: Vec<(Arc<str>, String)>,
 }
 
 /// How the subscriptions of a group's members differ.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Mixture {
+pub enum SubscriptionMismatch {
     /// Guests (consumers of queues) use the same group id as the members, but store their progress elsewhere.
     Protocols,
     /// They have different filters for one topic.

@@ -20,7 +20,7 @@ use crate::effects::record::{CoordinatorRecord, weight};
 use crate::effects::{Effects, Token};
 use crate::error::GroupError;
 use crate::group::Group;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::managed::cluster::{Cluster, NoTopics};
 use crate::reply::GroupReply;
 use crate::request::GroupRequest;
@@ -29,7 +29,7 @@ use records::Timestamp;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
-use unsettled::Unsettled;
+use unsettled::PendingOffsets;
 
 /// Whether the shard takes requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +49,9 @@ pub struct GroupShard {
     /// Number of offsets in all groups.
     offsets: usize,
     /// Offsets of open transactions.
-    unsettled: Unsettled,
+    unsettled: PendingOffsets,
     timers: Timers,
-    replayed: Replayed,
+    replayed: ReplayCounts,
     /// Tombstones that complete the group conversions which the previous coordinator did not finish.
     leftovers: Vec<CoordinatorRecord>,
     doubt_ms: i64,
@@ -67,9 +67,9 @@ impl GroupShard {
             phase: Phase::Loading,
             groups: BTreeMap::new(),
             offsets: 0,
-            unsettled: Unsettled::default(),
+            unsettled: PendingOffsets::default(),
             timers: Timers::default(),
-            replayed: Replayed::default(),
+            replayed: ReplayCounts::default(),
             leftovers: Vec::new(),
             doubt_ms: 0,
         }
@@ -114,8 +114,8 @@ impl GroupShard {
             let config = &self.config;
             let timers = &mut self.timers;
             let effects = &mut effects;
-            let turn = &mut Turn { config, timers, now, wall, effects };
-            group.follow_recoveries(turn, &*self.cluster.topics());
+            let context = &mut Context { config, timers, now, wall, effects };
+            group.follow_recoveries(context, &*self.cluster.topics());
         }
 
         // `follow_recoveries` has written a record. A commit may clear the records of its effects or put them into a transaction,
@@ -229,12 +229,12 @@ impl GroupShard {
         let Some(group) = self.groups.get_mut(&group_id) else { return };
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
         if let Some(managed) = &mut group.managed
             && let TimerKey::Session { member, .. } | TimerKey::Rebalance { member, .. } = &key
         {
-            managed.fire(turn, member, &key);
-            return group.downgrade_if_all_classic(turn, &*self.cluster);
+            managed.fire(context, member, &key);
+            return group.downgrade_if_all_classic(context, &*self.cluster);
         }
 
         let timer = match &key {
@@ -246,15 +246,15 @@ impl GroupShard {
         };
 
         let Some(timer) = timer else { return };
-        if !turn.timers.fires(timer, now, key.clone()) {
+        if !context.timers.fires(timer, now, key.clone()) {
             return;
         }
 
         match key {
             TimerKey::Rebalance { .. } | TimerKey::MemberList { .. } => {}
-            TimerKey::Session { member, .. } => group.session_expired(turn, &member),
-            TimerKey::Join { .. } => group.join_expired(turn),
-            TimerKey::Sync { .. } => group.sync_expired(turn),
+            TimerKey::Session { member, .. } => group.session_expired(context, &member),
+            TimerKey::Join { .. } => group.join_expired(context),
+            TimerKey::Sync { .. } => group.sync_expired(context),
             TimerKey::Offsets { .. } => {
                 self.expire_offsets(now, wall.plus_ms(-self.doubt_ms), &group_id, effects);
             }
@@ -282,7 +282,7 @@ impl GroupShard {
         self.leftovers.clear();
         self.timers.clear();
         self.offsets = 0;
-        self.unsettled = Unsettled::default();
+        self.unsettled = PendingOffsets::default();
         self.phase = Phase::Closed(error);
         replies
     }
@@ -302,7 +302,7 @@ impl GroupShard {
 
 /// Counts of a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Replayed {
+pub struct ReplayCounts {
     /// Records that were applied.
     pub applied: u64,
     /// Records of a type that this coordinator does not use.

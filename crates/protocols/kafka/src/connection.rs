@@ -23,9 +23,9 @@ use broker::limits::{FREE_OUTPUT_BYTES, OUTPUT_BYTES_MAX};
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
 
-use self::ended::Ended;
+use self::ended::CloseCause;
 use self::pipeline::Pipeline;
-use self::watch::{Situation, WaitsFor, Watch};
+use self::watch::{CheckInput, WaitsFor, Watch};
 use crate::answer::{Answer, Closing, Reply, Upgrade};
 use crate::dispatch::dispatch;
 use crate::follower_stream;
@@ -47,7 +47,7 @@ pub(crate) struct Connection {
     watch: Watch,
     /// Fires when the next check of `watch` is due. `None` until the first check.
     timer: Option<Timer>,
-    closing: Option<Ended>,
+    closing: Option<CloseCause>,
 }
 
 impl Connection {
@@ -73,9 +73,9 @@ impl Connection {
     }
 
     /// Serves the connection until it ends.
-    pub(crate) async fn serve(mut self) -> Ended {
+    pub(crate) async fn serve(mut self) -> CloseCause {
         let follower = match std::future::poll_fn(|context| self.poll(context)).await {
-            Ended::Upgraded(follower) => follower,
+            CloseCause::Upgraded(follower) => follower,
             ended => return ended,
         };
 
@@ -88,11 +88,11 @@ impl Connection {
             &mut self.session,
         ))
         .await;
-        served.map_or_else(Ended::Io, |()| Ended::LoggedOut)
+        served.map_or_else(CloseCause::Io, |()| CloseCause::LoggedOut)
     }
 
     /// Dispatches requests, sends replies and reads from the socket, until the connection has to wait or ends.
-    fn poll(&mut self, context: &mut Context<'_>) -> Poll<Ended> {
+    fn poll(&mut self, context: &mut Context<'_>) -> Poll<CloseCause> {
         while self.timer.as_mut().is_none_or(|timer| timer.poll(context).is_ready()) {
             match self.check_timeouts() {
                 Ok(next) => self.set_timer(Deadline::after(next)),
@@ -111,7 +111,7 @@ impl Connection {
             self.tally.count(self.answers_cost());
 
             match flushed {
-                Poll::Ready(Err(error)) => return Poll::Ready(Ended::Io(error)),
+                Poll::Ready(Err(error)) => return Poll::Ready(CloseCause::Io(error)),
                 Poll::Ready(Ok(())) if self.pipeline.is_empty() => {
                     if let Some(ended) = self.closing.take() {
                         return Poll::Ready(ended);
@@ -138,9 +138,9 @@ impl Connection {
 
             match self.input.poll_receive(context, &mut self.stream) {
                 // The peer sends no more. It may still read its replies.
-                Poll::Ready(Ok(0)) => self.closing = Some(Ended::ByPeer),
+                Poll::Ready(Ok(0)) => self.closing = Some(CloseCause::ByPeer),
                 Poll::Ready(Ok(received)) => self.watch.received(received),
-                Poll::Ready(Err(error)) => return Poll::Ready(Ended::Io(error)),
+                Poll::Ready(Err(error)) => return Poll::Ready(CloseCause::Io(error)),
                 Poll::Pending => return self.sleep(context, !self.input.waits_for_budget()),
             }
         }
@@ -160,7 +160,7 @@ impl Connection {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
                 Err(BadLength(len)) => {
-                    self.closing = Some(Ended::BadLength(len));
+                    self.closing = Some(CloseCause::BadLength(len));
                     break;
                 }
             };
@@ -174,7 +174,7 @@ impl Connection {
                 Ok(Reply::Upgrade(upgrade)) => {
                     let Upgrade { answer, follower } = *upgrade;
                     self.queue(answer);
-                    self.closing = Some(Ended::Upgraded(Box::new(follower)));
+                    self.closing = Some(CloseCause::Upgraded(Box::new(follower)));
                 }
                 Ok(Reply::Later(parked)) => {
                     let is_first = self.pipeline.is_empty();
@@ -202,9 +202,9 @@ impl Connection {
     fn queue(&mut self, answer: Answer) {
         if let Some(closing) = answer.closing {
             self.closing = Some(match closing {
-                Closing::Broken => Ended::Malformed("the answer could not be encoded".into()),
-                Closing::Denied => Ended::LoggedOut,
-                Closing::Isolated => Ended::Isolated,
+                Closing::Broken => CloseCause::Malformed("the answer could not be encoded".into()),
+                Closing::Denied => CloseCause::LoggedOut,
+                Closing::Isolated => CloseCause::Isolated,
             });
         }
         for piece in answer.pieces {
@@ -225,11 +225,11 @@ impl Connection {
 
     /// Prepares the task to sleep: ends the connection if its login has ended, and brings the timer forward if needed.
     /// The caller has registered with everything else that can wake the task.
-    fn sleep(&mut self, context: &mut Context<'_>, is_reading: bool) -> Poll<Ended> {
+    fn sleep(&mut self, context: &mut Context<'_>, is_reading: bool) -> Poll<CloseCause> {
         // A client that changes its own credentials still gets the reply.
         let awaits_own_change = self.session.is_changing_users && !self.pipeline.is_empty();
         if !awaits_own_change && self.session.is_logged_out(context) {
-            return Poll::Ready(Ended::LoggedOut);
+            return Poll::Ready(CloseCause::LoggedOut);
         }
 
         let clock = &self.shared.broker.env().clock;
@@ -260,10 +260,10 @@ impl Connection {
     }
 
     /// Checks whether the connection is idle or stalled. Returns the time until the next check, or why the connection ends.
-    fn check_timeouts(&mut self) -> Result<Duration, Ended> {
+    fn check_timeouts(&mut self) -> Result<Duration, CloseCause> {
         let budget = self.shared.broker.budget();
         let config = self.shared.broker.config();
-        self.watch.check(&Situation {
+        self.watch.check(&CheckInput {
             now: self.shared.broker.env().clock.monotonic(),
             idle_max: config.connections_max_idle_ms.map_or(Duration::MAX, Duration::from_millis),
             has_parked: !self.pipeline.is_empty(),

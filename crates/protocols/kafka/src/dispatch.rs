@@ -15,7 +15,7 @@ use wire::{ApiKey, Message, Request};
 
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::connection::ended::Ended;
+use crate::connection::ended::CloseCause;
 use crate::handlers;
 use crate::rights::Rights;
 use crate::session::Session;
@@ -24,7 +24,7 @@ use crate::table::Row;
 
 /// An API that is served.
 #[derive(Clone, Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedApi {
     pub(crate) key: ApiKey,
     pub(crate) versions: RangeInclusive<i16>,
 }
@@ -34,10 +34,10 @@ macro_rules! apis {
         $(use wire::messages::$handler::$request;)+
 
         /// All APIs that are served.
-        pub(crate) fn served() -> Vec<Served> {
+        pub(crate) fn served() -> Vec<ServedApi> {
             vec![
-                Served { key: ApiKey::ApiVersions, versions: ApiVersionsRequest::VERSIONS },
-                $(Served { key: ApiKey::$key, versions: $request::VERSIONS },)+
+                ServedApi { key: ApiKey::ApiVersions, versions: ApiVersionsRequest::VERSIONS },
+                $(ServedApi { key: ApiKey::$key, versions: $request::VERSIONS },)+
             ]
         }
 
@@ -138,9 +138,9 @@ pub(crate) fn dispatch(
     shared: &Arc<Shared>,
     session: &mut Session,
     mut frame: Bytes,
-) -> Result<Reply, Ended> {
+) -> Result<Reply, CloseCause> {
     let header = wire::frame::decode_request_header(&mut frame)
-        .map_err(|error| Ended::Malformed(error.to_string()))?;
+        .map_err(|error| CloseCause::Malformed(error.to_string()))?;
     let mut call = Call {
         version: header.api_version,
         client_id: session.client_id(header.client_id),
@@ -158,7 +158,7 @@ pub(crate) fn dispatch(
     if !guard.is_open() || guard.has_quotas() {
         call.rights =
             Rights::of(&shared.broker, session, call.api, call.version, call.client_id.as_ref())
-                .map_err(Ended::Malformed)?;
+                .map_err(CloseCause::Malformed)?;
     }
 
     // Checked after the login, so that an unauthenticated client cannot add findings to the health report.
@@ -166,14 +166,15 @@ pub(crate) fn dispatch(
         return Err(refuse_outdated(&call));
     }
     if handlers::unserved::is_switched_off(&shared.broker, header.api_key) {
-        return handlers::unserved::refuse(header.api_key, &call, frame).map_err(Ended::Malformed);
+        return handlers::unserved::refuse(header.api_key, &call, frame)
+            .map_err(CloseCause::Malformed);
     }
-    route(shared, header.api_key, call, frame).map_err(Ended::Malformed)
+    route(shared, header.api_key, call, frame).map_err(CloseCause::Malformed)
 }
 
 /// Reports a client whose version of an API is too old, in the log and in health.
 #[cold]
-fn refuse_outdated(call: &Call) -> Ended {
+fn refuse_outdated(call: &Call) -> CloseCause {
     let what = format!(
         "it sent {:?} version {}, and the oldest served is {}",
         call.api,
@@ -182,7 +183,7 @@ fn refuse_outdated(call: &Call) -> Ended {
     );
     let client_id = call.client_id.as_deref().unwrap_or_default();
     broker::refusals::note_outdated(call.peer, client_id, &what);
-    Ended::Outdated
+    CloseCause::Outdated
 }
 
 /// Decodes a request, applies its row of the authorization table, and calls its handler.

@@ -14,12 +14,12 @@ use broker::{
 use wire::{ErrorCode, Str};
 
 /// An error with an error code.
-pub(crate) trait Coded {
+pub(crate) trait HasErrorCode {
     /// Kafka's code for it.
     fn code(&self) -> ErrorCode;
 }
 
-impl Coded for PartitionError {
+impl HasErrorCode for PartitionError {
     fn code(&self) -> ErrorCode {
         match self {
             PartitionError::UnknownTopic | PartitionError::UnknownPartition => {
@@ -36,7 +36,7 @@ impl Coded for PartitionError {
     }
 }
 
-impl Coded for LogError {
+impl HasErrorCode for LogError {
     fn code(&self) -> ErrorCode {
         match self {
             LogError::OutOfRange { .. } => ErrorCode::OffsetOutOfRange,
@@ -52,7 +52,7 @@ impl Coded for LogError {
     }
 }
 
-impl Coded for AppendError {
+impl HasErrorCode for AppendError {
     fn code(&self) -> ErrorCode {
         match self {
             AppendError::Corrupt(_) => ErrorCode::CorruptMessage,
@@ -81,7 +81,7 @@ impl Coded for AppendError {
     }
 }
 
-impl Coded for AppendRefusal {
+impl HasErrorCode for AppendRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             AppendRefusal::Log(error) => error.code(),
@@ -92,7 +92,7 @@ impl Coded for AppendRefusal {
     }
 }
 
-impl Coded for Unacknowledged {
+impl HasErrorCode for Unacknowledged {
     fn code(&self) -> ErrorCode {
         match self {
             Unacknowledged::Fenced => ErrorCode::KafkaStorageError,
@@ -103,7 +103,7 @@ impl Coded for Unacknowledged {
     }
 }
 
-impl Coded for TooLate {
+impl HasErrorCode for TooLate {
     fn code(&self) -> ErrorCode {
         match self {
             TooLate::NotEnoughReplicas => ErrorCode::NotEnoughReplicasAfterAppend,
@@ -112,7 +112,7 @@ impl Coded for TooLate {
     }
 }
 
-impl Coded for ReadRefusal {
+impl HasErrorCode for ReadRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             ReadRefusal::Partition(error) => error.code(),
@@ -129,7 +129,7 @@ impl Coded for ReadRefusal {
     }
 }
 
-impl Coded for GroupError {
+impl HasErrorCode for GroupError {
     fn code(&self) -> ErrorCode {
         match self {
             GroupError::CoordinatorNotAvailable => ErrorCode::CoordinatorNotAvailable,
@@ -162,7 +162,7 @@ impl Coded for GroupError {
     }
 }
 
-impl Coded for TransactionError {
+impl HasErrorCode for TransactionError {
     fn code(&self) -> ErrorCode {
         match self {
             TransactionError::CoordinatorNotAvailable => ErrorCode::CoordinatorNotAvailable,
@@ -181,7 +181,7 @@ impl Coded for TransactionError {
     }
 }
 
-impl Coded for MarkerFault {
+impl HasErrorCode for MarkerFault {
     fn code(&self) -> ErrorCode {
         match self {
             MarkerFault::Partition(error) => error.code(),
@@ -192,7 +192,7 @@ impl Coded for MarkerFault {
     }
 }
 
-impl Coded for OffsetRefusal {
+impl HasErrorCode for OffsetRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             OffsetRefusal::Partition(error) => error.code(),
@@ -206,7 +206,7 @@ impl Coded for OffsetRefusal {
     }
 }
 
-impl Coded for Refusal {
+impl HasErrorCode for Refusal {
     fn code(&self) -> ErrorCode {
         match self {
             Refusal::TopicExists { .. } => ErrorCode::TopicAlreadyExists,
@@ -239,7 +239,7 @@ impl Coded for Refusal {
     }
 }
 
-impl Coded for ConfigError {
+impl HasErrorCode for ConfigError {
     fn code(&self) -> ErrorCode {
         match self {
             ConfigError::Unknown { .. }
@@ -253,13 +253,13 @@ impl Coded for ConfigError {
 }
 
 /// Maps to a timeout, which tells admin clients that the request may have taken effect.
-impl Coded for QuorumUnavailable {
+impl HasErrorCode for QuorumUnavailable {
     fn code(&self) -> ErrorCode {
         ErrorCode::RequestTimedOut
     }
 }
 
-impl Coded for Invalid {
+impl HasErrorCode for Invalid {
     fn code(&self) -> ErrorCode {
         match self {
             Invalid::Value(_) => ErrorCode::InvalidRequest,
@@ -269,7 +269,7 @@ impl Coded for Invalid {
     }
 }
 
-impl Coded for TokenRefusal {
+impl HasErrorCode for TokenRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             TokenRefusal::NotAllowed => ErrorCode::DelegationTokenRequestNotAllowed,
@@ -284,7 +284,7 @@ impl Coded for TokenRefusal {
     }
 }
 
-impl Coded for TopicRefusal {
+impl HasErrorCode for TopicRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             TopicRefusal::Declined(refusal) => refusal.code(),
@@ -295,7 +295,7 @@ impl Coded for TopicRefusal {
     }
 }
 
-impl Coded for AlterRefusal {
+impl HasErrorCode for AlterRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             AlterRefusal::Config(error) => error.code(),
@@ -309,15 +309,15 @@ impl Coded for AlterRefusal {
     }
 }
 
-impl<E: Coded> Coded for Option<E> {
+impl<E: HasErrorCode> HasErrorCode for Option<E> {
     fn code(&self) -> ErrorCode {
-        self.as_ref().map_or(ErrorCode::None, Coded::code)
+        self.as_ref().map_or(ErrorCode::None, HasErrorCode::code)
     }
 }
 
-impl<T, E: Coded> Coded for Result<T, E> {
+impl<T, E: HasErrorCode> HasErrorCode for Result<T, E> {
     fn code(&self) -> ErrorCode {
-        self.as_ref().err().map_or(ErrorCode::None, Coded::code)
+        self.as_ref().err().map_or(ErrorCode::None, HasErrorCode::code)
     }
 }
 
@@ -348,7 +348,7 @@ impl Fault {
     }
 
     /// Code and message of an error.
-    pub(crate) fn of(refusal: &(impl Coded + std::fmt::Display)) -> Fault {
+    pub(crate) fn of(refusal: &(impl HasErrorCode + std::fmt::Display)) -> Fault {
         Fault::new(refusal.code(), refusal.to_string())
     }
 

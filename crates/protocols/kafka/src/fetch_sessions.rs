@@ -77,11 +77,11 @@ pub(crate) struct RequestedPartition {
     pub(crate) bytes_max: i32,
     /// Why the client may not read it. This is decided anew for each request.
     pub(crate) denied: Option<ErrorCode>,
-    reported: Option<Reported>,
+    reported: Option<ReportedState>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Reported {
+struct ReportedState {
     high_watermark: i64,
     log_start: i64,
     error: i16,
@@ -295,7 +295,7 @@ impl Session {
             return true;
         };
         let Some(stored) = self.partitions.get_mut(index) else { return true };
-        let reported = Reported {
+        let reported = ReportedState {
             high_watermark: response.high_watermark,
             log_start: response.log_start_offset,
             error: response.error_code,

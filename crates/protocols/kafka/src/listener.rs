@@ -10,7 +10,7 @@ use monitor::requests::CONNECTIONS;
 
 use crate::admission::admit;
 use crate::connection::Connection;
-use crate::connection::ended::Ended;
+use crate::connection::ended::CloseCause;
 use crate::fetch_sessions::FetchSessions;
 use crate::shared::Shared;
 
@@ -94,21 +94,23 @@ async fn serve(
     shared.share_sessions.disconnected(peer);
 
     match ended {
-        Ended::ByPeer | Ended::Outdated | Ended::Upgraded(_) => {}
-        Ended::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
-        Ended::BadLength(len) => {
+        CloseCause::ByPeer | CloseCause::Outdated | CloseCause::Upgraded(_) => {}
+        CloseCause::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
+        CloseCause::BadLength(len) => {
             broker::refusals::count("kafka", "socket.request.max.bytes");
             tracing::warn!(%peer, len, limit = "socket.request.max.bytes", "connection closed: invalid frame length");
         }
-        Ended::Malformed(what) => {
+        CloseCause::Malformed(what) => {
             tracing::warn!(%peer, what, "connection closed: invalid request");
         }
-        Ended::LoggedOut => {
+        CloseCause::LoggedOut => {
             tracing::debug!(%peer, "connection closed: the login or a right has ended");
         }
-        Ended::Idle => tracing::debug!(%peer, "connection closed: idle"),
-        Ended::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),
-        Ended::Stalled => tracing::info!(%peer, "connection closed: incomplete request"),
-        Ended::SlowReader => tracing::info!(%peer, "connection closed: does not read its answers"),
+        CloseCause::Idle => tracing::debug!(%peer, "connection closed: idle"),
+        CloseCause::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),
+        CloseCause::Stalled => tracing::info!(%peer, "connection closed: incomplete request"),
+        CloseCause::SlowReader => {
+            tracing::info!(%peer, "connection closed: does not read its answers")
+        }
     }
 }

@@ -148,13 +148,13 @@ impl FilePiece {
 /// The send queue of one connection. No piece is empty.
 #[derive(Default)]
 pub(crate) struct Output {
-    pieces: VecDeque<Queued>,
+    pieces: VecDeque<QueuedPiece>,
     cost: usize,
     /// The read of the next part of the first region, while it runs.
     cold_read: Option<ColdRead>,
 }
 
-struct Queued {
+struct QueuedPiece {
     piece: Piece,
     /// What the piece has added to the cost of the queue.
     cost: usize,
@@ -170,7 +170,7 @@ impl Output {
         }
         let cost = piece.cost();
         self.cost += cost;
-        self.pieces.push_back(Queued { piece, cost });
+        self.pieces.push_back(QueuedPiece { piece, cost });
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -235,7 +235,7 @@ impl Output {
         stream: &mut Stream,
         cold_reads: &ColdReads,
     ) -> Poll<io::Result<usize>> {
-        if let Some(Queued { piece: Piece::File(piece), cost }) = self.pieces.front_mut() {
+        if let Some(QueuedPiece { piece: Piece::File(piece), cost }) = self.pieces.front_mut() {
             ready!(piece.poll_load(context, &mut self.cold_read, cold_reads))?;
             // A region costs as much as its largest part so far, until it is sent.
             let more = (piece.read.len() + PIECE_BYTES).saturating_sub(*cost);
@@ -271,7 +271,7 @@ impl Output {
     /// Removes `sent` bytes from the front of the queue.
     fn advance(&mut self, mut sent: usize) {
         while sent > 0 {
-            let Some(Queued { piece, cost }) = self.pieces.front_mut() else { return };
+            let Some(QueuedPiece { piece, cost }) = self.pieces.front_mut() else { return };
             sent -= piece.advance(sent);
             if piece.is_empty() {
                 self.cost -= *cost;

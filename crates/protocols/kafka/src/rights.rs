@@ -224,7 +224,7 @@ impl Rights {
 
     /// Charges the mutation quota for partitions that are created or deleted (KIP-599). Requests from version `refused_since` on
     /// know the error, and are refused while earlier mutations still exceed the quota.
-    pub(crate) fn mutate(&self, partitions: usize, refused_since: i16) -> Allowed {
+    pub(crate) fn charge_mutations(&self, partitions: usize, refused_since: i16) -> Allowed {
         if self.version >= refused_since && !self.charge(QuotaKind::Mutations, 0.0).is_zero() {
             return Err(ErrorCode::ThrottlingQuotaExceeded);
         }

@@ -68,18 +68,18 @@ macro_rules! each {
 /// With `from.number => to.number`, the error goes to each partition, along with the values in braces.
 macro_rules! refusal {
     (named $name:ident) => {
-        |item, entry, code| (entry.$name, entry.error_code) = ($crate::table::Own::own(item), code)
+        |item, entry, code| (entry.$name, entry.error_code) = ($crate::table::DetachedCopy::detached_copy(item), code)
     };
     ([$($field:ident $(= $source:ident)?),*]) => {
         |_item, entry, code| {
-            $(entry.$field = $crate::table::Own::own(&refusal!(@ _item $field $($source)?));)*
+            $(entry.$field = $crate::table::DetachedCopy::detached_copy(&refusal!(@ _item $field $($source)?));)*
             entry.error_code = code;
         }
     };
     ([$($field:ident $(= $source:ident)?),*], $from:ident $(.$asked:ident)? => $to:ident.$number:ident
      $({ $($extra:ident: $value:expr),+ })?) => {
         |item, entry, code| {
-            $(entry.$field = $crate::table::Own::own(&refusal!(@ item $field $($source)?));)*
+            $(entry.$field = $crate::table::DetachedCopy::detached_copy(&refusal!(@ item $field $($source)?));)*
             for asked in &item.$from {
                 let partition = $crate::table::add(&mut entry.$to);
                 (partition.$number, partition.error_code) = (asked$(.$asked)?.to_owned(), code);
@@ -185,30 +185,30 @@ fn add<E: Default>(entries: &mut Vec<E>) -> &mut E {
 }
 
 /// Copies a field of a request, so that the copy does not keep the request's frame in memory.
-trait Own<Copy = Self> {
-    fn own(&self) -> Copy;
+trait DetachedCopy<Copy = Self> {
+    fn detached_copy(&self) -> Copy;
 }
 
-impl<T: From<Str>> Own<T> for Str {
-    fn own(&self) -> T {
+impl<T: From<Str>> DetachedCopy<T> for Str {
+    fn detached_copy(&self) -> T {
         self.detach().into()
     }
 }
 
-impl Own for Option<Str> {
-    fn own(&self) -> Self {
+impl DetachedCopy for Option<Str> {
+    fn detached_copy(&self) -> Self {
         self.as_ref().map(Str::detach)
     }
 }
 
-impl Own for Uuid {
-    fn own(&self) -> Uuid {
+impl DetachedCopy for Uuid {
+    fn detached_copy(&self) -> Uuid {
         *self
     }
 }
 
-impl Own for i8 {
-    fn own(&self) -> i8 {
+impl DetachedCopy for i8 {
+    fn detached_copy(&self) -> i8 {
         *self
     }
 }

@@ -5,7 +5,7 @@ use wire::messages::incremental_alter_configs::{
     AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
-use super::{Admin, Answerer, check, missing};
+use super::{Admin, TargetNode, check, missing};
 use crate::error::ClientError;
 
 /// The first version of DescribeConfigs that returns documentation.
@@ -97,12 +97,12 @@ impl ConfigResource {
     }
 
     /// The node to ask about this resource. Each broker answers for its own settings.
-    fn answerer(&self) -> Answerer<'static> {
+    fn target_node(&self) -> TargetNode<'static> {
         match self.kind {
             ConfigResourceKind::Broker | ConfigResourceKind::BrokerLogger => {
-                self.name.parse().map_or(Answerer::Controller, Answerer::Node)
+                self.name.parse().map_or(TargetNode::Controller, TargetNode::Node)
             }
-            ConfigResourceKind::Topic | ConfigResourceKind::Group => Answerer::Any,
+            ConfigResourceKind::Topic | ConfigResourceKind::Group => TargetNode::Any,
         }
     }
 }
@@ -124,7 +124,7 @@ impl Admin {
             include_synonyms: false,
             include_documentation: with_documentation && version >= DESCRIBE_WITH_DOCUMENTATION,
         };
-        self.ask(resource.answerer(), make, |response| {
+        self.ask(resource.target_node(), make, |response| {
             let Some(result) = response.results.into_iter().next() else {
                 return Err(missing::<DescribeConfigsRequest>(resource.subject()));
             };
@@ -166,7 +166,7 @@ impl Admin {
             }],
             validate_only,
         };
-        self.ask(resource.answerer(), make, |response| {
+        self.ask(resource.target_node(), make, |response| {
             let Some(result) = response.responses.into_iter().next() else {
                 return Err(missing::<IncrementalAlterConfigsRequest>(resource.subject()));
             };

@@ -18,7 +18,7 @@ use wire::messages::streams_group_describe::{
 };
 
 use super::description::{GUESTS, GroupDescription, GroupKind, GroupMember, subject};
-use super::{Admin, Answerer, check, missing};
+use super::{Admin, TargetNode, check, missing};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
@@ -40,7 +40,7 @@ impl Admin {
         id: &str,
     ) -> Result<GroupDescription, ClientError> {
         let make = |_| DescribeConsumers { group_ids: vec![id.into()], ..Default::default() };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let group = response.groups.first().ok_or_else(|| missing::<DescribeConsumers>(id))?;
             check::<DescribeConsumers>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
@@ -72,7 +72,7 @@ impl Admin {
         id: &str,
     ) -> Result<GroupDescription, ClientError> {
         let make = |_| DescribeShare { group_ids: vec![id.into()], ..Default::default() };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let group = response.groups.first().ok_or_else(|| missing::<DescribeShare>(id))?;
             check::<DescribeShare>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
@@ -104,7 +104,7 @@ impl Admin {
         id: &str,
     ) -> Result<GroupDescription, ClientError> {
         let make = |_| DescribeStreams { group_ids: vec![id.into()], ..Default::default() };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let group = response.groups.first().ok_or_else(|| missing::<DescribeStreams>(id))?;
             check::<DescribeStreams>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
@@ -126,7 +126,7 @@ impl Admin {
                 topics: None,
             }],
         };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let group = response.groups.first().ok_or_else(|| missing::<DescribeOffsets>(id))?;
             check::<DescribeOffsets>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
@@ -145,7 +145,7 @@ impl Admin {
                 topics: None,
             }],
         };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let group = response.groups.first().ok_or_else(|| missing::<DescribeOffsets>(id))?;
             check::<DescribeOffsets>(group.error_code, group.error_message.as_deref(), || {
                 subject(id)
@@ -190,7 +190,7 @@ impl Admin {
         });
         let request = AlterOffsets { group_id: id.into(), topics: topics.collect() };
         let make = |_| request.clone();
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
             std::iter::once((response.error_code, &response.error_message))
                 .chain(partitions.map(|it| (it.error_code, &it.error_message)))

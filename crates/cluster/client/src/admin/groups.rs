@@ -10,7 +10,7 @@ use wire::{ErrorCode, Request};
 use super::description::{GroupDescription, GroupKind, GroupMember, subject};
 use super::group_kinds;
 use super::group_offsets::{self, CommittedOffset, Committer, NewOffset};
-use super::{Admin, Answerer, check, missing};
+use super::{Admin, TargetNode, check, missing};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
@@ -56,7 +56,7 @@ impl Admin {
         let mut groups = Vec::new();
         for node in nodes {
             let listed = self.ask(
-                Answerer::Node(node),
+                TargetNode::Node(node),
                 |_| ListGroupsRequest::default(),
                 |response| {
                     let subject = || format!("broker {node}");
@@ -114,7 +114,7 @@ impl Admin {
             groups: vec![id.into()],
             ..DescribeGroupsRequest::default()
         };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let Some(group) = response.groups.into_iter().next() else {
                 return Err(missing::<DescribeGroupsRequest>(id));
             };
@@ -144,7 +144,7 @@ impl Admin {
     #[env::boxed]
     pub async fn delete_group(&self, id: &str) -> Result<(), ClientError> {
         let make = |_| DeleteGroupsRequest { groups_names: vec![id.into()] };
-        self.ask(Answerer::GroupCoordinator(id), make, |response| {
+        self.ask(TargetNode::GroupCoordinator(id), make, |response| {
             let Some(result) = response.results.into_iter().next() else {
                 return Err(missing::<DeleteGroupsRequest>(id));
             };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use wire::ErrorCode;
 use wire::messages::describe_log_dirs::DescribeLogDirsRequest;
 
-use super::{Admin, Answerer, check};
+use super::{Admin, TargetNode, check};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
@@ -43,7 +43,7 @@ impl Admin {
         let mut dirs = Vec::new();
         for (broker, _) in self.cluster.all().await? {
             let make = |_| DescribeLogDirsRequest { topics: None };
-            let described = self.ask(Answerer::Node(broker), make, |response| {
+            let described = self.ask(TargetNode::Node(broker), make, |response| {
                 let subject = || format!("broker {broker}");
                 check::<DescribeLogDirsRequest>(response.error_code, None, subject)?;
                 let mut dirs = Vec::with_capacity(response.results.len());

@@ -6,7 +6,7 @@ use wire::messages::describe_quorum::{
 };
 use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 
-use super::{Admin, Answerer, check, missing};
+use super::{Admin, TargetNode, check, missing};
 use crate::error::ClientError;
 use crate::metadata::Broker;
 
@@ -63,7 +63,7 @@ impl Admin {
             brokers.sort_by_key(|(broker, _)| broker.id);
             Ok(ClusterNodes { cluster_id: response.cluster_id.to_string(), brokers })
         };
-        self.ask(Answerer::Any, make, read).await
+        self.ask(TargetNode::Any, make, read).await
     }
 
     /// Removes a node from the cluster.
@@ -73,7 +73,7 @@ impl Admin {
             let message = response.error_message.as_deref();
             check::<UnregisterBrokerRequest>(code, message, || format!("node {node}"))
         };
-        self.ask(Answerer::Any, |_| UnregisterBrokerRequest { broker_id: node }, read).await
+        self.ask(TargetNode::Any, |_| UnregisterBrokerRequest { broker_id: node }, read).await
     }
 
     /// The members of the metadata quorum.
@@ -102,6 +102,6 @@ impl Admin {
                 observers: partition.observers.iter().map(|node| node.replica_id).collect(),
             })
         };
-        self.ask(Answerer::Any, make, read).await
+        self.ask(TargetNode::Any, make, read).await
     }
 }

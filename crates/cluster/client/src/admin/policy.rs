@@ -18,7 +18,7 @@ use wire::messages::{
 };
 use wire::{Request, Value};
 
-use super::{Admin, Answerer, check};
+use super::{Admin, TargetNode, check};
 use crate::error::ClientError;
 
 /// Kafka's numbers for "any", and for the types of permissions.
@@ -217,7 +217,7 @@ impl Admin {
             })?;
             Ok(response)
         };
-        self.ask(Answerer::Controller, |_| request.clone(), read).await
+        self.ask(TargetNode::Controller, |_| request.clone(), read).await
     }
 }
 

@@ -9,7 +9,7 @@ use wire::messages::delete_records::{
 };
 use wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 
-use super::{Admin, Answerer, check, missing};
+use super::{Admin, TargetNode, check, missing};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 
@@ -72,7 +72,7 @@ impl Admin {
         };
 
         let created = self
-            .ask(Answerer::Controller, make, |response| {
+            .ask(TargetNode::Controller, make, |response| {
                 let Some(result) = response.topics.into_iter().next() else {
                     return Err(missing::<CreateTopicsRequest>(&topic.name));
                 };
@@ -109,7 +109,7 @@ impl Admin {
         };
 
         let deleted = self
-            .ask(Answerer::Controller, make, |response| {
+            .ask(TargetNode::Controller, make, |response| {
                 let Some(result) = response.responses.into_iter().next() else {
                     return Err(missing::<DeleteTopicsRequest>(name));
                 };
@@ -137,7 +137,7 @@ impl Admin {
         };
 
         let created = self
-            .ask(Answerer::Controller, make, |response| {
+            .ask(TargetNode::Controller, make, |response| {
                 let Some(result) = response.results.into_iter().next() else {
                     return Err(missing::<CreatePartitionsRequest>(name));
                 };
@@ -168,7 +168,7 @@ impl Admin {
             }],
             timeout_ms: CHANGE_TIMEOUT_MS,
         };
-        self.ask(Answerer::Node(leader.node), make, |response| {
+        self.ask(TargetNode::Node(leader.node), make, |response| {
             let mut results = response.topics.into_iter().flat_map(|topic| topic.partitions);
             let Some(result) = results.next() else {
                 return Err(missing::<DeleteRecordsRequest>(place.to_string()));

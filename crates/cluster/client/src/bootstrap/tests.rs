@@ -1,12 +1,12 @@
 //! What people write, and what it means.
 
-use super::{Protection, parse};
+use super::{ClientSecurity, parse};
 
 #[test]
 fn addresses_are_understood_as_people_write_them() {
     let check = |given: &str, expected: &[&str]| {
-        let found =
-            parse(given, Protection::default()).unwrap_or_else(|error| panic!("{given}: {error}"));
+        let found = parse(given, ClientSecurity::default())
+            .unwrap_or_else(|error| panic!("{given}: {error}"));
         assert_eq!(found, expected, "{given}");
     };
     check("host", &["host:9092"]);
@@ -47,7 +47,7 @@ fn what_cannot_be_meant_is_refused_with_its_cause() {
         ("2001:db8::1:9092", "write [2001:db8::1]:9092 or [2001:db8::1:9092]:9092"),
         ("a:b:c", "neither a name nor an IPv6 address"),
     ] {
-        let error = parse(given, Protection::default())
+        let error = parse(given, ClientSecurity::default())
             .map(|found| panic!("{given}: {found:?}"))
             .unwrap_err();
         assert!(error.to_string().contains(part), "{given}: {error}");
@@ -63,7 +63,7 @@ fn a_listener_may_name_only_the_protection_that_the_client_has() {
         ("ssl://host:9093", true, false, true),
         ("SASL_PLAINTEXT://host:9093", false, true, true),
     ] {
-        let found = parse(given, Protection { has_tls, has_login });
+        let found = parse(given, ClientSecurity { has_tls, has_login });
         assert_eq!(found.ok(), is_taken.then(|| vec!["host:9093".to_owned()]), "{given}");
     }
 }

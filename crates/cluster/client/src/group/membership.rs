@@ -41,7 +41,7 @@ const JOIN_GRACE: Duration = Duration::from_secs(5);
 
 /// What ended a membership.
 #[derive(Clone, Debug)]
-pub(super) enum Lost {
+pub(super) enum MembershipLoss {
     /// The group rebalances. This is still a member until it joins again.
     Rebalance,
     /// The group removed this member, which may join again.
@@ -51,15 +51,17 @@ pub(super) enum Lost {
     Refused(ClientError),
 }
 
-impl Lost {
+impl MembershipLoss {
     /// What an error says about the membership, if anything.
-    pub(super) fn by(error: &ClientError) -> Option<Lost> {
+    pub(super) fn by(error: &ClientError) -> Option<MembershipLoss> {
         match error.code()? {
-            ErrorCode::RebalanceInProgress => Some(Lost::Rebalance),
-            ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId => Some(Lost::Generation),
+            ErrorCode::RebalanceInProgress => Some(MembershipLoss::Rebalance),
+            ErrorCode::IllegalGeneration | ErrorCode::UnknownMemberId => {
+                Some(MembershipLoss::Generation)
+            }
             ErrorCode::FencedInstanceId
             | ErrorCode::GroupAuthorizationFailed
-            | ErrorCode::InvalidGroupId => Some(Lost::Refused(error.clone())),
+            | ErrorCode::InvalidGroupId => Some(MembershipLoss::Refused(error.clone())),
             _ => None,
         }
     }
@@ -81,7 +83,7 @@ pub(super) struct Membership {
     options: GroupOptions,
     identity: Identity,
     joined: bool,
-    lost: Arc<Mutex<Option<Lost>>>,
+    lost: Arc<Mutex<Option<MembershipLoss>>>,
     heartbeat: Option<AbortHandle>,
 }
 
@@ -108,21 +110,21 @@ impl Membership {
     }
 
     /// What ended the membership since the last join, if anything.
-    pub(super) fn lost(&self) -> Option<Lost> {
+    pub(super) fn lost(&self) -> Option<MembershipLoss> {
         self.lost.lock().clone()
     }
 
     /// Fails if the coordinator has refused this member for good.
     pub(super) fn check(&self) -> Result<(), ClientError> {
         match &*self.lost.lock() {
-            Some(Lost::Refused(error)) => Err(error.clone()),
+            Some(MembershipLoss::Refused(error)) => Err(error.clone()),
             _ => Ok(()),
         }
     }
 
     /// Stores what an error says about the membership.
     fn note(&self, error: &ClientError) {
-        if let Some(lost) = Lost::by(error) {
+        if let Some(lost) = MembershipLoss::by(error) {
             *self.lost.lock() = Some(lost);
         }
     }
@@ -381,14 +383,14 @@ impl Membership {
             loop {
                 env::clock::sleep(interval).await;
                 let Err(error) = identity.heartbeat().await else { continue };
-                let Some(reason) = Lost::by(&error) else {
+                let Some(reason) = MembershipLoss::by(&error) else {
                     // The coordinator moved or is unreachable. The session outlasts a missed
                     // heartbeat.
                     tracing::debug!(group = %identity.group, %error, "heartbeat failed");
                     continue;
                 };
 
-                let is_member = matches!(reason, Lost::Rebalance);
+                let is_member = matches!(reason, MembershipLoss::Rebalance);
                 *lost.lock() = Some(reason);
                 if !is_member {
                     return;

@@ -25,7 +25,7 @@ use crate::metadata::TopicPartition;
 
 /// How a batch is built and when it is full.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sealing {
+pub(super) struct BatchOptions {
     pub(super) codec: Codec,
     pub(super) level: Option<i32>,
     pub(super) bytes: usize,
@@ -35,14 +35,14 @@ pub(super) struct Sealing {
 #[derive(Debug)]
 pub(super) struct Lane {
     place: TopicPartition,
-    sealing: Sealing,
-    waiting: Mutex<Waiting>,
+    batch_options: BatchOptions,
+    waiting: Mutex<LaneState>,
     /// Notified of a first record, a full batch or a flush.
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct LaneState {
     open: Option<Batch>,
     full: VecDeque<Batch>,
     flushing: bool,
@@ -59,8 +59,8 @@ struct Batch {
 }
 
 impl Lane {
-    pub(super) fn new(place: TopicPartition, sealing: Sealing) -> Self {
-        Lane { place, sealing, waiting: Mutex::default(), changed: Notify::new() }
+    pub(super) fn new(place: TopicPartition, batch_options: BatchOptions) -> Self {
+        Lane { place, batch_options, waiting: Mutex::default(), changed: Notify::new() }
     }
 
     /// Adds a record to the open batch, or to a new one if that is full.
@@ -78,7 +78,7 @@ impl Lane {
         let waiting = &mut *self.waiting.lock();
         let full = |batch: &mut Batch| {
             let bytes = batch.builder.size_estimate().saturating_add(record.size_max());
-            bytes > self.sealing.bytes
+            bytes > self.batch_options.bytes
         };
         if let Some(batch) = waiting.open.take_if(full) {
             waiting.full.push_back(batch);
@@ -94,7 +94,8 @@ impl Lane {
                 self.changed.notify_one();
                 let (outcome, receiver) = watch::channel(None);
                 waiting.last = Some(receiver);
-                let builder = BatchBuilder::new(self.sealing.codec).level(self.sealing.level);
+                let builder =
+                    BatchBuilder::new(self.batch_options.codec).level(self.batch_options.level);
                 none.insert(Batch { builder, outcome, room })
             }
         };

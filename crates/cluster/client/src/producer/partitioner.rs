@@ -16,11 +16,11 @@ use super::record::NewRecord;
 
 #[derive(Debug, Default)]
 pub(super) struct Partitioner {
-    sticky: Mutex<HashMap<Arc<str>, Sticky>>,
+    sticky: Mutex<HashMap<Arc<str>, StickyPartition>>,
 }
 
 #[derive(Debug)]
-struct Sticky {
+struct StickyPartition {
     partition: i32,
     bytes: usize,
 }
@@ -51,7 +51,7 @@ impl Partitioner {
 
         let count = u64::try_from(count).unwrap_or(1).max(1);
         let partition = i32::try_from(env.random.next_u64() % count).unwrap_or(0);
-        sticky.insert(record.topic.clone(), Sticky { partition, bytes });
+        sticky.insert(record.topic.clone(), StickyPartition { partition, bytes });
         partition
     }
 }

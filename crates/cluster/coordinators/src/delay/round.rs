@@ -27,7 +27,7 @@ pub enum Purpose {
 
 /// A timer that a round has selected.
 #[derive(Debug)]
-pub struct Taken<T> {
+pub struct SelectedTimer<T> {
     /// The timer.
     pub timer: Timer,
     /// The content that the driver offered with the timer.
@@ -131,7 +131,7 @@ impl<'a, T> Round<'a, T> {
 
     /// Ends the round and returns the selected timers in order. From now on, [`Timers`] counts them as done.
     #[must_use]
-    pub fn finish(self) -> Vec<Taken<T>> {
+    pub fn finish(self) -> Vec<SelectedTimer<T>> {
         let Round { timers, purpose, candidates, .. } = self;
         timers.spans.retain(|span| *span != Span::EMPTY);
         timers.spans.shrink_to(2 * timers.spans.len());
@@ -140,10 +140,10 @@ impl<'a, T> Round<'a, T> {
                 Purpose::Fire(_) => Mark { below: timers.scanned(), through: timer.key },
                 Purpose::Move(_) => Mark::all_below(timer.offset.next()),
             };
-            Taken { timer, content, mark }
+            SelectedTimer { timer, content, mark }
         };
 
-        let taken: Vec<Taken<T>> = candidates.into_values().map(take).collect();
+        let taken: Vec<SelectedTimer<T>> = candidates.into_values().map(take).collect();
         if let Some(last) = taken.last() {
             timers.mark(last.mark);
         }

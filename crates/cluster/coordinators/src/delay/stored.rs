@@ -13,7 +13,7 @@ use records::{
 use super::key::Key;
 use super::limits::{BATCH_BYTES, SECTION_BYTES_MAX};
 use super::pending::{End, Note};
-use super::round::{Purpose, Taken};
+use super::round::{Purpose, SelectedTimer};
 use super::timers::{Mark, Timer, Timers};
 use crate::schema::cursor::Reader;
 
@@ -299,7 +299,7 @@ pub fn stand_in(hidden: &BatchHeader) -> Result<Vec<u8>, Unreadable> {
 
 /// Builds a batch of the first records in `taken`, and removes them from it. `None` if there are none.
 pub fn next_batch(
-    taken: &mut &[Taken<Content>],
+    taken: &mut &[SelectedTimer<Content>],
     purpose: Purpose,
     now: Timestamp,
 ) -> Option<Result<Vec<u8>, Unreadable>> {
@@ -316,7 +316,9 @@ pub fn next_batch(
     let mut section = note(&label(MARK, &records.last()?.mark.numbers()), None);
     section.reserve(records.iter().map(|it| it.content.bytes.len() + OVERHEAD).sum());
     let mut last = 0;
-    for Taken { timer, content, .. } in records.iter().filter(|it| !it.content.bytes.is_empty()) {
+    for SelectedTimer { timer, content, .. } in
+        records.iter().filter(|it| !it.content.bytes.is_empty())
+    {
         let Key { due, origin } = timer.key;
         let (name, value) = match purpose {
             Purpose::Fire(_) => (DELIVER_AT, due.to_string().into_bytes()),

@@ -69,7 +69,7 @@ impl World {
             assert_eq!(taken.is_empty(), self.waiting.first().is_none_or(|key| key.due > now));
         }
 
-        for Taken { timer, mark, .. } in taken.iter().take(appends) {
+        for SelectedTimer { timer, mark, .. } in taken.iter().take(appends) {
             self.log.push(Entry::Mark(*mark));
             match purpose {
                 Purpose::Fire(now) => {
@@ -150,7 +150,7 @@ fn copy(stored: &[u8], purpose: Purpose) -> Vec<u8> {
     each_hidden(&batch, |hidden| {
         if let Hidden::Waiting(timer, record) = hidden {
             let (content, _) = Content::of(&record, batch.header.codec());
-            taken.push(Taken { timer, content, mark: Mark::all_below(Offset::ZERO) });
+            taken.push(SelectedTimer { timer, content, mark: Mark::all_below(Offset::ZERO) });
         }
     })
     .unwrap();

@@ -3,7 +3,9 @@
 use super::Group;
 use super::state::{CONSUMER, GroupState};
 use crate::managed::kind::Kind;
-use crate::reply::{DescribedMember, GroupDescription, Interests, ListedGroup, Mixture};
+use crate::reply::{
+    DescribedMember, GroupDescription, GroupSubscriptions, ListedGroup, SubscriptionMismatch,
+};
 use crate::schema::subscription::subscribed_topics;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -38,14 +40,14 @@ impl Group {
     pub(crate) fn list(&self) -> ListedGroup {
         let present =
             self.member_list.as_ref().map_or(0, |member_list| member_list.present().len());
-        if self.attended().is_some() {
+        if self.active_member_list().is_some() {
             return ListedGroup {
                 group_id: Arc::clone(&self.id),
                 protocol_type: Some(CONSUMER.into()),
                 state: GroupState::Stable,
                 group_type: "classic",
                 members: present,
-                interests: Interests::default(),
+                interests: GroupSubscriptions::default(),
             };
         }
 
@@ -61,15 +63,16 @@ impl Group {
             state: self.state,
             group_type: "classic",
             members: self.members.len(),
-            interests: Interests::default(),
+            interests: GroupSubscriptions::default(),
         }
     }
 
     /// Sums up which topics and filters the members subscribe to, and how the members differ in them.
-    pub(crate) fn interests(&self) -> Interests {
-        let topic_sets: BTreeSet<BTreeSet<&str>> = match (self.attended(), &self.managed) {
+    pub(crate) fn interests(&self) -> GroupSubscriptions {
+        let topic_sets: BTreeSet<BTreeSet<&str>> = match (self.active_member_list(), &self.managed)
+        {
             (Some(list), _) => list
-                .of_kind(false)
+                .regular_members()
                 .map(|(_, filters)| filters.iter().map(|(topic, _)| &**topic).collect())
                 .collect(),
             (None, Some(managed)) => managed.subscribed_names().collect(),
@@ -84,27 +87,31 @@ impl Group {
         let topics = BTreeSet::from_iter(topic_sets.iter().flatten());
         let is_share = self.managed.as_ref().is_some_and(|it| it.kind == Kind::Share);
         let list = self.member_list.as_deref();
-        let has_guests = list.is_some_and(|it| it.of_kind(true).next().is_some());
+        let has_guests = list.is_some_and(|it| it.guests().next().is_some());
         let filters = BTreeSet::from_iter(
             list.into_iter()
                 .flat_map(|list| list.of_kind(is_share))
                 .flat_map(|(_, filters)| filters),
         );
         let mixture = match () {
-            () if has_guests && !is_share && !topic_sets.is_empty() => Some(Mixture::Protocols),
+            () if has_guests && !is_share && !topic_sets.is_empty() => {
+                Some(SubscriptionMismatch::Protocols)
+            }
             () if filters.iter().zip(filters.iter().skip(1)).any(|(one, next)| one.0 == next.0) => {
-                Some(Mixture::Filters)
+                Some(SubscriptionMismatch::Filters)
             }
             () if topic_sets.len() < 2 => None,
-            () if self.attended().is_some() => Some(Mixture::UnassignedTopics),
-            () => Some(Mixture::Topics),
+            () if self.active_member_list().is_some() => {
+                Some(SubscriptionMismatch::UnassignedTopics)
+            }
+            () => Some(SubscriptionMismatch::Topics),
         };
 
         let filters = filters
             .into_iter()
             .map(|(topic, filter)| (Arc::from(&**topic), filter.text.to_string()))
             .collect();
-        Interests {
+        GroupSubscriptions {
             filters,
             topics: topics.into_iter().map(|it| Arc::from(*it)).collect(),
             mixture,

@@ -7,7 +7,7 @@
 use super::Group;
 use super::member::{Member, keep_first_of_each_name, new_member_id, protocols_len};
 use super::state::GroupState;
-use super::turn::Turn;
+use super::turn::Context;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::limits;
@@ -18,29 +18,34 @@ use std::sync::Arc;
 
 impl Group {
     /// Handles a join. The caller has checked the group id and the session timeout.
-    pub(crate) fn join(&mut self, turn: &mut Turn<'_>, token: Token, mut request: JoinRequest) {
+    pub(crate) fn join(
+        &mut self,
+        context: &mut Context<'_>,
+        token: Token,
+        mut request: JoinRequest,
+    ) {
         keep_first_of_each_name(&mut request.protocols);
         if !self.has_room_for_metadata(&request) {
-            return refuse(turn, token, GroupError::GroupMaxSizeReached, &request.member_id);
+            return refuse(context, token, GroupError::GroupMaxSizeReached, &request.member_id);
         }
 
-        if !self.accepts(turn, &request.member_id) {
-            self.remove_member(turn, &request.member_id, GroupError::GroupMaxSizeReached);
-            refuse(turn, token, GroupError::GroupMaxSizeReached, "");
-            return self.complete_if_all_joined(turn);
+        if !self.accepts(context, &request.member_id) {
+            self.remove_member(context, &request.member_id, GroupError::GroupMaxSizeReached);
+            refuse(context, token, GroupError::GroupMaxSizeReached, "");
+            return self.complete_if_all_joined(context);
         }
 
         if request.protocols.len() > limits::PROTOCOLS_PER_MEMBER_MAX
             || !self.supports(&request.protocol_type, &request.protocols)
         {
             let error = GroupError::InconsistentGroupProtocol;
-            return refuse(turn, token, error, &request.member_id);
+            return refuse(context, token, error, &request.member_id);
         }
 
         if request.member_id.is_empty() {
-            self.join_new(turn, token, request);
+            self.join_new(context, token, request);
         } else {
-            self.join_existing(turn, token, request);
+            self.join_existing(context, token, request);
         }
     }
 
@@ -57,9 +62,9 @@ impl Group {
     }
 
     /// Whether the member is in the group, or the group has room for one more.
-    fn accepts(&self, turn: &Turn<'_>, member_id: &str) -> bool {
+    fn accepts(&self, context: &Context<'_>, member_id: &str) -> bool {
         let member = self.members.get(member_id);
-        let size_max = usize::try_from(turn.config.group_size_max).unwrap_or(usize::MAX).max(1);
+        let size_max = usize::try_from(context.config.group_size_max).unwrap_or(usize::MAX).max(1);
         match self.state {
             // If the limit was lowered, the last members to rejoin find the group full.
             GroupState::PreparingRebalance => {
@@ -73,63 +78,63 @@ impl Group {
     }
 
     /// Handles a join without a member id: generates one, then adds a member, adds a pending member, or replaces a static member.
-    fn join_new(&mut self, turn: &mut Turn<'_>, token: Token, request: JoinRequest) {
+    fn join_new(&mut self, context: &mut Context<'_>, token: Token, request: JoinRequest) {
         let prefix = request.instance_id.as_deref().unwrap_or(&request.client_id);
         let member_id: Arc<str> = new_member_id(prefix, request.random).into();
         if self.members.contains_key(&member_id) || self.pending.contains_key(&member_id) {
             // The random bits were used before. The client retries and gets others.
-            return refuse(turn, token, GroupError::UnknownServerError, "");
+            return refuse(context, token, GroupError::UnknownServerError, "");
         }
 
         if let Some(instance_id) = request.instance_id.as_deref() {
             match self.statics.get(instance_id).cloned() {
-                Some(old) => self.replace_static(turn, token, request, &old, &member_id),
-                None => self.add_member(turn, token, request, member_id),
+                Some(old) => self.replace_static(context, token, request, &old, &member_id),
+                None => self.add_member(context, token, request, member_id),
             }
         } else if request.requires_known_member_id {
-            self.add_pending(turn, token, &request, member_id);
+            self.add_pending(context, token, &request, member_id);
         } else {
-            self.add_member(turn, token, request, member_id);
+            self.add_member(context, token, request, member_id);
         }
     }
 
     /// Reserves `member_id` for one session timeout, and tells the client to join again with it (KIP-394).
     fn add_pending(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         token: Token,
         request: &JoinRequest,
         member_id: Arc<str>,
     ) {
         if self.pending.len() >= limits::PENDING_MEMBERS_MAX {
-            return refuse(turn, token, GroupError::GroupMaxSizeReached, "");
+            return refuse(context, token, GroupError::GroupMaxSizeReached, "");
         }
 
         let mut timer = Timer::default();
-        let due = turn.at(crate::group::member::duration_ms(request.session_timeout_ms));
-        turn.timers.arm(&mut timer, due, || TimerKey::Session {
+        let due = context.at(crate::group::member::duration_ms(request.session_timeout_ms));
+        context.timers.arm(&mut timer, due, || TimerKey::Session {
             group: Arc::clone(&self.id),
             member: Arc::clone(&member_id),
         });
-        refuse(turn, token, GroupError::MemberIdRequired, &member_id);
+        refuse(context, token, GroupError::MemberIdRequired, &member_id);
         self.pending.insert(member_id, timer);
     }
 
     /// Handles a join with a member id, from a pending member or from one that is in the group. An unchanged member may get the
     /// current generation again. Any other join leads to a rebalance.
-    fn join_existing(&mut self, turn: &mut Turn<'_>, token: Token, request: JoinRequest) {
+    fn join_existing(&mut self, context: &mut Context<'_>, token: Token, request: JoinRequest) {
         if let Some((member_id, _)) = self.pending.get_key_value(request.member_id.as_str()) {
             if request.instance_id.is_some() {
                 // Only dynamic members are pending.
-                return refuse(turn, token, GroupError::UnknownServerError, &request.member_id);
+                return refuse(context, token, GroupError::UnknownServerError, &request.member_id);
             }
             let member_id = Arc::clone(member_id);
-            return self.add_member(turn, token, request, member_id);
+            return self.add_member(context, token, request, member_id);
         }
 
         if let Err(error) = self.validate_member(&request.member_id, request.instance_id.as_deref())
         {
-            return refuse(turn, token, error, &request.member_id);
+            return refuse(context, token, error, &request.member_id);
         }
 
         let has_same_protocols = self
@@ -143,20 +148,20 @@ impl Group {
             GroupState::CompletingRebalance if has_same_protocols => {
                 let members =
                     if self.is_leader(member_id) { self.joined_members() } else { Vec::new() };
-                self.answer_current(turn, token, member_id, members);
+                self.answer_current(context, token, member_id, members);
             }
             GroupState::Stable if has_same_protocols && !self.is_leader(member_id) => {
-                self.answer_current(turn, token, member_id, Vec::new());
+                self.answer_current(context, token, member_id, Vec::new());
             }
             // The leader rejoins to cause a rebalance, for example because a topic has more partitions.
             GroupState::PreparingRebalance
             | GroupState::CompletingRebalance
             | GroupState::Stable => {
-                self.rejoin(turn, token, request);
-                self.rebalance_or_complete(turn);
+                self.rejoin(context, token, request);
+                self.rebalance_or_complete(context);
             }
             _ => {
-                refuse(turn, token, GroupError::UnknownMemberId, member_id);
+                refuse(context, token, GroupError::UnknownMemberId, member_id);
             }
         }
     }
@@ -164,12 +169,12 @@ impl Group {
     /// Adds a new member with its join parked, and starts a rebalance or continues the current one.
     fn add_member(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         token: Token,
         request: JoinRequest,
         member_id: Arc<str>,
     ) {
-        self.remove_pending(turn.timers, &member_id);
+        self.remove_pending(context.timers, &member_id);
         if self.members.is_empty() {
             self.protocol_type = Some(request.protocol_type.into());
         }
@@ -191,14 +196,14 @@ impl Group {
             sync: None,
             session: Timer::default(),
         };
-        turn.arm_session(&self.id, &mut member, turn.config.new_member_join_timeout);
+        context.arm_session(&self.id, &mut member, context.config.new_member_join_timeout);
         self.insert_member(member);
-        self.rebalance_or_complete(turn);
+        self.rebalance_or_complete(context);
     }
 
     /// Updates a member and parks its join. An earlier join that is still parked came over a connection
     /// that the member has closed.
-    fn rejoin(&mut self, turn: &mut Turn<'_>, token: Token, request: JoinRequest) {
+    fn rejoin(&mut self, context: &mut Context<'_>, token: Token, request: JoinRequest) {
         let Some(mut member) = self.members.remove(request.member_id.as_str()) else { return };
         self.discount_protocols(&member.protocols);
         member.protocols = request.protocols;
@@ -206,7 +211,7 @@ impl Group {
         member.rebalance_timeout_ms = request.rebalance_timeout_ms;
         member.session_timeout_ms = request.session_timeout_ms;
         match member.join.replace(token) {
-            Some(old) => refuse(turn, old, GroupError::RebalanceInProgress, &member.id),
+            Some(old) => refuse(context, old, GroupError::RebalanceInProgress, &member.id),
             None => self.awaiting_join += 1,
         }
         self.members.insert(Arc::clone(&member.id), member);
@@ -215,7 +220,7 @@ impl Group {
     /// Gives a new member id to a static member that joined without one.
     fn replace_static(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         token: Token,
         request: JoinRequest,
         old_id: &Arc<str>,
@@ -223,13 +228,13 @@ impl Group {
     ) {
         let leader_before = self.leader.clone();
         let Some(mut member) = self.members.remove(old_id) else { return };
-        turn.timers.cancel(&mut member.session);
+        context.timers.cancel(&mut member.session);
         if let Some(parked) = member.join.take() {
             self.awaiting_join -= 1;
-            refuse(turn, parked, GroupError::FencedInstanceId, old_id);
+            refuse(context, parked, GroupError::FencedInstanceId, old_id);
         }
         if let Some(parked) = member.sync.take() {
-            turn.reply(parked, GroupReply::Sync(Err(GroupError::FencedInstanceId)));
+            context.reply(parked, GroupReply::Sync(Err(GroupError::FencedInstanceId)));
         }
         if self.pending_sync.remove(old_id) {
             self.pending_sync.insert(Arc::clone(new_id));
@@ -245,26 +250,26 @@ impl Group {
         member.is_new = false;
         self.members.insert(Arc::clone(new_id), member);
         let skip = request.supports_skip_assignment;
-        self.rejoin(turn, token, JoinRequest { member_id: new_id.to_string(), ..request });
-        self.touch(turn, new_id);
+        self.rejoin(context, token, JoinRequest { member_id: new_id.to_string(), ..request });
+        self.touch(context, new_id);
 
         match self.state {
             GroupState::Stable if self.select_protocol() == self.protocol_name => {
                 // The other members are not affected. Record the new id, without a rebalance.
                 self.subscribed = self.compute_subscribed();
-                match self.to_record(turn.config.records_bytes_max) {
+                match self.to_record(context.config.records_bytes_max) {
                     Some(record) => {
-                        turn.record(record);
-                        self.answer_static(turn, new_id, leader_before, skip);
+                        context.record(record);
+                        self.answer_static(context, new_id, leader_before, skip);
                     }
-                    None => self.rebalance_or_complete(turn),
+                    None => self.rebalance_or_complete(context),
                 }
             }
-            GroupState::Stable => self.rebalance_or_complete(turn),
+            GroupState::Stable => self.rebalance_or_complete(context),
             // The leader may be computing an assignment for the old id.
-            GroupState::CompletingRebalance => self.prepare_rebalance(turn),
+            GroupState::CompletingRebalance => self.prepare_rebalance(context),
             _ => {
-                self.complete_if_all_joined(turn);
+                self.complete_if_all_joined(context);
             }
         }
     }
@@ -274,7 +279,7 @@ impl Group {
     /// leader.
     fn answer_static(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         member_id: &Arc<str>,
         leader_before: Option<Arc<str>>,
         supports_skip: bool,
@@ -291,18 +296,18 @@ impl Group {
         if !supports_skip {
             joined.leader = leader_before.unwrap_or_else(|| "".into());
         }
-        turn.reply(token, GroupReply::Join(Ok(joined)));
+        context.reply(token, GroupReply::Join(Ok(joined)));
     }
 
     /// Answers a join with the current generation, without a rebalance.
     fn answer_current(
         &self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         token: Token,
         member_id: &str,
         members: Vec<JoinedMember>,
     ) {
-        turn.reply(token, GroupReply::Join(Ok(self.joined(member_id.into(), members))));
+        context.reply(token, GroupReply::Join(Ok(self.joined(member_id.into(), members))));
     }
 
     /// The reply to a member that joined the current generation.
@@ -333,7 +338,7 @@ impl Group {
 }
 
 /// Refuses a join.
-pub(crate) fn refuse(turn: &mut Turn<'_>, token: Token, error: GroupError, member_id: &str) {
+pub(crate) fn refuse(context: &mut Context<'_>, token: Token, error: GroupError, member_id: &str) {
     let refused = JoinRefused { error, member_id: member_id.into() };
-    turn.reply(token, GroupReply::Join(Err(refused)));
+    context.reply(token, GroupReply::Join(Err(refused)));
 }

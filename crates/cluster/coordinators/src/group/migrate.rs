@@ -4,7 +4,7 @@
 //! deletes it last, and a downgrade writes it first. A replay that finds both forms keeps the classic one.
 
 use super::Group;
-use super::turn::Turn;
+use super::turn::Context;
 use crate::effects::record::{CoordinatorRecord, weight};
 use crate::error::GroupError;
 use crate::managed::cluster::{Cluster, View};
@@ -18,51 +18,56 @@ impl Group {
     /// Makes a classic group a managed one.
     pub(crate) fn upgrade(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         kind: Kind,
     ) -> Result<(), Refused> {
         let mut managed = ManagedGroup::new(Arc::clone(&self.id), kind);
-        managed.target_time = turn.wall;
+        managed.target_time = context.wall;
         if self.has_members() {
             let protocols =
                 |id: &str| self.members.get(id).map(|m| m.protocols.clone()).unwrap_or_default();
-            managed.adopt_classic(turn, view, &self.metadata(), protocols)?;
+            managed.adopt_classic(context, view, &self.metadata(), protocols)?;
         }
 
-        turn.effects.records.extend(managed.to_records());
-        turn.record(self.to_tombstone());
-        self.release(GroupError::RebalanceInProgress, &mut turn.effects.replies);
-        self.reset(turn.timers, turn.wall);
-        managed.begin(turn, &view.rules);
+        context.effects.records.extend(managed.to_records());
+        context.record(self.to_tombstone());
+        self.release(GroupError::RebalanceInProgress, &mut context.effects.replies);
+        self.reset(context.timers, context.wall);
+        managed.begin(context, &view.rules);
         self.managed = Some(Box::new(managed));
         Ok(())
     }
 
     /// Makes a consumer group a classic one if only classic members are left.
-    pub(crate) fn downgrade_if_all_classic(&mut self, turn: &mut Turn<'_>, cluster: &dyn Cluster) {
+    pub(crate) fn downgrade_if_all_classic(
+        &mut self,
+        context: &mut Context<'_>,
+        cluster: &dyn Cluster,
+    ) {
         if self.managed.as_ref().is_some_and(|managed| managed.is_all_classic()) {
             let view = View::of(cluster, &self.id, Kind::Consumer);
             if view.rules.downgrades {
-                self.downgrade(turn, &view);
+                self.downgrade(context, &view);
             }
         }
     }
 
     /// Converts a managed group to a classic one, unless it would exceed a classic group's limits on members or record size.
-    pub(crate) fn downgrade(&mut self, turn: &mut Turn<'_>, view: &View) {
-        let Some(metadata) = self.managed.as_ref().and_then(|m| m.to_classic(turn, view)) else {
+    pub(crate) fn downgrade(&mut self, context: &mut Context<'_>, view: &View) {
+        let Some(metadata) = self.managed.as_ref().and_then(|m| m.to_classic(context, view)) else {
             return;
         };
 
         let record =
             [CoordinatorRecord { key: group_key(&self.id), value: Some(metadata.encode()) }];
         let fits = u32::try_from(metadata.members.len())
-            .is_ok_and(|n| n <= turn.config.group_size_max)
-            && weight(&turn.effects.records) + weight(&record) <= turn.config.records_bytes_max;
+            .is_ok_and(|n| n <= context.config.group_size_max)
+            && weight(&context.effects.records) + weight(&record)
+                <= context.config.records_bytes_max;
         let Some(managed) = self.managed.take_if(|_| fits) else { return };
-        turn.effects.records.extend(record.into_iter().chain(managed.dissolve(turn.timers)));
-        self.restore(turn.timers, metadata);
-        self.begin_sessions(turn);
+        context.effects.records.extend(record.into_iter().chain(managed.dissolve(context.timers)));
+        self.restore(context.timers, metadata);
+        self.begin_sessions(context);
     }
 }

@@ -137,15 +137,15 @@ impl Group {
     }
 
     /// Starts a session for every member, after the shard was loaded.
-    pub(crate) fn begin_sessions(&mut self, turn: &mut crate::group::turn::Turn<'_>) {
+    pub(crate) fn begin_sessions(&mut self, context: &mut crate::group::turn::Context<'_>) {
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
         for id in ids {
-            self.touch(turn, &id);
+            self.touch(context, &id);
         }
-        let size_max = usize::try_from(turn.config.group_size_max).unwrap_or(usize::MAX);
+        let size_max = usize::try_from(context.config.group_size_max).unwrap_or(usize::MAX);
         // If the limit was lowered, a rebalance removes the surplus members.
         if std::mem::take(&mut self.is_leaderless) || self.members.len() > size_max {
-            self.prepare_rebalance(turn);
+            self.prepare_rebalance(context);
         }
     }
 }

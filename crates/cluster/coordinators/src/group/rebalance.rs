@@ -2,7 +2,7 @@
 //! join or sync in time.
 
 use super::state::GroupState;
-use super::turn::Turn;
+use super::turn::Context;
 use super::{Group, JoinPhase};
 use crate::error::GroupError;
 use crate::limits;
@@ -13,52 +13,52 @@ use std::time::Duration;
 
 impl Group {
     /// Starts a rebalance after a change of the members, or continues the current one.
-    pub(super) fn rebalance_or_complete(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn rebalance_or_complete(&mut self, context: &mut Context<'_>) {
         if self.state == GroupState::PreparingRebalance {
-            self.complete_if_all_joined(turn);
+            self.complete_if_all_joined(context);
         } else {
-            self.prepare_rebalance(turn);
+            self.prepare_rebalance(context);
         }
     }
 
     /// Ends the join phase if all members have joined. The first join phase of an empty group always lasts for its whole initial
     /// delay.
-    pub(super) fn complete_if_all_joined(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn complete_if_all_joined(&mut self, context: &mut Context<'_>) {
         if self.state == GroupState::PreparingRebalance
             && self.previous != GroupState::Empty
             && self.has_all_joined()
         {
-            self.complete_join(turn);
+            self.complete_join(context);
         }
     }
 
     /// Starts a rebalance.
-    pub(crate) fn prepare_rebalance(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn prepare_rebalance(&mut self, context: &mut Context<'_>) {
         if self.state == GroupState::CompletingRebalance {
-            self.drop_assignment(turn, GroupError::RebalanceInProgress);
+            self.drop_assignment(context, GroupError::RebalanceInProgress);
         }
 
         self.pending_sync.clear();
-        turn.timers.cancel(&mut self.sync_timer);
+        context.timers.cancel(&mut self.sync_timer);
         let initial = self.state == GroupState::Empty;
-        self.transition(GroupState::PreparingRebalance, turn.wall);
+        self.transition(GroupState::PreparingRebalance, context.wall);
         if initial {
             self.new_member_added = false;
-            let delay = turn.config.initial_rebalance_delay;
+            let delay = context.config.initial_rebalance_delay;
             if delay.is_zero() {
-                return self.complete_join(turn);
+                return self.complete_join(context);
             }
             let left = self.rebalance_timeout().saturating_sub(delay);
-            self.arm_join(turn, delay, JoinPhase::Initial { delay, left });
+            self.arm_join(context, delay, JoinPhase::Initial { delay, left });
         } else if self.has_all_joined() {
-            self.complete_join(turn);
+            self.complete_join(context);
         } else {
-            self.arm_join(turn, self.rebalance_timeout(), JoinPhase::Deadline);
+            self.arm_join(context, self.rebalance_timeout(), JoinPhase::Deadline);
         }
     }
 
     /// The join timer has fired.
-    pub(crate) fn join_expired(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn join_expired(&mut self, context: &mut Context<'_>) {
         if self.state != GroupState::PreparingRebalance {
             return;
         }
@@ -66,18 +66,18 @@ impl Group {
             // Members joined during the delay, so more may follow: extend it.
             JoinPhase::Initial { delay, left } if self.new_member_added && !left.is_zero() => {
                 self.new_member_added = false;
-                let next = turn.config.initial_rebalance_delay.min(left);
+                let next = context.config.initial_rebalance_delay.min(left);
                 let left = left.saturating_sub(delay);
-                self.arm_join(turn, next, JoinPhase::Initial { delay: next, left });
+                self.arm_join(context, next, JoinPhase::Initial { delay: next, left });
             }
-            JoinPhase::Initial { .. } | JoinPhase::Deadline => self.complete_join(turn),
+            JoinPhase::Initial { .. } | JoinPhase::Deadline => self.complete_join(context),
         }
     }
 
     /// Ends the join phase. Removes dynamic members that have not joined. Static members stay until their
     /// session ends, as they may be restarting.
-    pub(super) fn complete_join(&mut self, turn: &mut Turn<'_>) {
-        turn.timers.cancel(&mut self.join_timer);
+    pub(super) fn complete_join(&mut self, context: &mut Context<'_>) {
+        context.timers.cancel(&mut self.join_timer);
         let missing: Vec<Arc<str>> = self
             .members
             .values()
@@ -86,17 +86,17 @@ impl Group {
             .collect();
 
         for member_id in missing {
-            self.remove_member(turn, &member_id, GroupError::UnknownMemberId);
+            self.remove_member(context, &member_id, GroupError::UnknownMemberId);
         }
 
         if self.members.is_empty() {
-            self.become_empty(turn);
+            self.become_empty(context);
         } else if self.elect_joined_leader() {
-            self.begin_generation(turn);
+            self.begin_generation(context);
         } else {
             // Only static members are left, and none has joined. Wait for one, or for their sessions to end.
             let again = self.rebalance_timeout().max(limits::JOIN_RETRY_MIN);
-            self.arm_join(turn, again, JoinPhase::Deadline);
+            self.arm_join(context, again, JoinPhase::Deadline);
         }
     }
 
@@ -116,23 +116,23 @@ impl Group {
     }
 
     /// Ends a rebalance that has left no members: raises the generation and writes the record of the empty group.
-    fn become_empty(&mut self, turn: &mut Turn<'_>) {
+    fn become_empty(&mut self, context: &mut Context<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = None;
         self.subscribed = self.compute_subscribed();
-        self.transition(GroupState::Empty, turn.wall);
+        self.transition(GroupState::Empty, context.wall);
         self.pending_sync.clear();
         if let Some(record) = self.to_record(usize::MAX) {
-            turn.record(record);
+            context.record(record);
         }
     }
 
     /// Starts the next generation: selects its protocol, answers all parked joins, and starts the timer for the members' syncs.
-    fn begin_generation(&mut self, turn: &mut Turn<'_>) {
+    fn begin_generation(&mut self, context: &mut Context<'_>) {
         self.generation = self.generation.saturating_add(1);
         self.protocol_name = self.select_protocol();
         self.subscribed = self.compute_subscribed();
-        self.transition(GroupState::CompletingRebalance, turn.wall);
+        self.transition(GroupState::CompletingRebalance, context.wall);
         self.pending_sync = self.members.keys().cloned().collect();
 
         let ids: Vec<Arc<str>> = self.members.keys().cloned().collect();
@@ -140,53 +140,57 @@ impl Group {
             let Some(member) = self.members.get_mut(&id) else { continue };
             member.is_new = false;
             let token = member.join.take();
-            self.touch(turn, &id);
+            self.touch(context, &id);
             if let Some(token) = token {
                 self.awaiting_join -= 1;
                 let members = if self.is_leader(&id) { self.joined_members() } else { Vec::new() };
-                turn.reply(token, GroupReply::Join(Ok(self.joined(id, members))));
+                context.reply(token, GroupReply::Join(Ok(self.joined(id, members))));
             }
         }
 
-        let due = turn.at(self.rebalance_timeout());
+        let due = context.at(self.rebalance_timeout());
         let group = &self.id;
-        turn.timers.arm(&mut self.sync_timer, due, || TimerKey::Sync { group: Arc::clone(group) });
+        context
+            .timers
+            .arm(&mut self.sync_timer, due, || TimerKey::Sync { group: Arc::clone(group) });
     }
 
     /// The sync timer has fired. Removes members that have not fetched their assignment.
-    pub(crate) fn sync_expired(&mut self, turn: &mut Turn<'_>) {
+    pub(crate) fn sync_expired(&mut self, context: &mut Context<'_>) {
         let waiting = matches!(self.state, GroupState::CompletingRebalance | GroupState::Stable);
         if !waiting || self.pending_sync.is_empty() {
             return;
         }
         for member_id in std::mem::take(&mut self.pending_sync) {
-            self.remove_member(turn, &member_id, GroupError::UnknownMemberId);
+            self.remove_member(context, &member_id, GroupError::UnknownMemberId);
         }
-        self.prepare_rebalance(turn);
+        self.prepare_rebalance(context);
     }
 
     /// Discards the assignment and answers parked syncs with `error`.
-    pub(super) fn drop_assignment(&mut self, turn: &mut Turn<'_>, error: GroupError) {
+    pub(super) fn drop_assignment(&mut self, context: &mut Context<'_>, error: GroupError) {
         let empty: Arc<[u8]> = Arc::from([]);
         let mut answered = Vec::new();
         for member in self.members.values_mut() {
             member.assignment = Arc::clone(&empty);
             if let Some(token) = member.sync.take() {
-                turn.reply(token, GroupReply::Sync(Err(error)));
+                context.reply(token, GroupReply::Sync(Err(error)));
                 answered.push(Arc::clone(&member.id));
             }
         }
 
         // Their sessions were suspended while the syncs were parked.
         for member_id in answered {
-            self.touch(turn, &member_id);
+            self.touch(context, &member_id);
         }
     }
 
-    fn arm_join(&mut self, turn: &mut Turn<'_>, after: Duration, phase: JoinPhase) {
+    fn arm_join(&mut self, context: &mut Context<'_>, after: Duration, phase: JoinPhase) {
         self.join_phase = phase;
-        let due = turn.at(after);
+        let due = context.at(after);
         let group = &self.id;
-        turn.timers.arm(&mut self.join_timer, due, || TimerKey::Join { group: Arc::clone(group) });
+        context
+            .timers
+            .arm(&mut self.join_timer, due, || TimerKey::Join { group: Arc::clone(group) });
     }
 }

@@ -7,14 +7,14 @@
 use records::LeaderEpoch;
 
 use super::Group;
-use super::turn::Turn;
+use super::turn::Context;
 use crate::managed::cluster::Topics;
 use crate::request::LeavingMember;
 
 impl Group {
     /// Removes all members if a recovery has outdated a committed offset of a subscribed topic, once for each recovery. Must run
     /// before a request can correct or replace that offset.
-    pub(crate) fn follow_recoveries(&mut self, turn: &mut Turn<'_>, topics: &dyn Topics) {
+    pub(crate) fn follow_recoveries(&mut self, context: &mut Context<'_>, topics: &dyn Topics) {
         if self.recoveries.version.replace(topics.version()) == Some(topics.version()) {
             return;
         }
@@ -31,7 +31,7 @@ impl Group {
         if std::mem::replace(&mut self.recoveries.epochs, epochs) != epochs && is_outdated {
             let ids = self.members.keys().map(ToString::to_string);
             let all = ids.map(|member_id| LeavingMember { member_id, instance_id: None });
-            self.leave(turn, all.collect());
+            self.leave(context, all.collect());
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use super::Group;
 use super::state::GroupState;
-use super::turn::Turn;
+use super::turn::Context;
 use crate::error::GroupError;
 use crate::reply::LeftMember;
 use crate::request::{HeartbeatRequest, LeavingMember};
@@ -12,7 +12,7 @@ impl Group {
     /// Handles a heartbeat.
     pub(crate) fn heartbeat(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         request: &HeartbeatRequest,
     ) -> Result<(), GroupError> {
         self.validate_member(&request.member_id, request.instance_id.as_deref())?;
@@ -20,7 +20,7 @@ impl Group {
             return Err(GroupError::IllegalGeneration);
         }
 
-        self.touch(turn, &request.member_id);
+        self.touch(context, &request.member_id);
         match self.state {
             GroupState::PreparingRebalance => Err(GroupError::RebalanceInProgress),
             // Members send heartbeats as soon as their join is answered.
@@ -33,7 +33,7 @@ impl Group {
     /// heartbeat.
     pub(crate) fn accept_commit(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         member_id: &str,
         instance_id: Option<&str>,
         generation: i32,
@@ -56,26 +56,26 @@ impl Group {
             return Err(GroupError::RebalanceInProgress);
         }
 
-        self.touch(turn, member_id);
+        self.touch(context, member_id);
         Ok(())
     }
 
     /// Removes members. The result has one outcome for each entry of `leaving`.
     pub(crate) fn leave(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         leaving: Vec<LeavingMember>,
     ) -> Vec<LeftMember> {
         let left: Vec<LeftMember> = leaving
             .into_iter()
             .map(|member| LeftMember {
-                error: self.leave_one(turn, &member).err(),
+                error: self.leave_one(context, &member).err(),
                 member_id: member.member_id,
                 instance_id: member.instance_id,
             })
             .collect();
         if left.iter().any(|member| member.error.is_none()) {
-            self.after_removal(turn);
+            self.after_removal(context);
         }
         left
     }
@@ -83,11 +83,11 @@ impl Group {
     /// Removes one member, pending or joined, without starting a rebalance.
     fn leave_one(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         leaving: &LeavingMember,
     ) -> Result<(), GroupError> {
         if let Some(managed) = &mut self.managed {
-            return managed.classic_leave(turn, leaving);
+            return managed.classic_leave(context, leaving);
         }
 
         let instance_id = leaving.instance_id.as_deref();
@@ -95,21 +95,21 @@ impl Group {
             // An administrator removes a static member.
             let member_id = instance_id.and_then(|id| self.statics.get(id));
             Arc::clone(member_id.ok_or(GroupError::UnknownMemberId)?)
-        } else if self.remove_pending(turn.timers, &leaving.member_id) {
+        } else if self.remove_pending(context.timers, &leaving.member_id) {
             return Ok(());
         } else {
             self.validate_member(&leaving.member_id, instance_id)?;
             leaving.member_id.as_str().into()
         };
-        self.remove_member(turn, &member_id, GroupError::UnknownMemberId);
+        self.remove_member(context, &member_id, GroupError::UnknownMemberId);
         Ok(())
     }
 
     /// The session timer of a member, joined or pending, has fired.
-    pub(crate) fn session_expired(&mut self, turn: &mut Turn<'_>, member_id: &str) {
-        if self.remove_pending(turn.timers, member_id) {
+    pub(crate) fn session_expired(&mut self, context: &mut Context<'_>, member_id: &str) {
+        if self.remove_pending(context.timers, member_id) {
             if self.state == GroupState::PreparingRebalance && self.has_all_joined() {
-                self.complete_join(turn);
+                self.complete_join(context);
             }
             return;
         }
@@ -121,18 +121,18 @@ impl Group {
             return;
         }
 
-        self.remove_member(turn, member_id, GroupError::UnknownMemberId);
+        self.remove_member(context, member_id, GroupError::UnknownMemberId);
         match self.state {
-            GroupState::Stable | GroupState::CompletingRebalance => self.prepare_rebalance(turn),
-            GroupState::PreparingRebalance if self.has_all_joined() => self.complete_join(turn),
+            GroupState::Stable | GroupState::CompletingRebalance => self.prepare_rebalance(context),
+            GroupState::PreparingRebalance if self.has_all_joined() => self.complete_join(context),
             _ => {}
         }
     }
 
-    fn after_removal(&mut self, turn: &mut Turn<'_>) {
+    fn after_removal(&mut self, context: &mut Context<'_>) {
         match self.state {
-            GroupState::Stable | GroupState::CompletingRebalance => self.prepare_rebalance(turn),
-            GroupState::PreparingRebalance => self.complete_if_all_joined(turn),
+            GroupState::Stable | GroupState::CompletingRebalance => self.prepare_rebalance(context),
+            GroupState::PreparingRebalance => self.complete_if_all_joined(context),
             _ => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use super::Group;
 use super::state::GroupState;
-use super::turn::Turn;
+use super::turn::Context;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::reply::{GroupReply, Synced};
@@ -12,31 +12,31 @@ use std::sync::Arc;
 
 impl Group {
     /// Handles a sync.
-    pub(crate) fn sync(&mut self, turn: &mut Turn<'_>, token: Token, request: SyncRequest) {
+    pub(crate) fn sync(&mut self, context: &mut Context<'_>, token: Token, request: SyncRequest) {
         if let Err(error) = self.validate_sync(&request) {
-            return turn.reply(token, GroupReply::Sync(Err(error)));
+            return context.reply(token, GroupReply::Sync(Err(error)));
         }
 
         let member_id = request.member_id.as_str();
         self.pending_sync.remove(member_id);
         if self.pending_sync.is_empty() {
-            turn.timers.cancel(&mut self.sync_timer);
+            context.timers.cancel(&mut self.sync_timer);
         }
 
         let leads = self.is_leader(member_id);
         let Some(member) = self.members.get_mut(member_id) else { return };
         if self.state == GroupState::Stable {
             let assignment = Arc::clone(&member.assignment);
-            turn.effects.barrier = true;
-            return turn.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
+            context.effects.barrier = true;
+            return context.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
         }
 
         if let Some(old) = member.sync.replace(token) {
             // The earlier sync came over a connection that the member has closed.
-            turn.reply(old, GroupReply::Sync(Err(GroupError::RebalanceInProgress)));
+            context.reply(old, GroupReply::Sync(Err(GroupError::RebalanceInProgress)));
         }
         if leads {
-            self.assign(turn, request.assignments);
+            self.assign(context, request.assignments);
         }
     }
 
@@ -65,7 +65,7 @@ impl Group {
     }
 
     /// Stores the assignment, writes the group's record and answers all parked syncs.
-    fn assign(&mut self, turn: &mut Turn<'_>, assignments: Vec<Assignment>) {
+    fn assign(&mut self, context: &mut Context<'_>, assignments: Vec<Assignment>) {
         let mut by_member: BTreeMap<String, Arc<[u8]>> =
             assignments.into_iter().map(|a| (a.member_id, a.assignment)).collect();
         let empty: Arc<[u8]> = Arc::from([]);
@@ -73,14 +73,14 @@ impl Group {
             member.assignment = by_member.remove(&*member.id).unwrap_or_else(|| Arc::clone(&empty));
         }
 
-        self.transition(GroupState::Stable, turn.wall);
-        let Some(record) = self.to_record(turn.config.records_bytes_max) else {
+        self.transition(GroupState::Stable, context.wall);
+        let Some(record) = self.to_record(context.config.records_bytes_max) else {
             // The record is too large for the log. As in Kafka, the members rejoin, perhaps with less metadata.
-            self.drop_assignment(turn, GroupError::UnknownServerError);
-            return self.prepare_rebalance(turn);
+            self.drop_assignment(context, GroupError::UnknownServerError);
+            return self.prepare_rebalance(context);
         };
 
-        turn.record(record);
+        context.record(record);
         let waiting: Vec<_> = self
             .members
             .values_mut()
@@ -88,9 +88,9 @@ impl Group {
             .collect();
 
         for (token, member_id, assignment) in waiting {
-            turn.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
+            context.reply(token, GroupReply::Sync(Ok(self.synced(assignment))));
             // The session was suspended while the sync was parked.
-            self.touch(turn, &member_id);
+            self.touch(context, &member_id);
         }
     }
 

@@ -10,7 +10,7 @@ use records::Timestamp;
 use std::sync::Arc;
 use std::time::Duration;
 
-pub(crate) struct Turn<'a> {
+pub(crate) struct Context<'a> {
     pub(crate) config: &'a GroupConfig,
     pub(crate) timers: &'a mut Timers,
     pub(crate) now: Duration,
@@ -18,7 +18,7 @@ pub(crate) struct Turn<'a> {
     pub(crate) effects: &'a mut Effects,
 }
 
-impl Turn<'_> {
+impl Context<'_> {
     pub(crate) fn reply(&mut self, token: Token, reply: GroupReply) {
         self.effects.replies.push((token, reply));
     }

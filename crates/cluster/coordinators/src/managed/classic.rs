@@ -8,14 +8,14 @@ use super::cluster::View;
 use super::group::ManagedGroup;
 use super::kind::Kind;
 use super::member::{
-    Classic, Held, Member, Profile, Progress, Source, Subscription, Unit, Units, sorted_names,
+    Classic, HeldUnits, Member, Profile, Progress, Source, Subscription, Unit, Units, sorted_names,
 };
 use super::refused::Refused;
 use crate::error::GroupError;
 use crate::group::member::{keep_first_of_each_name, new_member_id};
 use crate::group::protocol::Protocol;
 use crate::group::state::CONSUMER;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use crate::reply::{JoinRefused, Joined, Synced};
 use crate::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
@@ -75,7 +75,7 @@ impl ManagedGroup {
     /// a classic group, the reply is immediate.
     pub(crate) fn classic_join(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         mut request: JoinRequest,
     ) -> Result<Joined, JoinRefused> {
@@ -124,19 +124,20 @@ impl ManagedGroup {
             .ok_or_else(|| refuse(GroupError::InconsistentGroupProtocol))?;
         let known_epoch = existing.map_or(0, |member| member.progress.epoch);
         if existing.is_none_or(|member| member.id != id || member.profile != profile) {
-            self.check_room(turn, &view.rules, existing, &profile).map_err(|r| refuse(r.error))?;
+            self.check_room(context, &view.rules, existing, &profile)
+                .map_err(|r| refuse(r.error))?;
             let known_id = existing.map(|member| Arc::clone(&member.id));
-            self.enroll(turn, view, known_id.as_deref(), &id, profile);
+            self.enroll(context, view, known_id.as_deref(), &id, profile);
         }
 
-        self.touch(turn, &view.rules, &id);
-        self.update_target(turn, view).map_err(|refused| refuse(refused.error))?;
-        self.reconcile(turn, &id, known_epoch, Some(&owned), true);
+        self.touch(context, &view.rules, &id);
+        self.update_target(context, view).map_err(|refused| refuse(refused.error))?;
+        self.reconcile(context, &id, known_epoch, Some(&owned), true);
 
         // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
-        self.await_member(turn, &id, false);
-        self.await_member(turn, &id, true);
-        turn.effects.barrier = true;
+        self.await_member(context, &id, false);
+        self.await_member(context, &id, true);
+        context.effects.barrier = true;
         Ok(Joined {
             generation: self.roster.find(&id, None).map_err(refuse)?.progress.epoch,
             protocol_type: Some(CONSUMER.into()),
@@ -174,7 +175,7 @@ impl ManagedGroup {
     /// target.
     pub(crate) fn classic_sync(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         request: &SyncRequest,
     ) -> Result<Synced, GroupError> {
@@ -194,9 +195,9 @@ impl ManagedGroup {
             protocol_name: protocol.map(|protocol| Arc::clone(&protocol.name)),
             assignment: member.classic_assignment(view),
         };
-        self.touch(turn, &view.rules, id);
-        self.await_member(turn, id, is_behind || is_revoking);
-        turn.effects.barrier = true;
+        self.touch(context, &view.rules, id);
+        self.await_member(context, id, is_behind || is_revoking);
+        context.effects.barrier = true;
         if is_behind { Err(GroupError::RebalanceInProgress) } else { Ok(synced) }
     }
 
@@ -204,14 +205,14 @@ impl ManagedGroup {
     /// its target.
     pub(crate) fn classic_heartbeat(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         request: &HeartbeatRequest,
     ) -> Result<(), GroupError> {
         let id = request.member_id.as_str();
         self.classic_member(id, request.instance_id.as_deref(), request.generation)?;
-        self.touch(turn, &view.rules, id);
-        self.update_target(turn, view).map_err(|refused| refused.error)?;
+        self.touch(context, &view.rules, id);
+        self.update_target(context, view).map_err(|refused| refused.error)?;
 
         let member = self.roster.find(id, None)?;
         let Progress { epoch, assigned, revoking, is_waiting, .. } = &member.progress;
@@ -219,7 +220,7 @@ impl ManagedGroup {
         let is_ready = |unit| assigned.contains_key(unit) || self.roster.is_free(member, unit);
         let can_finish = *is_waiting && member.target.iter().all(is_ready);
         if *epoch < self.target_epoch || !revoking.is_empty() || can_finish {
-            self.await_member(turn, id, true);
+            self.await_member(context, id, true);
             return Err(GroupError::RebalanceInProgress);
         }
         Ok(())
@@ -228,7 +229,7 @@ impl ManagedGroup {
     /// LeaveGroup. Administrators also use it to remove members of the other protocols.
     pub(crate) fn classic_leave(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         leaving: &LeavingMember,
     ) -> Result<(), GroupError> {
         let instance_id = leaving.instance_id.as_deref();
@@ -236,14 +237,14 @@ impl ManagedGroup {
             "" => self.roster.by_instance(instance_id).ok_or(GroupError::UnknownMemberId)?,
             id => self.roster.find(id, instance_id)?,
         };
-        self.remove(turn, &Arc::clone(&member.id));
+        self.remove(context, &Arc::clone(&member.id));
         Ok(())
     }
 
     /// Takes over the members of a classic group, with their partitions. Writes no record.
     pub(crate) fn adopt_classic(
         &mut self,
-        turn: &Turn<'_>,
+        context: &Context<'_>,
         view: &View,
         classic: &GroupMetadata,
         protocols: impl Fn(&str) -> Vec<Protocol>,
@@ -275,13 +276,14 @@ impl ManagedGroup {
                 return Err(foreign());
             }
 
-            self.check_room(turn, &view.rules, None, &profile)?;
+            self.check_room(context, &view.rules, None, &profile)?;
             let target = units(view, named);
             let bytes = super::schema::size_bound(&(&target | &owned));
-            super::schema::check_size(turn.config, "a member's assignment", bytes)?;
+            super::schema::check_size(context.config, "a member's assignment", bytes)?;
 
-            let held =
-                |units: &Units| units.iter().map(|unit| (unit.clone(), epoch)).collect::<Held>();
+            let held = |units: &Units| {
+                units.iter().map(|unit| (unit.clone(), epoch)).collect::<HeldUnits>()
+            };
             // A cooperative member may still work on partitions that its last assignment took away.
             let assigned = held(&target);
             let revoking = held(&(&owned - &target));
@@ -300,7 +302,7 @@ impl ManagedGroup {
 
     /// The group as a classic one without a leader. `None` while the members differ in their epochs: a
     /// classic group has one generation, and would refuse the commits of the others.
-    pub(crate) fn to_classic(&self, turn: &Turn<'_>, view: &View) -> Option<GroupMetadata> {
+    pub(crate) fn to_classic(&self, context: &Context<'_>, view: &View) -> Option<GroupMetadata> {
         let first = self.roster.iter().next();
         let generation = first.map_or(0, |member| member.progress.epoch);
         if self
@@ -332,7 +334,7 @@ impl ManagedGroup {
             generation,
             protocol: protocol.map(ToString::to_string),
             leader: None,
-            state_since: turn.wall,
+            state_since: context.wall,
             members: members.collect::<Option<_>>()?,
         })
     }

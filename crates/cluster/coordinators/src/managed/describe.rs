@@ -5,7 +5,7 @@ use super::description::{Description, MemberDescription};
 use super::group::ManagedGroup;
 use super::kind::Kind;
 use crate::group::state::GroupState;
-use crate::reply::{DescribedMember, GroupDescription, Interests, ListedGroup};
+use crate::reply::{DescribedMember, GroupDescription, GroupSubscriptions, ListedGroup};
 use crate::schema::subscription::encode_subscription;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -75,7 +75,7 @@ impl ManagedGroup {
             state: self.state(),
             group_type: self.kind.as_str(),
             members: self.roster.iter().count(),
-            interests: Interests::default(),
+            interests: GroupSubscriptions::default(),
         }
     }
 

@@ -3,14 +3,14 @@
 use super::cluster::{Rules, View};
 use super::group::ManagedGroup;
 use super::kind::Kind;
-use super::member::{AWAY, Held, Member, Profile, Progress};
-use super::messages::{Accepted, Heartbeat};
+use super::member::{AWAY, HeldUnits, Member, Profile, Progress};
+use super::messages::{Heartbeat, HeartbeatReply};
 use super::pattern::Pattern;
 use super::refused::Refused;
 use super::schema::{self, Part};
 use crate::error::GroupError;
 use crate::group::member::duration_ms;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use crate::timers::TimerKey;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ impl ManagedGroup {
     /// Handles a heartbeat that [`Heartbeat::validate`] has accepted.
     pub(crate) fn heartbeat(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         request: &Heartbeat,
-    ) -> Result<Accepted, Refused> {
+    ) -> Result<HeartbeatReply, Refused> {
         let id = &request.member_id;
         if request.epoch < 0 {
-            self.leave(turn, &view.rules, request)?;
-            return Ok(Accepted { epoch: request.epoch, ..Accepted::default() });
+            self.leave(context, &view.rules, request)?;
+            return Ok(HeartbeatReply { epoch: request.epoch, ..HeartbeatReply::default() });
         }
         let existing = self.sender(request)?;
         let missed_reply = existing.is_none_or(|member| member.progress.epoch != request.epoch);
@@ -35,21 +35,21 @@ impl ManagedGroup {
             existing.is_none_or(|member| member.id != *id || member.profile != profile);
         let known_id = existing.map(|member| Arc::clone(&member.id));
         if is_changed {
-            self.check_room(turn, &view.rules, existing, &profile)?;
+            self.check_room(context, &view.rules, existing, &profile)?;
         }
         if let Some(topology) = &request.streams.topology {
-            self.adopt_topology(turn, topology)?;
+            self.adopt_topology(context, topology)?;
         }
         if is_changed {
-            self.enroll(turn, view, known_id.as_deref(), id, profile);
+            self.enroll(context, view, known_id.as_deref(), id, profile);
         }
-        self.touch(turn, &view.rules, id);
+        self.touch(context, &view.rules, id);
         self.note_streams(request);
-        self.update_target(turn, view)?;
+        self.update_target(context, view)?;
         let owned = request.owned.as_ref();
-        let is_reassigned = self.reconcile(turn, id, request.epoch, owned, is_changed);
+        let is_reassigned = self.reconcile(context, id, request.epoch, owned, is_changed);
 
-        let streams = self.streams_reply(turn, request);
+        let streams = self.streams_reply(context, request);
         let member = self.roster.find(id, None)?;
         let assigned = || member.progress.assigned.keys();
         // After a failed request, a client repeats its subscription and what it owns.
@@ -57,13 +57,13 @@ impl ManagedGroup {
             || request.topics.is_some()
             || owned.is_some_and(|owned| !owned.iter().eq(assigned()));
         let assignment = (is_reassigned || may_not_know).then(|| assigned().cloned().collect());
-        turn.effects.barrier |= assignment.is_some();
+        context.effects.barrier |= assignment.is_some();
         let expects_work = member.progress.is_waiting || self.epoch > self.target_epoch;
         let mut interval = view.rules.heartbeat_interval;
         if self.streams.will_be_ready().unwrap_or(expects_work) {
             interval = interval.min(limits::WAITING_HEARTBEAT_INTERVAL);
         }
-        Ok(Accepted { epoch: member.progress.epoch, interval, assignment, streams })
+        Ok(HeartbeatReply { epoch: member.progress.epoch, interval, assignment, streams })
     }
 
     /// Finds the member that sent a heartbeat, or the static member that the sender replaces. `None` for a new member. Fails if
@@ -102,7 +102,7 @@ impl ManagedGroup {
     /// Checks that the group's limits allow a member with `profile`. `known` is the member whose profile it replaces, if any.
     pub(super) fn check_room(
         &self,
-        turn: &Turn<'_>,
+        context: &Context<'_>,
         rules: &Rules,
         known: Option<&Member>,
         profile: &Profile,
@@ -110,7 +110,7 @@ impl ManagedGroup {
         let size = |profile| schema::encode_profile(self.kind, profile).len();
         let bytes = size(profile);
         let replaced = known.map_or(0, |member| size(&member.profile));
-        schema::check_size(turn.config, "the member's subscription", bytes)?;
+        schema::check_size(context.config, "the member's subscription", bytes)?;
 
         let index = &self.roster.index;
         let size_max = rules.size_max.min(limits::MANAGED_SIZE_MAX);
@@ -133,14 +133,14 @@ impl ManagedGroup {
     /// Adds a member, or gives the member `known_id` a new id and profile.
     pub(super) fn enroll(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         known_id: Option<&str>,
         id: &Arc<str>,
         profile: Profile,
     ) {
         if self.is_empty() {
-            self.assign_after = turn.at(view.rules.initial_delay);
+            self.assign_after = context.at(view.rules.initial_delay);
         }
 
         let known = known_id.and_then(|known_id| self.roster.remove(known_id));
@@ -150,14 +150,14 @@ impl ManagedGroup {
                 || old.process != profile.process
         });
         if needs_target {
-            self.raise_epoch(turn);
+            self.raise_epoch(context);
         }
 
         let mut member = known.unwrap_or_else(|| Box::new(Member::new(Arc::clone(id))));
         let is_replaced = member.id != *id;
         if is_replaced {
-            member.cancel_timers(turn.timers);
-            turn.effects.records.extend(self.member_tombstones(&member.id));
+            member.cancel_timers(context.timers);
+            context.effects.records.extend(self.member_tombstones(&member.id));
             member.id = Arc::clone(id);
         }
 
@@ -174,12 +174,12 @@ impl ManagedGroup {
             Some(topic) => view.topics.name(topic).is_some_and(|name| self.wants(profile, &name)),
             None => !has_moved,
         });
-        turn.record(self.member_record(Part::Profile, &member));
+        context.record(self.member_record(Part::Profile, &member));
         if is_replaced || member.target.len() < before {
-            turn.record(self.member_record(Part::Target, &member));
+            context.record(self.member_record(Part::Target, &member));
         }
         if is_replaced {
-            turn.record(self.member_record(Part::Progress, &member));
+            context.record(self.member_record(Part::Progress, &member));
         }
 
         self.roster.insert(member);
@@ -210,76 +210,76 @@ impl ManagedGroup {
     /// Any other member is removed.
     fn leave(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         rules: &Rules,
         request: &Heartbeat,
     ) -> Result<(), GroupError> {
         let id = &request.member_id;
         let member = self.roster.find(id, request.instance_id.as_deref())?;
         // Reset the units' epochs to 0, because the member's successor starts with whichever epoch the group has then.
-        let assigned: Held =
+        let assigned: HeldUnits =
             member.progress.assigned.keys().map(|unit| (unit.clone(), 0)).collect();
         self.note_streams(request);
 
         if request.epoch == AWAY {
-            self.advance(turn, id, Progress { epoch: AWAY, assigned, ..Progress::default() });
-            self.touch(turn, rules, id);
+            self.advance(context, id, Progress { epoch: AWAY, assigned, ..Progress::default() });
+            self.touch(context, rules, id);
         } else {
-            self.remove(turn, id);
+            self.remove(context, id);
         }
         Ok(())
     }
 
     /// Removes a member, which frees its units.
-    pub(super) fn remove(&mut self, turn: &mut Turn<'_>, id: &str) {
+    pub(super) fn remove(&mut self, context: &mut Context<'_>, id: &str) {
         let Some(mut member) = self.roster.remove(id) else { return };
-        member.cancel_timers(turn.timers);
-        self.raise_epoch(turn);
-        turn.effects.records.extend(self.member_tombstones(id));
+        member.cancel_timers(context.timers);
+        self.raise_epoch(context);
+        context.effects.records.extend(self.member_tombstones(id));
         self.streams.outdate_endpoints(&member.profile);
         self.drop_unused_patterns();
 
         if self.is_empty() {
             self.streams.shutdown_by = None;
             self.inputs = None;
-            self.complete_target(turn);
+            self.complete_target(context);
         }
     }
 
-    pub(super) fn raise_epoch(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn raise_epoch(&mut self, context: &mut Context<'_>) {
         self.epoch = self.epoch.saturating_add(1);
-        turn.record(self.group_record(Part::Epoch));
+        context.record(self.group_record(Part::Epoch));
     }
 
     /// Restarts a member's session.
-    pub(super) fn touch(&mut self, turn: &mut Turn<'_>, rules: &Rules, id: &str) {
+    pub(super) fn touch(&mut self, context: &mut Context<'_>, rules: &Rules, id: &str) {
         let Some(member) = self.roster.members.get_mut(id) else { return };
         let classic_timeout =
             member.profile.classic.as_ref().map(|c| duration_ms(c.session_timeout_ms));
-        let due = turn.at(classic_timeout.unwrap_or(rules.session_timeout));
+        let due = context.at(classic_timeout.unwrap_or(rules.session_timeout));
         let key = || TimerKey::Session { group: self.id.clone(), member: member.id.clone() };
-        turn.timers.arm(&mut member.session, due, key);
+        context.timers.arm(&mut member.session, due, key);
     }
 
     /// If `is_awaited`, starts the member's rebalance timeout unless it is running. Otherwise cancels that timeout.
-    pub(super) fn await_member(&mut self, turn: &mut Turn<'_>, id: &str, is_awaited: bool) {
+    pub(super) fn await_member(&mut self, context: &mut Context<'_>, id: &str, is_awaited: bool) {
         let Some(member) = self.roster.members.get_mut(id) else { return };
         if !is_awaited {
-            turn.timers.cancel(&mut member.rebalance);
+            context.timers.cancel(&mut member.rebalance);
         } else if !member.rebalance.is_armed() {
-            let due = turn.at(duration_ms(member.profile.rebalance_timeout_ms));
+            let due = context.at(duration_ms(member.profile.rebalance_timeout_ms));
             let key = || TimerKey::Rebalance { group: self.id.clone(), member: member.id.clone() };
-            turn.timers.arm(&mut member.rebalance, due, key);
+            context.timers.arm(&mut member.rebalance, due, key);
         }
     }
 
     /// Handles a popped session or rebalance timer: removes the member, unless the timer was postponed or cancelled.
-    pub(crate) fn fire(&mut self, turn: &mut Turn<'_>, id: &str, key: &TimerKey) {
+    pub(crate) fn fire(&mut self, context: &mut Context<'_>, id: &str, key: &TimerKey) {
         let Some(member) = self.roster.members.get_mut(id) else { return };
         let is_session = matches!(key, TimerKey::Session { .. });
         let timer = if is_session { &mut member.session } else { &mut member.rebalance };
-        if turn.timers.fires(timer, turn.now, key.clone()) {
-            self.remove(turn, id);
+        if context.timers.fires(timer, context.now, key.clone()) {
+            self.remove(context, id);
         }
     }
 }

@@ -37,7 +37,7 @@ pub struct Unit {
 pub type Units = BTreeSet<Unit>;
 
 /// Units, each with the member epoch in which the member got it.
-pub(super) type Held = BTreeMap<Unit, i32>;
+pub(super) type HeldUnits = BTreeMap<Unit, i32>;
 
 impl Source {
     /// The topic's id; `None` for tasks.
@@ -158,9 +158,9 @@ pub(super) struct Progress {
     pub(super) epoch: i32,
     /// The epoch that the member still has if it missed the last reply.
     pub(super) previous_epoch: i32,
-    pub(super) assigned: Held,
+    pub(super) assigned: HeldUnits,
     /// The units that the member was told to revoke. It has not confirmed that yet.
-    pub(super) revoking: Held,
+    pub(super) revoking: HeldUnits,
     /// Other members still hold a part of its target.
     pub(super) is_waiting: bool,
 }

@@ -68,7 +68,7 @@ pub struct StreamsHeartbeat {
 
 /// The reply to a heartbeat.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Accepted {
+pub struct HeartbeatReply {
     /// The member's epoch from now on.
     pub epoch: i32,
     /// The time until its next heartbeat.

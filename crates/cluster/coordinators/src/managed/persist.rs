@@ -10,7 +10,7 @@ use super::kind::Kind;
 use super::member::{Member, Progress};
 use super::schema::{self, Part, RecordKey};
 use crate::effects::record::CoordinatorRecord;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::schema::cursor::Malformed;
 use crate::timers::Timers;
 use records::Timestamp;
@@ -142,7 +142,7 @@ impl ManagedGroup {
     }
 
     /// Builds the indexes and starts the members' timers, after a replay or a conversion.
-    pub(crate) fn begin(&mut self, turn: &mut Turn<'_>, rules: &Rules) {
+    pub(crate) fn begin(&mut self, context: &mut Context<'_>, rules: &Rules) {
         self.roster.index = self.roster.fresh_index();
         // Damaged records may have been skipped. The order of the epochs has to hold anyway.
         self.target_epoch =
@@ -155,8 +155,8 @@ impl ManagedGroup {
         let members =
             self.roster.iter().map(|m| (Arc::clone(&m.id), !m.progress.revoking.is_empty()));
         for (id, is_revoking) in members.collect::<Vec<_>>() {
-            self.touch(turn, rules, &id);
-            self.await_member(turn, &id, is_revoking);
+            self.touch(context, rules, &id);
+            self.await_member(context, &id, is_revoking);
         }
     }
 }

@@ -6,16 +6,16 @@
 
 use super::group::ManagedGroup;
 use super::kind::Kind;
-use super::member::{Held, Member, Progress, Units};
+use super::member::{HeldUnits, Member, Progress, Units};
 use super::schema::Part;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 
 impl ManagedGroup {
     /// Takes the next step for a member that has `known_epoch` and works on `owned`. Returns whether its
     /// assignment has changed. `is_changed` says that its target may have changed within the epoch.
     pub(super) fn reconcile(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         id: &str,
         known_epoch: i32,
         owned: Option<&Units>,
@@ -34,12 +34,12 @@ impl ManagedGroup {
         }
 
         let is_reassigned = !next.assigned.keys().eq(member.progress.assigned.keys());
-        self.advance(turn, id, Progress { previous_epoch: known_epoch, ..next });
+        self.advance(context, id, Progress { previous_epoch: known_epoch, ..next });
         is_reassigned
     }
 
     /// Whether the group has to assume that a member still works on one of `units`.
-    fn may_own(&self, owned: Option<&Units>, units: &Held) -> bool {
+    fn may_own(&self, owned: Option<&Units>, units: &HeldUnits) -> bool {
         self.kind != Kind::Share
             && units.keys().any(|unit| owned.is_none_or(|owned| owned.contains(unit)))
     }
@@ -49,7 +49,7 @@ impl ManagedGroup {
     fn next_progress(&self, member: &Member, owned: Option<&Units>) -> Progress {
         let Progress { epoch, previous_epoch, .. } = member.progress;
         let held = member.progress.assigned.clone().into_iter();
-        let (mut assigned, revoking): (Held, Held) =
+        let (mut assigned, revoking): (HeldUnits, HeldUnits) =
             held.partition(|(unit, _)| member.target.contains(unit));
         if self.may_own(owned, &revoking) {
             return Progress { epoch, previous_epoch, assigned, revoking, is_waiting: false };
@@ -64,14 +64,14 @@ impl ManagedGroup {
         }
 
         let is_waiting = assigned.len() < member.target.len();
-        Progress { epoch, previous_epoch, assigned, revoking: Held::new(), is_waiting }
+        Progress { epoch, previous_epoch, assigned, revoking: HeldUnits::new(), is_waiting }
     }
 
     /// Stores a member's progress.
-    pub(super) fn advance(&mut self, turn: &mut Turn<'_>, id: &str, progress: Progress) {
+    pub(super) fn advance(&mut self, context: &mut Context<'_>, id: &str, progress: Progress) {
         // Each revocation gets the whole timeout.
-        self.await_member(turn, id, false);
-        self.await_member(turn, id, !progress.revoking.is_empty());
+        self.await_member(context, id, false);
+        self.await_member(context, id, !progress.revoking.is_empty());
         if let Some(member) =
             self.roster.get(id).filter(|m| m.progress.assigned != progress.assigned)
         {
@@ -79,6 +79,6 @@ impl ManagedGroup {
         }
         self.roster.set_progress(id, progress);
         let record = self.roster.get(id).map(|member| self.member_record(Part::Progress, member));
-        turn.effects.records.extend(record);
+        context.effects.records.extend(record);
     }
 }

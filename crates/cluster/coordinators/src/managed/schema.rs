@@ -5,7 +5,7 @@
 
 use super::codec::{END, Field, Tag, get, put};
 use super::kind::Kind;
-use super::member::{Classic, Held, Profile, Progress, Source, Unit, Units, sorted_names};
+use super::member::{Classic, HeldUnits, Profile, Progress, Source, Unit, Units, sorted_names};
 use super::refused::Refused;
 use super::share_topics::ShareTopic;
 use super::topology::Topology;
@@ -170,7 +170,7 @@ fn put_units<'a>(
     out: &mut Vec<u8>,
     kind: Kind,
     units: impl Iterator<Item = &'a Unit>,
-    held: Option<&Held>,
+    held: Option<&HeldUnits>,
 ) {
     let mut topics = Lists::new();
     let mut active = Lists::new();
@@ -193,8 +193,8 @@ fn put_units<'a>(
 }
 
 /// Decodes what [`put_units`] wrote. Units without an epoch of their own get `epoch`. Warm-up tasks become standby tasks.
-fn get_units(reader: &mut Reader<'_>, kind: Kind, epoch: i32) -> Result<Held, Malformed> {
-    let mut held = Held::new();
+fn get_units(reader: &mut Reader<'_>, kind: Kind, epoch: i32) -> Result<HeldUnits, Malformed> {
+    let mut held = HeldUnits::new();
     let mut add = |source: Source, partitions: Vec<i32>, epochs: Tag<Vec<i32>>| {
         let otherwise = std::iter::repeat(if kind.commits(&source) { epoch.max(0) } else { 0 });
         held.extend(source.units(partitions).zip(epochs.0.into_iter().flatten().chain(otherwise)));
@@ -250,7 +250,8 @@ pub(super) fn encode_progress(kind: Kind, progress: &Progress) -> Vec<u8> {
 pub(super) fn decode_progress(kind: Kind, reader: &mut Reader<'_>) -> Result<Progress, Malformed> {
     let (epoch, previous_epoch, state): (i32, i32, i8) = get(reader)?;
     let assigned = get_units(reader, kind, epoch)?;
-    let revoking = if kind == Kind::Share { Held::new() } else { get_units(reader, kind, epoch)? };
+    let revoking =
+        if kind == Kind::Share { HeldUnits::new() } else { get_units(reader, kind, epoch)? };
     let [stable, ..] = states(kind);
     let is_waiting = state != stable && revoking.is_empty();
     Ok(Progress { epoch, previous_epoch, assigned, revoking, is_waiting })

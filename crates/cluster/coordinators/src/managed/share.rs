@@ -9,7 +9,7 @@ use super::refused::Refused;
 use super::schema::{self, Part};
 use super::share_topics::{ShareChange, ShareTopic, ShareTopics};
 use crate::error::GroupError;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use std::sync::Arc;
 
 impl ManagedGroup {
@@ -17,7 +17,7 @@ impl ManagedGroup {
     /// changed.
     pub(crate) fn change_share(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         change: ShareChange,
     ) -> Result<ShareTopics, Refused> {
@@ -25,14 +25,14 @@ impl ManagedGroup {
             ShareChange::None => {}
             _ if !self.is_empty() => return Err(GroupError::NonEmptyGroup.into()),
             ShareChange::Add(topics) => {
-                self.use_topics(turn, view, topics)?;
-                self.raise_epoch(turn);
+                self.use_topics(context, view, topics)?;
+                self.raise_epoch(context);
             }
             ShareChange::Remove(ids) => {
                 for id in &ids {
                     self.used.remove(id);
                 }
-                turn.record(self.group_record(Part::Topics));
+                context.record(self.group_record(Part::Topics));
             }
         }
 
@@ -44,20 +44,20 @@ impl ManagedGroup {
     /// Records the subscribed topics in `shapes` as used, before their partitions are assigned.
     pub(super) fn use_shapes(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         shapes: &Shapes,
     ) -> Result<(), Refused> {
         let topics = shapes
             .iter()
             .map(|(name, shape)| ShareTopic::new(shape.id, Arc::clone(name), shape.partitions));
-        self.use_topics(turn, view, topics.collect())
+        self.use_topics(context, view, topics.collect())
     }
 
     /// Adds topics, and forgets those that were deleted.
     fn use_topics(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         topics: Vec<ShareTopic>,
     ) -> Result<(), Refused> {
@@ -71,8 +71,8 @@ impl ManagedGroup {
 
         if used != self.used {
             let value = schema::encode_used(used.values());
-            schema::check_size(turn.config, "the list of the group's partitions", value.len())?;
-            turn.record(self.record(Part::Topics, "", Some(value)));
+            schema::check_size(context.config, "the list of the group's partitions", value.len())?;
+            context.record(self.record(Part::Topics, "", Some(value)));
             self.used = used;
         }
         Ok(())

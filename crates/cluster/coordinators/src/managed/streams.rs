@@ -9,7 +9,7 @@ use super::refused::Refused;
 use super::schema::{self, Part};
 use super::topology::{Status, Topology};
 use crate::error::GroupError;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ impl ManagedGroup {
     /// Compares the topology of a joining member with the group's. The first member sets it.
     pub(super) fn adopt_topology(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         topology: &Topology,
     ) -> Result<(), Refused> {
         let topology = sorted(topology.clone());
@@ -31,15 +31,15 @@ impl ManagedGroup {
         }
 
         let value = schema::encode_topology(&topology);
-        schema::check_size(turn.config, "the topology", value.len())?;
-        turn.record(self.record(Part::Topics, "", Some(value)));
+        schema::check_size(context.config, "the topology", value.len())?;
+        context.record(self.record(Part::Topics, "", Some(value)));
         self.streams.set_topology(topology);
         Ok(())
     }
 
     /// Recomputes the layout of a streams group if the cluster's topics have changed. Raises the group epoch if the group becomes
     /// ready, or stops being ready.
-    pub(super) fn follow_topology(&mut self, turn: &mut Turn<'_>, view: &View) {
+    pub(super) fn follow_topology(&mut self, context: &mut Context<'_>, view: &View) {
         let streams = &mut self.streams;
         let version = view.topics.version();
         if self.kind != Kind::Streams || streams.layout_version.replace(version) == Some(version) {
@@ -53,7 +53,7 @@ impl ManagedGroup {
         }
         if streams.is_ready != streams.layout.obstacle.is_none() {
             streams.is_ready = !streams.is_ready;
-            self.raise_epoch(turn);
+            self.raise_epoch(context);
         }
     }
 
@@ -74,7 +74,11 @@ impl ManagedGroup {
 
     /// Builds the streams part of a heartbeat's reply: the statuses, the internal topics to create, and the endpoints if the
     /// member does not have the current ones.
-    pub(super) fn streams_reply(&mut self, turn: &Turn<'_>, request: &Heartbeat) -> StreamsReply {
+    pub(super) fn streams_reply(
+        &mut self,
+        context: &Context<'_>,
+        request: &Heartbeat,
+    ) -> StreamsReply {
         let mut reply = StreamsReply::default();
         if self.kind != Kind::Streams {
             return reply;
@@ -100,8 +104,8 @@ impl ManagedGroup {
         }
 
         reply.statuses.extend(streams.layout.obstacle.clone());
-        if !streams.layout.missing.is_empty() && turn.now >= streams.create_after {
-            streams.create_after = turn.at(limits::TOPIC_CREATION_INTERVAL);
+        if !streams.layout.missing.is_empty() && context.now >= streams.create_after {
+            streams.create_after = context.at(limits::TOPIC_CREATION_INTERVAL);
             reply.topics_to_create.clone_from(&streams.layout.missing);
         }
 

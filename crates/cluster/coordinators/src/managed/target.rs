@@ -14,7 +14,7 @@ use super::kind::Kind;
 use super::member::{Member, Source, Subscription, Units};
 use super::refused::Refused;
 use super::schema::{self, Part};
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,15 +23,15 @@ impl ManagedGroup {
     /// Computes new targets if they are outdated and the assignor may run.
     pub(super) fn update_target(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
     ) -> Result<(), Refused> {
-        self.follow_topology(turn, view);
+        self.follow_topology(context, view);
         let version = view.topics.version();
         let is_current = self.epoch == self.target_epoch
             && self.inputs.as_ref().is_some_and(|inputs| inputs.rules == view.rules);
         let is_seen = self.inputs.as_ref().is_some_and(|inputs| inputs.version == version);
-        if (is_current && is_seen) || turn.now < self.assign_after {
+        if (is_current && is_seen) || context.now < self.assign_after {
             return Ok(());
         }
 
@@ -39,8 +39,8 @@ impl ManagedGroup {
         if !is_current || self.inputs.as_ref().is_none_or(|inputs| inputs.shapes != shapes) {
             let hundreds = u32::try_from(self.roster.members.len() / 100).unwrap_or(u32::MAX);
             let pause = limits::ASSIGNMENT_PAUSE_PER_100_MEMBERS.saturating_mul(hundreds);
-            self.assign_after = turn.at(view.rules.assignment_interval.max(pause));
-            self.assign(turn, view, &shapes)?;
+            self.assign_after = context.at(view.rules.assignment_interval.max(pause));
+            self.assign(context, view, &shapes)?;
         }
 
         self.inputs = Some(Inputs { version, shapes, rules: view.rules.clone() });
@@ -57,7 +57,12 @@ impl ManagedGroup {
     }
 
     /// Runs the assignor, and writes a record for each target that has changed.
-    fn assign(&mut self, turn: &mut Turn<'_>, view: &View, shapes: &Shapes) -> Result<(), Refused> {
+    fn assign(
+        &mut self,
+        context: &mut Context<'_>,
+        view: &View,
+        shapes: &Shapes,
+    ) -> Result<(), Refused> {
         let mut members: Vec<&Member> = self.roster.iter().collect();
         // Sort by instance id, so that a static member keeps its slot when it returns with another member id.
         members.sort_by_key(|member| member.profile.instance_id.as_ref().unwrap_or(&member.id));
@@ -72,22 +77,26 @@ impl ManagedGroup {
         let changed = members.iter().zip(targets).filter(|(member, new)| member.target != *new);
         let changed: Vec<(Arc<str>, Units)> = changed.map(|(m, new)| (m.id.clone(), new)).collect();
         for (_, target) in &changed {
-            schema::check_size(turn.config, "a member's assignment", schema::size_bound(target))?;
+            schema::check_size(
+                context.config,
+                "a member's assignment",
+                schema::size_bound(target),
+            )?;
         }
 
         if self.kind == Kind::Share {
-            self.use_shapes(turn, view, shapes)?;
+            self.use_shapes(context, view, shapes)?;
         }
 
         if self.epoch == self.target_epoch {
             if changed.is_empty() {
                 return Ok(());
             }
-            self.raise_epoch(turn);
+            self.raise_epoch(context);
         }
 
         for (id, target) in changed {
-            turn.record(self.record(
+            context.record(self.record(
                 Part::Target,
                 &id,
                 Some(schema::encode_target(self.kind, &target)),
@@ -97,15 +106,15 @@ impl ManagedGroup {
             }
         }
 
-        self.complete_target(turn);
+        self.complete_target(context);
         Ok(())
     }
 
     /// Declares the members' targets to be those of the group epoch.
-    pub(super) fn complete_target(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn complete_target(&mut self, context: &mut Context<'_>) {
         self.target_epoch = self.epoch;
-        self.target_time = turn.wall;
-        turn.record(self.group_record(Part::TargetEpoch));
+        self.target_time = context.wall;
+        context.record(self.group_record(Part::TargetEpoch));
     }
 
     /// The assignor that most members prefer. The order of the setting breaks a tie.

@@ -8,7 +8,7 @@ use super::{Answer, Attendance, Call, Commit, Filter, Member, Queue};
 use crate::schema::{GroupMetadata, group_key};
 use crate::{
     CoordinatorRecord, GroupConfig, GroupError, GroupReply, GroupRequest, GroupShard, ListFilter,
-    Mixture, Token,
+    SubscriptionMismatch, Token,
 };
 
 /// A shard with its log.
@@ -183,9 +183,12 @@ fn a_list_says_how_the_members_differ() {
     let elsewhere = vec![("u".into(), first.filters[0].1.clone())];
     for (second, expected) in [
         (second.clone(), None),
-        (attendance("b", 2), Some(Mixture::Filters)),
-        (Attendance { filters: elsewhere, ..second.clone() }, Some(Mixture::UnassignedTopics)),
-        (Attendance { is_guest: true, ..second }, Some(Mixture::Protocols)),
+        (attendance("b", 2), Some(SubscriptionMismatch::Filters)),
+        (
+            Attendance { filters: elsewhere, ..second.clone() },
+            Some(SubscriptionMismatch::UnassignedTopics),
+        ),
+        (Attendance { is_guest: true, ..second }, Some(SubscriptionMismatch::Protocols)),
     ] {
         let mut coordinator = Coordinator::new();
         coordinator.call(Call::Attend(first.clone()));

@@ -17,8 +17,8 @@ use super::limits::{HOLD_MAX, OPEN_RECORDS_MAX};
 use super::lines::Lines;
 use super::open::{OpenRecords, Phase, Run};
 use super::terms::{
-    Allowance, Cause, DeadRange, Delivery, Excerpt, Holder, Lease, NotHeld, Rules, Settlement,
-    Standing, Tally, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Holder, Lease, NotHeld, OpenRecordState, QueueExcerpt,
+    Rules, Settlement, Tally, Verdict,
 };
 
 /// Decides which consumer gets which record, and when a record is discarded or dead-lettered.
@@ -106,18 +106,18 @@ impl Queue {
 
     /// Describes up to `runs` runs of open records at or after `from`, for an operator.
     #[must_use]
-    pub fn excerpt(&self, from: Offset, runs: usize) -> Excerpt {
+    pub fn excerpt(&self, from: Offset, runs: usize) -> QueueExcerpt {
         let open = self.open.since(from).take(runs).map(|run| {
             let standing = match &run.phase {
-                Phase::Ready => Standing::Ready,
-                Phase::Blocked => Standing::Blocked,
-                Phase::Held { by, .. } => Standing::Held(by.clone()),
-                Phase::Waiting { .. } => Standing::Retrying,
-                Phase::Dead(_) => Standing::Dead,
+                Phase::Ready => OpenRecordState::Ready,
+                Phase::Blocked => OpenRecordState::Blocked,
+                Phase::Held { by, .. } => OpenRecordState::Held(by.clone()),
+                Phase::Waiting { .. } => OpenRecordState::Retrying,
+                Phase::Dead(_) => OpenRecordState::Dead,
             };
             (run.offsets.clone(), run.deliveries, standing)
         });
-        Excerpt { end: self.end, open: open.collect() }
+        QueueExcerpt { end: self.end, open: open.collect() }
     }
 
     /// The first offset at or after `from` that a fetch with this allowance can acquire, if the log has a record there.
@@ -130,7 +130,7 @@ impl Queue {
     /// The first records at or after `from` that can be delivered together.
     fn offer(&self, from: Offset, allowance: &Allowance, rules: &Rules) -> Option<Delivery> {
         let fits = |run: &&Run| {
-            allowance.is_untouched || !goes_alone(run.deliveries.saturating_add(1), rules)
+            allowance.is_untouched || !is_last_retry(run.deliveries.saturating_add(1), rules)
         };
         let (first, mut len, count) = match self.open.ready_since(from).find(fits) {
             Some(run) => {
@@ -140,7 +140,7 @@ impl Queue {
             None if from <= self.end => (self.end, OPEN_RECORDS_MAX - self.open.count(), 1),
             None => return None,
         };
-        if goes_alone(count, rules) {
+        if is_last_retry(count, rules) {
             len = 1;
         }
         if allowance.is_strict {
@@ -181,7 +181,7 @@ impl Queue {
                 _ => deliveries.push(Delivery { offsets, count }),
             }
 
-            if goes_alone(count, rules) {
+            if is_last_retry(count, rules) {
                 allowance.left = 0;
                 break;
             }
@@ -366,7 +366,7 @@ impl Queue {
 
 /// Whether delivery number `delivery` is a last retry, which must be the only record of its response. A record that crashes its
 /// consumer fails all records of the same response, and only the culprit should be discarded.
-fn goes_alone(delivery: i16, rules: &Rules) -> bool {
+fn is_last_retry(delivery: i16, rules: &Rules) -> bool {
     delivery > 1 && delivery >= rules.deliveries_max
 }
 

@@ -28,7 +28,7 @@ const PREFIX: &[u8] = b"__dlq.errors.";
 
 /// Builds one batch of dead letters.
 #[derive(Debug)]
-pub struct Letters {
+pub struct DeadLetterBatch {
     /// The group, the topic and the partition.
     origin: (Arc<str>, Arc<str>, i32),
     topic_id: Option<String>,
@@ -39,7 +39,7 @@ pub struct Letters {
     bytes_max: usize,
 }
 
-impl Letters {
+impl DeadLetterBatch {
     /// Starts an empty batch. `origin` is the group, the topic and the partition of the records in `dead`, which are in offset
     /// order.
     #[must_use]
@@ -48,9 +48,9 @@ impl Letters {
         dead: Vec<DeadRange>,
         now: Timestamp,
         bytes_max: usize,
-    ) -> Letters {
+    ) -> DeadLetterBatch {
         let batch = BatchBuilder::new(Codec::None);
-        Letters {
+        DeadLetterBatch {
             origin,
             topic_id: None,
             left: dead.into(),
@@ -63,8 +63,8 @@ impl Letters {
 
     /// Adds the source topic's id to dead letters without a copy, so that they cannot refer to a later topic with the same name.
     #[must_use]
-    pub fn with_topic_id(self, id: String) -> Letters {
-        Letters { topic_id: Some(id), ..self }
+    pub fn with_topic_id(self, id: String) -> DeadLetterBatch {
+        DeadLetterBatch { topic_id: Some(id), ..self }
     }
 
     /// The offset of the next record that needs a dead letter. `None` if the batch is complete.

@@ -57,7 +57,7 @@ type Key = (Arc<str>, QueueId);
 /// The stored state of all queues in one partition.
 #[derive(Debug, Default)]
 pub struct StateShard {
-    queues: BTreeMap<Key, Stored>,
+    queues: BTreeMap<Key, StoredQueue>,
     /// The size of a checkpoint.
     bytes: usize,
     /// The bytes written since the last checkpoint.
@@ -74,7 +74,7 @@ pub struct StateShard {
 }
 
 #[derive(Clone, Debug, Default)]
-struct Stored {
+struct StoredQueue {
     snapshot_epoch: i32,
     state_epoch: i32,
     leader_epoch: LeaderEpoch,
@@ -111,7 +111,7 @@ impl StateShard {
                 // Updates continue a full snapshot. If a crash has cut those off, the earlier records still have their ranges.
                 let is_first_part = state.ranges.len() == RANGES_MAX;
                 let kept = before.filter(|it| is_first_part && it.state_epoch == state.state_epoch);
-                Stored {
+                StoredQueue {
                     snapshot_epoch,
                     state_epoch: state.state_epoch,
                     ..kept.unwrap_or_default()
@@ -205,7 +205,7 @@ impl StateShard {
         held: impl Fn(i32) -> Option<Range<Offset>>,
     ) -> impl Iterator<Item = (&Arc<str>, i32, i64)> {
         let of_topic = self.queues.iter().filter(move |(key, _)| key.1.topic == topic);
-        of_topic.filter_map(move |((name, id), Stored { ledger, .. })| {
+        of_topic.filter_map(move |((name, id), StoredQueue { ledger, .. })| {
             let mut held = held(id.partition)?;
             if keyed::key_of(name).is_some() {
                 held.end = held.end.min(ledger.end());
@@ -238,7 +238,8 @@ impl StateShard {
             epoch => epoch,
         };
         let leader_epoch = before.leader_epoch.max(asked.leader_epoch);
-        let mut stored = Stored { state_epoch, leader_epoch, ledger: Ledger::default(), ..*before };
+        let mut stored =
+            StoredQueue { state_epoch, leader_epoch, ledger: Ledger::default(), ..*before };
         stored.ledger.merge(asked.start, &[]);
         out.extend(stored.snapshot(&key, wall));
         let state = stored.state(asked.id, Vec::new());
@@ -325,7 +326,7 @@ impl StateShard {
             ..0 => i32::try_from(unused).unwrap_or(0),
             epoch => epoch,
         };
-        let mut blank = Stored { state_epoch, ..Stored::default() };
+        let mut blank = StoredQueue { state_epoch, ..StoredQueue::default() };
         blank.ledger.merge(start, &[]);
 
         // A group deletes old keyed queues through its mark, the queue with the empty key. So a mark gets the higher limit.
@@ -389,20 +390,20 @@ impl StateShard {
         }
     }
 
-    fn insert(&mut self, key: Key, stored: Stored) {
+    fn insert(&mut self, key: Key, stored: StoredQueue) {
         self.remove(&key);
         self.bytes += stored.bytes(&key);
         self.queues.insert(key, stored);
     }
 
-    fn remove(&mut self, key: &Key) -> Option<Stored> {
+    fn remove(&mut self, key: &Key) -> Option<StoredQueue> {
         let stored = self.queues.remove(key)?;
         self.bytes -= stored.bytes(key);
         Some(stored)
     }
 }
 
-impl Stored {
+impl StoredQueue {
     fn absorb(&mut self, change: &QueueState) {
         self.leader_epoch = self.leader_epoch.max(change.leader_epoch);
         self.ledger.merge(change.start, &change.ranges);
@@ -434,7 +435,7 @@ impl Stored {
     }
 
     fn state(&self, id: QueueId, ranges: Vec<StateRange>) -> QueueState {
-        let Stored { state_epoch, leader_epoch, .. } = *self;
+        let StoredQueue { state_epoch, leader_epoch, .. } = *self;
         let done = i32::try_from(self.ledger.done()).unwrap_or(i32::MAX);
         QueueState { id, state_epoch, leader_epoch, start: self.ledger.start(), done, ranges }
     }

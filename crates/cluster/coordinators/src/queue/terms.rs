@@ -135,7 +135,7 @@ pub struct Tally {
 
 /// The delivery state of a record that is not done.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum OpenRecordState {
     /// It waits for a consumer.
     Ready,
     /// It waits for earlier records of its line.
@@ -150,21 +150,21 @@ pub enum Standing {
 
 /// The state of a part of a queue, for an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Excerpt {
+pub struct QueueExcerpt {
     /// No record from this offset on was delivered.
     pub end: Offset,
     /// The records below `end` that are not done, in order, with their deliveries so far.
-    pub open: Vec<(Range<Offset>, i16, Standing)>,
+    pub open: Vec<(Range<Offset>, i16, OpenRecordState)>,
 }
 
-impl Excerpt {
+impl QueueExcerpt {
     /// A record's delivery state, and how often it was delivered. `None` if it is done.
     #[must_use]
-    pub fn standing(&self, offset: Offset) -> Option<(Standing, i16)> {
+    pub fn standing(&self, offset: Offset) -> Option<(OpenRecordState, i16)> {
         let run = self.open.get(self.open.partition_point(|it| it.0.end <= offset));
         match run.filter(|it| it.0.start <= offset) {
             Some((_, deliveries, standing)) => Some((standing.clone(), *deliveries)),
-            None => (offset >= self.end).then_some((Standing::Ready, 0)),
+            None => (offset >= self.end).then_some((OpenRecordState::Ready, 0)),
         }
     }
 

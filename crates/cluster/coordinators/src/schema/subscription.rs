@@ -18,14 +18,14 @@ pub fn subscribed_topics(metadata: &[u8]) -> Result<Vec<&str>, Malformed> {
 pub(crate) type NamedPartitions = Vec<(Arc<str>, Vec<i32>)>;
 
 /// A `ConsumerProtocolSubscription`.
-pub(crate) struct Subscribed {
+pub(crate) struct ConsumerSubscription {
     pub(crate) topics: Vec<Arc<str>>,
     /// What the member keeps working on while it joins.
     pub(crate) owned: NamedPartitions,
     pub(crate) rack_id: Option<Arc<str>>,
 }
 
-pub(crate) fn decode_subscription(metadata: &[u8]) -> Result<Subscribed, Malformed> {
+pub(crate) fn decode_subscription(metadata: &[u8]) -> Result<ConsumerSubscription, Malformed> {
     let reader = &mut Reader::new(metadata);
     let version = version(reader)?;
     let topics = (0..reader.len()?).map(|_| reader.string().map(Arc::from));
@@ -35,7 +35,11 @@ pub(crate) fn decode_subscription(metadata: &[u8]) -> Result<Subscribed, Malform
     let owned = if version >= 1 { partitions(reader).unwrap_or_default() } else { Vec::new() };
     let rack_id =
         if version >= 3 { reader.i32().and_then(|_| reader.nullable_string())? } else { None };
-    Ok(Subscribed { topics, owned, rack_id: rack_id.filter(|id| !id.is_empty()).map(Arc::from) })
+    Ok(ConsumerSubscription {
+        topics,
+        owned,
+        rack_id: rack_id.filter(|id| !id.is_empty()).map(Arc::from),
+    })
 }
 
 /// The partitions of a `ConsumerProtocolAssignment`, and whether it has user data.

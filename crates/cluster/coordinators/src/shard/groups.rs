@@ -6,7 +6,7 @@ use crate::error::GroupError;
 use crate::group::Group;
 use crate::group::join::refuse as refuse_join;
 use crate::group::state::GroupState;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::managed::cluster::View;
 use crate::managed::kind::Kind;
 use crate::reply::{GroupDescription, GroupReply, LeftMember, ListedGroup};
@@ -29,7 +29,7 @@ impl GroupShard {
         let has_room = self.has_room_for_group(&request.group_id);
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
         let session = Duration::from_millis(u64::try_from(request.session_timeout_ms).unwrap_or(0));
         let error = if request.group_id.is_empty() {
             Some(GroupError::InvalidGroupId)
@@ -39,39 +39,39 @@ impl GroupShard {
             None
         };
         if let Some(error) = error {
-            return refuse_join(turn, token, error, &request.member_id);
+            return refuse_join(context, token, error, &request.member_id);
         }
 
         if let Some(group) = self.groups.get_mut(request.group_id.as_str()) {
             if let Some(managed) = &mut group.managed {
                 let view = View::of(&*self.cluster, &group.id, managed.kind);
                 if managed.is_empty() && managed.kind != Kind::Share {
-                    group.downgrade(turn, &view);
+                    group.downgrade(context, &view);
                 }
                 if let Some(managed) = &mut group.managed {
-                    let outcome = managed.classic_join(turn, &view, request);
-                    turn.reply(token, GroupReply::Join(outcome));
-                    return group.downgrade_if_all_classic(turn, &*self.cluster);
+                    let outcome = managed.classic_join(context, &view, request);
+                    context.reply(token, GroupReply::Join(outcome));
+                    return group.downgrade_if_all_classic(context, &*self.cluster);
                 }
             }
-            return group.join(turn, token, request);
+            return group.join(context, token, request);
         }
 
         if !request.member_id.is_empty() {
-            return refuse_join(turn, token, GroupError::UnknownMemberId, &request.member_id);
+            return refuse_join(context, token, GroupError::UnknownMemberId, &request.member_id);
         }
         if !has_room {
-            return refuse_join(turn, token, GroupError::GroupMaxSizeReached, "");
+            return refuse_join(context, token, GroupError::GroupMaxSizeReached, "");
         }
 
         let mut group = Group::new(request.group_id.as_str().into(), wall);
         let new_record = group.to_new_record();
-        group.join(turn, token, request);
+        group.join(context, token, request);
         if !group.has_members() && group.pending.is_empty() {
             return; // The join was refused, so no group is created.
         }
-        if turn.effects.records.is_empty() {
-            turn.record(new_record);
+        if context.effects.records.is_empty() {
+            context.record(new_record);
         }
         self.add_group(now, group);
     }
@@ -86,19 +86,19 @@ impl GroupShard {
     ) {
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
         if request.group_id.is_empty() {
-            return turn.reply(token, GroupReply::Sync(Err(GroupError::InvalidGroupId)));
+            return context.reply(token, GroupReply::Sync(Err(GroupError::InvalidGroupId)));
         }
 
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(Group { id, managed: Some(managed), .. }) => {
                 let view = View::of(&*self.cluster, id, managed.kind);
-                let outcome = managed.classic_sync(turn, &view, &request);
-                turn.reply(token, GroupReply::Sync(outcome));
+                let outcome = managed.classic_sync(context, &view, &request);
+                context.reply(token, GroupReply::Sync(outcome));
             }
-            Some(group) => group.sync(turn, token, request),
-            None => turn.reply(token, GroupReply::Sync(Err(GroupError::UnknownMemberId))),
+            Some(group) => group.sync(context, token, request),
+            None => context.reply(token, GroupReply::Sync(Err(GroupError::UnknownMemberId))),
         }
     }
 
@@ -115,14 +115,14 @@ impl GroupShard {
 
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         match group.ok_or(GroupError::UnknownMemberId)? {
             Group { id, managed: Some(managed), .. } => {
                 let view = View::of(&*self.cluster, id, managed.kind);
-                managed.classic_heartbeat(turn, &view, request)
+                managed.classic_heartbeat(context, &view, request)
             }
-            group => group.heartbeat(turn, request),
+            group => group.heartbeat(context, request),
         }
     }
 
@@ -139,16 +139,18 @@ impl GroupShard {
 
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
         let group = self.groups.get_mut(request.group_id.as_str());
         let group = group.ok_or(GroupError::UnknownMemberId)?;
-        let left = group.leave(turn, request.members);
-        group.downgrade_if_all_classic(turn, &*self.cluster);
+        let left = group.leave(context, request.members);
+        group.downgrade_if_all_classic(context, &*self.cluster);
         Ok(left)
     }
 
     pub(super) fn describe(&self, group_id: String) -> GroupDescription {
-        if let Some(member_list) = self.groups.get(group_id.as_str()).and_then(Group::attended) {
+        if let Some(member_list) =
+            self.groups.get(group_id.as_str()).and_then(Group::active_member_list)
+        {
             return super::member_lists::describe(group_id, member_list);
         }
         match self.groups.get(group_id.as_str()) {

@@ -4,13 +4,13 @@ use super::GroupShard;
 use crate::effects::Effects;
 use crate::error::GroupError;
 use crate::group::Group;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use crate::managed::cluster::View;
 use crate::managed::description::Description;
 use crate::managed::group::ManagedGroup;
 use crate::managed::kind::Kind;
-use crate::managed::messages::{Accepted, Heartbeat};
+use crate::managed::messages::{Heartbeat, HeartbeatReply};
 use crate::managed::refused::Refused;
 use crate::managed::share_topics::{ShareChange, ShareTopics};
 use crate::queue::keyed;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The group that a request is for, and whether the request may create it.
-struct Wanted<'a> {
+struct GroupLookup<'a> {
     id: &'a str,
     kind: Kind,
     creates: bool,
@@ -32,26 +32,26 @@ impl GroupShard {
         time: (Duration, Timestamp),
         request: &Heartbeat,
         effects: &mut Effects,
-    ) -> Result<Accepted, Refused> {
-        let wanted =
-            Wanted { id: &request.group_id, kind: request.kind, creates: request.is_join() };
-        let view = View::of(&*self.cluster, wanted.id, wanted.kind);
+    ) -> Result<HeartbeatReply, Refused> {
+        let lookup =
+            GroupLookup { id: &request.group_id, kind: request.kind, creates: request.is_join() };
+        let view = View::of(&*self.cluster, lookup.id, lookup.kind);
         request.validate(&view.rules)?;
-        if wanted.kind == Kind::Share && !keyed::may_name_group(wanted.id) {
+        if lookup.kind == Kind::Share && !keyed::may_name_group(lookup.id) {
             return Err(GroupError::InvalidGroupId
                 .because("the id of a share group cannot have the byte 0x1F"));
         }
 
         if request.epoch > 0
-            && self.groups.get(wanted.id).is_none_or(|group| group.managed.is_none())
+            && self.groups.get(lookup.id).is_none_or(|group| group.managed.is_none())
         {
             // The group expired or was converted while the member was away. This error makes it join
             // again, whereas clients give up after `GroupIdNotFound`.
             return Err(GroupError::UnknownMemberId.into());
         }
 
-        self.change_managed(time, &view, &wanted, effects, |group, turn| {
-            group.heartbeat(turn, &view, request)
+        self.change_managed(time, &view, &lookup, effects, |group, context| {
+            group.heartbeat(context, &view, request)
         })
     }
 
@@ -65,11 +65,11 @@ impl GroupShard {
         if id.is_empty() || id.len() > limits::ID_BYTES_MAX || !keyed::may_name_group(id) {
             return Err(GroupError::InvalidGroupId);
         }
-        let wanted =
-            Wanted { id, kind: Kind::Share, creates: matches!(change, ShareChange::Add(_)) };
-        let view = View::of(&*self.cluster, id, wanted.kind);
-        self.change_managed(time, &view, &wanted, effects, |group, turn| {
-            group.change_share(turn, &view, change)
+        let lookup =
+            GroupLookup { id, kind: Kind::Share, creates: matches!(change, ShareChange::Add(_)) };
+        let view = View::of(&*self.cluster, id, lookup.kind);
+        self.change_managed(time, &view, &lookup, effects, |group, context| {
+            group.change_share(context, &view, change)
         })
         .map_err(|refused| refused.error)
     }
@@ -80,8 +80,10 @@ impl GroupShard {
         }
 
         let group = self.groups.get(id).ok_or_else(|| not_found(id))?;
-        let managed =
-            group.managed.as_ref().filter(|it| it.kind == kind && group.attended().is_none());
+        let managed = group
+            .managed
+            .as_ref()
+            .filter(|it| it.kind == kind && group.active_member_list().is_none());
         let managed = managed.ok_or_else(|| other_type(id, kind))?;
         let mut description = managed.describe(&View::of(&*self.cluster, id, kind));
         let guests = group.member_list.iter().filter(|_| kind == Kind::Share);
@@ -95,24 +97,24 @@ impl GroupShard {
         &mut self,
         (now, wall): (Duration, Timestamp),
         view: &View,
-        &Wanted { id, kind, creates }: &Wanted<'_>,
+        &GroupLookup { id, kind, creates }: &GroupLookup<'_>,
         effects: &mut Effects,
-        change: impl FnOnce(&mut ManagedGroup, &mut Turn<'_>) -> Result<T, Refused>,
+        change: impl FnOnce(&mut ManagedGroup, &mut Context<'_>) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
         // These tombstones must not follow the records of a new group with the same id.
         effects.records.append(&mut self.leftovers);
         let has_room = self.has_room_for_group(id);
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
 
         if let Some(group) = self.groups.get_mut(id) {
             if group.managed.is_none() && creates && kind != Kind::Share {
-                group.upgrade(turn, view, kind)?;
+                group.upgrade(context, view, kind)?;
             }
             let managed = group.managed.as_mut().filter(|managed| managed.kind == kind);
-            let outcome = change(managed.ok_or_else(|| other_type(id, kind))?, turn);
-            group.downgrade_if_all_classic(turn, &*self.cluster);
+            let outcome = change(managed.ok_or_else(|| other_type(id, kind))?, context);
+            group.downgrade_if_all_classic(context, &*self.cluster);
             return outcome;
         }
 
@@ -125,9 +127,9 @@ impl GroupShard {
 
         let mut group = Group::new(id.into(), wall);
         let mut managed = ManagedGroup::new(Arc::clone(&group.id), kind);
-        let before = turn.effects.records.len();
-        let outcome = change(&mut managed, turn);
-        if turn.effects.records.len() > before {
+        let before = context.effects.records.len();
+        let outcome = change(&mut managed, context);
+        if context.effects.records.len() > before {
             group.managed = Some(Box::new(managed));
             self.add_group(now, group);
         }

@@ -34,7 +34,7 @@ impl GroupShard {
             GroupRequest::CommitOffsets(_) => GroupError::UnknownMemberId,
             _ => return None,
         };
-        self.groups.get(request.group_id()?)?.attended().map(|_| error)
+        self.groups.get(request.group_id()?)?.active_member_list().map(|_| error)
     }
 
     /// Handles a call to a group's member list. A member that attends resets what Kafka consumers have left of the group, except
@@ -67,7 +67,7 @@ impl GroupShard {
         }
 
         let outcome = perform(group.member_list.get_or_insert_default(), id, now, call, effects);
-        self.tend_member_list(id, now);
+        self.drop_or_arm_member_list(id, now);
         outcome
     }
 
@@ -111,12 +111,12 @@ impl GroupShard {
             && self.timers.fires(&mut member_list.timer, now, key)
         {
             member_list.sweep(id, now, &mut effects.records);
-            self.tend_member_list(id, now);
+            self.drop_or_arm_member_list(id, now);
         }
     }
 
     /// Drops the group's member list if it is empty. Otherwise makes sure that its sweep timer is running.
-    fn tend_member_list(&mut self, id: &str, now: Duration) {
+    fn drop_or_arm_member_list(&mut self, id: &str, now: Duration) {
         let Some(group) = self.groups.get_mut(id) else { return };
         if let Some(mut unused) = group.member_list.take_if(|it| it.is_unused()) {
             self.timers.cancel(&mut unused.timer);
@@ -138,7 +138,7 @@ fn perform(
     effects: &mut Effects,
 ) -> Result<Answer, GroupError> {
     let records = &mut effects.records;
-    let before = member_list.of_kind(false).count();
+    let before = member_list.regular_members().count();
     let mut answer = Answer::default();
     let is_about_members = matches!(call, Call::Attend(_) | Call::Leave(..));
     match call {
@@ -158,7 +158,7 @@ fn perform(
 
     if is_about_members {
         answer.fingerprint = member_list.fingerprint();
-        answer.is_changed = member_list.of_kind(false).count() != before;
+        answer.is_changed = member_list.regular_members().count() != before;
     }
     Ok(answer)
 }

@@ -15,7 +15,7 @@ use crate::effects::record::weight;
 use crate::error::GroupError;
 use crate::group::Group;
 use crate::group::state::GroupState;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use crate::managed::kind::Kind;
 use crate::offsets::{other_topic, record, tombstone};
@@ -172,11 +172,11 @@ impl GroupShard {
     ) -> Result<(), GroupError> {
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(Group { managed: Some(managed), .. }) => managed.accept_commit(request),
             Some(group) => group.accept_commit(
-                turn,
+                context,
                 &request.member_id,
                 request.instance_id.as_deref(),
                 request.generation,
@@ -303,7 +303,7 @@ impl GroupShard {
         let Some(group) = self.groups.get_mut(group_id) else { return };
         let mut unfinished = false;
         let has_transaction = self.unsettled.has_offsets(group_id);
-        if let Some(base) = Base::of(group).filter(|_| !has_transaction) {
+        if let Some(base) = RetentionStart::of(group).filter(|_| !has_transaction) {
             let mut offsets = std::mem::take(&mut group.offsets);
             let topics = self.cluster.topics();
             let (removed, stopped) = offsets.remove_where(
@@ -341,7 +341,7 @@ impl GroupShard {
 }
 
 /// The start of an offset's retention time.
-enum Base {
+enum RetentionStart {
     /// This time.
     At(Timestamp),
     /// The time of the commit.
@@ -350,7 +350,7 @@ enum Base {
     NotBefore(Timestamp),
 }
 
-impl Base {
+impl RetentionStart {
     /// The start for this group; `None` while its offsets do not expire.
     fn of(group: &Group) -> Option<Self> {
         if let Some(managed) = group.managed.as_ref().filter(|managed| managed.is_empty()) {

@@ -1,9 +1,9 @@
 //! Loads a shard from its partition.
 
-use super::{GroupShard, Phase, Replayed};
+use super::{GroupShard, Phase, ReplayCounts};
 use crate::effects::Effects;
 use crate::group::Group;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::hash;
 use crate::managed::group::ManagedGroup;
 use crate::managed::schema::RecordKey;
@@ -31,7 +31,7 @@ impl GroupShard {
 
     /// The counts so far.
     #[must_use]
-    pub fn replayed(&self) -> Replayed {
+    pub fn replayed(&self) -> ReplayCounts {
         self.replayed
     }
 
@@ -128,15 +128,15 @@ impl GroupShard {
         for (id, group) in &mut self.groups {
             let config = &self.config;
             let timers = &mut self.timers;
-            let turn = &mut Turn { config, timers, now, wall, effects: &mut effects };
-            group.begin_sessions(turn);
+            let context = &mut Context { config, timers, now, wall, effects: &mut effects };
+            group.begin_sessions(context);
 
             // A conversion was cut short. The classic record decides.
             if let Some(managed) = group.managed.take_if(|_| group.protocol_type.is_some()) {
-                self.leftovers.extend(managed.dissolve(turn.timers));
+                self.leftovers.extend(managed.dissolve(context.timers));
             }
             if let Some(managed) = &mut group.managed {
-                managed.begin(turn, &self.cluster.rules(id, managed.kind));
+                managed.begin(context, &self.cluster.rules(id, managed.kind));
             }
 
             if let Some(member_list) = &mut group.member_list {

@@ -12,17 +12,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 /// A group, a topic and a partition.
-pub(super) type Place = (Arc<str>, Arc<str>, i32);
+pub(super) type GroupPartition = (Arc<str>, Arc<str>, i32);
 
 /// The commits for each partition, in their order.
 type Commits = BTreeMap<(Arc<str>, i32), Vec<Entry>>;
 
 #[derive(Debug, Default)]
-pub(crate) struct Unsettled {
+pub(crate) struct PendingOffsets {
     /// By group.
     groups: BTreeMap<Arc<str>, Commits>,
     /// What each open transaction has committed.
-    producers: BTreeMap<ProducerId, BTreeSet<Place>>,
+    producers: BTreeMap<ProducerId, BTreeSet<GroupPartition>>,
 }
 
 #[derive(Debug)]
@@ -32,12 +32,12 @@ struct Entry {
     offset: Option<CommittedOffset>,
 }
 
-impl Unsettled {
+impl PendingOffsets {
     /// Adds an offset. It replaces what the same transaction has committed for the partition.
     pub(super) fn add(
         &mut self,
         producer: ProducerId,
-        group_partition: Place,
+        group_partition: GroupPartition,
         offset: CommittedOffset,
     ) {
         let (group, topic, partition) = group_partition.clone();
@@ -98,7 +98,7 @@ impl Unsettled {
         &mut self,
         producer: ProducerId,
         is_committed: bool,
-    ) -> Vec<(Place, CommittedOffset)> {
+    ) -> Vec<(GroupPartition, CommittedOffset)> {
         let mut settled = Vec::new();
         for group_partition in self.producers.remove(&producer).unwrap_or_default() {
             let (group, topic, partition) = &group_partition;

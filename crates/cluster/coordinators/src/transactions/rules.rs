@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 
 /// Why a request changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Refused {
+pub(super) enum Rejection {
     Error(TransactionError),
     NeedsProducerId,
 }
 
-impl From<TransactionError> for Refused {
+impl From<TransactionError> for Rejection {
     fn from(error: TransactionError) -> Self {
         Self::Error(error)
     }
@@ -39,7 +39,7 @@ pub(super) fn create(
     timeout_ms: i32,
     fresh: Option<ProducerId>,
     wall: Timestamp,
-) -> Result<State, Refused> {
+) -> Result<State, Rejection> {
     Ok(State {
         producer: first(fresh)?,
         previous: known,
@@ -61,7 +61,7 @@ impl State {
         timeout_ms: i32,
         fresh: Option<ProducerId>,
         wall: Timestamp,
-    ) -> Result<Decision, Refused> {
+    ) -> Result<Decision, Rejection> {
         let repeated = known.is_some() && known == self.previous;
         if !repeated && known.is_some_and(|known| known != self.producer) {
             return Err(TransactionError::ProducerFenced.into());
@@ -127,7 +127,7 @@ impl State {
         version: i8,
         fresh: Option<ProducerId>,
         wall: Timestamp,
-    ) -> Result<Decision, Refused> {
+    ) -> Result<Decision, Rejection> {
         let raises_epoch = version >= 2;
         if raises_epoch && Some(sender) == self.previous {
             return self.end_again(commit, fresh, wall);
@@ -173,7 +173,7 @@ impl State {
         commit: bool,
         fresh: Option<ProducerId>,
         wall: Timestamp,
-    ) -> Result<Decision, Refused> {
+    ) -> Result<Decision, Rejection> {
         match self.phase {
             Phase::Ending { committed, .. } | Phase::Ended { committed } if committed == commit => {
                 let producer = self.held(fresh)?;
@@ -269,19 +269,19 @@ impl State {
 
     /// The current producer id and epoch, for a client that repeats a request. If a timeout has exhausted the epochs, it is the
     /// `fresh` id.
-    fn held(&self, fresh: Option<ProducerId>) -> Result<Producer, Refused> {
+    fn held(&self, fresh: Option<ProducerId>) -> Result<Producer, Rejection> {
         if self.producer.is_exhausted() { first(fresh) } else { Ok(self.producer) }
     }
 
     /// The producer id with its next epoch, or the `fresh` id if the epochs are exhausted.
-    fn successor(&self, fresh: Option<ProducerId>) -> Result<Producer, Refused> {
+    fn successor(&self, fresh: Option<ProducerId>) -> Result<Producer, Rejection> {
         let raised = self.producer.raised();
         if raised.is_exhausted() { first(fresh) } else { Ok(raised) }
     }
 }
 
 /// The unused producer id `fresh` with epoch 0. Asks the driver for an id if there is none.
-fn first(fresh: Option<ProducerId>) -> Result<Producer, Refused> {
-    let id = fresh.ok_or(Refused::NeedsProducerId)?;
+fn first(fresh: Option<ProducerId>) -> Result<Producer, Rejection> {
+    let id = fresh.ok_or(Rejection::NeedsProducerId)?;
     Ok(Producer { id, epoch: ProducerEpoch(0) })
 }

@@ -157,7 +157,7 @@ fn put_tagged(out: &mut Vec<u8>, fields: &[(u32, Option<Vec<u8>>)]) {
 
 /// The tagged fields of a value. Absent ones are `None`.
 #[derive(Default)]
-struct Tagged {
+struct DecodedTags {
     previous_id: Option<i64>,
     previous_epoch: Option<i16>,
     next_id: Option<i64>,
@@ -187,7 +187,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
     let partitions = read_partitions(&mut reader, flexible)?;
     let updated = Timestamp(reader.i64()?);
     let started = Timestamp(reader.i64()?);
-    let mut tagged = Tagged::default();
+    let mut tagged = DecodedTags::default();
     if flexible {
         reader.tagged(|tag, bytes| read_tagged(&mut tagged, tag, bytes))?;
     }
@@ -250,7 +250,7 @@ fn phase(
 }
 
 /// The client's producer id and epoch in a record whose main fields have those of the markers.
-fn next(marker: Producer, tagged: &Tagged) -> Result<Producer, Malformed> {
+fn next(marker: Producer, tagged: &DecodedTags) -> Result<Producer, Malformed> {
     match (tagged.next_id, tagged.next_epoch) {
         (Some(id), epoch) => producer(id, epoch.unwrap_or(0)),
         (None, Some(epoch)) => producer(marker.id.0, epoch),
@@ -259,7 +259,7 @@ fn next(marker: Producer, tagged: &Tagged) -> Result<Producer, Malformed> {
 }
 
 /// Decodes [`State::previous`]. Kafka stores no previous epoch, so for its records the epoch is derived from the current one.
-fn previous(producer: Producer, phase: &Phase, tagged: &Tagged) -> Option<Producer> {
+fn previous(producer: Producer, phase: &Phase, tagged: &DecodedTags) -> Option<Producer> {
     let id = ProducerId(tagged.previous_id?);
     let epoch = match tagged.previous_epoch {
         Some(epoch) => ProducerEpoch(epoch),
@@ -303,7 +303,7 @@ fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, Malforme
 
 /// Decodes one tagged field into `tagged`, and skips unknown ones. -1 means absent, as some writers spell out that default of
 /// Kafka's.
-fn read_tagged(tagged: &mut Tagged, tag: u32, bytes: &[u8]) -> Result<(), Malformed> {
+fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
     match tag {
         PREVIOUS_ID => tagged.previous_id = Some(reader.i64()?).filter(|id| *id >= 0),

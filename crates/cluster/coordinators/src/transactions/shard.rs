@@ -20,12 +20,12 @@ use super::request::{
     AddPartitionsRequest, EndRequest, GATEWAY_PREFIX, InitRequest, MarkersWritten,
     TransactionRequest, is_of_gateway,
 };
-use super::rules::{Decision, Refused, create};
+use super::rules::{Decision, Rejection, create};
 use super::schema;
 use super::state::{Phase, Producer, State, TopicPartition};
 use crate::effects::Token;
 use crate::effects::record::{CoordinatorRecord, weight};
-use crate::shard::Replayed;
+use crate::shard::ReplayCounts;
 use crate::timers::{Timer, Timers};
 use records::Timestamp;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
@@ -51,7 +51,7 @@ pub struct TransactionShard {
     timers: Timers<Arc<str>>,
     /// The number of the last ending.
     endings: u64,
-    replayed: Replayed,
+    replayed: ReplayCounts,
     /// The log has lost its end, so the replayed states may be old.
     has_lost_records: bool,
 }
@@ -98,7 +98,7 @@ impl Entry {
 }
 
 /// The context of a transition.
-struct Turn<'a> {
+struct Context<'a> {
     now: Duration,
     wall: Timestamp,
     effects: &'a mut TransactionEffects,
@@ -114,7 +114,7 @@ impl TransactionShard {
             entries: BTreeMap::new(),
             timers: Timers::default(),
             endings: 0,
-            replayed: Replayed::default(),
+            replayed: ReplayCounts::default(),
             has_lost_records: false,
         }
     }
@@ -140,23 +140,23 @@ impl TransactionShard {
             return effects;
         }
 
-        let turn = &mut Turn { now, wall, effects: &mut effects };
-        self.resume(turn);
+        let context = &mut Context { now, wall, effects: &mut effects };
+        self.resume(context);
         // Even an error may depend on a record that is not committed yet.
-        turn.effects.barrier = true;
+        context.effects.barrier = true;
 
         let reply = match request {
             TransactionRequest::Init(request) => {
-                reply(self.init(turn, &request), TransactionReply::Init)
+                reply(self.init(context, &request), TransactionReply::Init)
             }
             TransactionRequest::AddPartitions(request) => {
-                TransactionReply::AddPartitions(self.add_partitions(turn, request))
+                TransactionReply::AddPartitions(self.add_partitions(context, request))
             }
             TransactionRequest::End(request) => {
-                reply(self.end(turn, request), TransactionReply::End)
+                reply(self.end(context, request), TransactionReply::End)
             }
             TransactionRequest::MarkersWritten(report) => {
-                self.markers_written(turn, &report);
+                self.markers_written(context, &report);
                 TransactionReply::MarkersWritten
             }
             TransactionRequest::Describe { transactional_id } => {
@@ -171,7 +171,11 @@ impl TransactionShard {
     }
 
     /// Handles InitProducerId: checks the id and the timeout, then creates the transactional id or gives it a new producer epoch.
-    fn init(&mut self, turn: &mut Turn<'_>, request: &InitRequest) -> Result<Producer, Refused> {
+    fn init(
+        &mut self,
+        context: &mut Context<'_>,
+        request: &InitRequest,
+    ) -> Result<Producer, Rejection> {
         let id = request.transactional_id.as_str();
         let timeout = u64::try_from(request.timeout_ms).map(Duration::from_millis);
         if id.is_empty() || id.len() > limits::ID_BYTES_MAX {
@@ -185,15 +189,15 @@ impl TransactionShard {
         match self.entries.get_key_value(id) {
             Some((id, entry)) => {
                 let id = Arc::clone(id);
-                let decision = entry.state.init(known, timeout_ms, fresh, turn.wall)?;
-                self.decide(turn, &id, decision)
+                let decision = entry.state.init(known, timeout_ms, fresh, context.wall)?;
+                self.decide(context, &id, decision)
             }
             None if !is_of_gateway(id) && self.client_id_count() >= self.config.ids_max => {
                 Err(TransactionError::UnknownServerError.into())
             }
             None => {
-                let state = create(known, timeout_ms, fresh, turn.wall)?;
-                self.decide(turn, &id.into(), Decision::Change(state))
+                let state = create(known, timeout_ms, fresh, context.wall)?;
+                self.decide(context, &id.into(), Decision::Change(state))
             }
         }
     }
@@ -201,7 +205,7 @@ impl TransactionShard {
     /// Adds partitions to the producer's transaction. With `verify_only`, changes nothing and returns those that are not in it.
     fn add_partitions(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         request: AddPartitionsRequest,
     ) -> Result<Vec<TopicPartition>, TransactionError> {
         let (id, entry) = self.find(&request.transactional_id)?;
@@ -210,7 +214,7 @@ impl TransactionShard {
             return entry.state.missing(producer, partitions);
         }
 
-        let Some(mut state) = entry.state.add(producer, partitions, version, turn.wall)? else {
+        let Some(mut state) = entry.state.add(producer, partitions, version, context.wall)? else {
             return Ok(Vec::new());
         };
 
@@ -224,13 +228,17 @@ impl TransactionShard {
             return Err(TransactionError::UnknownServerError);
         }
 
-        turn.effects.records.push(record);
-        self.set(turn, &id, state);
+        context.effects.records.push(record);
+        self.set(context, &id, state);
         Ok(Vec::new())
     }
 
     /// Handles EndTxn. The client has to retry if the open transaction is no longer the one that the driver has checked.
-    fn end(&mut self, turn: &mut Turn<'_>, request: EndRequest) -> Result<Producer, Refused> {
+    fn end(
+        &mut self,
+        context: &mut Context<'_>,
+        request: EndRequest,
+    ) -> Result<Producer, Rejection> {
         let (id, entry) = self.find(&request.transactional_id)?;
         let EndRequest { producer, commit, version, fresh, starts, checked, .. } = request;
         if checked.is_some_and(|it| it != self.mark_of(&id))
@@ -239,7 +247,7 @@ impl TransactionShard {
             return Err(TransactionError::ConcurrentTransactions.into());
         }
 
-        let mut decision = entry.state.end(producer, commit, version, fresh, turn.wall)?;
+        let mut decision = entry.state.end(producer, commit, version, fresh, context.wall)?;
         if let Decision::Change(state) = &mut decision
             && !starts.is_empty()
         {
@@ -249,12 +257,12 @@ impl TransactionShard {
                 *state = whole;
             }
         }
-        self.decide(turn, &id, decision)
+        self.decide(context, &id, decision)
     }
 
     /// Notes the partitions that have their marker, and completes the transaction once all have. Ignores reports about earlier
     /// endings.
-    fn markers_written(&mut self, turn: &mut Turn<'_>, report: &MarkersWritten) {
+    fn markers_written(&mut self, context: &mut Context<'_>, report: &MarkersWritten) {
         let Some(entry) = self.entries.get_mut(&report.transactional_id) else { return };
         if entry.ending != report.ending || !matches!(entry.state.phase, Phase::Ending { .. }) {
             return;
@@ -265,8 +273,8 @@ impl TransactionShard {
         }
 
         if entry.unmarked.is_empty() {
-            let state = entry.state.complete(turn.wall);
-            self.store(turn, &report.transactional_id, state);
+            let state = entry.state.complete(context.wall);
+            self.store(context, &report.transactional_id, state);
         }
     }
 
@@ -282,15 +290,15 @@ impl TransactionShard {
     /// Stores the state that `decision` has, if any, and returns the producer id and epoch for the reply.
     fn decide(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         id: &Arc<str>,
         decision: Decision,
-    ) -> Result<Producer, Refused> {
+    ) -> Result<Producer, Rejection> {
         match decision {
             Decision::Keep => {}
-            Decision::Change(state) => self.store(turn, id, state),
+            Decision::Change(state) => self.store(context, id, state),
             Decision::Retry(state) => {
-                self.store(turn, id, state);
+                self.store(context, id, state);
                 return Err(TransactionError::ConcurrentTransactions.into());
             }
         }
@@ -299,13 +307,13 @@ impl TransactionShard {
     }
 
     /// Records a new state and enters it.
-    fn store(&mut self, turn: &mut Turn<'_>, id: &Arc<str>, state: State) {
-        turn.effects.records.push(record(id, &state));
-        self.set(turn, id, state);
+    fn store(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
+        context.effects.records.push(record(id, &state));
+        self.set(context, id, state);
     }
 
     /// Enters a new state that is already recorded: sets the deadline, and begins with the markers.
-    fn set(&mut self, turn: &mut Turn<'_>, id: &Arc<str>, state: State) {
+    fn set(&mut self, context: &mut Context<'_>, id: &Arc<str>, state: State) {
         let phase = state.phase.name();
         let begins = self.entries.get(id).is_none_or(|entry| entry.state.phase.name() != phase);
         let entry = match self.entries.entry(Arc::clone(id)) {
@@ -320,13 +328,13 @@ impl TransactionShard {
         let after = match entry.state.phase {
             Phase::Ongoing { .. } if begins => timeout(&entry.state),
             Phase::Ending { .. } if begins => {
-                return turn.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
+                return context.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
             }
             // The deadline of the transaction stays. Nothing happens when it passes during the ending.
             Phase::Ongoing { .. } | Phase::Ending { .. } => return,
             Phase::Empty | Phase::Ended { .. } => self.config.expiration_of(id),
         };
-        let due = turn.now.saturating_add(after);
+        let due = context.now.saturating_add(after);
         self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
     }
 
@@ -346,35 +354,35 @@ impl TransactionShard {
     /// the records fill a batch; the rest is due at once.
     pub fn tick(&mut self, now: Duration, wall: Timestamp) -> TransactionEffects {
         let mut effects = TransactionEffects::default();
-        let turn = &mut Turn { now, wall, effects: &mut effects };
-        self.resume(turn);
+        let context = &mut Context { now, wall, effects: &mut effects };
+        self.resume(context);
         let mut bytes = 0;
         while bytes < self.config.records_bytes_max {
             let Some(id) = self.timers.pop(now) else { break };
-            let before = turn.effects.records.len();
-            self.fire(turn, &id);
-            bytes += weight(turn.effects.records.get(before..).unwrap_or_default());
+            let before = context.effects.records.len();
+            self.fire(context, &id);
+            bytes += weight(context.effects.records.get(before..).unwrap_or_default());
         }
         effects
     }
 
     /// Handles a popped timer: aborts a transaction that has timed out, or deletes an idle transactional id.
-    fn fire(&mut self, turn: &mut Turn<'_>, id: &Arc<str>) {
+    fn fire(&mut self, context: &mut Context<'_>, id: &Arc<str>) {
         let Some(entry) = self.entries.get_mut(id) else { return };
-        if !self.timers.fires(&mut entry.timer, turn.now, Arc::clone(id)) {
+        if !self.timers.fires(&mut entry.timer, context.now, Arc::clone(id)) {
             return;
         }
         match entry.state.phase {
             Phase::Ongoing { .. } => {
                 // Its producer may go on: nobody has taken over.
-                let state = entry.state.aborted(Some(entry.state.producer), turn.wall);
-                self.store(turn, id, state);
+                let state = entry.state.aborted(Some(entry.state.producer), context.wall);
+                self.store(context, id, state);
             }
             Phase::Ending { .. } => {}
             Phase::Empty | Phase::Ended { .. } => {
                 self.entries.remove(id);
                 let key = schema::encode_key(id);
-                turn.effects.records.push(CoordinatorRecord { key, value: None });
+                context.effects.records.push(CoordinatorRecord { key, value: None });
             }
         }
     }
@@ -429,13 +437,13 @@ impl TransactionShard {
 }
 
 fn reply(
-    outcome: Result<Producer, Refused>,
+    outcome: Result<Producer, Rejection>,
     reply: impl FnOnce(Result<Producer, TransactionError>) -> TransactionReply,
 ) -> TransactionReply {
     match outcome {
         Ok(producer) => reply(Ok(producer)),
-        Err(Refused::Error(error)) => reply(Err(error)),
-        Err(Refused::NeedsProducerId) => TransactionReply::NeedsProducerId,
+        Err(Rejection::Error(error)) => reply(Err(error)),
+        Err(Rejection::NeedsProducerId) => TransactionReply::NeedsProducerId,
     }
 }
 

@@ -2,7 +2,7 @@
 
 /// Why a connection ended.
 #[derive(Debug)]
-pub(crate) enum Ended {
+pub(crate) enum CloseCause {
     /// The peer closed it.
     ByPeer,
     /// The socket failed.

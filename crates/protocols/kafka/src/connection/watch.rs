@@ -12,7 +12,7 @@ use broker::limits::{
     FREE_OUTPUT_BYTES, READER_STALL_CROWDED_MAX, READER_STALL_MAX,
 };
 
-use super::ended::Ended;
+use super::ended::CloseCause;
 
 /// The longest time between two checks of an idle connection.
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -51,7 +51,7 @@ struct Progress {
 
 /// The input of a check.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Situation {
+pub(super) struct CheckInput {
     pub(super) now: Duration,
     pub(super) idle_max: Duration,
     /// A request is parked.
@@ -131,22 +131,22 @@ impl Watch {
     }
 
     /// Checks for a stalled frame, a slow reader and idleness. Returns the time until the next check, or why the connection ends.
-    pub(super) fn check(&mut self, situation: &Situation) -> Result<Duration, Ended> {
-        let now = situation.now;
-        if std::mem::take(&mut self.active) || situation.has_parked {
+    pub(super) fn check(&mut self, input: &CheckInput) -> Result<Duration, CloseCause> {
+        let now = input.now;
+        if std::mem::take(&mut self.active) || input.has_parked {
             self.idle_since = now;
         }
 
-        self.check_frame(situation)?;
-        self.check_replies(situation)?;
+        self.check_frame(input)?;
+        self.check_replies(input)?;
 
         let idle = now.saturating_sub(self.idle_since);
-        if idle >= situation.idle_max {
-            return Err(Ended::Idle);
+        if idle >= input.idle_max {
+            return Err(CloseCause::Idle);
         }
 
-        let until_idle = situation.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
-        let holds_memory = situation.frame_bytes > 0 || situation.reply_bytes > FREE_OUTPUT_BYTES;
+        let until_idle = input.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
+        let holds_memory = input.frame_bytes > 0 || input.reply_bytes > FREE_OUTPUT_BYTES;
         self.check_interval = self.required_interval(holds_memory);
         Ok(match self.frame {
             // At the end of the frame's period, if that is sooner.
@@ -159,18 +159,18 @@ impl Watch {
     }
 
     /// Fails if a partial frame has grown too little in its period. A large frame has to grow faster while others wait for memory.
-    fn check_frame(&mut self, situation: &Situation) -> Result<(), Ended> {
+    fn check_frame(&mut self, input: &CheckInput) -> Result<(), CloseCause> {
         let Some(frame) = &mut self.frame else { return Ok(()) };
-        let now = situation.now;
-        let blocks_others = situation.pressed && situation.frame_bytes > 0;
+        let now = input.now;
+        let blocks_others = input.pressed && input.frame_bytes > 0;
         let period = if blocks_others { FRAME_PRESSED_PERIOD } else { FRAME_PROGRESS_PERIOD };
         if now.saturating_sub(frame.since) < period {
             return Ok(());
         }
 
-        let bytes_min = if blocks_others { situation.frame_bytes / FRAME_PRESSED_SHARE } else { 0 };
+        let bytes_min = if blocks_others { input.frame_bytes / FRAME_PRESSED_SHARE } else { 0 };
         if frame.bytes < bytes_min.max(FRAME_PROGRESS_BYTES) {
-            return Err(Ended::Stalled);
+            return Err(CloseCause::Stalled);
         }
 
         *frame = Progress { since: now, bytes: 0 };
@@ -179,17 +179,17 @@ impl Watch {
     }
 
     /// Fails if the peer has read nothing of its replies for too long.
-    fn check_replies(&mut self, situation: &Situation) -> Result<(), Ended> {
+    fn check_replies(&mut self, input: &CheckInput) -> Result<(), CloseCause> {
         let Some(reply) = &mut self.reply else { return Ok(()) };
-        let now = situation.now;
-        let blocks_others = situation.crowded && situation.reply_bytes > FREE_OUTPUT_BYTES;
+        let now = input.now;
+        let blocks_others = input.crowded && input.reply_bytes > FREE_OUTPUT_BYTES;
         let stall_max = if blocks_others { READER_STALL_CROWDED_MAX } else { READER_STALL_MAX };
 
         if reply.bytes > 0 {
             *reply = Progress { since: now, bytes: 0 };
             self.idle_since = now;
         } else if now.saturating_sub(reply.since) >= stall_max {
-            return Err(Ended::SlowReader);
+            return Err(CloseCause::SlowReader);
         }
         Ok(())
     }

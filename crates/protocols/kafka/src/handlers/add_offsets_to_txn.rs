@@ -11,10 +11,10 @@ use wire::ErrorCode;
 use wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
 use super::find_coordinator::ensure_topic;
-use super::transaction_fields::known;
+use super::transaction_fields::fenced_if_supported;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The first version that knows `ProducerFenced`.
@@ -47,7 +47,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnR
                 }
             }
         };
-        let error_code = known(error, call.version >= FENCED_SINCE).number();
+        let error_code = fenced_if_supported(error, call.version >= FENCED_SINCE).number();
         call.answer(&AddOffsetsToTxnResponse { error_code, ..AddOffsetsToTxnResponse::default() })
     })
 }

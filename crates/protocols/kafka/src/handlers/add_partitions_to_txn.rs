@@ -18,10 +18,10 @@ use wire::messages::add_partitions_to_txn::{
 };
 use wire::{ErrorCode, Str};
 
-use super::transaction_fields::known;
+use super::transaction_fields::fenced_if_supported;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The first version that partition leaders send. It can have several transactions.
@@ -141,7 +141,7 @@ async fn add(
         other => unreachable!("a request to add was answered with {other:?}"),
     };
     results(&topics, |name, number| match &outcome {
-        Err(error) => known(error.code(), call.version >= FENCED_SINCE),
+        Err(error) => fenced_if_supported(error.code(), call.version >= FENCED_SINCE),
         Ok(missing) if missing.iter().any(|(topic, at)| **topic == **name && *at == number) => {
             if call.version >= ABORTABLE_SINCE {
                 ErrorCode::TransactionAbortable

@@ -11,7 +11,7 @@ use wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
 
-use super::resources::{Altered, check_keys, doubled, doubled_fault, to_alter};
+use super::resources::{ConfigAlterations, check_keys, duplicate_fault, duplicates, to_alter};
 use crate::answer::Reply;
 use crate::call::Call;
 use crate::errors::Fault;
@@ -19,22 +19,22 @@ use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequest) -> Reply {
     let named = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
-    let doubled = doubled(named);
-    let mut altered = Altered::default();
+    let duplicates = duplicates(named);
+    let mut alterations = ConfigAlterations::default();
     for resource in &request.resources {
         let key = (resource.resource_type, &resource.resource_name);
-        let requested = if doubled.contains(&key) {
-            Err(doubled_fault())
+        let requested = if duplicates.contains(&key) {
+            Err(duplicate_fault())
         } else {
             to_request(&shared.broker, resource)
         };
-        altered.take_up(resource.resource_type, &resource.resource_name, requested);
+        alterations.add(resource.resource_type, &resource.resource_name, requested);
     }
 
     let broker = shared.broker.clone();
     let validate_only = request.validate_only;
     Reply::later(async move {
-        let outcomes = altered.carry_out(&broker, validate_only).await;
+        let outcomes = alterations.apply(&broker, validate_only).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
             let (error_code, error_message) = Fault::fields(outcome);
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }

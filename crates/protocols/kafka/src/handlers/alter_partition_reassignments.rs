@@ -11,7 +11,7 @@ use wire::messages::alter_partition_reassignments::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::{Coded, text};
+use crate::errors::{HasErrorCode, text};
 use crate::shared::Shared;
 
 pub(crate) fn handle(

@@ -24,7 +24,9 @@ pub(crate) fn respond(
     version: i16,
     request: &ApiVersionsRequest,
 ) -> ApiVersionsResponse {
-    if !is_name(&request.client_software_name) || !is_name(&request.client_software_version) {
+    if !is_valid_software_name(&request.client_software_name)
+        || !is_valid_software_name(&request.client_software_version)
+    {
         return malformed();
     }
 
@@ -103,7 +105,7 @@ fn api_keys() -> Vec<ApiVersion> {
 }
 
 /// Whether a client's name or version is valid (KIP-511). Both are empty before version 3.
-fn is_name(name: &str) -> bool {
+fn is_valid_software_name(name: &str) -> bool {
     let inside = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
     name.is_empty()
         || (name.chars().all(inside)

@@ -16,7 +16,7 @@ use wire::messages::consumer_group_heartbeat::{
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, topics};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(

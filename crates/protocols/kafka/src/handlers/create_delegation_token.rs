@@ -10,7 +10,7 @@ use wire::messages::create_delegation_token::{
 use super::policy_fields::split;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The first version that tells the requester from the owner.

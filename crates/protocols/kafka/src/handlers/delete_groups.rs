@@ -12,7 +12,7 @@ use wire::messages::delete_groups::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteGroupsRequest) -> Reply {

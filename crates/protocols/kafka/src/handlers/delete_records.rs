@@ -19,7 +19,7 @@ use wire::messages::delete_records::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The offset in a request that means the high watermark.

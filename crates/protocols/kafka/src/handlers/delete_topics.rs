@@ -28,14 +28,14 @@ const DISABLED_SINCE: i16 = 3;
 
 /// How a request names a topic.
 #[derive(Clone, PartialEq, Eq, Hash)]
-enum Named {
+enum TopicIdentifier {
     Name(Str),
     Id(Uuid),
 }
 
 /// A topic to delete, and how the client referred to it.
 struct TopicToDelete {
-    named: Named,
+    named: TopicIdentifier,
     id: TopicId,
 }
 
@@ -84,23 +84,24 @@ fn named(
     version: i16,
     request: DeleteTopicsRequest,
     results: &mut Vec<DeletableTopicResult>,
-) -> Vec<Named> {
+) -> Vec<TopicIdentifier> {
     let mut all = Vec::new();
     if version < STATES_SINCE {
-        all.extend(request.topic_names.iter().map(|name| Named::Name(name.detach())));
+        all.extend(request.topic_names.iter().map(|name| TopicIdentifier::Name(name.detach())));
     }
 
     for topic in request.topics {
         match topic.name {
             None if topic.topic_id.is_nil() => {
                 let fault = Fault::invalid_request("Neither topic name nor id were specified.");
-                results.push(refused(Named::Id(Uuid::nil()), fault));
+                results.push(refused(TopicIdentifier::Id(Uuid::nil()), fault));
             }
-            None => all.push(Named::Id(topic.topic_id)),
-            Some(name) if topic.topic_id.is_nil() => all.push(Named::Name(name.detach())),
+            None => all.push(TopicIdentifier::Id(topic.topic_id)),
+            Some(name) if topic.topic_id.is_nil() => all.push(TopicIdentifier::Name(name.detach())),
             Some(name) => {
                 let message = "You may not specify both topic name and topic id.";
-                let mut both = refused(Named::Name(name.detach()), Fault::invalid_request(message));
+                let mut both =
+                    refused(TopicIdentifier::Name(name.detach()), Fault::invalid_request(message));
                 both.topic_id = topic.topic_id;
                 results.push(both);
             }
@@ -108,13 +109,13 @@ fn named(
     }
 
     let mut seen = HashSet::new();
-    let duplicates: HashSet<Named> =
+    let duplicates: HashSet<TopicIdentifier> =
         all.iter().filter(|named| !seen.insert(*named)).cloned().collect();
     all.retain(|named| !duplicates.contains(named));
     for named in duplicates {
         let message = match named {
-            Named::Name(_) => "Duplicate topic name.",
-            Named::Id(_) => "Duplicate topic id.",
+            TopicIdentifier::Name(_) => "Duplicate topic name.",
+            TopicIdentifier::Id(_) => "Duplicate topic id.",
         };
         results.push(refused(named, Fault::invalid_request(message)));
     }
@@ -124,15 +125,15 @@ fn named(
 /// Resolves names and ids to existing topics. Adds errors to `results` for unknown topics, and for a second reference to a topic.
 fn look_up(
     image: &Image,
-    named: Vec<Named>,
+    named: Vec<TopicIdentifier>,
     results: &mut Vec<DeletableTopicResult>,
 ) -> Vec<TopicToDelete> {
     let mut to_delete: Vec<TopicToDelete> = Vec::with_capacity(named.len());
     let mut ids = HashSet::new();
     for named in named {
         let topic = match &named {
-            Named::Name(name) => image.topic(name),
-            Named::Id(id) => image.topic_by_id(TopicId(*id)),
+            TopicIdentifier::Name(name) => image.topic(name),
+            TopicIdentifier::Id(id) => image.topic_by_id(TopicId(*id)),
         };
         match topic.map(|topic| topic.id) {
             None => {
@@ -149,13 +150,13 @@ fn look_up(
     to_delete
 }
 
-fn unknown(named: &Named) -> Fault {
+fn unknown(named: &TopicIdentifier) -> Fault {
     match named {
-        Named::Name(_) => Fault::new(
+        TopicIdentifier::Name(_) => Fault::new(
             ErrorCode::UnknownTopicOrPartition,
             "This server does not host this topic-partition.",
         ),
-        Named::Id(_) => {
+        TopicIdentifier::Id(_) => {
             Fault::new(ErrorCode::UnknownTopicId, "This server does not host this topic ID.")
         }
     }
@@ -169,11 +170,11 @@ fn deletion_disabled(version: i16) -> Fault {
     Fault::new(ErrorCode::TopicDeletionDisabled, "Topic deletion is disabled.")
 }
 
-fn refused(named: Named, fault: Fault) -> DeletableTopicResult {
+fn refused(named: TopicIdentifier, fault: Fault) -> DeletableTopicResult {
     let (error_code, error_message) = Fault::fields(Err(fault));
     let (name, topic_id) = match named {
-        Named::Name(name) => (Some(name), Uuid::nil()),
-        Named::Id(id) => (None, id),
+        TopicIdentifier::Name(name) => (Some(name), Uuid::nil()),
+        TopicIdentifier::Id(id) => (None, id),
     };
     DeletableTopicResult { name, topic_id, error_code, error_message }
 }

@@ -13,7 +13,7 @@ use super::create_delegation_token::REQUESTER_SINCE;
 use super::policy_fields::split;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(

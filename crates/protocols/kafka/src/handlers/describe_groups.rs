@@ -19,7 +19,7 @@ use super::group_fields::{bytes, text};
 use super::permissions;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version with an error for a group that does not exist.

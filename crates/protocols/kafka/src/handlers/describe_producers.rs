@@ -13,7 +13,7 @@ use wire::messages::describe_producers::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::{Coded, Fault};
+use crate::errors::{Fault, HasErrorCode};
 use crate::shared::Shared;
 
 /// The value of a producer's field that is not set.

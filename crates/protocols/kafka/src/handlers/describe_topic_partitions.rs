@@ -20,7 +20,7 @@ use super::leadership::Leadership;
 use super::permissions;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// A page that is being filled.

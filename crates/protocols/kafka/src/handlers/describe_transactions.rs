@@ -11,7 +11,7 @@ use wire::messages::describe_transactions::{
 use super::transaction_fields::by_topic;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(

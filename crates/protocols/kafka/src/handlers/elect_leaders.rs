@@ -12,7 +12,7 @@ use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::{Coded, text};
+use crate::errors::{HasErrorCode, text};
 use crate::shared::Shared;
 
 /// Election types.
@@ -30,7 +30,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequ
     let broker = shared.broker.clone();
     let image = broker.image();
     let mut results = Vec::new();
-    let partitions = request.topic_partitions.map(|topics| known(&image, topics, &mut results));
+    let partitions =
+        request.topic_partitions.map(|topics| existing_partitions(&image, topics, &mut results));
     if partitions.as_ref().is_some_and(Vec::is_empty) {
         return Reply::Now(call.answer(&response(results)));
     }
@@ -54,7 +55,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequ
 }
 
 /// The partitions that exist. Adds a result for each of the others.
-fn known(
+fn existing_partitions(
     image: &Image,
     topics: Vec<TopicPartitions>,
     results: &mut Vec<ReplicaElectionResult>,

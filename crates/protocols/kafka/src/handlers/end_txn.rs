@@ -12,10 +12,10 @@ use broker::transactions::{
 use records::{ProducerEpoch, ProducerId};
 use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
-use super::transaction_fields::known;
+use super::transaction_fields::fenced_if_supported;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The first version that gives the producer a new epoch.
@@ -61,7 +61,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
                 }
             }
             TransactionReply::End(Err(error)) => EndTxnResponse {
-                error_code: known(error.code(), call.version >= FENCED_SINCE).number(),
+                error_code: fenced_if_supported(error.code(), call.version >= FENCED_SINCE)
+                    .number(),
                 ..EndTxnResponse::default()
             },
             other => unreachable!("an end was answered with {other:?}"),

@@ -37,12 +37,12 @@ use wire::messages::fetch::{
 };
 use wire::{ErrorCode, Records};
 
-use self::pass::{Found, Limits, Pass};
+use self::pass::{Limits, PartitionFetch, Pass};
 use self::regions::{copy_max, records};
 use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::fetch_sessions::{IDS_SINCE, Plan, RequestedPartition, TopicKey};
 use crate::output::FilePiece;
 use crate::rights::Rights;
@@ -335,7 +335,7 @@ fn is_local_export(call: &Call) -> bool {
 /// The response for one partition. Adds the regions that it refers to to `files`.
 fn partition_data(
     requested: &RequestedPartition,
-    found: Found,
+    found: PartitionFetch,
     limits: Limits,
     files: &mut Vec<FilePiece>,
 ) -> PartitionData {

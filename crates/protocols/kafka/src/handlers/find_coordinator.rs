@@ -21,7 +21,7 @@ use super::brokers;
 use super::leadership::Leadership;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::errors::{Coded, Fault};
+use crate::errors::{Fault, HasErrorCode};
 use crate::shared::Shared;
 
 /// The first version with several keys.

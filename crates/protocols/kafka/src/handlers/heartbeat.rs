@@ -10,7 +10,7 @@ use wire::messages::heartbeat::{HeartbeatRequest, HeartbeatResponse};
 use super::group_fields::name;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest) -> Reply {

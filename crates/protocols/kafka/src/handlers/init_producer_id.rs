@@ -11,10 +11,10 @@ use records::{ProducerEpoch, ProducerId};
 use wire::ErrorCode;
 use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
-use super::transaction_fields::known;
+use super::transaction_fields::fenced_if_supported;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// "None" for producer id and epoch.
@@ -44,7 +44,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
                     ..InitProducerIdResponse::default()
                 },
                 TransactionReply::Init(Err(error)) => {
-                    refused(known(error.code(), call.version >= FENCED_SINCE))
+                    refused(fenced_if_supported(error.code(), call.version >= FENCED_SINCE))
                 }
                 other => unreachable!("an init was answered with {other:?}"),
             };

@@ -18,7 +18,7 @@ use wire::{ErrorCode, Str};
 use super::group_fields::{bytes, check_names, name, opaque, text};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version in which a new member has to join twice.

@@ -16,7 +16,7 @@ use wire::messages::leave_group::{LeaveGroupRequest, LeaveGroupResponse, MemberR
 use super::group_fields::{name, text};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version that names several members.

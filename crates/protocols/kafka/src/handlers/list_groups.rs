@@ -12,7 +12,7 @@ use wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse, ListedG
 use super::group_fields::text;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListGroupsRequest) -> Reply {

@@ -27,7 +27,7 @@ use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version with leader epochs.
@@ -38,7 +38,7 @@ const BUCKET_WAIT: Duration = Duration::from_secs(30);
 const SEARCHES_AT_ONCE: usize = 16;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsRequest) -> Reply {
-    let doubled = doubled(&request.topics);
+    let duplicates = duplicates(&request.topics);
     let isolation = super::fetch::isolation(request.isolation_level);
     let mut response = ListOffsetsResponse::default();
     let mut searches = Vec::new();
@@ -47,7 +47,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
         let mut partitions = Vec::with_capacity(asked.partitions.len());
         for partition in &asked.partitions {
             let index = partition.partition_index;
-            let at = if doubled.contains(&(&asked.name, index)) {
+            let at = if duplicates.contains(&(&asked.name, index)) {
                 Err(ErrorCode::InvalidRequest)
             } else {
                 parse_timestamp(partition.timestamp, call.version)
@@ -164,7 +164,7 @@ fn answer(
 }
 
 /// The partitions that the request names more than once.
-fn doubled(topics: &[ListOffsetsTopic]) -> HashSet<(&Str, i32)> {
+fn duplicates(topics: &[ListOffsetsTopic]) -> HashSet<(&Str, i32)> {
     let mut seen = HashSet::new();
     topics
         .iter()

@@ -16,7 +16,7 @@ use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListTransactionsRequest) -> Reply {

@@ -22,7 +22,7 @@ use super::leadership::Leadership;
 use super::{brokers, permissions};
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The first version that may name a topic by its id.
@@ -31,12 +31,12 @@ const ASKED_BY_ID_SINCE: i16 = 12;
 /// The topics that a client asks about.
 enum RequestedTopics {
     All,
-    These(Vec<Named>),
+    These(Vec<TopicIdentifier>),
 }
 
 /// A requested topic, by name or by id.
 #[derive(PartialEq, Eq, Hash)]
-enum Named {
+enum TopicIdentifier {
     Name(Str),
     Id(Uuid),
 }
@@ -94,8 +94,8 @@ fn asked(
     let mut these = Vec::with_capacity(topics.len());
     for topic in topics {
         these.push(match topic.name {
-            Some(name) if topic.topic_id.is_nil() => Named::Name(name),
-            _ => Named::Id(topic.topic_id),
+            Some(name) if topic.topic_id.is_nil() => TopicIdentifier::Name(name),
+            _ => TopicIdentifier::Id(topic.topic_id),
         });
     }
 
@@ -127,8 +127,8 @@ impl RequestedTopics {
             RequestedTopics::All => RequestedTopics::All,
             RequestedTopics::These(these) => {
                 let these = these.into_iter().map(|named| match named {
-                    Named::Name(name) => Named::Name(name.detach()),
-                    Named::Id(id) => Named::Id(id),
+                    TopicIdentifier::Name(name) => TopicIdentifier::Name(name.detach()),
+                    TopicIdentifier::Id(id) => TopicIdentifier::Id(id),
                 });
                 RequestedTopics::These(these.collect())
             }
@@ -140,8 +140,8 @@ impl RequestedTopics {
 fn missing(image: &Image, asked: &RequestedTopics) -> Vec<String> {
     let RequestedTopics::These(these) = asked else { return Vec::new() };
     let names = these.iter().filter_map(|named| match named {
-        Named::Name(name) => Some(name),
-        Named::Id(_) => None,
+        TopicIdentifier::Name(name) => Some(name),
+        TopicIdentifier::Id(_) => None,
     });
     names
         .filter(|name| image.topic(name).is_none() && check_topic_name(name).is_ok())
@@ -216,12 +216,12 @@ fn answer(
 fn look_up(
     broker: &Broker,
     image: &Image,
-    named: &Named,
+    named: &TopicIdentifier,
     options: DescribeOptions,
     not_created: &NotCreated,
 ) -> MetadataResponseTopic {
     let (found, error, name, topic_id) = match named {
-        Named::Name(name) => {
+        TopicIdentifier::Name(name) => {
             let error = match check_topic_name(name) {
                 Err(refusal) => refusal.code(),
                 Ok(()) => {
@@ -231,7 +231,9 @@ fn look_up(
             };
             (image.topic(name), error, Some(name.clone()), Uuid::nil())
         }
-        Named::Id(id) => (image.topic_by_id(TopicId(*id)), ErrorCode::UnknownTopicId, None, *id),
+        TopicIdentifier::Id(id) => {
+            (image.topic_by_id(TopicId(*id)), ErrorCode::UnknownTopicId, None, *id)
+        }
     };
     match found {
         Some(topic) => describe(broker, image, topic, options),

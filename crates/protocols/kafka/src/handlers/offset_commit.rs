@@ -23,7 +23,7 @@ use wire::messages::offset_commit::{
 use super::group_fields::{check_names, name};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version that names topics by id.
@@ -34,7 +34,7 @@ const GROUP_ID_NOT_FOUND_SINCE: i16 = 9;
 
 /// An OffsetCommit response under construction, with the positions that still wait for the group's outcomes.
 #[derive(Default)]
-pub(super) struct Draft {
+pub(super) struct CommitDraft {
     topics: Vec<OffsetCommitResponseTopic>,
     /// Positions in `topics`: topic and partition of each offset that the group commits, in order.
     open: Vec<(usize, usize)>,
@@ -42,11 +42,11 @@ pub(super) struct Draft {
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetCommitRequest) -> Reply {
     let image = shared.broker.image();
-    let mut draft = Draft::default();
+    let mut draft = CommitDraft::default();
     let mut topics = Vec::with_capacity(request.topics.len());
     let too_long = check_names(&request.group_id, &request.member_id, None).err();
     for topic in &request.topics {
-        topics.extend(draft.take_up(&image, call.version >= IDS_SINCE, topic, too_long));
+        topics.extend(draft.add_topic(&image, call.version >= IDS_SINCE, topic, too_long));
     }
 
     if topics.is_empty() {
@@ -74,10 +74,10 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetCommitRequ
     })
 }
 
-impl Draft {
+impl CommitDraft {
     /// Adds a requested topic to the response, with errors for unknown partitions, or `refused` for all. Returns the remaining
     /// offsets, for the group to commit.
-    pub(super) fn take_up(
+    pub(super) fn add_topic(
         &mut self,
         image: &Image,
         by_id: bool,

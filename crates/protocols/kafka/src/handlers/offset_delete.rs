@@ -15,14 +15,15 @@ use wire::messages::offset_delete::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetDeleteRequest) -> Reply {
     let image = shared.broker.image();
-    let topics = request.topics.iter().filter_map(|topic| known(&image, topic)).collect();
+    let topics =
+        request.topics.iter().filter_map(|topic| existing_partitions(&image, topic)).collect();
     let delete = DeleteOffsets { group_id: request.group_id.to_string(), topics };
-    let answered = request.topics.iter().map(|topic| unknown(&image, topic)).collect();
+    let answered = request.topics.iter().map(|topic| missing_partitions(&image, topic)).collect();
     let groups = shared.broker.groups().clone();
     Reply::later(async move {
         let response = match groups.request(GroupRequest::DeleteOffsets(delete)).await {
@@ -41,7 +42,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetDeleteRequ
 }
 
 /// The partitions of a topic that exist; `None` if there are none.
-fn known(image: &Image, asked: &OffsetDeleteRequestTopic) -> Option<TopicPartitions> {
+fn existing_partitions(image: &Image, asked: &OffsetDeleteRequestTopic) -> Option<TopicPartitions> {
     let topic = image.topic(&asked.name)?;
     let numbers = asked.partitions.iter().map(|partition| partition.partition_index);
     let partitions: Vec<i32> =
@@ -55,7 +56,10 @@ fn known(image: &Image, asked: &OffsetDeleteRequestTopic) -> Option<TopicPartiti
 }
 
 /// The partitions of a topic that do not exist, with their error.
-fn unknown(image: &Image, asked: &OffsetDeleteRequestTopic) -> OffsetDeleteResponseTopic {
+fn missing_partitions(
+    image: &Image,
+    asked: &OffsetDeleteRequestTopic,
+) -> OffsetDeleteResponseTopic {
     let topic = image.topic(&asked.name);
     let exists = |number: i32| topic.is_some_and(|topic| topic.partition(number).is_some());
     let numbers = asked.partitions.iter().map(|partition| partition.partition_index);

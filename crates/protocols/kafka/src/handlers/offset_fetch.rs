@@ -26,7 +26,7 @@ use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version that names several groups.
@@ -36,7 +36,7 @@ const GROUPS_SINCE: i16 = 8;
 const IDS_SINCE: i16 = 10;
 
 /// The request for one group, and its response so far.
-struct Draft {
+struct GroupFetchDraft {
     fetch: FetchOffsets,
     /// The requested topics, in order; empty if the request is for all.
     topics: Vec<OffsetFetchResponseTopics>,
@@ -49,8 +49,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetFetchReque
     let image = shared.broker.image();
     let require_stable = request.require_stable;
     let asked = if call.version >= GROUPS_SINCE { request.groups } else { vec![single(request)] };
-    let draft = |group| Draft::new(&image, group, by_id, require_stable);
-    let drafts: Vec<Draft> = asked.iter().map(draft).collect();
+    let draft = |group| GroupFetchDraft::new(&image, group, by_id, require_stable);
+    let drafts: Vec<GroupFetchDraft> = asked.iter().map(draft).collect();
     let groups = shared.broker.groups().clone();
     Reply::later(async move {
         let mut answered = Vec::with_capacity(drafts.len());
@@ -90,14 +90,14 @@ fn single(request: OffsetFetchRequest) -> OffsetFetchRequestGroup {
     }
 }
 
-impl Draft {
+impl GroupFetchDraft {
     /// Prepares the request to one group, and a response without offsets. Topics with an unknown id get their error here.
     fn new(
         image: &Image,
         asked: &OffsetFetchRequestGroup,
         by_id: bool,
         require_stable: bool,
-    ) -> Draft {
+    ) -> GroupFetchDraft {
         let group_id = asked.group_id.to_string();
         let mut topics = Vec::new();
         let mut open = Vec::new();
@@ -143,7 +143,7 @@ impl Draft {
         let member_id = asked.member_id.as_deref().unwrap_or_default();
         let member = (asked.member_epoch >= 0).then(|| (member_id.to_owned(), asked.member_epoch));
         let fetch = FetchOffsets { group_id, member, topics: to_fetch, require_stable };
-        Draft { fetch, topics, open }
+        GroupFetchDraft { fetch, topics, open }
     }
 
     /// Fetches the offsets from the group's coordinator, and completes the group's response with them.

@@ -30,7 +30,7 @@ pub(super) fn filter(
     [kind, pattern, action, permission]: [i8; 4],
     texts: [Option<&Str>; 3],
 ) -> Result<AclFilter, Fault> {
-    fn known<T>(what: &str, number: i8, found: Option<T>) -> Result<Option<T>, Fault> {
+    fn parse_field<T>(what: &str, number: i8, found: Option<T>) -> Result<Option<T>, Fault> {
         match found {
             None if number != ANY => {
                 Err(Fault::invalid_request(format!("The {what} {number} is unknown.")))
@@ -42,11 +42,15 @@ pub(super) fn filter(
     let patterns = [NameFilter::Covering, NameFilter::Literal, NameFilter::Prefixed];
     let [name, principal, host] = texts.map(|text| text.map(ToString::to_string));
     Ok(AclFilter {
-        kind: known("resource type", kind, ResourceKind::numbered(kind))?,
-        by: known("pattern type", pattern, patterns.into_iter().find(|it| *it as i8 == pattern))?
-            .unwrap_or_default(),
-        action: known("operation", action, Action::numbered(action))?,
-        allows: known(
+        kind: parse_field("resource type", kind, ResourceKind::numbered(kind))?,
+        by: parse_field(
+            "pattern type",
+            pattern,
+            patterns.into_iter().find(|it| *it as i8 == pattern),
+        )?
+        .unwrap_or_default(),
+        action: parse_field("operation", action, Action::numbered(action))?,
+        allows: parse_field(
             "permission type",
             permission,
             [DENY, ALLOW].contains(&permission).then_some(permission == ALLOW),

@@ -37,14 +37,14 @@ use wire::messages::produce::{
     ProduceResponse, TopicProduceResponse,
 };
 
-use self::joining::{Admissions, Joining};
+use self::joining::{Admissions, TransactionJoin};
 use self::position::{Position, topic_ref};
 use self::refusals::{failed, refused};
 use self::schemas::Refusals;
 use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The shortest time between two checks of records that are not stored here yet.
@@ -54,17 +54,17 @@ const RECHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const LEADERS_SINCE: i16 = 10;
 
 /// The batches of one partition, appended and not acknowledged yet.
-struct Pending {
+struct PendingAck {
     position: Position,
     acknowledgement: Acknowledgement,
 }
 
 /// A request that waits for acknowledgements.
-struct Waiting {
+struct PendingProduce {
     shared: Arc<Shared>,
     call: Call,
     response: ProduceResponse,
-    pending: SmallVec<[Pending; 1]>,
+    pending: SmallVec<[PendingAck; 1]>,
     /// How long followers may take, as the client asked.
     timeout: Duration,
     /// Runs while records wait for followers.
@@ -83,7 +83,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
     };
 
     let unverified = schemas::unverified(&shared.broker, call.version, &request);
-    match Joining::of(shared, &call, &request) {
+    match TransactionJoin::of(shared, &call, &request) {
         Ok(None) if unverified.is_empty() => {
             append_all(shared, call, request, acks, &Admissions::default(), &Refusals::default())
         }
@@ -174,7 +174,7 @@ fn append_all(
 
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let shared = shared.clone();
-    let mut waiting = Waiting { shared, call, response, pending, timeout, timer: None };
+    let mut waiting = PendingProduce { shared, call, response, pending, timeout, timer: None };
     Reply::passing(poll_fn(move |context| waiting.poll(context)))
 }
 
@@ -187,7 +187,7 @@ struct Appender<'a> {
     refusals: &'a Refusals,
     /// The node has lost contact to the metadata quorum.
     is_cut_off: bool,
-    pending: SmallVec<[Pending; 1]>,
+    pending: SmallVec<[PendingAck; 1]>,
 }
 
 impl Appender<'_> {
@@ -223,7 +223,7 @@ impl Appender<'_> {
         if partition.high_watermark() < appended.acknowledged_at {
             let acknowledgement =
                 Acknowledgement::of(partition, appended.acknowledged_at, appended.epoch, self.acks);
-            self.pending.push(Pending { position, acknowledgement });
+            self.pending.push(PendingAck { position, acknowledgement });
         }
         response
     }
@@ -262,7 +262,7 @@ impl Appender<'_> {
     }
 }
 
-impl Waiting {
+impl PendingProduce {
     /// Waits for one partition after the other, from the last to the first.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Answer> {
         while let Some(next) = self.pending.last_mut() {
@@ -288,7 +288,7 @@ impl Waiting {
 fn poll_timeout(
     timer: &mut Option<Timer>,
     timeout: Duration,
-    next: &Pending,
+    next: &PendingAck,
     context: &mut Context<'_>,
 ) -> Poll<()> {
     if !next.acknowledgement.waits_for_followers() {

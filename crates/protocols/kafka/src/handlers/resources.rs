@@ -55,7 +55,7 @@ pub(super) fn to_alter(
 }
 
 /// Resources that a request names more than once. All of their changes are refused.
-pub(super) fn doubled<'a>(
+pub(super) fn duplicates<'a>(
     resources: impl Iterator<Item = (i8, &'a Str)>,
 ) -> HashSet<(i8, &'a Str)> {
     let mut seen = HashSet::new();
@@ -63,7 +63,7 @@ pub(super) fn doubled<'a>(
 }
 
 /// The error for a resource that a request names more than once.
-pub(super) fn doubled_fault() -> Fault {
+pub(super) fn duplicate_fault() -> Fault {
     Fault::invalid_request("Each resource must appear at most once.")
 }
 
@@ -88,16 +88,16 @@ pub(super) fn check_keys<'a>(keys: impl Iterator<Item = (&'a Str, bool)>) -> Res
 
 /// The config changes of one request, with an outcome for each resource in the order of the request.
 #[derive(Default)]
-pub(super) struct Altered {
+pub(super) struct ConfigAlterations {
     outcomes: Vec<(i8, Str, Result<(), Fault>)>,
     requests: Vec<AlterRequest>,
     /// The index in `outcomes` for each of `requests`.
     open: Vec<usize>,
 }
 
-impl Altered {
+impl ConfigAlterations {
     /// Adds the changes of a resource, or the reason why they are refused.
-    pub(super) fn take_up(
+    pub(super) fn add(
         &mut self,
         resource_type: i8,
         name: &Str,
@@ -115,7 +115,7 @@ impl Altered {
     }
 
     /// Makes the changes. Returns an outcome for each resource.
-    pub(super) async fn carry_out(
+    pub(super) async fn apply(
         mut self,
         broker: &Broker,
         validate_only: bool,

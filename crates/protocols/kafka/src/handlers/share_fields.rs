@@ -12,7 +12,7 @@ use wire::ErrorCode;
 
 use super::new_leaders::NewLeaders;
 use crate::call::Call;
-use crate::errors::{Coded, Fault};
+use crate::errors::{Fault, HasErrorCode};
 
 /// The first offset, the last offset and the types of an acknowledgement batch.
 type Batch<'a> = (i64, i64, &'a [i8]);
@@ -155,7 +155,7 @@ fn settlements(batches: &[Batch<'_>], may_renew: bool) -> Result<Vec<Settlement>
     Ok(all)
 }
 
-impl Coded for SettleError {
+impl HasErrorCode for SettleError {
     fn code(&self) -> ErrorCode {
         match self {
             SettleError::Partition(error) => error.code(),
@@ -165,7 +165,7 @@ impl Coded for SettleError {
     }
 }
 
-impl Coded for StateError {
+impl HasErrorCode for StateError {
     fn code(&self) -> ErrorCode {
         match self {
             StateError::NotCoordinator => ErrorCode::NotCoordinator,

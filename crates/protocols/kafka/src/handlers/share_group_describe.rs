@@ -13,7 +13,7 @@ use super::group_fields::text;
 use super::managed_fields::{describe, described, named_topics, texts};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(

@@ -12,7 +12,7 @@ use wire::messages::share_group_heartbeat::{
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, topics};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(

@@ -15,7 +15,7 @@ use super::group_fields::text;
 use super::managed_fields::{describe, described, tasks, texts};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// Values of `topology_description_status`.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use broker::groups::GroupError;
 use broker::groups::managed::{
-    self, Accepted, Copartition, EndpointPartitions, Heartbeat, InternalTopic, Kind, Refused,
+    self, Copartition, EndpointPartitions, Heartbeat, HeartbeatReply, InternalTopic, Kind, Refused,
     Source, StreamsHeartbeat, TaskOffsets, Unit, Units,
 };
 use wire::messages::streams_group_heartbeat::{
@@ -20,7 +20,7 @@ use super::group_fields::text;
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, tasks};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(
@@ -129,7 +129,7 @@ fn offsets(offsets: &[TaskOffset]) -> TaskOffsets {
     offsets.iter().map(|at| (task(at), at.offset)).collect()
 }
 
-fn response(accepted: Accepted) -> StreamsGroupHeartbeatResponse {
+fn response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
     let ids = |subtopology_id, partitions| TaskIds { subtopology_id, partitions };
     let (active_tasks, standby_tasks) = accepted.assignment.map(|units| tasks(&units, ids)).unzip();
     let streams = accepted.streams;

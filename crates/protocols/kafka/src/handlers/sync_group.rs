@@ -12,7 +12,7 @@ use wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use super::group_fields::{bytes, name, opaque, text};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version that names the protocol.

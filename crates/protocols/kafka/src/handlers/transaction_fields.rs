@@ -4,7 +4,7 @@ use broker::transactions::TopicPartition;
 use wire::{ErrorCode, Str};
 
 /// Replaces `ProducerFenced` with the older error for a client that does not know it (KIP-588).
-pub(super) fn known(error: ErrorCode, knows_fenced: bool) -> ErrorCode {
+pub(super) fn fenced_if_supported(error: ErrorCode, knows_fenced: bool) -> ErrorCode {
     match error {
         ErrorCode::ProducerFenced if !knows_fenced => ErrorCode::InvalidProducerEpoch,
         error => error,

@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use broker::NoMember;
+use broker::NotInTransaction;
 use broker::groups::{CommitOffsets, GroupReply};
 use broker::transactions::{Participant, Producer};
 use records::{ProducerEpoch, ProducerId};
@@ -18,7 +18,7 @@ use wire::messages::txn_offset_commit::{
 };
 
 use super::group_fields::{check_names, name};
-use super::offset_commit::Draft;
+use super::offset_commit::CommitDraft;
 use crate::answer::Reply;
 use crate::call::Call;
 use crate::shared::Shared;
@@ -34,11 +34,11 @@ const LOADING_SINCE: i16 = 2;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitRequest) -> Reply {
     let image = shared.broker.image();
-    let mut draft = Draft::default();
+    let mut draft = CommitDraft::default();
     let mut topics = Vec::with_capacity(request.topics.len());
     let too_long = check_names(&request.group_id, &request.member_id, None).err();
     for topic in request.topics {
-        topics.extend(draft.take_up(
+        topics.extend(draft.add_topic(
             &image,
             call.version >= IDS_SINCE,
             &translated(topic),
@@ -97,23 +97,25 @@ fn translated(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
 }
 
 /// The error for a group that is not part of the transaction.
-fn code(refused: NoMember, version: i16) -> ErrorCode {
+fn code(refused: NotInTransaction, version: i16) -> ErrorCode {
     match refused {
-        NoMember::Concurrent if version >= ADDS_SINCE => ErrorCode::ConcurrentTransactions,
+        NotInTransaction::Concurrent if version >= ADDS_SINCE => ErrorCode::ConcurrentTransactions,
         // Older clients retry this one.
-        NoMember::Concurrent | NoMember::Unavailable => ErrorCode::CoordinatorLoadInProgress,
-        NoMember::Missing | NoMember::InvalidState | NoMember::Refused => {
+        NotInTransaction::Concurrent | NotInTransaction::Unavailable => {
+            ErrorCode::CoordinatorLoadInProgress
+        }
+        NotInTransaction::Missing | NotInTransaction::InvalidState | NotInTransaction::Refused => {
             ErrorCode::InvalidTxnState
         }
-        NoMember::Fenced => ErrorCode::InvalidProducerEpoch,
-        NoMember::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
+        NotInTransaction::Fenced => ErrorCode::InvalidProducerEpoch,
+        NotInTransaction::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
     }
 }
 
 /// Converts the OffsetCommit response in `draft` to a TxnOffsetCommit response, with errors that the client's version knows.
-fn response(call: &Call, draft: Draft) -> TxnOffsetCommitResponse {
+fn response(call: &Call, draft: CommitDraft) -> TxnOffsetCommitResponse {
     let loading = ErrorCode::CoordinatorLoadInProgress.number();
-    let known = |error_code| {
+    let error_for_version = |error_code| {
         if error_code == loading && call.version < LOADING_SINCE {
             ErrorCode::CoordinatorNotAvailable.number()
         } else {
@@ -128,7 +130,7 @@ fn response(call: &Call, draft: Draft) -> TxnOffsetCommitResponse {
             .iter()
             .map(|partition| TxnOffsetCommitResponsePartition {
                 partition_index: partition.partition_index,
-                error_code: known(partition.error_code),
+                error_code: error_for_version(partition.error_code),
             })
             .collect(),
     });

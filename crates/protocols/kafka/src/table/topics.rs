@@ -81,7 +81,7 @@ rows! {
         let is_real = usize::from(!it.validate_only);
         let verdict = each!(
             it.topics => topics,
-            |topic| may.create(&topic.name).and_then(|()| may.mutate(is_real * new_partitions(may, topic), 6)),
+            |topic| may.create(&topic.name).and_then(|()| may.charge_mutations(is_real * new_partitions(may, topic), 6)),
             refusal!([name])
         );
         showing(unless_dry(verdict, it.validate_only, may), |may, response| {
@@ -100,7 +100,7 @@ rows! {
             it.topics => results,
             |topic| {
                 let added = count(topic.count).saturating_sub(partitions(may, &topic.name, Uuid::nil()));
-                may.topic(Alter, &topic.name).and_then(|()| may.mutate(is_real * added, 3))
+                may.topic(Alter, &topic.name).and_then(|()| may.charge_mutations(is_real * added, 3))
             },
             refusal!([name])
         );
@@ -186,7 +186,8 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
 }
 
 fn delete(may: &Rights, name: &str, id: Uuid) -> Allowed {
-    may.topic_or_id(Delete, name, id).and_then(|()| may.mutate(partitions(may, name, id), 5))
+    may.topic_or_id(Delete, name, id)
+        .and_then(|()| may.charge_mutations(partitions(may, name, id), 5))
 }
 
 fn settings(may: &Rights, action: Action, resource_type: i8, name: &str) -> Allowed {

@@ -7,7 +7,7 @@ pub(super) mod text;
 use super::script::START;
 use crate::managed::kind::Kind;
 use crate::managed::{
-    Accepted, Cluster, Description, Heartbeat, Refused, Rules, TopicShape, Topics,
+    Cluster, Description, Heartbeat, HeartbeatReply, Refused, Rules, TopicShape, Topics,
 };
 use crate::{CoordinatorRecord, GroupConfig, GroupReply, GroupRequest, GroupShard, Token};
 use std::collections::BTreeMap;
@@ -97,7 +97,7 @@ impl Driver {
         effects.replies.pop().expect("nothing is parked").1
     }
 
-    fn beat(&mut self, heartbeat: Heartbeat) -> Result<Accepted, Refused> {
+    fn beat(&mut self, heartbeat: Heartbeat) -> Result<HeartbeatReply, Refused> {
         match self.ask(GroupRequest::ManagedHeartbeat(Box::new(heartbeat))) {
             GroupReply::ManagedHeartbeat(outcome) => outcome,
             other => panic!("{other:?}"),

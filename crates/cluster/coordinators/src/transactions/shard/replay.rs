@@ -1,8 +1,8 @@
 //! Loads a shard from its partition.
 
-use super::{Availability, Entry, TransactionShard, Turn, record, timeout};
+use super::{Availability, Context, Entry, TransactionShard, record, timeout};
 use crate::schema::cursor::Malformed;
-use crate::shard::Replayed;
+use crate::shard::ReplayCounts;
 use crate::transactions::schema::{self, Key};
 use crate::transactions::state::Phase;
 use records::Timestamp;
@@ -22,7 +22,7 @@ impl TransactionShard {
 
     /// The counts so far.
     #[must_use]
-    pub fn replayed(&self) -> Replayed {
+    pub fn replayed(&self) -> ReplayCounts {
         self.replayed
     }
 
@@ -86,28 +86,28 @@ impl TransactionShard {
 
     /// Sets the deadlines after a replay, and begins again with the markers of transactions that were being
     /// ended.
-    pub(super) fn resume(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn resume(&mut self, context: &mut Context<'_>) {
         let Availability::Loaded(_) = self.availability else { return };
         self.availability = Availability::Running;
         for (id, entry) in &mut self.entries {
             if self.has_lost_records {
-                entry.state = entry.state.fenced(turn.wall);
-                turn.effects.records.push(record(id, &entry.state));
+                entry.state = entry.state.fenced(context.wall);
+                context.effects.records.push(record(id, &entry.state));
             }
 
             let state = &entry.state;
             let left = match state.phase {
-                Phase::Ongoing { .. } => left(timeout(state), state.started, turn.wall),
+                Phase::Ongoing { .. } => left(timeout(state), state.started, context.wall),
                 Phase::Empty | Phase::Ended { .. } => {
-                    left(self.config.expiration_of(id), state.updated, turn.wall)
+                    left(self.config.expiration_of(id), state.updated, context.wall)
                 }
                 Phase::Ending { .. } => {
-                    turn.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
-                    turn.effects.barrier = true;
+                    context.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
+                    context.effects.barrier = true;
                     continue;
                 }
             };
-            let due = turn.now.saturating_add(left);
+            let due = context.now.saturating_add(left);
             self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
         }
     }

@@ -7,13 +7,13 @@ use broker::limits::{
     READER_STALL_CROWDED_MAX, READER_STALL_MAX,
 };
 
-use super::{Situation, WaitsFor, Watch};
-use crate::connection::ended::Ended;
+use super::{CheckInput, WaitsFor, Watch};
+use crate::connection::ended::CloseCause;
 
 const IDLE_MAX: Duration = Duration::from_secs(600);
 
-fn at(seconds: u64) -> Situation {
-    Situation {
+fn at(seconds: u64) -> CheckInput {
+    CheckInput {
         now: Duration::from_secs(seconds),
         idle_max: IDLE_MAX,
         has_parked: false,
@@ -37,13 +37,13 @@ fn at_rest_it_is_looked_at_once_in_the_idle_time() {
     assert_eq!(sleep(&mut watch, 1, false, false), None);
     watch.handled_request();
     assert_eq!(watch.check(&at(600)).unwrap(), IDLE_MAX);
-    assert!(matches!(watch.check(&at(1200)), Err(Ended::Idle)));
+    assert!(matches!(watch.check(&at(1200)), Err(CloseCause::Idle)));
 }
 
 #[test]
 fn who_waits_for_an_answer_is_not_idle() {
     let mut watch = Watch::new(Duration::ZERO);
-    let waits = |seconds| Situation { has_parked: true, ..at(seconds) };
+    let waits = |seconds| CheckInput { has_parked: true, ..at(seconds) };
     assert!(watch.check(&waits(600)).is_ok());
     assert!(watch.check(&waits(1200)).is_ok());
     assert!(watch.check(&at(1800)).is_err());
@@ -56,7 +56,7 @@ fn half_a_frame_that_stops_is_cut_after_one_period() {
     assert_eq!(sleep(&mut watch, 95, true, false), Some(PERIOD), "the timer is too far away");
     assert_eq!(sleep(&mut watch, 96, true, false), None, "the timer is set already");
     watch.received(FRAME_PROGRESS_BYTES - 1);
-    assert!(matches!(watch.check(&at(105)), Err(Ended::Stalled)));
+    assert!(matches!(watch.check(&at(105)), Err(CloseCause::Stalled)));
 }
 
 #[test]
@@ -103,21 +103,24 @@ fn under_pressure_half_frames_that_hold_memory_have_to_hurry() {
         assert_eq!(soon, Some(FRAME_PRESSED_PERIOD));
         watch
     };
-    let large = Situation { frame_bytes: 64 << 20, ..at(1) };
+    let large = CheckInput { frame_bytes: 64 << 20, ..at(1) };
     let mut watch = begin();
     assert_eq!(watch.check(&large).unwrap(), FRAME_PRESSED_PERIOD, "nobody waits for its memory");
-    let pressed = Situation { pressed: true, ..large };
-    assert!(matches!(watch.check(&pressed), Err(Ended::Stalled)));
+    let pressed = CheckInput { pressed: true, ..large };
+    assert!(matches!(watch.check(&pressed), Err(CloseCause::Stalled)));
 
     let mut watch = begin();
     watch.received(1 << 20);
-    assert!(matches!(watch.check(&pressed), Err(Ended::Stalled)), "too little of what it holds");
+    assert!(
+        matches!(watch.check(&pressed), Err(CloseCause::Stalled)),
+        "too little of what it holds"
+    );
     let mut watch = begin();
     watch.received(2 << 20);
     assert!(watch.check(&pressed).is_ok());
 
     let mut watch = begin();
-    let small = Situation { pressed: true, ..at(1) };
+    let small = CheckInput { pressed: true, ..at(1) };
     assert!(watch.check(&small).is_ok(), "it holds nothing that others wait for");
 }
 
@@ -137,12 +140,12 @@ fn a_reader_that_takes_nothing_is_cut() {
         let mut now = Duration::ZERO;
         let ended = loop {
             now += period;
-            match watch.check(&Situation { now, crowded, reply_bytes, ..at(0) }) {
+            match watch.check(&CheckInput { now, crowded, reply_bytes, ..at(0) }) {
                 Ok(next) => assert_eq!(next, period),
                 Err(ended) => break ended,
             }
         };
-        assert!(matches!(ended, Ended::SlowReader), "{ended:?}");
+        assert!(matches!(ended, CloseCause::SlowReader), "{ended:?}");
         assert_eq!(now, max, "crowded {crowded}, {reply_bytes} bytes");
     }
 }

@@ -25,7 +25,7 @@ use crate::output::{FilePiece, Piece};
 const COPY_NS_PER_BYTE: u64 = 4;
 
 /// What a pass found for one partition.
-pub(super) struct Found {
+pub(super) struct PartitionFetch {
     pub(super) log: Option<Arc<Partition>>,
     pub(super) fetched: Result<Fetched, ReadRefusal>,
     /// The batches, once they are loaded.
@@ -36,10 +36,10 @@ pub(super) struct Found {
     download: Option<Download>,
 }
 
-impl Found {
+impl PartitionFetch {
     /// The result for a partition that is refused before its replica is found.
-    fn refused(refusal: ReadRefusal) -> Found {
-        Found {
+    fn refused(refusal: ReadRefusal) -> PartitionFetch {
+        PartitionFetch {
             log: None,
             fetched: Err(refusal),
             parts: SmallVec::new(),
@@ -51,7 +51,7 @@ impl Found {
 
 /// The result of a pass over all partitions.
 pub(super) struct Pass {
-    pub(super) found: Vec<Found>,
+    pub(super) found: Vec<PartitionFetch>,
     bytes: usize,
     /// Includes what did not fit. See [`Fetched::bytes_available`].
     bytes_available: usize,
@@ -266,20 +266,20 @@ fn read_partition(
     limits: Limits,
     bytes_used: usize,
     wait: Wait,
-) -> Found {
+) -> PartitionFetch {
     match requested.denied {
         None => {}
         Some(wire::ErrorCode::UnknownTopicId) => {
-            return Found::refused(PartitionError::UnknownTopicId.into());
+            return PartitionFetch::refused(PartitionError::UnknownTopicId.into());
         }
-        Some(_) => return Found::refused(ReadRefusal::Denied),
+        Some(_) => return PartitionFetch::refused(ReadRefusal::Denied),
     }
 
     let topic = limits.topic_ref(&requested.topic);
     let Source { log, is_follower, mut preferred_replica } =
         match find_source(broker, topic, requested.partition, rack) {
             Ok(source) => source,
-            Err(error) => return Found::refused(error.into()),
+            Err(error) => return PartitionFetch::refused(error.into()),
         };
 
     let known_epoch = (requested.current_leader_epoch >= 0)
@@ -342,7 +342,7 @@ fn read_partition(
         fetched.in_older_segment = false;
     }
 
-    Found { log: Some(log), fetched, parts: SmallVec::new(), preferred_replica, download }
+    PartitionFetch { log: Some(log), fetched, parts: SmallVec::new(), preferred_replica, download }
 }
 
 /// The request's limits.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use broker::transactions::{Admission, Participant, Producer};
-use broker::{Broker, NoMember, Partition};
+use broker::{Broker, NotInTransaction, Partition};
 use records::BatchHeader;
 use smallvec::SmallVec;
 use wire::ErrorCode;
@@ -24,7 +24,7 @@ const ADDS_SINCE: i16 = 12;
 const ABORTABLE_SINCE: i16 = 11;
 
 /// Partitions that the coordinator has to be asked about.
-pub(super) struct Joining {
+pub(super) struct TransactionJoin {
     participant: Participant,
     version: i16,
     asked: Vec<(Position, Arc<Partition>)>,
@@ -42,14 +42,14 @@ impl Admissions {
     }
 }
 
-impl Joining {
+impl TransactionJoin {
     /// Collects the partitions to ask the coordinator about. `None` if the request has no transactional batches, or if its
     /// transaction is already open in all partitions.
     pub(super) fn of(
         shared: &Shared,
         call: &Call,
         request: &ProduceRequest,
-    ) -> Result<Option<Joining>, ErrorCode> {
+    ) -> Result<Option<TransactionJoin>, ErrorCode> {
         let mut asked = Vec::new();
         let mut first_producer = None;
         for (topic_at, data) in request.topic_data.iter().enumerate() {
@@ -98,12 +98,12 @@ impl Joining {
             producer,
             version: if call.version >= ADDS_SINCE { 2 } else { 0 },
         };
-        Ok(Some(Joining { participant, version: call.version, asked }))
+        Ok(Some(TransactionJoin { participant, version: call.version, asked }))
     }
 
     /// Asks the transaction's coordinator to admit the producer to each partition.
     pub(super) async fn ask(self, broker: &Broker) -> Admissions {
-        let Joining { participant, version, asked } = self;
+        let TransactionJoin { participant, version, asked } = self;
         let (positions, partitions): (Vec<Position>, Vec<_>) = asked.into_iter().unzip();
         let outcomes =
             broker.transactions().join_transaction(&participant, &partitions).await.into_iter();
@@ -114,16 +114,18 @@ impl Joining {
 }
 
 /// The error for a partition that could not join the transaction, as a Produce of this version reports it.
-fn error_code(refused: NoMember, version: i16) -> ErrorCode {
+fn error_code(refused: NotInTransaction, version: i16) -> ErrorCode {
     match refused {
-        NoMember::Concurrent if version >= ADDS_SINCE => ErrorCode::ConcurrentTransactions,
+        NotInTransaction::Concurrent if version >= ADDS_SINCE => ErrorCode::ConcurrentTransactions,
         // As in Kafka, an error that older clients retry without looking for another leader.
-        NoMember::Concurrent | NoMember::Unavailable => ErrorCode::NotEnoughReplicas,
-        NoMember::Missing if version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
-        NoMember::Missing | NoMember::InvalidState | NoMember::Refused => {
+        NotInTransaction::Concurrent | NotInTransaction::Unavailable => {
+            ErrorCode::NotEnoughReplicas
+        }
+        NotInTransaction::Missing if version >= ABORTABLE_SINCE => ErrorCode::TransactionAbortable,
+        NotInTransaction::Missing | NotInTransaction::InvalidState | NotInTransaction::Refused => {
             ErrorCode::InvalidTxnState
         }
-        NoMember::Fenced => ErrorCode::InvalidProducerEpoch,
-        NoMember::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
+        NotInTransaction::Fenced => ErrorCode::InvalidProducerEpoch,
+        NotInTransaction::InvalidMapping => ErrorCode::InvalidProducerIdMapping,
     }
 }

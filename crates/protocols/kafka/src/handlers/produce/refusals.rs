@@ -6,7 +6,7 @@ use wire::messages::produce::{
 };
 use wire::{ErrorCode, Str};
 
-use crate::errors::{Coded, blamed, text};
+use crate::errors::{HasErrorCode, blamed, text};
 
 /// The response for batches that the partition has refused, with a message and the records at fault.
 pub(super) fn refused(

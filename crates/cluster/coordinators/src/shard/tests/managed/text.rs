@@ -8,7 +8,7 @@
 use super::{TestCluster, topic_id, topic_name};
 use crate::managed::kind::Kind;
 use crate::managed::{
-    Accepted, Copartition, Description, Endpoint, Heartbeat, InternalTopic, Source,
+    Copartition, Description, Endpoint, Heartbeat, HeartbeatReply, InternalTopic, Source,
     StreamsHeartbeat, Subtopology, Topology, Unit, Units,
 };
 use crate::schema;
@@ -129,7 +129,7 @@ pub(in crate::shard) fn units(units: &Units) -> String {
     Vec::from_iter(sources).join("+")
 }
 
-pub(in crate::shard) fn accepted(reply: &Accepted) -> String {
+pub(in crate::shard) fn accepted(reply: &HeartbeatReply) -> String {
     let assignment = reply.assignment.as_ref().map(|all| format!(" assignment=[{}]", units(all)));
     let mut lines = vec![format!(
         "epoch={} next={:?}{}",
