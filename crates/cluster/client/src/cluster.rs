@@ -5,7 +5,7 @@
 //! share the cache. A caller that finds a stale entry removes it ([`Cluster::forget_topic`],
 //! [`Cluster::forget_coordinator`]), and the next use reads it again.
 //!
-//! Locks: `known` and `slots` are held for map operations only, never across an await. A slot's own
+//! Locks: `cache` and `slots` are held for map operations only, never across an await. A slot's own
 //! lock is held while its connection opens, so that many callers open only one.
 
 mod rotation;
@@ -42,14 +42,15 @@ struct Inner {
     env: Env,
     options: ClientOptions,
     bootstrap: Vec<String>,
-    known: Mutex<Known>,
+    cache: Mutex<MetadataCache>,
 }
 
 /// The connection to one address, if there is one.
 type Slot = Arc<tokio::sync::Mutex<Option<Connection>>>;
 
+/// The cached metadata, which all handles of a cluster share.
 #[derive(Debug, Default)]
-struct Known {
+struct MetadataCache {
     info: ClusterInfo,
     topics: HashMap<Arc<str>, CachedTopic>,
     coordinators: HashMap<(CoordinatorKind, String), i32>,
@@ -59,7 +60,7 @@ struct Known {
 #[derive(Debug)]
 struct CachedTopic {
     topic: Arc<Topic>,
-    /// Time on the monotonic clock.
+    /// When the topic was read, on the monotonic clock.
     learned: Duration,
 }
 
@@ -90,13 +91,13 @@ impl Cluster {
         bootstrap: &str,
         options: ClientOptions,
     ) -> Result<Self, ClientError> {
-        let protection = bootstrap::Protection {
+        let security = bootstrap::ClientSecurity {
             has_tls: matches!(env.net, env::Net::Layered(..)),
             has_login: options.login.is_some(),
         };
-        let bootstrap = bootstrap::parse(bootstrap, protection)?;
-        let known = Mutex::default();
-        let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, known });
+        let bootstrap = bootstrap::parse(bootstrap, security)?;
+        let cache = Mutex::default();
+        let inner = Arc::new(Inner { env: env.clone(), options, bootstrap, cache });
         let cluster = Cluster { inner, slots: Arc::default() };
         cluster.refresh().await?;
         Ok(cluster)
@@ -127,7 +128,7 @@ impl Cluster {
     /// The cluster's brokers, as of the last metadata response.
     #[must_use]
     pub fn info(&self) -> ClusterInfo {
-        self.inner.known.lock().info.clone()
+        self.inner.cache.lock().info.clone()
     }
 
     /// Reads the cluster's brokers again.
@@ -138,27 +139,27 @@ impl Cluster {
     /// A connection to any node.
     pub async fn any(&self) -> Result<Connection, ClientError> {
         let addresses = {
-            let mut known = self.inner.known.lock();
+            let mut cache = self.inner.cache.lock();
             let mut addresses =
-                Vec::from_iter(known.info.brokers.iter().map(crate::metadata::Broker::address));
+                Vec::from_iter(cache.info.brokers.iter().map(crate::metadata::Broker::address));
             // An isolated node may list no other.
             for address in &self.inner.bootstrap {
                 if !addresses.contains(address) {
                     addresses.push(address.clone());
                 }
             }
-            known.rotation.order(addresses)
+            cache.rotation.order(addresses)
         };
 
         let mut failure = ClientError::Resolve {
             address: self.inner.bootstrap.join(","),
             reason: "no address is given".to_owned(),
         };
-        for (place, address) in addresses.iter().enumerate() {
+        for (index, address) in addresses.iter().enumerate() {
             match self.at(address).await {
                 Ok(connection) => {
-                    if place > 0 {
-                        self.inner.known.lock().rotation.choose(address);
+                    if index > 0 {
+                        self.inner.cache.lock().rotation.choose(address);
                     }
                     return Ok(connection);
                 }
@@ -171,8 +172,8 @@ impl Cluster {
     /// A connection to the node with this id.
     pub async fn node(&self, id: i32) -> Result<Connection, ClientError> {
         let address = {
-            let known = self.inner.known.lock();
-            known
+            let cache = self.inner.cache.lock();
+            cache
                 .info
                 .brokers
                 .iter()
@@ -187,7 +188,7 @@ impl Cluster {
 
     /// A connection to the node that takes administrative requests.
     pub async fn controller(&self) -> Result<Connection, ClientError> {
-        let controller = self.inner.known.lock().info.controller;
+        let controller = self.inner.cache.lock().info.controller;
         match controller {
             Some(id) => match self.node(id).await {
                 Err(error) if error.is_retriable() => self.any().await,
@@ -216,6 +217,8 @@ impl Cluster {
         }
     }
 
+    /// Returns the connection to `address`, and opens a new one if there is none or it was lost. A lost connection also
+    /// invalidates the cached topics.
     async fn at(&self, address: &str) -> Result<Connection, ClientError> {
         let slot = self.slots.lock().entry(address.to_owned()).or_default().clone();
         let mut slot = slot.lock().await;
@@ -225,15 +228,15 @@ impl Cluster {
 
         if slot.take().is_some() {
             // An isolated node closes its connections, so that its clients look for the new leaders.
-            self.inner.known.lock().topics.clear();
+            self.inner.cache.lock().topics.clear();
             self.doubt_metadata();
         }
 
         let connection =
             match Connection::connect(&self.inner.env, address, &self.inner.options).await {
-                // Once the cluster has answered, this is a node that has died during the handshake.
+                // The cluster has answered before, so this is no other service, but a node that has died during the handshake.
                 Err(ClientError::NotKafka { address, reason })
-                    if !self.inner.known.lock().info.brokers.is_empty() =>
+                    if !self.inner.cache.lock().info.brokers.is_empty() =>
                 {
                     return Err(ClientError::ConnectionLost { address, reason });
                 }
@@ -284,20 +287,22 @@ impl Cluster {
 
     /// Removes a topic from the cache, although nothing suggests that the node's metadata is stale.
     pub fn uncache_topic(&self, name: &str) {
-        self.inner.known.lock().topics.remove(name);
+        self.inner.cache.lock().topics.remove(name);
     }
 
     /// Removes a coordinator from the cache because another node may have taken over.
     pub fn forget_coordinator(&self, kind: CoordinatorKind, key: &str) {
-        self.inner.known.lock().coordinators.remove(&(kind, key.to_owned()));
+        self.inner.cache.lock().coordinators.remove(&(kind, key.to_owned()));
         self.doubt_metadata();
     }
 
-    /// Notes a failure that stale metadata would explain. If they go on, [`Cluster::any`] returns another node.
+    /// Notes a failure that stale metadata would explain. If such failures continue, [`Cluster::any`] switches to another node.
     pub(crate) fn doubt_metadata(&self) {
-        self.inner.known.lock().rotation.note_stale(self.inner.env.clock.monotonic());
+        self.inner.cache.lock().rotation.note_stale(self.inner.env.clock.monotonic());
     }
 
+    /// Returns a topic from the cache, or reads it from the cluster with retries. With `create`, also waits for its
+    /// auto-creation.
     async fn lookup(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {
         if let Some(topic) = self.cached(name) {
             return Ok(topic);
@@ -313,9 +318,10 @@ impl Cluster {
 
             // A topic that is being created stays unknown until it is ready.
             let is_pending = create && matches!(error, ClientError::UnknownTopic { .. });
-            let may_retry = match is_pending {
-                true => creation.wait().await,
-                false => error.is_retriable() && backoff.wait().await,
+            let may_retry = if is_pending {
+                creation.wait().await
+            } else {
+                error.is_retriable() && backoff.wait().await
             };
             if !may_retry {
                 return Err(error);
@@ -325,12 +331,13 @@ impl Cluster {
 
     fn cached(&self, name: &str) -> Option<Arc<Topic>> {
         let now = self.inner.env.clock.monotonic();
-        let known = self.inner.known.lock();
-        let cached = known.topics.get(name)?;
+        let cache = self.inner.cache.lock();
+        let cached = cache.topics.get(name)?;
         let age = now.saturating_sub(cached.learned);
         (age <= self.inner.options.metadata_age_max).then(|| cached.topic.clone())
     }
 
+    /// Requests one topic's metadata once, and caches it. A topic that has no partitions yet gives a retriable error.
     async fn ask_topic(&self, name: &str, create: bool) -> Result<Arc<Topic>, ClientError> {
         let response = self.ask_metadata(Some(&[name]), create).await?;
         let Some(wire) = response.topics.iter().find(|topic| topic.name.as_deref() == Some(name))
@@ -353,7 +360,7 @@ impl Cluster {
         let topic = Arc::new(topic);
         let learned = self.inner.env.clock.monotonic();
         let cached = CachedTopic { topic: topic.clone(), learned };
-        self.inner.known.lock().topics.insert(topic.name.clone(), cached);
+        self.inner.cache.lock().topics.insert(topic.name.clone(), cached);
         topic
     }
 
@@ -379,7 +386,7 @@ impl Cluster {
 
         let info = ClusterInfo::from_wire(&response);
         if !info.brokers.is_empty() {
-            self.inner.known.lock().info = info;
+            self.inner.cache.lock().info = info;
         }
         Ok(response)
     }
@@ -410,7 +417,7 @@ impl Cluster {
     ) -> Result<Connection, ClientError> {
         let mut backoff = self.backoff();
         loop {
-            let cached = self.inner.known.lock().coordinators.get(&(kind, key.to_owned())).copied();
+            let cached = self.inner.cache.lock().coordinators.get(&(kind, key.to_owned())).copied();
             let found = match cached {
                 Some(node) => self.node(node).await,
                 None => self.find_coordinator(kind, key).await,
@@ -427,6 +434,7 @@ impl Cluster {
         }
     }
 
+    /// Asks any node for the coordinator of `key`, caches the answer, and connects to it.
     async fn find_coordinator(
         &self,
         kind: CoordinatorKind,
@@ -459,7 +467,7 @@ impl Cluster {
             let api = FindCoordinatorRequest::KEY.name();
             ClientError::broker(api, key, code, message.as_deref())
         })?;
-        self.inner.known.lock().coordinators.insert((kind, key.to_owned()), node);
+        self.inner.cache.lock().coordinators.insert((kind, key.to_owned()), node);
 
         match self.node(node).await {
             // The broker may have joined after the last metadata response.
@@ -471,12 +479,12 @@ impl Cluster {
         }
     }
 
-    /// Retries within the usual request timeout.
+    /// A backoff for retries that end with the request timeout.
     pub(crate) fn backoff(&self) -> Backoff<'_> {
         self.backoff_within(self.inner.options.request_timeout)
     }
 
-    /// Retries within this time.
+    /// A backoff for retries that end after `within`.
     pub(crate) fn backoff_within(&self, within: Duration) -> Backoff<'_> {
         let options = &self.inner.options;
         Backoff::new(&self.inner.env, options.backoff_min, options.backoff_max, within)

@@ -33,7 +33,7 @@ use self::record::NewRecord;
 use crate::cluster::Cluster;
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
-use lane::{Lane, Sealing, Sender};
+use lane::{BatchOptions, Lane, Sender};
 use partitioner::Partitioner;
 
 /// Sends records. Share it by reference or in an `Arc`.
@@ -78,9 +78,10 @@ impl Producer {
         let permits = permits.ok_or_else(too_large)?;
 
         let cluster = self.sender.cluster();
-        let topic = match options.create_topics {
-            true => cluster.topic_or_create(&record.topic).await?,
-            false => cluster.topic(&record.topic).await?,
+        let topic = if options.create_topics {
+            cluster.topic_or_create(&record.topic).await?
+        } else {
+            cluster.topic(&record.topic).await?
         };
         let count = topic.partitions.len();
         let partition = match record.partition {
@@ -117,6 +118,7 @@ impl Producer {
         self.flush().await
     }
 
+    /// The lane of a partition. Creates it and starts its sending task on first use.
     fn lane(&self, topic: &Arc<str>, partition: i32) -> Arc<Lane> {
         let place = TopicPartition { topic: topic.clone(), partition };
         let mut lanes = self.lanes.lock();
@@ -125,9 +127,9 @@ impl Producer {
         }
 
         let options = self.sender.options();
-        let sealing =
-            Sealing { codec: options.codec, level: options.level, bytes: options.batch_bytes };
-        let lane = Arc::new(Lane::new(place.clone(), sealing));
+        let batch_options =
+            BatchOptions { codec: options.codec, level: options.level, bytes: options.batch_bytes };
+        let lane = Arc::new(Lane::new(place.clone(), batch_options));
         let task = env::spawn(self.sender.clone().run(lane.clone())).abort_handle();
         lanes.insert(place, RunningLane { lane: lane.clone(), task });
         lane

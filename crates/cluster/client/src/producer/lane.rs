@@ -2,7 +2,7 @@
 //!
 //! Invariants: batches are sent one at a time, in the order in which they were opened. A batch gets
 //! its sequence number with its first attempt and keeps it through retries, so a broker that
-//! already has the batch recognizes it. When the lane gives up a batch that may have been written,
+//! already has the batch recognizes it. When the lane abandons a batch that may have been written,
 //! it takes a new producer id, so that later batches do not depend on it.
 
 use std::collections::VecDeque;
@@ -25,7 +25,7 @@ use crate::metadata::TopicPartition;
 
 /// How a batch is built and when it is full.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Sealing {
+pub(super) struct BatchOptions {
     pub(super) codec: Codec,
     pub(super) level: Option<i32>,
     pub(super) bytes: usize,
@@ -35,14 +35,14 @@ pub(super) struct Sealing {
 #[derive(Debug)]
 pub(super) struct Lane {
     place: TopicPartition,
-    sealing: Sealing,
-    waiting: Mutex<Waiting>,
+    batch_options: BatchOptions,
+    waiting: Mutex<LaneState>,
     /// Notified of a first record, a full batch or a flush.
     changed: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct LaneState {
     open: Option<Batch>,
     full: VecDeque<Batch>,
     flushing: bool,
@@ -59,8 +59,8 @@ struct Batch {
 }
 
 impl Lane {
-    pub(super) fn new(place: TopicPartition, sealing: Sealing) -> Self {
-        Lane { place, sealing, waiting: Mutex::default(), changed: Notify::new() }
+    pub(super) fn new(place: TopicPartition, batch_options: BatchOptions) -> Self {
+        Lane { place, batch_options, waiting: Mutex::default(), changed: Notify::new() }
     }
 
     /// Adds a record to the open batch, or to a new one if that is full.
@@ -78,7 +78,7 @@ impl Lane {
         let waiting = &mut *self.waiting.lock();
         let full = |batch: &mut Batch| {
             let bytes = batch.builder.size_estimate().saturating_add(record.size_max());
-            bytes > self.sealing.bytes
+            bytes > self.batch_options.bytes
         };
         if let Some(batch) = waiting.open.take_if(full) {
             waiting.full.push_back(batch);
@@ -94,7 +94,8 @@ impl Lane {
                 self.changed.notify_one();
                 let (outcome, receiver) = watch::channel(None);
                 waiting.last = Some(receiver);
-                let builder = BatchBuilder::new(self.sealing.codec).level(self.sealing.level);
+                let builder =
+                    BatchBuilder::new(self.batch_options.codec).level(self.batch_options.level);
                 none.insert(Batch { builder, outcome, room })
             }
         };
@@ -105,7 +106,8 @@ impl Lane {
         Delivery { outcome: batch.outcome.subscribe(), partition: self.place.partition, index }
     }
 
-    /// Ends lingering. Returns the result of the last batch, unless it is already known.
+    /// Makes the open batch leave without lingering. Returns the receiver for the last batch's result, or `None` if the lane
+    /// never had a batch.
     pub(super) fn flush(&self) -> Option<OutcomeReceiver> {
         let mut waiting = self.waiting.lock();
         let last = waiting.last.clone()?;
@@ -225,8 +227,9 @@ impl Sender {
             let bytes = match &built {
                 Some(bytes) => bytes.clone(),
                 None => {
-                    if let Some(known) = identity {
-                        builder = builder.producer(known.id, known.epoch, known.next_sequence);
+                    if let Some(current) = identity {
+                        builder =
+                            builder.producer(current.id, current.epoch, current.next_sequence);
                     }
                     let bytes = builder.build().map_err(|error| ClientError::BadBatch {
                         topic: place.topic.to_string(),
@@ -239,8 +242,8 @@ impl Sender {
 
             let error = match self.cluster.append(place, None, bytes, self.options.acks).await {
                 Ok(outcome) => {
-                    if let Some(known) = identity {
-                        known.next_sequence = sequence::add(known.next_sequence, count);
+                    if let Some(current) = identity {
+                        current.next_sequence = sequence::add(current.next_sequence, count);
                     }
                     return Ok(outcome);
                 }
@@ -271,7 +274,7 @@ impl Sender {
         }
     }
 
-    /// The producer id and epoch, shared or new.
+    /// Returns the producer id and epoch that all lanes share, or requests new ones if `fresh`.
     async fn identify(&self, fresh: bool) -> Result<(ProducerId, ProducerEpoch), ClientError> {
         if fresh {
             return self.init_producer_id().await;

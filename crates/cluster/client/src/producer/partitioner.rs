@@ -16,16 +16,18 @@ use super::record::NewRecord;
 
 #[derive(Debug, Default)]
 pub(super) struct Partitioner {
-    sticky: Mutex<HashMap<Arc<str>, Sticky>>,
+    sticky: Mutex<HashMap<Arc<str>, StickyPartition>>,
 }
 
 #[derive(Debug)]
-struct Sticky {
+struct StickyPartition {
     partition: i32,
     bytes: usize,
 }
 
 impl Partitioner {
+    /// Chooses one of `count` partitions for a record of `bytes`: by the hash of its key, or else the topic's current sticky
+    /// partition.
     pub(super) fn choose(
         &self,
         record: &NewRecord,
@@ -41,15 +43,15 @@ impl Partitioner {
         let mut sticky = self.sticky.lock();
         if let Some(current) = sticky.get_mut(&record.topic) {
             current.bytes += bytes;
-            let known = usize::try_from(current.partition).is_ok_and(|p| p < count);
-            if known && current.bytes <= options.batch_bytes {
+            let exists = usize::try_from(current.partition).is_ok_and(|p| p < count);
+            if exists && current.bytes <= options.batch_bytes {
                 return current.partition;
             }
         }
 
         let count = u64::try_from(count).unwrap_or(1).max(1);
         let partition = i32::try_from(env.random.next_u64() % count).unwrap_or(0);
-        sticky.insert(record.topic.clone(), Sticky { partition, bytes });
+        sticky.insert(record.topic.clone(), StickyPartition { partition, bytes });
         partition
     }
 }

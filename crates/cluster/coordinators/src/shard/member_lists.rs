@@ -24,7 +24,8 @@ use crate::timers::TimerKey;
 const PROTOCOL: &str = "rocketmq";
 
 impl GroupShard {
-    /// Why a Kafka client may not use a group whose member list has members.
+    /// The error for a Kafka client's join or commit while the group's member list has members. `None` if the request may
+    /// proceed.
     pub(super) fn refusal_by_member_list(&self, request: &GroupRequest) -> Option<GroupError> {
         let error = match request {
             GroupRequest::Join(_) | GroupRequest::ManagedHeartbeat(_) => {
@@ -33,9 +34,11 @@ impl GroupShard {
             GroupRequest::CommitOffsets(_) => GroupError::UnknownMemberId,
             _ => return None,
         };
-        self.groups.get(request.group_id()?)?.attended().map(|_| error)
+        self.groups.get(request.group_id()?)?.active_member_list().map(|_| error)
     }
 
+    /// Handles a call to a group's member list. A member that attends resets what Kafka consumers have left of the group, except
+    /// for the offsets.
     pub(super) fn call_member_list(
         &mut self,
         now: Duration,
@@ -57,18 +60,19 @@ impl GroupShard {
         self.admit(id, &call, now, wall)?;
         let Some(group) = self.groups.get_mut(id) else { return Ok(Answer::default()) };
         if matches!(&call, Call::Attend(it) if !it.is_guest) && group.protocol_type.is_some() {
-            // Otherwise its offsets would expire by the time at which the last Kafka consumer has left.
+            // Reset the classic state. Otherwise the offsets would expire counting from when the last Kafka consumer left.
             effects.records.append(&mut self.leftovers);
             effects.records.push(group.to_tombstone());
             group.reset(&mut self.timers, wall);
         }
 
         let outcome = perform(group.member_list.get_or_insert_default(), id, now, call, effects);
-        self.tend_member_list(id, now);
+        self.drop_or_arm_member_list(id, now);
         outcome
     }
 
-    /// Fails if the call would mix members of two kinds. Any group shows guests. Creates the group where the call needs one.
+    /// Checks that a call may add a member or a lock, and creates the group if it needs one. Fails if the group is a share group
+    /// or has Kafka members. Guests may attend any group that exists.
     fn admit(
         &mut self,
         id: &str,
@@ -107,12 +111,12 @@ impl GroupShard {
             && self.timers.fires(&mut member_list.timer, now, key)
         {
             member_list.sweep(id, now, &mut effects.records);
-            self.tend_member_list(id, now);
+            self.drop_or_arm_member_list(id, now);
         }
     }
 
-    /// Drops a member list that has nothing, and keeps the timer of any other running.
-    fn tend_member_list(&mut self, id: &str, now: Duration) {
+    /// Drops the group's member list if it is empty. Otherwise makes sure that its sweep timer is running.
+    fn drop_or_arm_member_list(&mut self, id: &str, now: Duration) {
         let Some(group) = self.groups.get_mut(id) else { return };
         if let Some(mut unused) = group.member_list.take_if(|it| it.is_unused()) {
             self.timers.cancel(&mut unused.timer);
@@ -125,6 +129,7 @@ impl GroupShard {
     }
 }
 
+/// Applies a call to a member list, and builds the answer. The caller handles commits.
 fn perform(
     member_list: &mut GroupMembers,
     group: &str,
@@ -133,15 +138,15 @@ fn perform(
     effects: &mut Effects,
 ) -> Result<Answer, GroupError> {
     let records = &mut effects.records;
-    let before = member_list.of_kind(false).count();
+    let before = member_list.regular_members().count();
     let mut answer = Answer::default();
     let is_about_members = matches!(call, Call::Attend(_) | Call::Leave(..));
     match call {
         Call::Attend(attendance) => member_list.attend(group, now, attendance, records)?,
         Call::Leave(id, connection) => member_list.leave(group, &id, connection, records),
         Call::Members | Call::Guests => {
-            let own = member_list.of_kind(call == Call::Guests);
-            answer.members = own.map(|it| it.0.clone()).collect();
+            let selected = member_list.of_kind(call == Call::Guests);
+            answer.members = selected.map(|(member, _)| member.clone()).collect();
         }
         Call::Filters => answer.filters = member_list.filters(),
         Call::Lock(client, queues) => {
@@ -153,7 +158,7 @@ fn perform(
 
     if is_about_members {
         answer.fingerprint = member_list.fingerprint();
-        answer.is_changed = member_list.of_kind(false).count() != before;
+        answer.is_changed = member_list.regular_members().count() != before;
     }
     Ok(answer)
 }
@@ -181,7 +186,7 @@ fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
     }
 }
 
-/// A member list as a group of Kafka consumers.
+/// Describes a member list as if it were a group of Kafka consumers.
 pub(super) fn describe(group_id: String, member_list: &GroupMembers) -> GroupDescription {
     let members = member_list.present().map(|(member, queues)| DescribedMember {
         member_id: member.id.clone(),
@@ -203,7 +208,7 @@ pub(super) fn describe(group_id: String, member_list: &GroupMembers) -> GroupDes
 }
 
 impl GroupShard {
-    /// The guests of a share group as its members. They have the epoch 0, and leave the group's state as it is.
+    /// Describes the guests of a share group as its members. They have the epoch 0, and do not affect the group's state.
     pub(super) fn guests<'a>(
         &'a self,
         member_list: &'a GroupMembers,

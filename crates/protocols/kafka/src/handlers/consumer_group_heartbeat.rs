@@ -1,6 +1,6 @@
 //! ConsumerGroupHeartbeat (68), versions 0 to 1: joins, stays in or leaves a consumer group (KIP-848).
 //!
-//! Version 1 adds regular expressions. In version 0 a member may leave its id to the broker.
+//! Version 1 adds regular expressions. In version 0 a member may let the broker generate its id.
 //!
 //! Gap: the assignors ignore racks, as Kafka's do.
 
@@ -16,7 +16,7 @@ use wire::messages::consumer_group_heartbeat::{
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, topics};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(

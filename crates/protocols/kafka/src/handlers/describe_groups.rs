@@ -19,7 +19,7 @@ use super::group_fields::{bytes, text};
 use super::permissions;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version with an error for a group that does not exist.
@@ -46,6 +46,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeGroupsRe
     })
 }
 
+/// Converts a group's description for a response of this version. `operations` says whether to include the authorized operations.
 fn show(version: i16, group: GroupDescription, operations: bool) -> DescribedGroup {
     let (error, message) = match group.error {
         None => (ErrorCode::None, None),

@@ -13,10 +13,10 @@ use wire::messages::describe_producers::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::{Coded, Fault};
+use crate::errors::{Fault, HasErrorCode};
 use crate::shared::Shared;
 
-/// "None" in the fields of a producer.
+/// The value of a producer's field that is not set.
 const NONE: i32 = -1;
 
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeProducersRequest) -> Reply {

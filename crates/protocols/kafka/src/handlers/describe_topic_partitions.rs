@@ -20,7 +20,7 @@ use super::leadership::Leadership;
 use super::permissions;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// A page that is being filled.
@@ -136,6 +136,7 @@ impl Page<'_> {
         self.next.is_none()
     }
 
+    /// Adds an error for a topic that does not exist. Returns false if the page is full.
     fn add_unknown(&mut self, name: &str) -> bool {
         if !self.has_room(name) {
             return false;

@@ -1,7 +1,7 @@
 //! IncrementalAlterConfigs (44), versions 0 and 1: changes single settings of a resource (KIP-339).
 //!
-//! Each resource is changed as a whole or not at all, and is answered by itself. A broker takes
-//! changes for itself, and under the empty name for all brokers.
+//! Each resource is changed as a whole or not at all, and has its own result. A broker accepts changes for itself, and under the
+//! empty name for all brokers.
 //!
 //! Gaps: loggers, client metrics (KIP-714) and groups (KIP-848) have no settings here and are refused.
 
@@ -14,13 +14,13 @@ use wire::messages::incremental_alter_configs::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 
-use super::resources::{Altered, check_keys, doubled, doubled_fault, to_alter};
+use super::resources::{ConfigAlterations, check_keys, duplicate_fault, duplicates, to_alter};
 use crate::answer::Reply;
 use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
-/// What is done with a key.
+/// The operations on a key.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
@@ -32,22 +32,22 @@ pub(crate) fn handle(
     request: IncrementalAlterConfigsRequest,
 ) -> Reply {
     let named = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
-    let doubled = doubled(named);
-    let mut altered = Altered::default();
+    let duplicates = duplicates(named);
+    let mut alterations = ConfigAlterations::default();
     for resource in &request.resources {
         let key = (resource.resource_type, &resource.resource_name);
-        let requested = if doubled.contains(&key) {
-            Err(doubled_fault())
+        let requested = if duplicates.contains(&key) {
+            Err(duplicate_fault())
         } else {
             to_request(&shared.broker, resource)
         };
-        altered.take_up(resource.resource_type, &resource.resource_name, requested);
+        alterations.add(resource.resource_type, &resource.resource_name, requested);
     }
 
     let broker = shared.broker.clone();
     let validate_only = request.validate_only;
     Reply::later(async move {
-        let outcomes = altered.carry_out(&broker, validate_only).await;
+        let outcomes = alterations.apply(&broker, validate_only).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
             let (error_code, error_message) = Fault::fields(outcome);
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
@@ -59,6 +59,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts one resource of the request into edits of its settings.
 fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
     let has_value =
         |config: &AlterableConfig| config.config_operation == DELETE || config.value.is_some();

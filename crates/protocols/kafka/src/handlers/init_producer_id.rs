@@ -11,10 +11,10 @@ use records::{ProducerEpoch, ProducerId};
 use wire::ErrorCode;
 use wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 
-use super::transaction_fields::known;
+use super::transaction_fields::fenced_if_supported;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// "None" for producer id and epoch.
@@ -44,7 +44,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
                     ..InitProducerIdResponse::default()
                 },
                 TransactionReply::Init(Err(error)) => {
-                    refused(known(error.code(), call.version >= FENCED_SINCE))
+                    refused(fenced_if_supported(error.code(), call.version >= FENCED_SINCE))
                 }
                 other => unreachable!("an init was answered with {other:?}"),
             };
@@ -69,6 +69,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRe
     })
 }
 
+/// The request for the transaction coordinator. `None` if the producer has no transactional id.
 fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
     let transactional_id = request.transactional_id.as_deref()?.to_owned();
     let id = ProducerId(request.producer_id);
@@ -81,6 +82,7 @@ fn transactional(request: &InitProducerIdRequest) -> Option<InitRequest> {
     })
 }
 
+/// Refuses an empty transactional id, and a producer id without an epoch or the reverse.
 fn check(request: &InitProducerIdRequest) -> Result<(), ErrorCode> {
     if request.transactional_id.as_deref() == Some("") {
         return Err(ErrorCode::InvalidRequest);

@@ -18,7 +18,7 @@ use wire::{ErrorCode, Str};
 use super::group_fields::{bytes, check_names, name, opaque, text};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version in which a new member has to join twice.
@@ -55,8 +55,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest
     })
 }
 
+/// Converts the request for the group coordinator. Copies its fields, and adds random bits for a new member id.
 fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest {
-    let own_timeout = call.version >= 1 && request.rebalance_timeout_ms >= 0;
+    let has_rebalance_timeout = call.version >= 1 && request.rebalance_timeout_ms >= 0;
     let protocols = request.protocols.iter().map(|protocol| Protocol {
         name: Arc::from(protocol.name.as_str()),
         metadata: opaque(&protocol.metadata),
@@ -68,7 +69,7 @@ fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest 
         client_id: call.client_name(),
         client_host: format!("/{}", call.peer.ip()),
         session_timeout_ms: request.session_timeout_ms,
-        rebalance_timeout_ms: if own_timeout {
+        rebalance_timeout_ms: if has_rebalance_timeout {
             request.rebalance_timeout_ms
         } else {
             request.session_timeout_ms

@@ -18,7 +18,7 @@ use wire::messages::offset_for_leader_epoch::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(
@@ -50,6 +50,8 @@ pub(crate) fn handle(
     Reply::Now(call.answer(&response))
 }
 
+/// The largest epoch up to the requested one, and its end offset. Fails unless this node leads the partition in the client's
+/// current epoch.
 fn look_up(
     topic: &Topic,
     asked: &OffsetForLeaderPartition,

@@ -1,4 +1,4 @@
-//! RenewDelegationToken (39), versions 1 and 2: prolongs a token, up to its longest lifetime.
+//! RenewDelegationToken (39), versions 1 and 2: extends a token's expiry time, up to its maximum lifetime.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use wire::messages::renew_delegation_token::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(

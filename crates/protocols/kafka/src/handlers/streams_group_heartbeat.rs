@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use broker::groups::GroupError;
 use broker::groups::managed::{
-    self, Accepted, Copartition, EndpointPartitions, Heartbeat, InternalTopic, Kind, Refused,
+    self, Copartition, EndpointPartitions, Heartbeat, HeartbeatReply, InternalTopic, Kind, Refused,
     Source, StreamsHeartbeat, TaskOffsets, Unit, Units,
 };
 use wire::messages::streams_group_heartbeat::{
@@ -20,7 +20,7 @@ use super::group_fields::text;
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, tasks};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 pub(crate) fn handle(
@@ -46,6 +46,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts the request into the coordinator's heartbeat, with copies of its fields.
 fn translated(call: &Call, request: &StreamsGroupHeartbeatRequest) -> Result<Heartbeat, Refused> {
     let endpoint = request.user_endpoint.as_ref();
     Ok(Heartbeat {
@@ -73,6 +74,7 @@ fn translated(call: &Call, request: &StreamsGroupHeartbeatRequest) -> Result<Hea
     })
 }
 
+/// The tasks that the member says it runs; `None` if they have not changed. Warm-up tasks count as standby tasks.
 fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Units>, Refused> {
     fn units(tasks: &[TaskIds], role: fn(Arc<str>) -> Source) -> impl Iterator<Item = Unit> {
         tasks
@@ -127,7 +129,7 @@ fn offsets(offsets: &[TaskOffset]) -> TaskOffsets {
     offsets.iter().map(|at| (task(at), at.offset)).collect()
 }
 
-fn response(accepted: Accepted) -> StreamsGroupHeartbeatResponse {
+fn response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
     let ids = |subtopology_id, partitions| TaskIds { subtopology_id, partitions };
     let (active_tasks, standby_tasks) = accepted.assignment.map(|units| tasks(&units, ids)).unzip();
     let streams = accepted.streams;

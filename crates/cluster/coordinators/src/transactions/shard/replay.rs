@@ -1,8 +1,8 @@
 //! Loads a shard from its partition.
 
-use super::{Availability, Entry, TransactionShard, Turn, record, timeout};
+use super::{Availability, Context, Entry, TransactionShard, record, timeout};
 use crate::schema::cursor::Malformed;
-use crate::shard::Replayed;
+use crate::shard::ReplayCounts;
 use crate::transactions::schema::{self, Key};
 use crate::transactions::state::Phase;
 use records::Timestamp;
@@ -22,10 +22,11 @@ impl TransactionShard {
 
     /// The counts so far.
     #[must_use]
-    pub fn replayed(&self) -> Replayed {
+    pub fn replayed(&self) -> ReplayCounts {
         self.replayed
     }
 
+    /// Decodes and applies one record of the log. Returns false if its key has an unknown version.
     fn apply(&mut self, key: &[u8], value: Option<&[u8]>) -> Result<bool, Malformed> {
         let Key::TransactionalId(id) = schema::decode_key(key)? else { return Ok(false) };
         match value {
@@ -63,7 +64,7 @@ impl TransactionShard {
         self.entries.get(id).map_or(0, |it| it.state.losses)
     }
 
-    /// Tells the open transaction of an id from its earlier and later ones.
+    /// A value that distinguishes the open transaction of `id` from its earlier and later ones.
     #[must_use]
     pub fn mark_of(&self, id: &str) -> (u64, records::Timestamp) {
         self.entries
@@ -71,7 +72,8 @@ impl TransactionShard {
             .map_or((0, records::Timestamp::NONE), |it| (it.ending, it.state.started))
     }
 
-    /// An unclean election has given up the end of the replayed log. The first request or tick fences every producer.
+    /// Notes that an unclean election has discarded the end of the replayed log. The first request or tick then fences every
+    /// producer.
     pub fn recovered(&mut self) {
         self.has_lost_records = true;
     }
@@ -84,34 +86,34 @@ impl TransactionShard {
 
     /// Sets the deadlines after a replay, and begins again with the markers of transactions that were being
     /// ended.
-    pub(super) fn resume(&mut self, turn: &mut Turn<'_>) {
+    pub(super) fn resume(&mut self, context: &mut Context<'_>) {
         let Availability::Loaded(_) = self.availability else { return };
         self.availability = Availability::Running;
         for (id, entry) in &mut self.entries {
             if self.has_lost_records {
-                entry.state = entry.state.fenced(turn.wall);
-                turn.effects.records.push(record(id, &entry.state));
+                entry.state = entry.state.fenced(context.wall);
+                context.effects.records.push(record(id, &entry.state));
             }
 
             let state = &entry.state;
             let left = match state.phase {
-                Phase::Ongoing { .. } => left(timeout(state), state.started, turn.wall),
+                Phase::Ongoing { .. } => left(timeout(state), state.started, context.wall),
                 Phase::Empty | Phase::Ended { .. } => {
-                    left(self.config.expiration_of(id), state.updated, turn.wall)
+                    left(self.config.expiration_of(id), state.updated, context.wall)
                 }
                 Phase::Ending { .. } => {
-                    turn.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
-                    turn.effects.barrier = true;
+                    context.effects.endings.extend(entry.begin_ending(id, &mut self.endings));
+                    context.effects.barrier = true;
                     continue;
                 }
             };
-            let due = turn.now.saturating_add(left);
+            let due = context.now.saturating_add(left);
             self.timers.arm(&mut entry.timer, due, || Arc::clone(id));
         }
     }
 }
 
-/// What is left at `wall` of a time that began at `since`. The clock may have been set back meanwhile.
+/// How much of the period `whole`, which began at `since`, is left at `wall`. The clock may have been set back meanwhile.
 fn left(whole: Duration, since: Timestamp, wall: Timestamp) -> Duration {
     let passed = Duration::from_millis(u64::try_from(wall.ms_since(since)).unwrap_or(0));
     whole.saturating_sub(passed)

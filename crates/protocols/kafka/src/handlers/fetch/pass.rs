@@ -25,7 +25,7 @@ use crate::output::{FilePiece, Piece};
 const COPY_NS_PER_BYTE: u64 = 4;
 
 /// What a pass found for one partition.
-pub(super) struct Found {
+pub(super) struct PartitionFetch {
     pub(super) log: Option<Arc<Partition>>,
     pub(super) fetched: Result<Fetched, ReadRefusal>,
     /// The batches, once they are loaded.
@@ -36,10 +36,10 @@ pub(super) struct Found {
     download: Option<Download>,
 }
 
-impl Found {
+impl PartitionFetch {
     /// The result for a partition that is refused before its replica is found.
-    fn refused(refusal: ReadRefusal) -> Found {
-        Found {
+    fn refused(refusal: ReadRefusal) -> PartitionFetch {
+        PartitionFetch {
             log: None,
             fetched: Err(refusal),
             parts: SmallVec::new(),
@@ -51,7 +51,7 @@ impl Found {
 
 /// The result of a pass over all partitions.
 pub(super) struct Pass {
-    pub(super) found: Vec<Found>,
+    pub(super) found: Vec<PartitionFetch>,
     bytes: usize,
     /// Includes what did not fit. See [`Fetched::bytes_available`].
     bytes_available: usize,
@@ -63,7 +63,7 @@ pub(super) struct Pass {
     urgent: bool,
     /// The pass stopped because it would have had to wait for the disk.
     pub(super) needs_disk: bool,
-    /// How long the reader has to pause, by the budgets of the disks.
+    /// How long the consumer has to pause to stay within the I/O budgets of the disks.
     pub(super) pause: Duration,
 }
 
@@ -135,7 +135,8 @@ impl Pass {
         self.found.iter().filter_map(|it| it.download.clone()).collect()
     }
 
-    /// The pause of a reader that writes all this to the same disks again. It is at least a millisecond while producers write.
+    /// How long a consumer must pause if it writes all these records to the same disks again, as a local export does. At least a
+    /// millisecond while producers write there, and zero otherwise.
     pub(super) fn pause_of_copy(&self, now: Duration) -> Duration {
         let pauses = self.found.iter().filter_map(|found| {
             let bytes = found.fetched.as_ref().ok()?.slice.len() as u64;
@@ -265,20 +266,20 @@ fn read_partition(
     limits: Limits,
     bytes_used: usize,
     wait: Wait,
-) -> Found {
+) -> PartitionFetch {
     match requested.denied {
         None => {}
         Some(wire::ErrorCode::UnknownTopicId) => {
-            return Found::refused(PartitionError::UnknownTopicId.into());
+            return PartitionFetch::refused(PartitionError::UnknownTopicId.into());
         }
-        Some(_) => return Found::refused(ReadRefusal::Denied),
+        Some(_) => return PartitionFetch::refused(ReadRefusal::Denied),
     }
 
     let topic = limits.topic_ref(&requested.topic);
     let Source { log, is_follower, mut preferred_replica } =
         match find_source(broker, topic, requested.partition, rack) {
             Ok(source) => source,
-            Err(error) => return Found::refused(error.into()),
+            Err(error) => return PartitionFetch::refused(error.into()),
         };
 
     let known_epoch = (requested.current_leader_epoch >= 0)
@@ -300,7 +301,8 @@ fn read_partition(
 
         let downloads = &broker.replicas().downloads;
         match read(downloads, &log, offset, bytes_max, at_least_one, wait, limits.isolation) {
-            // A reader that does not wait takes an empty answer below the end for a gap, so it gets an error that it retries.
+            // A consumer that does not wait would mistake an empty response below the log end for a gap. So it gets an error that
+            // it retries.
             Err(refusal)
                 if !limits.may_wait
                     && (refusal.awaits_bucket() || matches!(refusal, ReadRefusal::Repairing)) =>
@@ -322,7 +324,7 @@ fn read_partition(
         }
     });
 
-    // The client may have got so far with a newer leader. "Out of range" would make it reset its position.
+    // The client may have reached this offset under a newer leader. "Out of range" would make it reset its position.
     if matches!(fetched, Err(ReadRefusal::OutOfRange { asked, end, .. }) if asked > end)
         && broker.member().may_be_deposed()
     {
@@ -333,13 +335,14 @@ fn read_partition(
         && fetched.is_stand_in
         && !(limits.skips_markers || fetched.is_cut)
     {
-        // The client stays before the delayed records until a visible one follows them.
+        // This client would mistake the stand-in marker for a record. So it stays before the delayed records until a visible one
+        // follows them.
         fetched.slice.regions.clear();
         fetched.bytes_available = 0;
         fetched.in_older_segment = false;
     }
 
-    Found { log: Some(log), fetched, parts: SmallVec::new(), preferred_replica, download }
+    PartitionFetch { log: Some(log), fetched, parts: SmallVec::new(), preferred_replica, download }
 }
 
 /// The request's limits.
