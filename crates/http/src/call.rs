@@ -27,7 +27,7 @@ pub(crate) const CLIENT_ID: &str = "http";
 
 /// The schema registry, as the API uses it.
 pub trait SchemaRegistry: Sync {
-    /// The form of a failure that its clients expect, if the path is one of its own.
+    /// The function that formats errors for the registry's clients, if `path` belongs to the registry.
     fn failure_for(&self, path: &str) -> Option<fn(Error) -> Response>;
     /// Reads records by their schemas, with the rights of a caller.
     fn decoder(&self, agent: &Agent) -> Box<dyn Decoder>;
@@ -42,7 +42,7 @@ pub trait SchemaRegistry: Sync {
 
 /// What all requests share.
 pub struct App {
-    /// The way to the cluster.
+    /// The gateway to the cluster.
     pub gateway: Arc<Gateway>,
     pub(crate) config: HttpConfig,
     pub(crate) logins: Logins,
@@ -50,7 +50,7 @@ pub struct App {
     pub(crate) changes: Slots,
     pub(crate) searches: Slots,
     pub(crate) streams: broker::security::Pool,
-    /// The limit of the process.
+    /// The process's limit on open files.
     pub open_files_max: usize,
     pub(crate) registry: Option<&'static dyn SchemaRegistry>,
     /// See [`Additions::alone`](crate::routes::Additions::alone).
@@ -63,7 +63,7 @@ pub struct App {
 }
 
 impl App {
-    /// Runs work that would hold up a thread that serves connections.
+    /// Runs CPU-heavy work on a blocking thread, so that it does not hold up connections. Waits if all workers are busy.
     pub async fn work<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
@@ -81,7 +81,7 @@ impl App {
 pub struct Call {
     /// What all requests share.
     pub app: Arc<App>,
-    /// Its line and its headers.
+    /// The request line and the headers.
     pub head: Parts,
     pub(crate) peer: Peer,
     /// Acts for its caller.
@@ -91,7 +91,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The way to the cluster.
+    /// The gateway to the cluster.
     pub fn gateway(&self) -> &Arc<Gateway> {
         &self.app.gateway
     }
@@ -101,12 +101,12 @@ impl Call {
         self.app.registry.map_or_else(|| Box::new(()) as _, |it| it.decoder(&self.agent))
     }
 
-    /// Whose shares it takes. `None` without a login.
+    /// The user whose per-user limits the request counts against. `None` without authentication.
     pub fn user(&self) -> Option<&Arc<str>> {
         self.agent.caller().user()
     }
 
-    /// A part of the path. Empty if the route has no such part.
+    /// The value of the path parameter `part`. Empty if the route has no such parameter.
     pub fn name(&self, part: &str) -> &str {
         self.names.iter().find(|(it, _)| it == part).map_or("", |(_, name)| name)
     }

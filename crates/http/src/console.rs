@@ -46,7 +46,7 @@ impl File {
         self.name.trim_end_matches("index.html")
     }
 
-    /// Answers a request for it.
+    /// Answers a request for this file, from `http.console.dir` if that is set. Answers 304 if the client's ETag matches.
     pub fn serve(&self, app: &App, headers: &HeaderMap) -> Response {
         let read =
             |dir| app.gateway.env().disk.read(&Path::new(dir).join(self.name), FILE_BYTES_MAX);

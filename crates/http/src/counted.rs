@@ -27,6 +27,7 @@ impl hyper::body::Body for Counted {
     type Data = Bytes;
     type Error = axum::Error;
 
+    /// Yields the body's next frame. Splits a large frame into pieces, and counts it against the budget until the last is taken.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

@@ -55,7 +55,7 @@ pub(crate) struct Failure {
 }
 
 impl Code {
-    /// An error with this code.
+    /// Builds an error with this code. Logs and counts it as a refusal if a limit caused it.
     pub fn says(self, message: impl Display) -> Error {
         if matches!(self, Code::TooLarge | Code::Busy) {
             broker::refusals::note("http", &message);
@@ -92,12 +92,12 @@ impl Error {
     }
 }
 
-/// The request makes no sense.
+/// The error for a malformed request.
 pub fn invalid(message: impl Display) -> Error {
     Code::Invalid.says(message)
 }
 
-/// The broker has failed.
+/// The error for a failure of the broker.
 pub fn internal(cause: impl Display) -> Error {
     Code::Internal.says(format!("The broker failed: {cause}"))
 }

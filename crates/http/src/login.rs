@@ -25,7 +25,7 @@ pub(crate) struct Logins {
     known: Mutex<HashMap<Vec<u8>, (Caller, Deadline)>>,
 }
 
-/// The kinds are kept apart, or a cookie could try passwords without being slowed down.
+/// A secret that a client presents. The kinds are kept apart, or a cookie could try passwords without being slowed down.
 #[derive(Clone, Copy)]
 pub(crate) enum Secret<'a> {
     Cookie(&'a str),
@@ -50,7 +50,7 @@ impl Logins {
         self.known.lock().get(&digest).filter(|(_, end)| !end.has_passed()).map(|it| it.0.clone())
     }
 
-    /// At a limit, the oldest login makes room.
+    /// Caches a successful authentication for `LOGIN_LIFETIME`. At the total or the per-user limit, evicts the oldest entry first.
     pub fn remember(&self, secret: Secret<'_>, peer: Peer, caller: &Caller) {
         let digest = self.digest(secret, peer);
         let mut known = self.known.lock();
@@ -69,7 +69,8 @@ impl Logins {
     }
 }
 
-/// Browsers share cookies among the ports of a host, so nodes on one host need different names.
+/// The name of the session cookie, which includes the local port. Browsers share cookies among the ports of a host, so nodes on one host
+/// need different names.
 pub(crate) fn cookie_name(peer: Peer) -> String {
     format!("walser-{}", peer.local_port)
 }

@@ -43,6 +43,7 @@ pub fn document(more: &[Routes]) -> Value {
 }
 
 impl Operation<'_> {
+    /// Builds the OpenAPI operation of a route: its parameters, responses and security requirements.
     fn describe(mut self, route: &Route) -> Value {
         for name in
             route.path.split('/').filter_map(|part| part.strip_prefix('{')?.strip_suffix('}'))

@@ -23,6 +23,9 @@ pub(crate) fn is_for_any_page(path: &str, prefix: &str) -> bool {
     rest.is_some_and(|it| it == "widget.js" || it == "me" || it.starts_with("me/"))
 }
 
+/// Refuses a request from a foreign web page, unless its origin is `allowed`.
+///
+/// If the broker `is_open`, which means that it requires no authentication, also refuses unknown host names, against DNS rebinding.
 pub(crate) fn check(headers: &HeaderMap, allowed: &[String], is_open: bool) -> Result<()> {
     let host = header(headers, "host").unwrap_or("localhost").to_ascii_lowercase();
     let name = without_port(&host);

@@ -43,6 +43,7 @@ const PROTECTION: [(&str, &str); 5] = [
     ("vary", "origin"),
 ];
 
+/// Builds the router: the API's routes and the console, or only the foreign routes for a server that has no others.
 pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
     let is_own = app.alone.is_none();
     let mut router = Router::new();
@@ -86,7 +87,7 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
         .fallback(async move |uri: Uri| failure_for(&other, &uri)(unknown))
 }
 
-/// The form of a failure. The clients of the schema registry expect their own.
+/// The function that formats an error for this URI. The clients of the schema registry expect their own format.
 fn failure_for(app: &App, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
     let own = app.registry.zip(path).and_then(|(it, path)| it.failure_for(path));
@@ -146,6 +147,8 @@ pub(crate) fn protect(response: &mut Response) {
     set(response, "cache-control", caching);
 }
 
+/// Serves one request of a route: checks the origin, authenticates, checks the permission, reads the body, and calls the handler. A
+/// change runs in a task of its own, so that it finishes even if the client leaves.
 async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {
     let (mut head, body) = request.into_parts();
     let guard = app.gateway.guard();
@@ -211,7 +214,7 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     outcome.await.map_err(|_| internal("the request ended without an answer"))?
 }
 
-/// The last answer on a connection whose user has its share of them. The refusal is logged and counted already.
+/// The last response on a connection whose user has reached the per-user limit. The refusal is logged and counted already.
 fn turn_away(app: &App, uri: &Uri) -> Response {
     let message =
         format!("The user has its share of the node's {CONNECTIONS_MAX} HTTP connections.");
@@ -227,7 +230,7 @@ async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
     })?
 }
 
-/// Reads a body. A large one waits for room first.
+/// Reads a request's body of at most `bytes_max`. A large one first waits for memory, whose reservation is returned with it.
 async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Option<Slot>)> {
     let too_large = || Code::TooLarge.says(format!("The body may have {bytes_max} bytes at most."));
     let declared = body.size_hint().upper().unwrap_or(bytes_max as u64);

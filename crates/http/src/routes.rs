@@ -31,9 +31,9 @@ pub enum Need {
     Link,
     /// A permission on the cluster.
     Cluster(Action),
-    /// For the topic in the path.
+    /// A permission on the topic in the path.
     Topic(Action),
-    /// For the group in the path.
+    /// A permission on the group in the path.
     Group(Action),
 }
 
@@ -64,7 +64,7 @@ pub struct Route {
     pub id: String,
     /// What a caller needs.
     pub need: Need,
-    /// One line for that document.
+    /// A one-line summary for the OpenAPI document.
     pub summary: &'static str,
     /// The largest body.
     pub body_bytes_max: usize,
@@ -80,6 +80,8 @@ pub struct Route {
     pub handler: Box<Handler>,
 }
 
+/// Builds a route whose input and output are read, written and documented by their types.
+///
 /// `line` has a method and a path. A path without a leading slash is below `/api/v1/`.
 pub fn route<I: Input, O: Output, F>(
     line: &str,
@@ -135,13 +137,13 @@ impl Route {
         Route { body_bytes_max: RECORDS_BYTES_MAX, appends: true, ..self }
     }
 
-    /// It passes a large body on, and answers with any media type.
+    /// Marks a route that passes a large body on to a service, and answers with any media type.
     #[must_use]
     pub fn calls(self) -> Route {
         self.appends().brief().gives("*/*")
     }
 
-    /// It takes an `Idempotency-Key`.
+    /// Marks a route that takes an `Idempotency-Key`.
     #[must_use]
     pub fn keyed(self) -> Route {
         Route { appends: true, ..self }
@@ -153,7 +155,7 @@ impl Route {
         Route { is_brief: true, ..self }
     }
 
-    /// Its handler builds a response of this media type.
+    /// Marks a route whose handler builds a response of this media type.
     #[must_use]
     pub fn gives(self, media: &'static str) -> Route {
         Route { media: Some(media), ..self }

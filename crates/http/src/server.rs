@@ -43,7 +43,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// A front end without listeners. `open_files_max` is the limit of the process.
+    /// A front end without listeners. `open_files_max` is the process's limit on open files.
     #[must_use]
     pub fn new(gateway: Arc<Gateway>, open_files_max: usize, additions: Additions) -> Server {
         let routes = additions.routes.clone();
@@ -101,6 +101,7 @@ impl Server {
         self.app.tasks.stop().await;
     }
 
+    /// Serves one connection: the TLS handshake if there is one, and then its HTTP/1.1 requests.
     async fn serve(self, stream: Stream, mut peer: Peer, tls: Tls, place: Place) {
         let guard = self.app.gateway.guard();
         let offer = (tls, socket::PROTOCOLS);

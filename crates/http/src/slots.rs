@@ -1,7 +1,7 @@
-//! What requests wait for, such as the memory of large bodies. Each user has a share of it.
+//! Semaphores with a per-user limit, for what requests wait for, such as the memory of large bodies.
 //!
-//! A request first waits for its user's share, and then in one line with all others. The shares leave room for the largest
-//! request, and a user that holds nothing goes straight to that line. So the requests of one user hold up no other.
+//! A request first waits until it is within its user's limit, and then in one queue with all others. The per-user limits leave room for
+//! the largest request, and a user that holds nothing goes straight to that queue. So the requests of one user hold up no other.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -9,16 +9,16 @@ use std::sync::Arc;
 use broker::security::{Pool, Portion};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-/// One thing that requests wait for.
+/// A limited resource that requests wait for.
 pub(crate) struct Slots {
     all: Arc<Semaphore>,
     users: Pool,
-    /// What the shares are taken of.
+    /// The amount from which the per-user limits are computed.
     shared: usize,
     returned: Arc<Notify>,
 }
 
-/// A part of it, until it is dropped.
+/// A reserved amount of the resource, which is returned on drop.
 pub(crate) struct Slot {
     permit: Option<OwnedSemaphorePermit>,
     share: Option<(Portion, Arc<Notify>)>,
@@ -33,7 +33,7 @@ impl Slots {
         Slots { all, users, shared: total - largest, returned }
     }
 
-    /// Waits for an amount. May be cancelled.
+    /// Waits until `amount` is available, both for the user and in total, and reserves it. Safe to cancel.
     pub async fn take(&self, user: Option<&Arc<str>>, amount: u32) -> Slot {
         let mut slot = Slot { permit: None, share: None };
         while let Some(user) = user.filter(|_| slot.share.is_none()) {
@@ -49,7 +49,7 @@ impl Slots {
 }
 
 impl Slot {
-    /// Returns all but an amount.
+    /// Reduces the reservation to `amount`, and wakes the requests that wait.
     pub fn shrink(&mut self, amount: usize) {
         self.permit = self.permit.take().and_then(|mut all| all.split(amount));
         if let Some((portion, returned)) = &mut self.share {

@@ -35,7 +35,7 @@ pub(crate) fn counts() -> Arc<Counts> {
     Counts::new("http", limits, None)
 }
 
-/// The place of a connection, which its requests can reach.
+/// The slot of a connection in its listener's counts, shared with its requests.
 #[derive(Clone)]
 pub struct ConnectionSlot(Arc<Mutex<Place>>);
 
@@ -70,6 +70,7 @@ impl Socket {
         Socket { stream, patience, stall: None, slot, budget, backlog: Backlog::default() }
     }
 
+    /// Passes the result of a write through, but fails it if the peer has read nothing for too long, or holds memory that others need.
     fn watch<T>(
         &mut self,
         context: &mut Context<'_>,

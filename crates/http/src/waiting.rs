@@ -38,6 +38,7 @@ pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls)
     listeners::accept(listener, &socket::counts(), None, serve).await
 }
 
+/// Serves one connection, with a single request, while the node waits for its cluster.
 async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
     let offer = (tls, socket::PROTOCOLS);
     let stream = listeners::secure(waiting.guard(), stream, &mut entrance, offer, RECEIVE_WAIT)
@@ -53,6 +54,7 @@ async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tl
     http.serve_connection(TokioIo::new(stream), service).await.ok()
 }
 
+/// Answers a request while the node waits for its cluster. The liveness probe, metrics and health work, and all else gets 503.
 fn answer(waiting: &Waiting, path: &str, headers: &HeaderMap) -> Response {
     let config = waiting.config().http();
     let mut problems = waiting.condition().problems;

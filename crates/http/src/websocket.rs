@@ -37,7 +37,7 @@ pub(crate) struct Upgrade {
 }
 
 impl Upgrade {
-    /// `None` if the request asks for none.
+    /// Validates a request for a WebSocket upgrade. `None` if the request does not ask for one.
     pub async fn of(Call { app, head, .. }: &mut Call) -> Result<Option<Upgrade>> {
         if !header(&head.headers, "upgrade").is_some_and(|it| it.eq_ignore_ascii_case("websocket"))
         {
@@ -93,6 +93,7 @@ impl Upgrade {
     }
 }
 
+/// Splits a text into the frames of one WebSocket message, each of at most `FRAGMENT_BYTES`.
 fn fragments(text: Bytes) -> impl Iterator<Item = Message> {
     (0..text.len()).step_by(FRAGMENT_BYTES).map(move |start| {
         let end = text.len().min(start + FRAGMENT_BYTES);

@@ -22,9 +22,9 @@ use crate::gateway::Gateway;
 use crate::operations::accounts::Accounts;
 use crate::operations::backup::BackupRequest;
 
-/// The client id of the command line, for quotas and rules.
+/// The client id of the command line, for quotas and ACLs.
 const CLIENT_ID: &str = "walser-cli";
-/// How the answer of a node begins that does not know a request.
+/// The start of the error message with which a node answers a request that it does not know.
 pub const UNKNOWN: &str = "The node does not know this order";
 
 /// An operator's request, or an enum of several.
@@ -32,10 +32,10 @@ pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
     /// Its name in JSON, which never changes.
     const NAME: &'static str;
 
-    /// Carries it out for a caller. Returns the [`json`] of its outcome.
+    /// Performs the request for the agent's caller. Returns the [`json`] of its outcome.
     fn handle(self, agent: Agent) -> impl Future<Output = Vec<u8>> + Send;
 
-    /// The bytes for an Envelope request.
+    /// Encodes the request as the body of an Envelope request.
     fn encode(&self) -> Vec<u8> {
         encode(Self::NAME, self)
     }
@@ -47,12 +47,12 @@ pub fn encode(name: &str, request: &impl Serialize) -> Vec<u8> {
     [ADMINISTERED, &serde_json::to_vec(&named).unwrap_or_default()].concat()
 }
 
-/// An outcome as it travels back to the command.
+/// Encodes the outcome of a request for the command line.
 pub fn json<T: Serialize>(outcome: &Result<T>) -> Vec<u8> {
     serde_json::to_vec(outcome).unwrap_or_default()
 }
 
-/// Reads that outcome.
+/// Decodes an outcome that [`json`] has encoded.
 pub fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T> {
     serde_json::from_slice(answer).map_err(|error| {
         Kind::Failed.because(format_args!("The node's answer cannot be read: {error}"))
@@ -67,14 +67,14 @@ type Handler = fn(&str, Agent) -> serde_json::Result<Answering>;
 struct Handlers(RwLock<BTreeMap<&'static str, Handler>>);
 
 impl Gateway {
-    /// Carries out a kind of request from now on.
+    /// Registers the handler for requests of type `A`.
     pub fn administer<A: AdminRequest>(&self) {
         let handler: Handler =
             |text, agent| Ok(serde_json::from_str::<A>(text)?.handle(agent).boxed());
         self.part_or(Handlers::default).0.write().insert(A::NAME, handler);
     }
 
-    /// Takes the requests of other nodes and of the command line from now on. The protocols are attached before.
+    /// Starts to serve the requests of other nodes and of the command line. Attach all protocols before calling this.
     pub fn open(self: &Arc<Gateway>) {
         self.administer::<finding::FindRequest>();
         self.administer::<dead_letters::Claim>();

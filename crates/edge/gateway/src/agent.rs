@@ -63,7 +63,7 @@ impl Agent {
         Flow::new(self.gateway.router.clone())
     }
 
-    /// Tells when the caller's login has ended.
+    /// Returns a watch that tells when the caller's login has ended.
     #[must_use]
     pub fn logout(&self) -> Logout {
         Logout::of(self.gateway.guard(), &self.caller)
@@ -148,7 +148,7 @@ impl Agent {
         self.require_service()
     }
 
-    /// Fails with this reason, unless the caller is a super user or the cluster has no logins.
+    /// Fails with `reason`, unless the caller is a super user or the cluster requires no authentication.
     pub fn require_super_user(&self, reason: &str) -> Result<()> {
         let config = self.gateway.config();
         let is_super_user =
@@ -164,13 +164,13 @@ impl Agent {
         }
     }
 
-    /// Counts against the caller's quota. Returns how long the caller has to pause.
+    /// Counts `amount` against the caller's quota. Returns how long the caller has to pause.
     #[expect(clippy::must_use_candidate, reason = "a later call may take the pause")]
     pub fn charge(&self, kind: QuotaKind, amount: usize) -> Duration {
         self.gateway.guard().charge(&self.caller, &self.client, kind, amount as f64)
     }
 
-    /// Counts against the caller's quota, and waits if it is used up.
+    /// Counts `amount` against the caller's quota, and sleeps if the quota is exceeded.
     pub async fn pay(&self, kind: QuotaKind, amount: usize) {
         let pause = self.charge(kind, amount);
         if !pause.is_zero() {

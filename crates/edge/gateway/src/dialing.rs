@@ -1,4 +1,4 @@
-//! Turns the file of a Kafka client into TLS and a login, for the command line and for mirrors.
+//! Turns the properties file of a Kafka client into TLS settings and credentials, for the command line and for mirrors.
 
 mod error;
 mod file;
@@ -24,20 +24,22 @@ pub use self::error::Unusable;
 pub use self::file::ClientFile;
 pub use self::registry::RegistryAccess;
 
-/// What wins over the file.
+/// Settings from the command line, which override those of the properties file.
 #[derive(Debug, Default)]
 pub struct Given<'a> {
     /// The user.
     pub user: Option<&'a str>,
-    /// Its password, unless the file has both.
+    /// The user's password. A file that names both the user and a password takes precedence.
     pub password: Option<Secret>,
-    /// The file with the authorities.
+    /// The file with the trusted certificate authorities.
     pub ca: Option<&'a Path>,
     /// The file with the client's certificate and key.
     pub cert: Option<&'a Path>,
 }
 
-/// The machine to connect with, and the login if there is one. It reads the files for TLS.
+/// Works out how to connect from a client's properties file and the overrides in `given`. Reads the files for TLS.
+///
+/// Returns an `Env` whose connections use TLS if the settings ask for it, and the SASL credentials if there are any.
 pub fn resolve(
     env: &Env,
     file: &ClientFile,
@@ -67,6 +69,7 @@ pub fn resolve(
     Ok((dial_with_tls(env, &tls).map_err(Unusable::Tls)?, login))
 }
 
+/// Builds the SASL credentials. A `user` from the command line overrides the user and password in `file`.
 fn login(
     env: &Env,
     file: &ClientFile,
@@ -89,7 +92,7 @@ fn login(
         Some(user) => (user.to_owned(), password),
         None => (file.user().unwrap_or_default(), file.password().or(password)),
     };
-    // A user of the command line shows its own token, and not one of the file's client.
+    // A user named on the command line sends its own token, and not one from the file's OAuth client.
     if mechanism == Mechanism::OauthBearer && !is_given {
         return oauth::login(env, file, user, password);
     }

@@ -18,11 +18,11 @@ pub type Result<T> = std::result::Result<T, Error>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "i32", into = "i32")]
 pub enum Kind {
-    /// The request makes no sense.
+    /// The request is malformed.
     Invalid,
     /// The group is of another kind.
     BadGroup,
-    /// The half record has ended in another way.
+    /// The half message was already committed or rolled back, with the opposite outcome.
     Ended,
     /// The filter cannot be read.
     BadFilter,
@@ -50,13 +50,13 @@ pub enum Kind {
     Busy,
     /// Something is broken.
     Failed,
-    /// A leader is missing or changing. The gateway repeats a task only after this.
+    /// A leader is missing or changing. The gateway retries a request only after this kind of error.
     Unavailable,
     /// The replicas did not answer in time. The operation may have happened.
     TimedOut,
 }
 
-/// The numbers between nodes. Release 4ae1dc5 sends RocketMQ's codes, so they never change.
+/// The number of each kind on the link between nodes. Release 4ae1dc5 sends RocketMQ's codes, so the numbers never change.
 const NUMBERS: [(Kind, i32); 18] = [
     (Kind::Invalid, 40000),
     (Kind::BadGroup, 40003),
@@ -110,7 +110,9 @@ impl Kind {
         if holds { Ok(()) } else { Err(self.because(message)) }
     }
 
-    /// Callers have found the topic in this node's metadata. So a node that does not know it is only behind.
+    /// Maps a Kafka error code to a kind.
+    ///
+    /// An unknown topic counts as `Unavailable`: callers have found the topic in this node's metadata, so the other node is only behind.
     fn of(code: ErrorCode) -> Kind {
         use ErrorCode as Kafka;
         match code {
@@ -127,7 +129,7 @@ impl Kind {
 }
 
 impl Error {
-    /// Logs and counts it, if a limit is its reason. A front end calls this when it tells its client.
+    /// Logs and counts the error if a limit caused it. A front end calls this when it reports the error to its client.
     pub fn note_limit(&self, protocol: &'static str) {
         if matches!(self.kind, Kind::TooLarge | Kind::Busy) {
             broker::refusals::note(protocol, &self.message);
@@ -151,7 +153,7 @@ pub fn no_such(what: &str, name: impl Display) -> Error {
     Kind::NotFound.because(format_args!("There is no {what} '{name}'."))
 }
 
-/// The failure for an answer of another kind than its request has.
+/// The error for a reply that has the wrong type or lacks a requested part.
 #[must_use]
 pub fn incomplete() -> Error {
     Kind::Failed.because("A node left out a part of its answer.")

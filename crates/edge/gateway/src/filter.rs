@@ -55,6 +55,7 @@ impl Selector {
 }
 
 impl Filter {
+    /// Parses a JMS selector. An empty one matches every message.
     fn selector(text: &str) -> Result<Filter> {
         Kind::BadFilter.unless(
             text.len() <= FILTER_BYTES_MAX,
@@ -67,6 +68,7 @@ impl Filter {
         }
     }
 
+    /// Parses a RocketMQ filter: an SQL condition, or tags separated by `||`. An empty filter and `*` match every message.
     pub(crate) fn parse(Expression { kind, expression }: &Expression) -> Result<Filter> {
         Kind::BadFilter.unless(
             expression.len() <= FILTER_BYTES_MAX,

@@ -22,16 +22,16 @@ pub enum Term {
     Key(Vec<u8>),
     /// A message id.
     Id(String),
-    /// Either of those, or the id that an application has given. An index lacks the last. It needs `Level::FRAMES`.
+    /// A key, a message id, or an id that an application has set. The key index lacks the last of these. Needs `Level::FRAMES`.
     Any(String),
 }
 
 /// A search in one topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Sought {
-    /// What the records have.
+    /// The key or id to match.
     pub term: Term,
-    /// Their timestamps.
+    /// The range of timestamps to match.
     pub times: RangeInclusive<i64>,
     /// The most records to return.
     pub count: usize,
@@ -46,7 +46,7 @@ pub struct Found {
     pub is_complete: bool,
 }
 
-/// The part of a partition that a search has not seen yet, and how it goes through it.
+/// The offsets of a partition that a search has yet to read, and how it reads them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stretch {
     /// The partition.
@@ -64,7 +64,7 @@ pub struct Stretch {
 pub struct Page {
     /// The matches of each partition, in the order of its search.
     pub messages: Vec<Stored>,
-    /// What is left.
+    /// The ranges that are still to be searched.
     pub rest: Vec<Stretch>,
 }
 
@@ -73,7 +73,7 @@ pub struct Page {
 pub struct FindRequest {
     /// The topic.
     pub topic: String,
-    /// The count is that of each partition.
+    /// What to search for. Its `count` applies to each partition.
     pub sought: Sought,
     /// Where to search.
     pub stretches: Vec<Stretch>,
@@ -81,17 +81,18 @@ pub struct FindRequest {
 
 /// One step of a search, at the leader of a partition.
 ///
-/// The offset of its outcome is the new edge of the stretch. It `is_early` if it has read as much as a step may.
+/// The reply's `offset` is the new bound of the range: its end in a backward search, and otherwise its start. The reply `is_early` if the
+/// step has read as many bytes as a step may.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SearchStep {
-    /// The name alone could mean a later topic.
+    /// The topic's name and id. The name alone could refer to a topic that was deleted and created again.
     pub topic: (Arc<str>, TopicId),
     pub stretch: Stretch,
     pub sought: Sought,
 }
 
 impl Sought {
-    /// A search at any time.
+    /// A search for up to `count` records with any timestamp.
     #[must_use]
     pub fn ever(term: Term, count: usize) -> Sought {
         Sought { term, times: i64::MIN..=i64::MAX, count }
@@ -99,7 +100,7 @@ impl Sought {
 }
 
 impl Term {
-    /// What an index is asked for, if it has all matches.
+    /// The bytes to look up in the key index. `None` if the index may lack some matches.
     pub(crate) fn indexed(&self) -> Option<&[u8]> {
         match self {
             Term::Key(key) => Some(key),
@@ -108,7 +109,7 @@ impl Term {
         }
     }
 
-    /// The offset that this names in a partition, if it has the form of a derived id.
+    /// The offset that this term encodes, if it is an id derived from a record's position in this topic and partition.
     pub(crate) fn place_in(&self, topic: &str, partition: i32) -> Option<i64> {
         let (Term::Id(id) | Term::Any(id)) = self else { return None };
         let id = without_checksum(id);
@@ -119,7 +120,7 @@ impl Term {
         (derived_id(topic, partition, offset, time) == id).then_some(offset)
     }
 
-    /// Whether a record has it. `derived` makes the id of a record that has none of its own.
+    /// Whether a record has this key or id. `derived` computes the id of a record that has no id header.
     pub(crate) fn is_in(
         &self,
         record: &Record<'_>,

@@ -74,7 +74,7 @@ impl Flow {
         self.0.held.load(Relaxed) > 0
     }
 
-    /// Runs the last work of a connection. Gives up after `time`, which begins anew while an append is held.
+    /// Runs the last work of a connection. Returns `None` after `time`. That timeout restarts while an append is held.
     pub async fn finish<T>(&self, time: Duration, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let mut left = time;

@@ -1,7 +1,7 @@
-//! Reads from a position that is an offset and a leader epoch.
+//! Reads from a position that consists of an offset and a leader epoch.
 //!
-//! After an unclean election, new records take the offsets of those that were given up. A reader that went on from its offset
-//! would skip them. So it first asks where its epoch ended, and goes back there.
+//! After an unclean election, new records reuse the offsets of the truncated ones. A consumer that went on from its offset would skip
+//! them. So it first asks where its epoch ended, and rewinds to there.
 
 use std::time::Duration;
 
@@ -16,20 +16,20 @@ use crate::remote::Remote;
 use crate::request::{EpochEnd, Position, Read};
 use crate::stored::{PartitionId, Response, Stored, within};
 
-/// Where an epoch has ended.
+/// The offset at which a leader epoch ended. The log may have been truncated there.
 #[derive(Clone, Copy, Debug)]
 pub struct Cut {
-    /// Offsets of that epoch are right up to this one.
+    /// Offsets from that epoch are valid up to this one.
     pub end: i64,
-    /// The epoch of those that have moved back.
+    /// The leader epoch that a consumer uses after it has rewound.
     pub epoch: i32,
 }
 
-/// What a reader finds at its position.
+/// What a consumer finds at its position.
 pub enum Followed {
-    /// With the epoch of the next offset.
+    /// The records, and the leader epoch of the next offset.
     Records(Response, i32),
-    /// It has to go back.
+    /// The log may have been truncated, so the consumer has to rewind.
     Cut(Cut),
 }
 
@@ -50,7 +50,9 @@ impl Remote {
         self.offset_at(&self.place_of(partition)?, at, CALL_TIME_MAX).await
     }
 
-    /// The turn of a subscriber that is behind, and reads the log by itself. Those that may wait for the bucket hold up no others.
+    /// Waits for a permit for a subscriber that is behind and reads the log by itself, from offset `from`.
+    ///
+    /// Reads that may wait for the bucket have permits of their own, so they do not hold up reads from disk.
     pub async fn turn(&self, partition: PartitionId, from: i64) -> Option<SemaphorePermit<'_>> {
         let is_uploaded = partition
             .in_image(&self.node().image())
@@ -58,7 +60,7 @@ impl Remote {
         self.reads[usize::from(is_uploaded)].acquire().await.ok()
     }
 
-    /// Reads some committed records, and waits for the first. The offset of the answer is the next one.
+    /// Reads some committed records, and waits for the first. The reply's `offset` is the next one to read.
     #[env::boxed]
     pub async fn read(
         &self,
@@ -69,14 +71,16 @@ impl Remote {
         self.at(partition, &Read { partition, from, wait }, wait + NODE_WAIT).await
     }
 
-    /// The leader epoch for offsets that are found now.
+    /// The partition's current leader epoch, which goes with any offset that is looked up now.
     #[must_use]
     pub fn epoch(&self, partition: PartitionId) -> i32 {
         partition.in_image(&self.node().image()).map_or(0, |it| it.leader_epoch.0)
     }
 
-    /// The newest epoch in which the offsets of epoch `known` are right. `None` if the log may have lost its end since: by an
-    /// unclean election, or because the topic is not synced. Only the leader knows where.
+    /// The newest leader epoch in which the offsets of epoch `known` are still valid.
+    ///
+    /// `None` if the log may have been truncated since, by an unclean election or because the topic is not synced. Only the leader knows
+    /// where.
     #[must_use]
     pub fn renew(&self, partition: PartitionId, known: i32) -> Option<i32> {
         let image = self.node().image();
@@ -91,7 +95,7 @@ impl Remote {
         (!may_be_cut || !image.knows(Level::CONTRACT)).then_some(leader_epoch.0)
     }
 
-    /// Asks where an epoch has ended.
+    /// Asks the leader at which offset the epoch `known` ended.
     #[env::boxed]
     pub async fn cut(&self, partition: PartitionId, known: i32) -> Result<Cut> {
         let current = self.epoch(partition);
@@ -99,7 +103,7 @@ impl Remote {
         Ok(Cut { end: self.at(partition, &request, NODE_WAIT).await?.offset, epoch: current })
     }
 
-    /// Reads some records, and waits for the first, unless the reader has to go back.
+    /// Reads some records, and waits for the first, unless the reader has to rewind.
     ///
     /// `position` holds the next offset, and the leader epoch that the reader knows.
     #[env::boxed]
@@ -123,7 +127,7 @@ impl Remote {
         }
     }
 
-    /// [`Remote::follow`] for all subscribers of this node.
+    /// Runs [`Remote::follow`] on behalf of all subscribers of this node, and reserves memory for the messages.
     #[env::boxed]
     pub async fn feed(
         &self,

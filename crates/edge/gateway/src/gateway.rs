@@ -27,7 +27,7 @@ pub struct Gateway {
     pub(crate) peers: Arc<Peers>,
     remote: Arc<Remote>,
     surveyor: Arc<Surveyor>,
-    /// What the protocols keep on this node, at most one value of each type.
+    /// The state that protocols have attached on this node, at most one value of each type.
     parts: ArcSwap<Vec<Arc<dyn Any + Send + Sync>>>,
     metrics: Mutex<Vec<&'static Metric>>,
 }
@@ -61,12 +61,12 @@ impl Gateway {
         })
     }
 
-    /// The node is about to fence itself. Its clients' last writes still count.
+    /// Notes that the node is about to fence itself in order to stop. The last writes of its clients are still accepted.
     pub fn leave(&self) {
         self.router.here.tenures.leave();
     }
 
-    /// Ends its tasks, and those of the protocols. Their listeners must be stopped first.
+    /// Stops the tasks of the gateway and of the protocols. The listeners must be stopped first.
     pub async fn stop(&self) {
         self.remote.stop().await;
         self.router.link.stop();
@@ -84,7 +84,7 @@ impl Gateway {
         OwnClients(self.peers.clone())
     }
 
-    /// Keeps what a protocol has on this node. It must not hold the gateway.
+    /// Stores a protocol's state, which [`Gateway::part`] finds by its type. The state must not hold a reference to the gateway.
     pub fn attach<T: Any + Send + Sync>(&self, part: &Arc<T>) {
         self.parts.rcu(|all| [&all[..], &[part.clone() as _]].concat());
     }
@@ -115,7 +115,7 @@ impl Gateway {
         self.metrics.lock().extend(rows);
     }
 
-    /// The rows that the protocols have added.
+    /// The metrics that the protocols have added.
     #[must_use]
     pub fn metrics(&self) -> Vec<&'static Metric> {
         self.metrics.lock().clone()
@@ -145,7 +145,7 @@ impl Gateway {
         self.broker.image()
     }
 
-    /// Logs callers in.
+    /// Authenticates and authorizes callers.
     #[must_use]
     pub fn guard(&self) -> &Arc<Guard> {
         self.broker.guard()
@@ -157,7 +157,7 @@ impl Gateway {
         self.broker.connections()
     }
 
-    /// The figures of the cluster.
+    /// The source of cluster-wide statistics.
     #[must_use]
     pub fn surveyor(&self) -> &Arc<Surveyor> {
         &self.surveyor
@@ -230,7 +230,7 @@ impl Gateway {
         self.broker.member().is_isolated()
     }
 
-    /// Why this node should get no clients.
+    /// The reason why this node cannot serve clients, or `None` if it can.
     #[must_use]
     pub fn obstacle(&self) -> Option<&'static str> {
         let has_no_disk = self.broker.log_dirs().dirs().all(|it| it.fenced().is_some());

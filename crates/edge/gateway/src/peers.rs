@@ -1,8 +1,8 @@
-//! Kafka requests to the nodes of the cluster, with a node's rights: for whole batches, and for administration.
-//! Release 4ae1dc5 knows no tasks for these.
+//! Kafka requests to the nodes of the cluster, with a node's rights: for whole batches, and for administration. Release 4ae1dc5 has no
+//! requests on the link for these.
 //!
-//! This node is reached through a pipe, because its advertised address may not work from inside a container.
-//! A connection carries one request at a time, so a waiting fetch holds up nobody.
+//! This node is reached through a pipe, because its advertised address may not work from inside a container. A connection carries one
+//! request at a time, so a waiting fetch holds up nobody.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -27,9 +27,9 @@ const FETCHES_MAX: usize = 4;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The time that stands for the start of a log.
+/// The timestamp that asks for the start of a log.
 pub const START: i64 = -2;
-/// The time that stands for its end.
+/// The timestamp that asks for the end of a log.
 pub const END: i64 = -1;
 
 /// An offset for each partition of a topic.
@@ -72,6 +72,7 @@ impl Peers {
         Ok(Box::pin(Cluster::connect(&self.node.env, &own, self.options.clone())).await?)
     }
 
+    /// Sends a Kafka request to a node over a pooled or new connection, and returns the connection to the pool after a response.
     pub async fn ask<R: Request>(&self, node: NodeId, request: &R) -> Result<R::Response> {
         let idle = self.idle.lock().get_mut(&node).and_then(|idle| {
             idle.retain(|it| !it.is_lost());
@@ -119,6 +120,7 @@ impl Peers {
             .ok_or_else(|| Kind::NotFound.because("The topic was deleted."))
     }
 
+    /// The node that leads a partition, according to this node's metadata.
     pub fn leader(&self, id: TopicId, partition: i32) -> Result<NodeId> {
         let topic = self.current(id)?;
         let leader =
@@ -138,7 +140,7 @@ impl Peers {
         at: i64,
         isolation: Isolation,
     ) -> Result<Offsets> {
-        // The end comes first, so that a record which arrives in between is not skipped.
+        // Look up the end first, so that a record which arrives between the two look-ups is not skipped.
         let mut found = insist(|| self.list(topic, partitions, at.min(END), isolation)).await?;
         if at > END {
             let timed = insist(|| self.list(topic, partitions, at, isolation)).await?;
@@ -147,6 +149,7 @@ impl Peers {
         Ok(found)
     }
 
+    /// Sends one `ListOffsets` request to each leader of `partitions`. Fails unless every partition gets an answer.
     async fn list(
         &self,
         topic: &TopicImage,
@@ -185,7 +188,7 @@ impl Peers {
     }
 }
 
-/// Repeats an attempt for a while if the cluster is unavailable.
+/// Retries `attempt` for up to `RETRY_WAIT` while it fails with [`Kind::Unavailable`].
 pub async fn insist<T, F: Future<Output = Result<T>>>(attempt: impl Fn() -> F) -> Result<T> {
     let until = Deadline::after(RETRY_WAIT);
     loop {

@@ -323,7 +323,7 @@ impl PartitionWriter {
         group
     }
 
-    /// Joins the appends of a group into one batch, and sends it with the longest patience among them.
+    /// Joins the appends of a group into one batch, and sends it with the latest deadlines among them.
     async fn send_group(
         &self,
         slot: &mut ProducerSlot,

@@ -1,4 +1,4 @@
-//! What the driver of a protocol works with: this node, and the way to the others. It acts with a node's rights.
+//! What the driver of a protocol works with: this node, and the router to the others. It acts with a node's rights.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,19 +29,19 @@ use crate::stored::{PartitionId, Place, Response};
 
 /// The cluster as a node may use it. It checks no permission, so the code of a connection never gets it.
 pub struct Remote {
-    /// The way to other nodes.
+    /// Sends requests to other nodes.
     pub router: Arc<Router>,
-    /// Appends batches once.
+    /// Appends batches exactly once.
     pub producer: Arc<Producer>,
     /// Decides what users may do.
     pub guard: Arc<Guard>,
     /// The partitions of this node.
     pub replicas: Arc<Replicas>,
-    /// Its groups, queues and delays.
+    /// The groups, queues and delayed messages of this node.
     pub drivers: Arc<Drivers>,
-    /// The turns of subscribers that are behind: for the disks, and for the bucket.
+    /// The permits for subscribers that are behind: the first semaphore for reads from disk, the second for reads from the bucket.
     pub(crate) reads: [Semaphore; 2],
-    /// Many clients may miss a topic at once.
+    /// Serializes the creation of topics, because many clients may find a topic missing at once.
     creating: tokio::sync::Mutex<()>,
     /// `None` once the gateway has stopped.
     tasks: Mutex<Option<JoinSet<()>>>,
@@ -52,7 +52,7 @@ pub struct Remote {
 pub struct Spawned<T>(JoinHandle<T>);
 
 impl<T: Send + 'static> Spawned<T> {
-    /// Starts it.
+    /// Spawns `task`.
     pub fn new(task: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
         Spawned(env::spawn(task))
     }
@@ -92,7 +92,7 @@ impl Remote {
         &self.router.here.node
     }
 
-    /// The time for a new message.
+    /// The timestamp for a new message.
     #[must_use]
     pub fn stamp_ms(&self) -> i64 {
         self.node().env.clock.latest_ms()
@@ -134,7 +134,7 @@ impl Remote {
         if find().is_err() {
             let _turn = self.creating.lock().await;
             if find().is_err() {
-                // Another node may be faster.
+                // Ignore the outcome, because another node may create the topic first.
                 drop(Box::pin(create).await);
             }
         }
@@ -147,7 +147,7 @@ impl Remote {
         self.spawn(coordinator.clone().keep_time());
     }
 
-    /// Calls `evict` whenever the cluster has given this node up. Its connections can store nothing any more then.
+    /// Calls `evict` whenever the cluster has fenced this node. The node's existing connections can store nothing after that.
     pub fn when_given_up(&self, evict: impl Fn() + Send + 'static) {
         let here = self.router.here.clone();
         self.spawn(async move { here.tenures.watch(evict).await });

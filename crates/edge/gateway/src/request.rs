@@ -54,7 +54,7 @@ pub(crate) enum Request {
         message_id: String,
         due: i64,
     },
-    /// A protocol has this id.
+    /// Never sent. It reserves this variant's number, which a protocol uses as the id of its own request.
     Taken,
     Lease {
         source: Source,
@@ -120,12 +120,12 @@ pub(crate) enum Request {
     /// A batch with a producer id.
     Store {
         place: Place,
-        /// The name alone could mean a later topic.
+        /// The name alone could refer to a topic that was deleted and created again.
         topic: TopicId,
         batch: Bytes,
         is_delayed: bool,
     },
-    /// A `Prepare` that an earlier leader may have done.
+    /// The retry of a `Prepare`, which an earlier leader may have stored already.
     PrepareAgain {
         place: Place,
         batch: Bytes,
@@ -152,8 +152,7 @@ impl Rpc for Request {
     }
 }
 
-/// Reads some records, and waits for the first. The offset of the answer is the next one. It is below `from` if the
-/// log has lost its end.
+/// Reads some records, and waits for the first. The reply's `offset` is the next one to read. It is below `from` after a truncation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Read {
     pub partition: PartitionId,
@@ -241,11 +240,11 @@ impl Rpc for Step {
 /// Where a group begins to read a key.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Start {
-    /// At a place of the partition.
+    /// At the start, at the end, or at a time.
     At(Position),
     /// At an offset.
     Offset(i64),
-    /// Before the last so many messages.
+    /// This many messages before the end.
     Tail(usize),
 }
 
@@ -276,7 +275,7 @@ impl From<Disposition> for Disposal {
     }
 }
 
-/// A place in a partition.
+/// A position in a partition, which the leader resolves to an offset.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Position {
     /// Its first record.

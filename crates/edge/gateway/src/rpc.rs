@@ -18,14 +18,14 @@ use crate::stored::{Response, Stored};
 
 /// A request to another node, or to this one. A call at this node is not encoded.
 pub trait Rpc: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
-    /// The bytes before it on the link. They never change.
+    /// The bytes that identify this request on the link. They never change.
     const ID: &'static [u8];
-    /// No other node gets it before the cluster has this level.
+    /// The request is sent to other nodes only once the cluster has this level.
     const LEVEL: Level = Level::FIRST;
     /// What a call returns.
     type Reply: Reply;
 
-    /// How the way treats it.
+    /// What the request does, which decides how the router and the link treat it.
     fn effect(&self) -> Effect {
         Effect::Other
     }
@@ -33,15 +33,15 @@ pub trait Rpc: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
 
 /// The result of an [`Rpc`].
 pub trait Reply: Serialize + DeserializeOwned + Send + 'static {
-    /// The bytes before it on the link. They never change.
+    /// The bytes that identify this reply on the link. They never change.
     const ID: &'static [u8];
 
-    /// The records in it, which count as deliveries.
+    /// The records in the reply, which count against the memory for deliveries.
     fn messages(&mut self) -> &mut [Stored] {
         &mut []
     }
 
-    /// What it is if a node of an earlier release answers without a value.
+    /// The reply to assume if a node of an earlier release answers without a value. `None` makes that an error.
     #[must_use]
     fn of_older_node() -> Option<Self> {
         None
@@ -75,11 +75,11 @@ impl Effect {
     }
 }
 
-/// Takes the one-way messages of one request between nodes. It gets the sender and some bytes, and returns the bytes after the
-/// first message. It must not wait.
+/// Reads one-way messages (signals) that arrived together from another node. It gets the sender and some bytes, and returns the bytes
+/// after the first signal. It must not block.
 pub type SignalReader = Box<dyn for<'a> FnMut(NodeId, &'a [u8]) -> Option<&'a [u8]>>;
 
-/// An [`Rpc`] of any type, so that the way to a leader is compiled once.
+/// An [`Rpc`] of any type, so that the routing code is compiled once.
 pub(crate) trait AnyRpc: Any + Send + Sync {
     fn effect(&self) -> Effect;
     fn level(&self) -> Level;
@@ -129,7 +129,7 @@ impl<R: Reply> AnyReply for R {
     }
 }
 
-/// Gives an outcome its type back.
+/// Downcasts an outcome to the reply type `R`. A plain [`Response`] from an older node becomes [`Reply::of_older_node`].
 pub(crate) fn typed<R: Reply>(outcome: Outcome) -> Result<R> {
     match (outcome? as Box<dyn Any>).downcast() {
         Ok(reply) => Ok(*reply),
@@ -137,7 +137,7 @@ pub(crate) fn typed<R: Reply>(outcome: Outcome) -> Result<R> {
     }
 }
 
-/// A value, and the bytes after it.
+/// A decoded value and the bytes after it, or `None` if decoding failed.
 type Taken<'a, T> = Option<(Box<T>, &'a [u8])>;
 type Take<T> = fn(&[u8]) -> Taken<'_, T>;
 type Handler = dyn Fn(Box<dyn Any>) -> Option<BoxFuture<'static, Outcome>> + Send + Sync;
@@ -152,7 +152,7 @@ struct Service {
     handler: Arc<Handler>,
 }
 
-/// All of them, and the receivers of signals. They do not keep their servers alive.
+/// The requests that this node serves, and its receivers of signals. They do not keep their servers alive.
 #[derive(Default)]
 pub(crate) struct Services {
     all: ArcSwap<Vec<Service>>,
@@ -170,6 +170,7 @@ fn take_reply<R: Reply>(bytes: &[u8]) -> Taken<'_, dyn AnyReply> {
 }
 
 impl Services {
+    /// Registers `handler` for requests of type `R`. It holds only a weak reference to `server`.
     pub(crate) fn add<S, R, F>(&self, server: &Arc<S>, handler: fn(Arc<S>, R) -> F)
     where
         S: Send + Sync + 'static,
@@ -188,7 +189,7 @@ impl Services {
         });
     }
 
-    /// Longer ids come first, because an id can be the beginning of another.
+    /// Adds a service to the table. Longer ids come first, because an id can be the prefix of another.
     fn insert(&self, new: &Service) {
         self.all.rcu(|all| {
             assert!(all.iter().all(|it| it.request.0 != new.request.0), "an id has one request");

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use records::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// A topic and a partition.
+/// A topic name and a partition number.
 pub type Place = (Arc<str>, i32);
 
 /// A partition of one particular topic. A topic that is created anew has another id.
@@ -45,7 +45,7 @@ impl PartitionId {
     }
 }
 
-/// The result of most requests. Each fills in what it has.
+/// The reply to most requests. Each request fills in the fields that apply to it.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Response {
     /// The offset that was written or found.
@@ -72,7 +72,7 @@ impl From<Vec<Leased>> for Response {
     }
 }
 
-/// A record with its place and its delivery count.
+/// A record with its partition, its offset and its delivery count.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Stored {
     /// Its partition.
@@ -116,7 +116,8 @@ pub fn keep(room: &mut Room, messages: &mut [Stored]) -> bool {
     room.keep(messages, |it| &mut it.record)
 }
 
-/// Reads for a consumer, again if the node had no room for the messages.
+/// Runs `read`, and reserves memory in `room` for the `messages` of its result. If there is not enough, drops the result, waits for
+/// memory and reads again.
 pub async fn within<T, F: Future<Output = Result<T>>>(
     mut room: Room,
     messages: fn(&mut T) -> &mut [Stored],
@@ -132,7 +133,7 @@ pub async fn within<T, F: Future<Output = Result<T>>>(
     }
 }
 
-/// The one record in these bytes.
+/// Parses bytes that encode one record. Returns an empty record if they are malformed.
 #[must_use]
 pub fn parse(bytes: &[u8]) -> Record<'_> {
     Records::new(bytes, 1).next().and_then(|it| it.ok()).unwrap_or_default()

@@ -43,12 +43,12 @@ const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// How long a request waits for a new survey if the old one will do.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
 
-/// The topics of the queues that get dead letters, each with what its consumers have dealt with, if that is known.
+/// Lists the topics of the queues that get dead letters, each with the offsets that its consumers have settled, if those are known.
 pub(crate) type ConsumedLetters = Box<
     dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<Consumed>)>> + Send + Sync,
 >;
 
-/// Keeps the figures of the whole cluster. They name all topics and groups, so a front end has to filter them.
+/// Caches the statistics of the whole cluster. They name all topics and groups, so a front end has to filter them.
 pub struct Surveyor {
     broker: Arc<Broker>,
     peers: Arc<Peers>,
@@ -91,14 +91,14 @@ impl Surveyor {
         self.has_started.call_once(|| _ = self.remote.spawn(run(self.clone())));
     }
 
-    /// Makes the next request see a change. In a large cluster, only an urgent one is worth a survey.
+    /// Makes the next request wait for a survey that includes a change just made. A large cluster does so only if it `is_urgent`.
     pub fn note_change(&self, is_urgent: bool) {
         if is_urgent || self.last.borrow().size <= SMALL {
             self.times.lock().changed = self.broker.env().clock.monotonic();
         }
     }
 
-    /// Recent figures of the cluster.
+    /// Returns recent statistics of the cluster. Asks for a new survey, and waits a while for it, if the last one is too old.
     pub async fn survey(self: &Arc<Surveyor>) -> Arc<Survey> {
         self.start();
         let now = self.broker.env().clock.monotonic();
@@ -127,6 +127,7 @@ fn age_max(survey: &Survey) -> Duration {
     AGE_MIN.max(AGE_PER_ITEM * u32::try_from(survey.size).unwrap_or(u32::MAX))
 }
 
+/// The surveyor's task. Records changes of the metadata in the history, and makes a new survey when one is requested or due.
 async fn run(surveyor: Arc<Surveyor>) {
     let clock = &surveyor.broker.env().clock;
     let mut seen = surveyor.broker.image();
@@ -158,6 +159,9 @@ async fn run(surveyor: Arc<Surveyor>) {
     }
 }
 
+/// Makes a survey: joins the reports of all live nodes, counts the open dead letters, and publishes the result.
+///
+/// `ledger` carries the tally of settled dead letters from one survey to the next, with the id of the topic it was read from.
 async fn renew(
     surveyor: &Arc<Surveyor>,
     now: Duration,
@@ -215,6 +219,7 @@ async fn read_ledger(
     tally.catch_up(&cluster, Offset(held.start)..Offset(held.end)).await.ok()
 }
 
+/// Gets the statistics of one node. `None` if it does not answer in time.
 async fn report(surveyor: &Surveyor, node: NodeId) -> Option<Report> {
     if node == surveyor.broker.node() {
         return Report::of(&surveyor.broker).await;

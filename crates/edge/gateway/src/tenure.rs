@@ -1,10 +1,10 @@
 //! The periods in which the cluster counts this node as alive.
 //!
-//! When the cluster gives a node up, its clients go to other nodes. What they had sent here must not be stored after what
-//! they send there. So each write belongs to the tenure in which it arrived, and is void once that has ended.
+//! When the cluster fences a node, its clients go to other nodes. What they had sent here must not be stored after what they send there.
+//! So each write belongs to the tenure in which it arrived, and is void once that has ended.
 //!
-//! A node that is only cut off keeps its tenure, and its writes wait. A node that starts or stops is fenced on purpose, which
-//! ends nothing.
+//! A node that is only cut off keeps its tenure, and its writes wait. A node that starts or stops is fenced on purpose, which ends
+//! nothing.
 
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::error::{Kind, Result};
 
-/// Counts how often the node was given up and admitted again. It is odd in between.
+/// Counts how often the node was fenced and admitted again. It is odd in between.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tenure(u64);
 
@@ -79,8 +79,8 @@ impl Tenures {
         )
     }
 
-    /// Looks at each version of the metadata, and calls `ended` when the cluster has given the node up. The node cannot be
-    /// admitted again before it has applied that version.
+    /// Looks at each version of the metadata, and calls `ended` when the cluster has fenced the node. The node cannot be admitted again
+    /// before it has applied that version.
     pub(crate) async fn watch(&self, ended: impl Fn()) {
         let mut applied = self.node.applied.subscribe();
         let mut known = self.current();
@@ -100,7 +100,7 @@ pub enum Eviction {
     TakenOver,
     /// An operator has ended it.
     Operator,
-    /// The cluster has given its node up.
+    /// The cluster has fenced the connection's node.
     Lost,
     /// Its node stops.
     Stopping,

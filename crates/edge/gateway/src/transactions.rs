@@ -59,7 +59,7 @@ impl Transactor {
         self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
     }
 
-    /// Begins a transaction over `places`. Fails with [`Kind::Ended`] if the coordinator has given the slot up.
+    /// Begins a transaction over `places`. Fails with [`Kind::Ended`] if the coordinator has aborted or expired the slot's producer id.
     pub async fn begin<'a>(
         &'a self,
         flow: &'a Flow,
@@ -93,6 +93,7 @@ impl Transactor {
         Producer { id, epoch: ProducerEpoch(0) }
     }
 
+    /// The partition of the transaction state topic that coordinates `producer`. Creates that topic and waits for it if it is missing.
     async fn coordinator_of(&self, producer: ProducerId) -> Result<Place> {
         let here = &self.router.here;
         if leader::topic(&here.node, TRANSACTION_STATE_TOPIC).is_err() {
@@ -143,21 +144,22 @@ impl Transaction<'_> {
         Kind::NoTopic.unless(exists, "the topic was deleted")
     }
 
-    /// Returns false if the transaction is aborted instead. An error leaves the outcome unknown.
+    /// Commits the transaction. Returns false if the transaction is aborted instead. An error leaves the outcome unknown.
     #[env::boxed]
     pub async fn commit(&self) -> Result<bool> {
         let ended = self.transactor.write(self.flow, &self.coordinator, self.end(true)).await?;
         Ok(ended.offset == 1)
     }
 
-    /// Frees the readers of its partitions before the timeout does.
+    /// Aborts the transaction, so that the consumers of its partitions need not wait for its timeout.
     pub async fn abort(self) {
         if self.ask_briefly(self.end(false)).await.is_ok() {
             self.close().await;
         }
     }
 
-    /// Waits a while for the markers of a transaction that has ended. Readers see its outcome then.
+    /// Waits a while for the markers of a transaction that has ended, after which consumers see its outcome. Then makes the slot
+    /// available for reuse, if possible.
     pub async fn close(self) {
         let is_marked = self.ask_briefly(Step::AwaitMarkers(self.slot.id.0)).await.is_ok();
         let next = self.slot.raised();

@@ -23,7 +23,7 @@ pub struct UserRemains {
     pub sessions: Vec<Backlog>,
 }
 
-/// The rights that name a user.
+/// Lists the ACLs that name a user, and its entry in `super.users`, one line each.
 pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let principal = principal_of(user);
@@ -35,7 +35,7 @@ pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
     Ok(all.into_iter().chain(acls).collect())
 }
 
-/// All that outlasts a user.
+/// Lists what stays in force after a user is deleted, and the sessions that end with it.
 #[env::boxed]
 pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
     let rights = rights_of(agent, user)?;
@@ -56,6 +56,7 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
     Ok(UserRemains { rights, effects, sessions: sessions(agent, principal).await })
 }
 
+/// The backlogs of the sessions that belong to `principal`, as far as the caller may see them.
 async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
     if !agent.gateway().image().knows(broker::Level::PROVENANCE) {
         return Vec::new();
@@ -71,6 +72,7 @@ async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
     backlog::joined(parts).into_iter().map(|it| it.backlog).collect()
 }
 
+/// Describes each way in which `user` could still authenticate without its stored password.
 fn other_logins(agent: &Agent, user: &str) -> Vec<String> {
     let mut logins = Vec::new();
     for listener in &agent.gateway().config().security.listeners {
@@ -87,13 +89,15 @@ fn other_logins(agent: &Agent, user: &str) -> Vec<String> {
     logins
 }
 
-/// Records do not name their writer, so this lists what waits for all users.
+/// Describes the delayed messages, reminders and notices that `principal` may have scheduled, one line for each topic or reader.
+///
+/// Records do not name their writer, so the counts include those of all users.
 async fn scheduled(agent: &Agent, principal: &str) -> Result<Vec<String>> {
     let gateway = agent.gateway();
     let policy = gateway.guard().policy();
     let mut lines = Vec::new();
 
-    // These rules reach topics without naming them.
+    // These ACLs can allow writes to topics without naming them.
     let has_indirect_rule = policy.acls().iter().any(|acl| {
         acl.allows
             && [principal, "User:*"].contains(&&*acl.principal)
@@ -126,7 +130,7 @@ async fn scheduled(agent: &Agent, principal: &str) -> Result<Vec<String>> {
 /// Each topic that holds copies, with the topics whose read denials apply to it for that reason.
 pub type Copies = BTreeMap<String, BTreeSet<String>>;
 
-/// The copies of the cluster. A caller who may see the ACLs may see these.
+/// Lists the topics that hold copies of other topics' records. A caller who may see the ACLs may see these.
 pub fn copies(agent: &Agent) -> Result<Copies> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     let policy = agent.gateway().guard().policy();

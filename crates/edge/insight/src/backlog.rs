@@ -37,7 +37,7 @@ pub struct Wanted {
     pub limit: Option<usize>,
 }
 
-/// Lists them, the longest first.
+/// Lists the backlogs that match the query and that the caller may see, the longest first.
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
     let page = page(wanted.offset, wanted.limit)?;
@@ -81,7 +81,8 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
     Ok(Listing::of(agent, all, page, answers.missing))
 }
 
-/// Adds up the parts of each reader. The result is in the order of kinds and names.
+/// Merges the parts that several nodes report for the same reader and topic, and adds up their counts. The result is sorted by kind and
+/// name.
 pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {
     fn name(Reader { backlog, .. }: &Reader) -> (&str, &str, Option<&str>) {
         (&backlog.kind, &backlog.reader, backlog.topic.as_deref())

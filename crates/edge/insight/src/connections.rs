@@ -66,7 +66,7 @@ pub struct OpenConnection {
     pub writes: Vec<String>,
 }
 
-/// Lists them.
+/// Lists the connections of all nodes that match the query. Without Describe on the cluster, the caller sees only its own.
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnection>> {
     let page = page(wanted.offset, wanted.limit)?;
@@ -107,13 +107,14 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnectio
     Ok(Listing { total, ..Listing::of(agent, all, page, answers.missing) })
 }
 
+/// Converts a node's report of a connection into a row of the listing, without the topics that the caller may not describe.
 fn row(agent: &Agent, node: NodeId, open: Open) -> OpenConnection {
     let is_shown = |(name, is_topic): &(String, bool)| {
         !is_topic || agent.may(Action::Describe, Resource::topic(name))
     };
     OpenConnection {
         id: format!("{node}-{}", open.number),
-        // For quotas, the name of a protocol without client ids stands for them.
+        // In a protocol without client ids, the protocol's name stands in as the client id for quotas. Do not show that.
         client: open.client.filter(|it| *it != open.protocol),
         protocol: open.protocol,
         vhost: open.host,

@@ -8,7 +8,7 @@ use gateway::{Agent, PartitionId};
 use crate::inspector::Inspector;
 use crate::nodes::{NodeReply, NodeRequest, ask_all};
 
-/// The counts above 0, of all nodes that answer. The caller checks who may see them.
+/// Counts the delayed messages of each topic that has any, over all nodes that answer. The caller checks who may see the counts.
 pub(crate) async fn waiting(agent: &Agent) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
     if !agent.gateway().image().knows(Level::PROVENANCE) {
@@ -24,7 +24,7 @@ pub(crate) async fn waiting(agent: &Agent) -> BTreeMap<String, i64> {
     counts
 }
 
-/// The counts of the partitions that this node leads.
+/// Counts the delayed messages in each partition that this node leads. Returns a topic name and a count for each that has any.
 pub(crate) async fn led(here: &Inspector) -> Vec<(String, i64)> {
     let mut partitions = Vec::new();
     for topic in here.remote.node().image().topics() {

@@ -22,7 +22,7 @@ pub struct Wanted {
     pub limit: Option<usize>,
 }
 
-/// Lists them, the newest first.
+/// Lists the recent drops and refusals that match the query, the newest first.
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
@@ -30,7 +30,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
     let text = wanted.q.to_lowercase();
     let (mut all, missing) = of_visible_topics(agent).await;
     if !agent.may(Action::Alter, Resource::CLUSTER) {
-        // These name exchanges, keys, groups or MQTT names, which a rule may hide.
+        // These details name exchanges, keys, groups or MQTT topics, which an ACL may hide.
         let named = all.iter_mut().filter(|it| it.topic.is_none() && it.reason != "limit");
         named.for_each(|it| it.detail.clear());
     }
@@ -43,7 +43,7 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
     Ok(Listing::of(agent, all, page, missing))
 }
 
-/// Also returns the nodes that are missing.
+/// Collects the recent drops of all nodes, except in topics that the caller may not describe. Also returns the nodes that did not answer.
 pub(crate) async fn of_visible_topics(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
     let answers = ask_all(agent, &NodeRequest::Drops).await;
     let all = answers

@@ -70,6 +70,7 @@ fn add_uncommitted(image: &Image, group: &mut Group) {
         .extend(group.interests.topics.iter().filter(is_new).map(|it| (it.clone(), Vec::new())));
 }
 
+/// Describes how the members of a group differ in protocol, filter or topics. `None` if they agree.
 fn warning(group: &Group) -> Option<&'static str> {
     Some(match group.interests.mixture? {
         Mixture::Protocols => {
@@ -126,7 +127,7 @@ impl Inspect for Groups {
 
             readers.extend(groups.iter().filter(|it| it.topics.is_empty()).map(|group| {
                 let mut reader = reader(node, group, None);
-                // It has committed nothing, or its offsets are missing.
+                // The group has committed nothing, or its offsets are missing.
                 reader.backlog.waiting = (group.members == 0).then_some(0);
                 reader
             }));
@@ -302,7 +303,7 @@ async fn standing_by_progress(
     let reader = reader(here.remote.node(), group, Some(topic));
     if is_share(group) {
         let standing = here.in_queue(reader, &group.name, spot).await;
-        // The token of a lease names nobody.
+        // A numeric holder is the token of a lease, which does not identify a consumer.
         return Standing {
             holder: standing.holder.filter(|it| it.parse::<i64>().is_err()),
             ..standing

@@ -41,7 +41,7 @@ const CHECKS: [Check; 6] = [
     },
 ];
 
-/// Findings of one kind, so that thousands of groups do not hide the rest.
+/// The most findings of one kind, so that thousands of groups do not hide the rest.
 const ALIKE_MAX: usize = 10;
 
 const DAY_MS: i64 = 24 * 3600 * 1000;
@@ -317,7 +317,7 @@ pub async fn critical(agent: &Agent) -> Result<Vec<Finding>> {
     Ok(findings.into_iter().filter(|it| it.severity == Critical).collect())
 }
 
-/// All findings.
+/// Runs all health checks.
 #[env::boxed]
 pub async fn show(agent: &Agent) -> Result<Health> {
     let mut health = without_queues(agent).await?;
@@ -387,7 +387,7 @@ async fn without_queues(agent: &Agent) -> Result<Health> {
     })
 }
 
-/// A summary for each leader whose records wait in vain, whatever the metadata says about their replicas.
+/// A summary for each node that leads partitions whose records get no acknowledgement, whatever the metadata says about their replicas.
 async fn stuck_partitions(agent: &Agent) -> Vec<String> {
     if !agent.gateway().image().knows(broker::Level::STREAMS) {
         return Vec::new();
@@ -413,6 +413,7 @@ async fn stuck_partitions(agent: &Agent) -> Vec<String> {
     summaries
 }
 
+/// Reports the mirrors that are stalled, incomplete, stopped or paused, and unfinished restores.
 async fn mirrors(agent: &Agent, findings: &mut Findings) {
     for (name, fault) in mirrors::faults(agent).await {
         let (problem, summary) = match fault {
@@ -438,6 +439,7 @@ async fn mirrors(agent: &Agent, findings: &mut Findings) {
     }
 }
 
+/// Reports the problems of the quorum, nodes that are down, drained or silent, and a cluster of only two nodes.
 fn nodes(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let image = agent.gateway().image();
     findings.all.extend(agent.gateway().condition().problems.into_iter().map(Finding::from));
@@ -465,6 +467,7 @@ fn nodes(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     }
 }
 
+/// Reports the partitions that lack in-sync replicas, or that their preferred replica does not lead.
 fn partitions(_: &Agent, survey: &Survey, findings: &mut Findings) {
     for (problem, count, which) in [
         (UNDER_MIN, survey.counts.under_min_in_sync, "that refuse records for lack of replicas"),
@@ -480,6 +483,7 @@ fn partitions(_: &Agent, survey: &Survey, findings: &mut Findings) {
     }
 }
 
+/// Reports the disks that have failed, are full, or have less than 10 % free.
 fn disks(_: &Agent, survey: &Survey, findings: &mut Findings) {
     for (node, figures) in &survey.nodes {
         for disk in &figures.disks {
@@ -495,6 +499,7 @@ fn disks(_: &Agent, survey: &Survey, findings: &mut Findings) {
     }
 }
 
+/// Reports the groups that lost records to retention, that have a lag and no members, or whose lag keeps growing.
 fn groups(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let is_growing = |name| {
         let lags = agent.gateway().surveyor().history.lock().lag(name);
@@ -569,6 +574,7 @@ fn overtaken_in<'a>(group: &'a Group, survey: &Survey) -> Option<&'a str> {
     })
 }
 
+/// Reports listeners that need no authentication, and certificates that have expired or expire soon.
 fn security(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     let guard = agent.gateway().guard();
     let is_open = guard.permits(&guard.anonymous([0; 4].into()), Action::Alter, Resource::CLUSTER)

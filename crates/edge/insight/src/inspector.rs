@@ -26,15 +26,15 @@ use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing
 /// What a protocol shows of itself. All methods but `route` act with a node's rights, and speak only of readers whose state this
 /// node holds.
 pub trait Inspect: Send + Sync {
-    /// Its readers. Without `all`, it leaves out those that are too numerous for metrics.
+    /// Lists the protocol's readers (groups, queues, sessions). Without `all`, leaves out those that are too numerous for metrics.
     fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>>;
 
-    /// The readers that a message is for.
+    /// The state of a message for each reader that it is for.
     fn standings<'a>(&'a self, _: &'a Inspector, _: &'a Spot) -> BoxFuture<'a, Vec<Standing>> {
         Box::pin(async { Vec::new() })
     }
 
-    /// What its readers with this name have not finished.
+    /// The progress, in each partition, of the readers with this name.
     fn pending<'a>(&'a self, _: &'a Inspector, _name: &'a str) -> BoxFuture<'a, Vec<Pending>> {
         Box::pin(async { Vec::new() })
     }
@@ -54,7 +54,7 @@ pub trait Inspect: Send + Sync {
         Vec::new()
     }
 
-    /// Where it would send a message, as far as the caller may see. `None` for another protocol's.
+    /// Explains where the protocol would send a message, as far as the caller may see. `None` if the message is for another protocol.
     fn route(&self, _: &Agent, _: &Question) -> Option<Result<Routed>> {
         None
     }
@@ -63,9 +63,9 @@ pub trait Inspect: Send + Sync {
 /// Whether a record is for a reader.
 pub type Selector<'a> = Box<dyn Fn(&records::Record<'_>) -> bool + Send + Sync + 'a>;
 
-/// Answers for one node.
+/// Answers the requests of the views on one node, by asking its protocols.
 pub struct Inspector {
-    /// The node, and the way to the others.
+    /// This node, and the router to the others.
     pub remote: Arc<Remote>,
     pub(crate) connections: Arc<Connections>,
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
@@ -81,7 +81,7 @@ pub struct Inspector {
 /// The first message from an offset on.
 #[derive(Clone, Copy)]
 enum First {
-    /// It has this timestamp.
+    /// The message has this timestamp.
     At(i64),
     /// Up to this offset, there are only markers of transactions, or hidden records.
     NoneBefore(Offset),
@@ -102,7 +102,9 @@ impl Inspector {
         }
     }
 
-    /// The readers of this node. `None` if it stops. The count goes on if the caller leaves.
+    /// Counts the backlogs of this node's readers, or returns a cached count. Without `all`, leaves out those too numerous for metrics.
+    ///
+    /// Returns `None` if the node stops. The count goes on if the caller leaves.
     pub(crate) async fn readers(self: &Arc<Inspector>, all: bool) -> Option<Arc<[Reader]>> {
         let here = self.clone();
         let (done, counted) = oneshot::channel();
@@ -122,7 +124,7 @@ impl Inspector {
         counted.await.ok()
     }
 
-    /// The readers for metrics. If the count takes long, those of the one before.
+    /// The readers for metrics. If counting takes too long, returns the previous count, provided that it is recent.
     pub(crate) async fn scraped(self: &Arc<Inspector>) -> Arc<[Reader]> {
         timeout(SCRAPE_WAIT, self.readers(false)).await.flatten().unwrap_or_else(|| {
             let (readers, at) = self.finished.lock().clone();
@@ -130,6 +132,7 @@ impl Inspector {
         })
     }
 
+    /// Collects the readers of all protocols, and asks the leaders for the timestamp of each reader's oldest message.
     async fn count(&self, all: bool) -> Vec<Reader> {
         let protocols = self.protocols.read().clone();
         let counting = Vec::from_iter(protocols.iter().map(|it| it.readers(self, all)));
@@ -144,6 +147,7 @@ impl Inspector {
         readers
     }
 
+    /// Asks all protocols on this node for the state of a message at each of their readers.
     pub(crate) async fn standings(&self, spot: &Spot) -> Vec<Standing> {
         let protocols = self.protocols.read().clone();
         let asking = Vec::from_iter(protocols.iter().map(|it| it.standings(self, spot)));
@@ -154,7 +158,7 @@ impl Inspector {
             .collect()
     }
 
-    /// Asks the leaders what follows some offsets. Leaves out those without an answer.
+    /// Asks the leaders what follows each of these offsets in its partition. Leaves out the offsets whose leader does not answer.
     pub(crate) async fn heads(
         &self,
         mut places: Vec<(PartitionId, i64)>,
@@ -180,7 +184,7 @@ impl Inspector {
         found.filter_map(|(place, head)| Some((place, head?))).collect()
     }
 
-    /// Asks the leader of a partition where a message is in the queue with this name.
+    /// Asks the leader of a message's partition for the state of the message in the queue `name`.
     pub async fn in_queue(&self, reader: Reader, name: &str, spot: &Spot) -> Standing {
         let leader = spot.partition.in_image(&self.remote.node().image()).and_then(|it| it.leader);
         let Some(offset) = spot.offset else {
@@ -220,6 +224,8 @@ impl Inspector {
         stream::iter(reading).buffered(AT_ONCE).collect().await
     }
 
+    /// Describes a partition from `offset` on: how many offsets follow, and the timestamp of the first message. `None` if this node does
+    /// not lead the partition or cannot read it.
     async fn head(&self, id: PartitionId, offset: i64) -> Option<Head> {
         let partition = self.led(id)?;
         let from = Offset(offset).max(partition.log_start());
@@ -259,7 +265,7 @@ impl Inspector {
         Some(head)
     }
 
-    /// Reads the log only once, so that an idle one can close.
+    /// Finds the first visible message in `offsets`. Caches the result, so that an idle log is not read again and can close.
     async fn first(
         &self,
         id: PartitionId,

@@ -39,7 +39,7 @@ pub use self::protocol::{
     Step, Unsettled,
 };
 
-/// Starts to answer other nodes and the command line. It comes before the protocols.
+/// Starts to answer other nodes and the command line. Call this before attaching the protocols.
 pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
     gateway.remote().router.serve(&inspector, serving::answer);

@@ -44,6 +44,7 @@ pub async fn scrape(agent: &Agent, view: View) -> Result<Scrape> {
     Ok(scrape)
 }
 
+/// Adds one sample for each backlog in `scrape`. `value` gets the backlog and the current time in milliseconds.
 fn each(scrape: &Scrape, out: &mut Samples<'_>, value: fn(&Backlog, i64) -> Option<i64>) {
     let Some(Collected(all, now_ms)) = scrape.collected.as_ref().and_then(|it| it.downcast_ref())
     else {

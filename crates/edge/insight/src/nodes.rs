@@ -20,20 +20,20 @@ pub(crate) enum NodeRequest {
     Readers,
     Standings(Spot),
     Drops,
-    /// For a leader.
+    /// Asks a leader what follows each offset in its partition.
     Heads(Vec<(PartitionId, i64)>),
-    /// For a leader, with the name of a queue and an offset.
+    /// Asks a leader for the state of an offset in the queue with this name.
     InQueue(String, PartitionId, i64),
-    /// With the name of a reader.
+    /// Asks for the progress of the readers with this name.
     Pending(String),
-    /// For a leader.
+    /// Asks a leader to read a backlog, and to return up to this many messages.
     Scan(Box<Pending>, usize),
     MixedGroups,
     /// Only for a cluster with a mirror, because older nodes do not know it.
     Stalled,
     /// This and the next begin with [`Level::PROVENANCE`].
     Delayed,
-    /// The readers that end with this principal.
+    /// Asks for the readers that end when this principal's user is deleted.
     ReadersOf(String),
     /// This and the next begin with [`Level::STREAMS`].
     StuckPartitions,
@@ -43,9 +43,9 @@ pub(crate) enum NodeRequest {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NodeReply {
-    /// With the number of all that match.
+    /// Some connections, and the number of all that match.
     Connections(Vec<Open>, usize),
-    /// What it was, for the audit log.
+    /// A description of the closed connection, for the audit log. `None` if there was no such connection.
     Closed(Option<String>),
     Readers(Vec<Reader>),
     Standings(Vec<Standing>),
@@ -53,7 +53,7 @@ pub(crate) enum NodeReply {
     Heads(Vec<Option<Head>>),
     Pending(Vec<Pending>),
     Scanned(Scanned),
-    /// Each with how its members differ.
+    /// The name of each group, and how its members differ.
     MixedGroups(Vec<(String, String)>),
     Stalled(Vec<String>),
     /// A topic and a count for each partition.
@@ -72,7 +72,7 @@ impl Reply for NodeReply {
     const ID: &'static [u8] = &[12];
 }
 
-/// The first so many connections of a node that match.
+/// Selects the first `count` connections of a node that match.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Selection {
     pub protocol: Option<String>,
@@ -93,7 +93,7 @@ pub(crate) struct Open {
     pub host: Option<String>,
     pub traffic: [u64; 2],
     pub rates: [u64; 2],
-    /// Each with whether it is a topic.
+    /// Each name, with whether it is a topic.
     pub reads: Vec<(String, bool)>,
     pub writes: Vec<(String, bool)>,
 }
@@ -102,7 +102,7 @@ pub(crate) struct Open {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Head {
     pub offsets: i64,
-    /// That of the first message.
+    /// The timestamp of the first message.
     pub timestamp: Option<i64>,
     /// Whether some of those offsets may have no message.
     pub has_gaps: bool,
@@ -161,6 +161,7 @@ pub(crate) struct Answers {
 }
 
 impl<T> Listing<T> {
+    /// Cuts the rows of `page` out of `all`, and stamps the listing with the current time.
     pub(crate) fn of(
         agent: &Agent,
         all: Vec<T>,
@@ -174,7 +175,7 @@ impl<T> Listing<T> {
     }
 }
 
-/// The rows of a page.
+/// The range of row numbers for a page. Fails if it is empty or ends after `ROWS_MAX`.
 pub(crate) fn page(offset: usize, limit: Option<usize>) -> Result<std::ops::Range<usize>> {
     let end = offset.saturating_add(limit.unwrap_or(100));
     Kind::Invalid.unless(
@@ -188,6 +189,7 @@ pub(crate) async fn ask_all(agent: &Agent, ask: &NodeRequest) -> Answers {
     ask_all_within(agent, ask, NODE_WAIT).await
 }
 
+/// Sends a request to all nodes at once. Nodes that are fenced, fail or do not answer within `time` are listed as missing.
 pub(crate) async fn ask_all_within(agent: &Agent, ask: &NodeRequest, time: Duration) -> Answers {
     let gateway = agent.gateway();
     let image = agent.gateway().image();

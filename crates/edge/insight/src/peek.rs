@@ -25,7 +25,7 @@ pub struct Wanted {
     pub limit: Option<usize>,
 }
 
-/// The oldest of them. The caller needs the right to read their topics.
+/// Lists the oldest messages that a reader has not settled. The caller needs the permission to read their topics.
 #[env::boxed]
 pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Unsettled>> {
     let count = wanted.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);

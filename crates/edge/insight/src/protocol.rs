@@ -37,7 +37,7 @@ pub struct Backlog {
     pub warning: Option<String>,
 }
 
-/// What a caller must be allowed to describe, beside the topic.
+/// What a caller must be allowed to describe in order to see a reader, besides the reader's topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Need {
     /// The cluster.
@@ -50,6 +50,7 @@ pub enum Need {
 }
 
 impl Need {
+    /// Whether the caller may see the reader with this name and topic.
     pub(crate) fn is_met(self, agent: &Agent, reader: &str, topic: Option<&str>) -> bool {
         let sees = |resource| agent.may(Action::Describe, resource);
         topic.is_none_or(|it| sees(Resource::topic(it)))
@@ -73,13 +74,13 @@ pub struct Reader {
     /// The first unsettled offset of each partition with a backlog. The inspector looks their timestamps up.
     #[serde(skip)]
     pub heads: Vec<(PartitionId, i64)>,
-    /// The principal with whose user it ends.
+    /// The principal that owns the reader. Deleting that user ends the reader.
     #[serde(skip)]
     pub owner: Option<String>,
 }
 
 impl Reader {
-    /// One without messages.
+    /// Creates a reader with an empty backlog.
     #[must_use]
     pub fn new(kind: &str, name: &str, topic: Option<&str>, need: Need) -> Reader {
         let kind = kind.to_owned();
@@ -97,18 +98,18 @@ pub struct Pending {
     pub reader: Reader,
     /// The partition.
     pub partition: PartitionId,
-    /// How far it has come.
+    /// How far the reader has come.
     pub progress: Progress,
-    /// What its protocol selects by.
+    /// The protocol's own filter terms, for [`crate::Inspect::selects`].
     pub selector: Vec<String>,
 }
 
 /// How far a reader has come in a partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Progress {
-    /// As far as the queue with this name.
+    /// The queue with this name holds the progress.
     Queue(String),
-    /// It has had all below this offset, and still holds these.
+    /// The reader has received all offsets below the first value, and has not settled those in the list.
     Cursor(i64, Vec<i64>),
 }
 
@@ -141,9 +142,9 @@ pub struct Unsettled {
 pub struct Scanned {
     /// The messages that no consumer has. Offsets that were not read count too.
     pub waiting: i64,
-    /// The others.
+    /// The messages that a consumer holds.
     pub held: i64,
-    /// The timestamp of the first.
+    /// The timestamp of the first unsettled message.
     pub oldest: Option<i64>,
     /// Whether it has left some offsets unread.
     pub is_estimate: bool,
@@ -151,7 +152,7 @@ pub struct Scanned {
     pub first: Vec<Unsettled>,
 }
 
-/// A stored message, or the place of the next one.
+/// The location of a stored message, or of the next message to be stored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Spot {
     /// Its topic.
@@ -166,7 +167,7 @@ pub struct Spot {
     pub has_qos_0: bool,
 }
 
-/// Where a message is for one reader.
+/// The delivery state of a message for one reader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum State {
     /// No consumer has it.
@@ -181,29 +182,29 @@ pub enum State {
     Unknown,
 }
 
-/// A message and one of its readers.
+/// The delivery state of a message for one of its readers, with details.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Standing {
     /// The reader. Its counts are not used, apart from the consumers.
     pub reader: Reader,
-    /// Where the message is.
+    /// The state of the message.
     pub state: State,
     /// Its deliveries so far.
     pub attempt: Option<i16>,
     /// The consumer that has it.
     pub holder: Option<String>,
-    /// More, for a person.
+    /// Further explanation, for people.
     pub detail: String,
 }
 
 impl Standing {
-    /// One without a holder.
+    /// Creates a status without a delivery count or a consumer that holds the message.
     #[must_use]
     pub fn new(reader: Reader, state: State, detail: &str) -> Standing {
         Standing { reader, state, attempt: None, holder: None, detail: detail.to_owned() }
     }
 
-    /// That of a record in a queue: [`queues::Excerpt::standing`].
+    /// Converts the state and delivery count of a record in a queue, from [`queues::Excerpt::standing`]. `None` means that it is done.
     #[must_use]
     pub fn in_queue(reader: Reader, found: Option<(queues::Standing, i16)>) -> Standing {
         let Some((standing, deliveries)) = found else {

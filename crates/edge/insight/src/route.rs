@@ -12,7 +12,7 @@ use crate::nodes::Listing;
 use crate::protocol::{Question, Routed, Spot, Standing, State, Step};
 use crate::trace::standings;
 
-/// The decisions of the protocol, and then the readers of each topic that would store the message.
+/// Explains where a message would go: the routing decisions of its protocol, and then the readers of each topic that would store it.
 #[env::boxed]
 pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<Step>> {
     question.protocol.make_ascii_lowercase();

@@ -10,7 +10,7 @@ use crate::inspector::Inspector;
 use crate::limits::{PEEKED_BYTES_MAX, RUNS_MAX, SCAN_BYTES_MAX};
 use crate::protocol::{Pending, Progress, Scanned, Unsettled};
 
-/// A window counts at least so much, so that a log of markers ends the scan too.
+/// Each read counts as at least this many bytes, so that a log with only transaction markers ends the scan too.
 const WINDOW_BYTES_MIN: usize = 4096;
 
 #[env::boxed]
@@ -56,7 +56,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
             }
         }
 
-        // What is done between two runs need not be read.
+        // Skip the settled offsets between two runs of open ones.
         let next = window.offsets.end.max(from.next());
         let run = excerpt.open.get(excerpt.open.partition_point(|it| it.0.end <= next));
         from = next.max(run.map_or(excerpt.end, |it| it.0.start));
@@ -69,6 +69,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
     Ok(scanned)
 }
 
+/// The offsets that a reader has not settled in a partition, from its queue or from its cursor.
 async fn excerpt(
     here: &Inspector,
     Pending { partition, progress, .. }: &Pending,

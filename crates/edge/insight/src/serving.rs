@@ -78,6 +78,7 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
     })
 }
 
+/// Lists the connections of this node that match `selection`. Sleeps for `RATE_TIME` to measure their traffic rates.
 async fn connections(here: &Inspector, selection: &Selection) -> NodeReply {
     let mut all = here.connections.all();
     all.retain(|it| selection.matches(here.remote.node().id, it));
@@ -126,6 +127,7 @@ async fn connections(here: &Inspector, selection: &Selection) -> NodeReply {
 }
 
 impl Selection {
+    /// Whether a connection of `node` has the selected protocol and user, and the text in its client id, address or id.
     fn matches(&self, node: NodeId, connection: &Connection) -> bool {
         if self.protocol.as_ref().is_some_and(|it| it != connection.protocol) {
             return false;
@@ -142,6 +144,7 @@ impl Selection {
     }
 }
 
+/// Converts an entry of this node's list of drops into a row of the view.
 fn dropped(here: &Inspector, entry: activity::drops::Entry) -> Dropped {
     let age_ms = i64::try_from(entry.at.elapsed().as_millis()).unwrap_or(0);
     Dropped {

@@ -22,7 +22,7 @@ pub const RECEIVED_BYTES_MAX: usize = 256 << 10;
 /// A message for the command line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Received {
-    /// Its MQTT name, subject or routing key.
+    /// Its MQTT topic, subject or routing key.
     pub name: String,
     /// Its headers, as texts.
     pub headers: Vec<(String, String)>,
@@ -46,10 +46,10 @@ mod as_base64 {
 
 /// One subscription in the terms of a protocol.
 pub trait Subscriber: Send + 'static {
-    /// Waits for at least one message, and takes at most so many of a queue. Giving the wait up loses nothing.
+    /// Waits for at least one message, and takes at most `most` from a queue. Cancelling the wait loses nothing.
     fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<Received>>>;
 
-    /// Settles the messages that it has given.
+    /// Settles the messages that `next` has returned.
     fn settle(&mut self) {}
 
     /// Ends when the node wants the subscription closed.
@@ -57,7 +57,7 @@ pub trait Subscriber: Send + 'static {
         Box::pin(std::future::pending())
     }
 
-    /// Puts back what is not settled.
+    /// Ends the subscription, and releases the messages that are not settled.
     fn close(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async { Ok(()) })
     }
@@ -67,11 +67,11 @@ pub trait Subscriber: Send + 'static {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Next {
-    /// It has printed all, and takes so many more.
+    /// The command has printed all messages, and takes up to this many more.
     Take(u32),
-    /// It has printed all, and ends.
+    /// The command has printed all messages, and ends.
     Finish,
-    /// It could not print the last ones.
+    /// The command could not print the last messages, and ends.
     Abandon,
 }
 
@@ -84,7 +84,9 @@ struct Subscriptions {
     room: Pool,
 }
 
-/// Keeps a subscription for the caller, until its connection ends. Returns its token. A refusal comes before `subscribing` runs.
+/// Opens a subscription for the caller, which lasts until its connection ends. Returns the token for [`receive`].
+///
+/// If there are too many subscriptions, fails before `subscribing` runs.
 pub async fn open(
     agent: &Agent,
     subscribing: impl Future<Output = Result<impl Subscriber>>,
@@ -125,7 +127,8 @@ pub async fn open(
     Ok(token)
 }
 
-/// Returns the place for the last answer, if the command waits for one.
+/// Answers the command's requests for messages until the subscription ends. If the command has asked for the end, returns the channel on
+/// which it waits for the last answer.
 async fn serve(
     subscriber: &mut dyn Subscriber,
     mut inbox: mpsc::Receiver<Request>,
@@ -149,7 +152,7 @@ async fn serve(
     }
 }
 
-/// The next messages of a subscription. There are none after a second without any.
+/// Returns the next messages of the subscription with this token, or an empty list if none arrives within `RECEIVE_WAIT`.
 pub async fn receive(agent: &Agent, token: String, next: Next) -> Result<Vec<Received>> {
     let key = (agent.caller().principal().to_owned(), token);
     let (reply, answer) = oneshot::channel();

@@ -73,7 +73,7 @@ pub struct Event {
 /// What a dead letter says about the message that it stands for.
 struct DeadLetter {
     source: Source,
-    /// The group that gave the message up.
+    /// The group that dead-lettered the message.
     group: Option<String>,
     attempt: Option<i16>,
     time: i64,

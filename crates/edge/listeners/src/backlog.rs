@@ -40,7 +40,7 @@ struct Lag {
 /// A connection whose socket is full.
 #[derive(Clone, Copy, Debug)]
 pub struct Unsent {
-    /// The bytes that nothing else counts.
+    /// The unsent bytes that are not already counted against the budget.
     pub own: usize,
     /// How many bytes the connection has sent in total.
     pub sent: u64,
@@ -52,7 +52,10 @@ impl Backlog {
         listener.limit_unsent(2 * PROGRESS_BYTES as u32);
     }
 
-    /// Whether the connection has to end, which is logged and counted. Otherwise the task is woken for the next check.
+    /// Whether the connection must close, because its client does not read while memory is short. Such a close is logged and counted.
+    /// Otherwise the task is woken for the next check.
+    ///
+    /// `of` holds the node's budget and the protocol's name. `unsent` is `None` while the socket accepts every write.
     #[inline]
     pub fn is_in_the_way(
         &mut self,

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use env::Env;
 use env::net::Listener;
 
-/// Ports that are tried from a default one on, before the system chooses.
+/// How many ports are tried, starting at the default one, before the operating system chooses.
 const PORTS_TRIED: u16 = 100;
 
 /// Listens on `HOST:PORT`. With `may_move`, a port that is taken gives way to the next free one, so that several nodes

@@ -17,12 +17,12 @@ use security::{Caller, Pool, Portion};
 /// disk with log lines.
 const REFUSALS_PERIOD: Duration = Duration::from_secs(10);
 
-/// The most connections, each with its name for the log.
+/// The limits on connections, each with the name of its setting for the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// In all.
+    /// The limit on all connections.
     pub total: (usize, &'static str),
-    /// From the address of a new one.
+    /// The limit on the connections from one IP address.
     pub of_address: (usize, &'static str),
 }
 
@@ -46,7 +46,7 @@ impl Limits {
         Limits { total: own.min(of_files), ..Limits::of(config) }
     }
 
-    /// The limits of the settings.
+    /// The limits from `max.connections` and `max.connections.per.ip`.
     #[must_use]
     pub fn of(config: &BrokerConfig) -> Limits {
         Limits {
@@ -74,7 +74,7 @@ struct Open {
     silent_until: Option<Deadline>,
 }
 
-/// Counts a connection until it is dropped.
+/// Counts a connection against the limits until it is dropped.
 pub struct Place {
     counts: Arc<Counts>,
     address: IpAddr,
@@ -83,7 +83,7 @@ pub struct Place {
 }
 
 impl Counts {
-    /// `limits` is asked for each connection, so that settings can change. `gauge` follows the count, for metrics.
+    /// Creates empty counts. `limits` is called for each connection, so that settings can change. `gauge` follows the count, for metrics.
     pub fn new(
         protocol: &'static str,
         limits: impl Fn(IpAddr) -> Limits + Send + Sync + 'static,
@@ -104,7 +104,8 @@ impl Counts {
         self.open.lock().total
     }
 
-    /// Counts a connection for the user that it has logged in as. `None` if the user has its share, and the connection has to end.
+    /// Counts a connection against the per-user limit of its authenticated caller. `None` if the user has reached that limit, and the
+    /// connection has to end.
     #[must_use]
     pub fn share_of(&self, caller: &Caller) -> Option<Portion> {
         let (max, limit) = (self.limits)(caller.address()).total;
@@ -124,7 +125,7 @@ impl Counts {
         self.share_of(caller).is_none().then(|| format!("the user has its share of {limit}"))
     }
 
-    /// `None` if a limit is reached.
+    /// Takes a slot for a new connection from `peer`. `None` if a limit is reached, which is counted and logged from time to time.
     pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<Place> {
         let address = peer.ip();
         let Limits { total, of_address } = (self.limits)(address);
@@ -153,8 +154,8 @@ impl Counts {
 }
 
 impl Place {
-    /// Counts the connection among others from now on. Returns false, and changes nothing, if their limit is reached, or
-    /// the owner has its share of them.
+    /// Moves the connection to another set of `counts`. Returns false, and changes nothing, if their limit or the per-user limit of
+    /// `owner` is reached.
     pub fn move_to(&mut self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
         let Some(mut place) = counts.take(SocketAddr::new(self.address, 0)) else { return false };
         if owner.is_some() {
@@ -167,7 +168,8 @@ impl Place {
         true
     }
 
-    /// Takes [`Counts::share_of`] for the first user of the connection. Returns false if the connection has to end.
+    /// Counts the connection against the per-user limit of its first authenticated user. Returns false if that limit is reached, and the
+    /// connection has to end.
     pub fn assign(&mut self, caller: &Caller) -> bool {
         if let Some(user) = caller.user() {
             activity::note_user(user);

@@ -27,13 +27,13 @@ use crate::output::{LINGER_TIME, Output, linger, until_peer_closes};
 
 /// A connection reads no further while its requests take this much memory.
 const QUEUED_BYTES_MAX: usize = 2 << 20;
-/// It reads no further while so many answers are unsent.
+/// A connection reads no further while this many bytes of answers are unsent.
 const ANSWER_BYTES_MAX: usize = 512 << 10;
-/// It takes no further delivery while so much is unsent.
+/// A connection takes no further delivery while this many bytes are unsent.
 const DELIVERY_BYTES_MAX: usize = 128 << 10;
 /// About what an item of a reservation takes beside its bytes.
 const ITEM_BYTES: usize = 128;
-/// Reads in a row, after which other connections get their turn.
+/// The most reads in a row, after which the task yields to other connections.
 const READS_MAX: usize = 8;
 /// A message that holds memory of the budget has to arrive within this time.
 const MESSAGE_TIME: Duration = Duration::from_secs(120);
@@ -57,19 +57,19 @@ pub trait Protocol: Send {
     /// Whether its clients stop reading while they work on a message.
     const HAS_BUSY_CLIENTS: bool = true;
 
-    /// Fails once the login has ended. It is asked before any frame is taken.
+    /// Fails once the client's login has ended. Called before any frame is taken.
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
 
     /// Takes one frame out of the input. Returns false if there is no whole one.
     fn take(&mut self, input: &mut Input) -> Result<bool, Self::End>;
 
-    /// The bytes that it holds of incomplete messages, and at most how many more those and the next frame need.
+    /// Returns the bytes that the protocol holds of incomplete messages, and at most how many more those and the next frame need.
     fn incomplete(&self, input: &Input) -> (usize, usize);
 
-    /// Does all that can be done now.
+    /// Makes all progress that is possible without waiting.
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
 
-    /// The connection has not been read for a while, or is read again.
+    /// Tells the protocol that the connection has not been read for a while, or that it is read again.
     fn set_blocked(&mut self, _is_blocked: bool) {}
 }
 
@@ -88,9 +88,9 @@ struct Sink {
 struct Sending {
     output: Output,
     waiting: Vec<Waker>,
-    /// The tasks that wait until the socket has more.
+    /// The tasks that wait until the socket has accepted more bytes.
     watching: Vec<Waker>,
-    /// The last mark, and what the first one has given to keep.
+    /// The last mark, and the token that came with the first mark.
     marked: Option<(u64, Arc<()>)>,
     is_closed: bool,
     /// Unsent frames were dropped, so nothing more may follow.
@@ -106,20 +106,20 @@ impl Sending {
     }
 }
 
-/// How far the output of a connection has come.
+/// How much of a connection's output the socket has accepted.
 #[derive(Clone, Copy, Debug)]
 pub struct Handed {
     /// The socket has all bytes before this position.
     pub end: u64,
-    /// It gets no more.
+    /// Whether the connection is cut, so that the socket gets no more bytes.
     pub is_cut: bool,
 }
 
-/// Memory of requests that are not done. The connection reads no further while there is too much.
+/// Counts the memory of unfinished requests until it is dropped. The connection reads no further while there is too much.
 pub struct Load(Outlet, usize);
 
 impl Outlet {
-    /// Adds bytes.
+    /// Runs `write` on the connection's output buffer, under its lock.
     pub fn write<T>(&self, write: impl FnOnce(&mut Output) -> T) -> T {
         write(&mut self.0.state.lock().output)
     }
@@ -134,7 +134,7 @@ impl Outlet {
         has_room
     }
 
-    /// Waits for that. Returns false if the connection ends instead.
+    /// Waits until a delivery should be written. Returns false if the connection ends instead.
     pub async fn room(&self) -> bool {
         poll_fn(|context| match self.has_room(context) {
             false if !self.0.state.lock().is_closed => Poll::Pending,
@@ -143,7 +143,8 @@ impl Outlet {
         .await
     }
 
-    /// Marks the end of what is written. The connection keeps a clone of `token` until its socket is closed.
+    /// Sets a mark at the end of what is written, and returns its position. The connection keeps a clone of the first `token` until its
+    /// socket is closed.
     #[must_use]
     pub fn mark(&self, token: &Arc<()>) -> u64 {
         let Sending { output, marked, .. } = &mut *self.0.state.lock();
@@ -153,14 +154,14 @@ impl Outlet {
         end
     }
 
-    /// How far the output has come.
+    /// How much of the output the socket has accepted.
     #[must_use]
     pub fn handed(&self) -> Handed {
         let state = self.0.state.lock();
         Handed { end: state.output.handed, is_cut: state.is_cut }
     }
 
-    /// Wakes the task once that changes.
+    /// Wakes the task once the result of [`Outlet::handed`] changes.
     pub fn watch(&self, context: &Context<'_>) {
         let watching = &mut self.0.state.lock().watching;
         if !watching.iter().any(|it| it.will_wake(context.waker())) {
@@ -168,7 +169,7 @@ impl Outlet {
         }
     }
 
-    /// The connection ends, and takes no further delivery. It is cut if the socket stalls before the last mark.
+    /// Begins to close the connection, which takes no further delivery. It is cut if the socket stalls before the last mark.
     pub fn close(&self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;
@@ -180,13 +181,13 @@ impl Outlet {
         self.0.state.lock().cut();
     }
 
-    /// While this lives, a message waits for the flow control of the protocol. That counts like a full socket.
+    /// Returns a guard to hold while a message waits for the protocol's flow control. That counts like a full socket.
     #[must_use]
     pub fn withhold(&self) -> Arc<()> {
         self.0.withheld.clone()
     }
 
-    /// A load of so many bytes.
+    /// Counts `bytes` as memory of unfinished requests, until the result is dropped.
     #[must_use]
     pub fn load(&self, bytes: usize) -> Load {
         self.0.queued.fetch_add(bytes, Relaxed);
@@ -195,7 +196,7 @@ impl Outlet {
 }
 
 impl Load {
-    /// Changes its bytes.
+    /// Changes the number of bytes that are counted.
     pub fn set(&mut self, bytes: usize) {
         self.0
             .0
@@ -214,7 +215,7 @@ impl Drop for Load {
 pub struct Reservation(Grant, usize);
 
 impl Reservation {
-    /// It has no bytes yet.
+    /// Creates an empty reservation that is charged to `caller`.
     #[must_use]
     pub fn new(budget: &Budget, caller: &Caller, protocol: &'static str) -> Reservation {
         Reservation(budget.grant_for(budget.payer(caller, protocol)), 0)
@@ -304,7 +305,7 @@ struct Silence {
 }
 
 impl Duplex {
-    /// `input` is what was read from the stream before.
+    /// Wraps a stream. `input` holds the bytes that were already read from it.
     #[must_use]
     pub fn new(stream: Stream, input: Input) -> Duplex {
         Duplex {
@@ -339,8 +340,8 @@ impl Duplex {
         .await
     }
 
-    /// Sends `frame` so that no silence is longer than `sent`. A peer that is silent for longer than `heard` is gone. Zero
-    /// switches either off.
+    /// Turns heartbeats on. Sends `frame` so that this side is never silent for longer than `sent`, and treats a peer that is silent for
+    /// longer than `heard` as gone. Zero switches either off.
     pub fn beat(&mut self, frame: &'static [u8], sent: Duration, heard: Duration) {
         let period = [sent / 2, heard / 4].into_iter().filter(|it| !it.is_zero()).min();
         self.beats = period.map(|it| it.max(Duration::from_millis(50))).map(|period| Heartbeats {
@@ -402,7 +403,7 @@ impl Duplex {
                 .await;
         }
 
-        // The goodbye of a layer would flush messages that have gone back to their queue.
+        // A clean shutdown of TLS or WebSocket would flush messages that have gone back to their queue.
         let stream = if is_marked && output.handed < output.sent {
             stream.into_socket()
         } else {
@@ -421,6 +422,9 @@ impl Duplex {
             && self.outlet.write(|it| it.own_len()) < ANSWER_BYTES_MAX
     }
 
+    /// Makes one pass over the connection: reads frames, lets the protocol work, checks the timeouts, and sends the output.
+    ///
+    /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone or too slow.
     fn poll<P: Protocol>(
         &mut self,
         context: &mut Context<'_>,
@@ -462,6 +466,9 @@ impl Duplex {
         Ok(())
     }
 
+    /// Passes whole frames to the protocol and reads more, until the socket is empty, memory is short or `READS_MAX` is reached.
+    ///
+    /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone.
     fn read<P: Protocol>(
         &mut self,
         context: &mut Context<'_>,

@@ -5,8 +5,9 @@ use security::{Caller, Entrance, Guard, TurnedAway};
 /// With this user name, the password is a bearer token.
 pub const BEARER: &str = "$bearer";
 
-/// Logs a client in. `certified` is its caller if its certificate alone is a login. `None` if it has shown nothing, and the
-/// broker needs a login.
+/// Authenticates a client by certificate, bearer token or password. `certified` is the caller that its certificate alone identifies.
+///
+/// Returns `None` if the client has sent no credentials, and the broker requires them.
 #[env::boxed]
 pub async fn log_in(
     guard: &Guard,

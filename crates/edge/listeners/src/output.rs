@@ -185,6 +185,7 @@ impl Output {
         self.poll_flush(context, stream)
     }
 
+    /// Flushes the stream if it has accepted bytes since the last flush. All sent bytes then count as handed to the socket.
     fn poll_flush(
         &mut self,
         context: &mut Context<'_>,

@@ -31,7 +31,7 @@ pub(crate) fn is_expected(listener: &Listener, peer: IpAddr) -> bool {
     matches!(listener, Listener::Proxied(_, all) if all.iter().any(|it| is_in_network(it, peer) == Some(true)))
 }
 
-/// Reads the header and no byte more, because TLS may follow. Returns the client's address.
+/// Reads the PROXY header and no byte more, because TLS may follow. Returns the client's address, if the header has one.
 pub(crate) async fn read(stream: &mut Stream) -> io::Result<Option<SocketAddr>> {
     let mut bytes = Vec::new();
     loop {

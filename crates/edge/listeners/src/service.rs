@@ -13,7 +13,7 @@ use crate::accept::accept;
 use crate::counts::{Counts, Place};
 use crate::tasks::Tasks;
 
-/// What serves a connection after its handshake, and who has logged in.
+/// The result of a handshake: the future that serves the connection, and the caller if one has authenticated.
 pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
 
 /// Accepts connections until it is closed, and ends them when it stops.
@@ -50,7 +50,8 @@ impl Service {
         self.counts.clone()
     }
 
-    /// Serves the connections of a listener. `open` makes the handshake, whose memory a connection does not keep.
+    /// Accepts the connections of a listener in a supervised task. `open` performs the handshake. Its future is boxed, so that an
+    /// established connection does not keep that memory.
     pub fn listen<F>(
         &self,
         mut listener: Listener,

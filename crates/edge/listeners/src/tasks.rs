@@ -31,6 +31,7 @@ impl Tasks {
         );
     }
 
+    /// Spawns a task that is dropped when [`Tasks::stop`] is called.
     fn spawn_boxed(&self, task: std::pin::Pin<Box<dyn Future<Output = ()> + Send>>) {
         let mut stop = self.0.subscribe();
         tokio::spawn(async move {

@@ -9,15 +9,16 @@ use security::{Caller, Entrance, Guard};
 /// Whether the connections of a listener use TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tls {
-    /// None does.
+    /// No connection uses TLS.
     Off,
-    /// Those that begin with a handshake.
+    /// A connection uses TLS if it begins with a handshake.
     Optional,
-    /// All do.
+    /// All connections use TLS.
     Required,
 }
 
-/// Makes the handshake if there is one, and notes the client's certificate in `entrance`.
+/// Performs the TLS handshake if the connection uses TLS, and notes the client's certificate in `entrance`. `protocols` are the names
+/// offered through ALPN.
 #[env::boxed]
 pub async fn secure(
     guard: &Guard,
@@ -40,7 +41,7 @@ pub async fn secure(
     env::clock::timeout(within, handshake).await.ok_or(io::ErrorKind::TimedOut)?
 }
 
-/// Like [`secure`], without a time limit. It also returns the caller, if a client certificate alone is a login.
+/// Like [`secure`], without a time limit. It also returns the caller, if a client certificate alone authenticates it.
 #[env::boxed]
 pub async fn secure_with_login(
     guard: &Guard,

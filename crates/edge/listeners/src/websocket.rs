@@ -1,4 +1,4 @@
-//! Carries a stream of bytes in the messages of a WebSocket. The borders between received messages mean nothing.
+//! Carries a stream of bytes in the messages of a WebSocket. The boundaries between received messages mean nothing.
 
 use std::io;
 use std::net::IpAddr;
@@ -23,12 +23,12 @@ const READ_BYTES: usize = 4 << 10;
 /// The most bytes in a message that is sent.
 const WRITE_BYTES_MAX: usize = 64 << 10;
 
-/// What a front end accepts.
+/// What a front end accepts in a WebSocket handshake and afterwards.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms<'a> {
     /// A client has to offer one of these, if there are any.
     pub subprotocols: &'a [&'static str],
-    /// The origins of web pages that may connect besides local ones. `None` for all, because a login follows.
+    /// The origins of web pages that may connect besides local ones. `None` allows all, for a broker that requires authentication.
     pub origins: Option<&'a [String]>,
     /// The largest message.
     pub message_bytes_max: usize,
@@ -46,7 +46,8 @@ struct Socket {
     is_text: bool,
 }
 
-/// Answers the HTTP request that begins with `start`, at any path. The caller limits the time.
+/// Performs the WebSocket handshake, at any path, and returns the byte stream inside. `start` holds the bytes of the HTTP request that
+/// were read already. The caller sets a time limit.
 pub async fn accept(stream: Stream, start: Bytes, terms: Terms<'_>) -> io::Result<Stream> {
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
@@ -64,6 +65,7 @@ pub async fn accept(stream: Stream, start: Bytes, terms: Terms<'_>) -> io::Resul
 }
 
 impl Callback for Terms<'_> {
+    /// Checks the origin of an upgrade request, and chooses the subprotocol.
     fn on_request(
         self,
         request: &Request,
@@ -104,8 +106,10 @@ impl Callback for Terms<'_> {
     }
 }
 
-/// A page from elsewhere must not use its visitor's browser to reach a broker without a login. Some programs name the
-/// broker itself as their origin. That counts only for an address, because anybody can point a host name at the broker.
+/// Whether a web page from `origin` may connect to a broker that requires no authentication. Local and `allowed` origins may.
+///
+/// A page from elsewhere must not use its visitor's browser to reach such a broker. Some programs name the broker itself (`host`) as
+/// their origin. That counts only for an IP address, because anybody can point a host name at the broker.
 fn is_welcome(origin: &str, host: &str, allowed: &[String]) -> bool {
     let origin = origin.to_ascii_lowercase();
     let uri = origin.parse::<Uri>().ok().filter(|it| it.scheme().is_some());

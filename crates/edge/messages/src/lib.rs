@@ -7,7 +7,7 @@ use broker::security::Caller;
 use records::Record;
 pub use records::id::{FIRST_ID, derived_id, full_id, without_checksum};
 
-/// Headers of a record that are looked at. A Kafka producer can send any number.
+/// The most headers of a record that are looked at. A Kafka producer can send any number.
 pub const HEADERS_MAX: usize = 1_024;
 
 /// The header with the media type of a value.
@@ -40,7 +40,7 @@ pub const HOST_HEADER: &str = "rocketmq.host";
 pub const TRACE_HEADER: &str = "rocketmq.trace";
 /// The priority.
 pub const PRIORITY_HEADER: &str = "rocketmq.priority";
-/// The sender of a hidden message on a broker with a login; see [`owner_of`].
+/// The sender of a half or delayed message, on a broker that requires authentication; see [`owner_of`].
 pub const OWNER_HEADER: &str = "rocketmq.owner";
 /// Marks a message of a lite topic. It has no value.
 pub const LITE_HEADER: &str = "rocketmq.lite";
@@ -53,13 +53,13 @@ pub const TRANSACTION_HEADER: &str = "rocketmq.transaction";
 pub const PRODUCER_GROUP_HEADER: &str = "rocketmq.producer.group";
 /// A number of the application, which the Remoting protocol calls the flag.
 pub const FLAG_HEADER: &str = "rocketmq.flag";
-/// In a retry topic: the failures and the first place of a message.
+/// In a retry topic: the failures and the original position of a message.
 pub const RETRY_HEADER: &str = "rocketmq.retry";
 
-/// With a topic behind it, this stands for the group whose dead letters are that topic's unresolved transactions.
+/// This prefix and a topic name form the name of a pseudo-group, whose dead letters are that topic's unresolved transactions.
 pub const UNRESOLVED: &str = "unresolved.";
 
-/// The id of a record in a topic and partition: that of RocketMQ, or else the one from its first place and its content.
+/// The id of a record in a topic and partition: the one stored in its headers, or else one derived from its position and content.
 #[must_use]
 pub fn full_id_of<'a>(
     record: &Record<'a>,
@@ -96,7 +96,7 @@ fn stored_id<'a>(record: &Record<'a>, header: &str) -> Option<&'a str> {
     text(record, header).filter(|it| !it.is_empty())
 }
 
-/// Stands for a principal in a message, whose readers need not learn the names of users.
+/// An opaque hash of the caller's principal. It marks the owner of a message without showing the user's name to consumers.
 #[must_use]
 pub fn owner_of(caller: &Caller) -> String {
     owner_named(caller.principal())
@@ -115,20 +115,21 @@ fn owner_named(principal: &str) -> String {
     digest.expose().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Whether a hidden message is that of `owner`. One that was sent without a login is everybody's.
+/// Whether a half or delayed message belongs to `owner`. One that was sent without authentication belongs to everybody.
 #[must_use]
 pub fn is_owned_by(record: &Record<'_>, owner: &str) -> bool {
     text(record, OWNER_HEADER).is_none_or(|it| it == owner)
 }
 
-/// The last header of this name, if it is text.
+/// The value of the last header with this name, if it is UTF-8.
 #[must_use]
 pub fn text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
     let named = record.headers.take(HEADERS_MAX).filter(|(it, _)| *it == name.as_bytes());
     str::from_utf8(named.last()?.1?).ok()
 }
 
-/// The message group. Keys of Kafka producers count only with `all_keys`, since most of them ask for no order.
+/// The key that orders a message, which RocketMQ calls its message group. The keys of records from other producers count only with
+/// `all_keys`, since most Kafka producers ask for no order.
 #[must_use]
 pub fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]> {
     record.key.filter(|_| all_keys || text(record, ID_HEADER).is_some())

@@ -1,6 +1,6 @@
 //! Answers each [`MirrorRequest`].
 //!
-//! A mirror writes topics, offsets and rules with a node's rights, and logs in with the operator's file. So only a super user changes one.
+//! A mirror writes topics, offsets and ACLs with a node's rights, and logs in with the operator's file. So only a super user changes one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -103,7 +103,9 @@ impl Operator {
         self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| no_such("mirror", name))
     }
 
-    /// Problems and reasons name topics, groups and files, so only those who may read the settings see them.
+    /// The status of one mirror, or of all, without the topics that the caller may not describe.
+    ///
+    /// Problems and reasons name topics, groups and files, so only callers who may read the cluster's settings see them.
     pub(crate) async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         name.map(|it| self.find(it)).transpose()?;
@@ -125,7 +127,8 @@ impl Operator {
         Ok(all)
     }
 
-    /// Checks the rights, works the change out, and makes it.
+    /// Checks the caller's permissions, awaits `change` and submits it, and writes the outcome to the audit log as `what`. Returns the
+    /// mirror's new status. If the mirror stops following schemas, makes their subjects writable again.
     async fn change(
         &self,
         what: &str,
@@ -170,6 +173,7 @@ impl Operator {
         Ok(source)
     }
 
+    /// Checks the names, the patterns and the source of a new mirror, and returns the change that creates it.
     async fn create(&self, name: &str, source: String, choice: Choice) -> Result<MirrorChange> {
         check_name(name).and(check_name(&source)).map_err(|it| Kind::Invalid.because(it))?;
         let choice = checked(choice)?;
@@ -190,13 +194,14 @@ impl Operator {
         self.change("ResumeMirror", name, self.resumption(name, accepts_gaps)).await
     }
 
-    /// A source that is away keeps its id.
+    /// Builds the change that resumes a mirror. It adopts the source's current cluster id, or keeps the known one if the source does not
+    /// answer.
     async fn resumption(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
         refuse_restore(&mirror)?;
         let found = self.connect(&mirror.source).await.map(|source| source.id());
         let cluster_id = found.ok().filter(|id| !id.is_empty()).unwrap_or(mirror.cluster_id);
-        // Only a partition that has stopped may skip, and `status` names a gap before that.
+        // Only a stopped partition may skip a gap, and `status` shows the gap before the partition stops. So wait for the stop.
         let until = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
         while !until.has_passed() && self.has_waiting_partition(name).await {
             sleep(RETRY_PAUSE).await;
@@ -209,7 +214,7 @@ impl Operator {
         status.is_some_and(|it| it.partitions.iter().any(|it| it.state == "waiting"))
     }
 
-    /// It names what only the source has, so it needs the rights of a change.
+    /// Lists what a promotion would leave behind. The list names what only the source has, so it needs the permissions of a change.
     async fn checklist(&self, name: &str) -> Result<Vec<Check>> {
         self.require_rights()?;
         let mirror = self.find(name)?;
@@ -219,6 +224,7 @@ impl Operator {
         Ok(checklist::make(&self.mirrors, name, &mirror).await)
     }
 
+    /// Describes where a promoted mirror stopped copying in each partition. Fails if the mirror is not promoted.
     fn promotion(&self, name: &str) -> Result<Promotion> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         let mirror = self.find(name)?;
@@ -246,7 +252,7 @@ impl Operator {
         Ok(Promotion { cluster_id: mirror.cluster_id, choice: mirror.choice, topics })
     }
 
-    /// The lease needs the same permission as a commit of the run's offsets.
+    /// Takes, renews or ends the lease of a `copy-back` run. That needs the same permission as a commit of the run's offsets.
     async fn claim(&self, claim: &Claim) -> Result<bool> {
         self.promotion(&claim.name)?;
         self.agent
@@ -254,6 +260,7 @@ impl Operator {
         self.agent.gateway().part::<Keeper>().claim(claim).await
     }
 
+    /// Builds the change that begins a promotion. Fails if a partition has stopped, or if the expected source cannot be reached.
     async fn promote(&self, name: &str) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
         refuse_restore(&mirror)?;
@@ -291,6 +298,7 @@ impl Operator {
         Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
+    /// The topics that belong to AMQP queues and that the caller may describe.
     fn queue_topics(&self) -> Vec<String> {
         let image = self.mirrors.node().image();
         let topics = image
@@ -301,7 +309,8 @@ impl Operator {
         topics.filter(|it| self.sees(&it.name)).map(|it| it.name.to_string()).collect()
     }
 
-    /// The choice of the promoted mirrors of a cluster, the rules that they have copied, and their topics.
+    /// Collects what the former source `cluster_id` needs in order to reverse its promoted mirrors: their merged patterns, the ACLs that
+    /// they have copied, and their topics.
     fn promoted(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         let image = self.mirrors.node().image();
@@ -313,7 +322,8 @@ impl Operator {
             .filter(|it| it.1.cluster_id == cluster_id && it.1.stage == Stage::Promoted)
         {
             choice.topics.extend_from_slice(&mirror.choice.topics);
-            // What one mirror has left to another follows back too, and so does a group that has moved early.
+            // Keep only the exclusions that all mirrors share. So a topic that one mirror left to another is mirrored back too, and so is
+            // a group that moved early.
             match topics.is_empty() {
                 true => choice.excluded.clone_from(&mirror.choice.excluded),
                 false => choice.excluded.retain(|it| mirror.choice.excluded.contains(it)),
@@ -331,7 +341,7 @@ impl Operator {
             choice.schemas = choice.schemas || mirror.choice.schemas;
             topics.extend(
                 image.topics_of_mirror(name).filter(|it| self.sees(&it.name)).filter_map(|topic| {
-                    // A mark is about this copy, and not about the log of the former source.
+                    // A negative `synced_ms` is a mark about this copy, and not about the log of the former source.
                     let unmarked = |it: &MirroredPartition| MirroredPartition {
                         synced_ms: it.synced_ms.max(0),
                         ..it.clone()
@@ -382,7 +392,7 @@ impl Operator {
         let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
             admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
 
-        // The rules that the other cluster has copied go here if they have gone there.
+        // Track the ACLs that the other cluster has copied, so that they are removed here once they are removed there.
         acls.retain(|it| choice.acls && rules::is_copied(it));
         // A topic that is gone here is copied anew.
         reversals.retain(|it| image.topic_by_id(it.topic).is_some() && !is_off("reversal"));

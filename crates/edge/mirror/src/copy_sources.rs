@@ -1,4 +1,5 @@
-//! A Walser source applies the denials of a topic to its dead letters and retries. Their mirrors have to do the same.
+//! Copies the source's record of which topics hold copies of others. A Walser source applies the deny ACLs of a topic to its dead letters
+//! and retries, and their mirrors have to do the same.
 
 use client::Connection;
 use gateway::admin::{self, AdminRequest};

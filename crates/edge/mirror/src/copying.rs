@@ -25,18 +25,18 @@ use crate::limits::{ASKED_AT_ONCE, RETRY_PAUSE, STEPS_AT_ONCE};
 use crate::mirrors::Mirrors;
 use crate::source::Source;
 
-/// How often lanes are looked at that wait for their followers, and all others.
+/// How often to poll lanes that wait for their followers (`SOON`), and all other lanes (`LATER`).
 const SOON: Duration = Duration::from_millis(2);
 const LATER: Duration = Duration::from_millis(100);
-/// A source with failures is connected anew so often, which reads its file again.
+/// How often to reconnect to a source with failures, which reads its file again.
 const RECONNECT: Duration = Duration::from_secs(30);
 
-/// What a task gives back.
+/// What a finished task returns.
 enum Done {
     Connected(Box<Result<Source, String>>),
     Prepared(Box<Lane>),
     Stepped(Vec<Lane>),
-    /// With the node of the source, and the bytes that it has sent.
+    /// The node of the source, its lanes, and the number of bytes that it has sent.
     Fetched(i32, Vec<Lane>, u64),
 }
 
@@ -57,6 +57,7 @@ struct Copying {
     paid_until: Duration,
 }
 
+/// Copies the partitions of one mirror that this node leads, until the mirror is deleted.
 pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
     let mut applied = mirrors.node().applied.subscribe();
     let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
@@ -101,7 +102,7 @@ impl Copying {
         self.mirrors.node().env.clock.monotonic()
     }
 
-    /// Makes a lane for each read-only partition that this node leads, and drops the others.
+    /// Creates a lane (the copy state of one partition) for each read-only partition that this node leads, and drops the other lanes.
     fn follow_leadership(&mut self, image: &Image) {
         let mut known = std::mem::take(&mut self.idle);
         for topic in image.topics_of_mirror(&self.name) {
@@ -126,7 +127,8 @@ impl Copying {
         self.mirrors.progress.lock().retain(|key, _| !known.contains_key(key));
     }
 
-    /// Starts the tasks that can run now. Returns when to look again.
+    /// Starts a task for each idle lane that can make progress now: connecting, metadata steps, comparisons and fetches. Returns how long
+    /// to wait before the next call.
     fn dispatch(&mut self, image: &Arc<Image>, mirror: &Mirror) -> Duration {
         let now = self.now();
         let mut pause = LATER;
@@ -173,7 +175,7 @@ impl Copying {
             self.tasks.spawn(async move { Done::Stepped(steps::take(&mirrors, wanted).await) });
         }
 
-        // Lanes that keep failing slowly must not take every turn.
+        // Serve the lanes that have waited longest, so that lanes which keep failing slowly do not starve the others.
         unready.sort_unstable_by_key(|it| it.0);
         for (_, key, need) in unready.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing))
         {
@@ -206,7 +208,7 @@ impl Copying {
         self.idle.remove(&key)
     }
 
-    /// Returns whether a lane has lost its epoch meanwhile.
+    /// Applies the result of a finished task, and makes its lanes idle again. Returns whether one of them has lost its leader epoch.
     fn take_back(&mut self, done: Done, mirror: &Mirror) -> bool {
         let lanes = match done {
             Done::Connected(connected) => {

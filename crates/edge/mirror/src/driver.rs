@@ -8,6 +8,7 @@ use env::JoinSet;
 use crate::mirrors::Mirrors;
 use crate::{copying, following};
 
+/// Starts a copying task and a following task for each mirror in the metadata, and aborts them when the mirror is deleted.
 pub(crate) async fn run(mirrors: Arc<Mirrors>) {
     let mut applied = mirrors.node().applied.subscribe();
     let mut running = HashMap::new();

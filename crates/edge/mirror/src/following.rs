@@ -1,4 +1,4 @@
-//! What the controller's node does for a mirror: it follows the source's topics, groups, rules and schemas, and ends a promotion.
+//! What the controller's node does for a mirror: it follows the source's topics, groups, ACLs and schemas, and ends a promotion.
 
 pub(crate) mod checklist;
 pub(crate) mod groups;
@@ -29,6 +29,8 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
     join_all([Part::Quick, Part::Rules, Part::Slow].map(|it| repeat(&mirrors, &name, it))).await;
 }
 
+/// Runs one part of the controller's work for a mirror in a loop, and publishes its problems. Idles unless this node is the controller,
+/// and ends when the mirror is deleted.
 async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
     let mut source = None;
     let mut sent = groups::Sent::default();
@@ -61,7 +63,7 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
                 }
             };
 
-            // A person may have corrected the source's file.
+            // An operator may have corrected the source's file.
             if !problems.is_empty() && reconnects_at.has_passed() {
                 source = None;
                 reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
@@ -87,7 +89,7 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
     }
 }
 
-/// Returns when a person has changed the mirror, or the controller is another.
+/// Waits until the mirror's stage, patterns or source id differ from `known`, or until this node becomes or stops being the controller.
 async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: bool) {
     let node = mirrors.node();
     let mut applied = mirrors.node().applied.subscribe();
@@ -104,7 +106,7 @@ async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: 
     }
 }
 
-/// One round. Returns its problems.
+/// Runs one round of a part of the controller's work, and returns its problems. `kept` caches the client of the source between rounds.
 #[env::boxed]
 async fn work(
     mirrors: &Mirrors,
@@ -125,7 +127,7 @@ async fn work(
     };
     let round = match connecting.await {
         Ok((source, own)) => Round { mirrors, name, mirror, source: kept.insert(source), own },
-        // After a promotion, the source may go.
+        // After a promotion, the source may be shut down.
         Err(_) if mirror.stage == Stage::Promoted => return Vec::new(),
         Err(problem) => {
             // A forced promotion would keep these offsets.

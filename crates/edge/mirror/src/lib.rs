@@ -1,7 +1,7 @@
 //! Mirrors: read-only copies of another cluster's topics, with the same batches at the same offsets.
 //!
-//! The leader of each partition copies its records ([`copying`]). The controller's node follows the source's topics, groups, rules
-//! and schemas, and ends a promotion ([`following`]). Both keep nothing that a successor would need: the state is in the metadata.
+//! The leader of each partition copies its records ([`copying`]). The controller's node follows the source's topics, groups, ACLs and
+//! schemas, and ends a promotion ([`following`]). Both keep nothing that a successor would need: the state is in the metadata.
 //! docs/design/mirrors.md has the reasons.
 
 mod admin;
@@ -39,7 +39,7 @@ use self::returning::{Keeper, Leases};
 pub use self::routes::routes;
 pub use self::status::{PartitionStatus, Status};
 
-/// Starts what every node runs for mirrors. `plain` is the machine without the TLS between nodes.
+/// Starts what every node runs for mirrors. `plain` is the `Env` without the TLS between nodes.
 pub fn attach(gateway: &Gateway, plain: Env) {
     let mirrors = Arc::new(Mirrors::new(gateway, plain));
     gateway.remote().router.serve(&mirrors, status::report);

@@ -23,7 +23,7 @@ impl Marks {
         }
     }
 
-    /// The step that stores them.
+    /// The metadata step that stores these marks.
     pub(crate) fn step(self) -> Step {
         Step::Synced(match (self.is_first_copy, self.is_unchecked) {
             (true, true) => FIRST_COPY_UNCHECKED,

@@ -14,7 +14,8 @@ use crate::limits::SILENCE_MS;
 use crate::progress::Progress;
 use crate::source::Source;
 
-/// A part of the controller's work. Each has rounds of its own, so that many schemas hold up neither the offsets of groups nor a revoked rule.
+/// A part of the controller's work. Each has rounds of its own, so that many schemas hold up neither the offsets of groups nor a revoked
+/// ACL.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Part {
     /// Topics, groups and the promotion.
@@ -28,7 +29,7 @@ pub(crate) enum Part {
 #[derive(Default)]
 pub(crate) struct Problems {
     pub(crate) texts: Vec<String>,
-    /// Since when each round has had some.
+    /// Since when every round has had a problem.
     pub(crate) since_ms: Option<i64>,
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct Mirrors {
     pub(crate) remote: Arc<Remote>,
     pub(crate) own: OwnClients,
     plain: Env,
-    /// Of the partitions that this node leads. The lock is held for look-ups.
+    /// The progress of the partitions that this node leads. The lock is held only for look-ups.
     pub(crate) progress: Mutex<HashMap<(TopicId, i32), Progress>>,
     /// When each fetch was sent that has no answer yet.
     asked_ms: Mutex<HashMap<SourceNode, i64>>,
@@ -90,7 +91,7 @@ impl Mirrors {
         PendingFetch { mirrors: self, key }
     }
 
-    /// That of a partition which this node leads. A source that hangs counts as failing, long before its fetch does.
+    /// The progress of a partition that this node leads. A source that hangs counts as failing, long before its fetch times out.
     pub(crate) fn progress_of(&self, name: &str, topic: TopicId, partition: i32) -> Progress {
         let mut progress =
             self.progress.lock().get(&(topic, partition)).cloned().unwrap_or_default();
@@ -107,7 +108,7 @@ impl Mirrors {
         progress
     }
 
-    /// Returns once this node has applied the change.
+    /// Submits a change of a mirror, and returns once this node has applied it.
     pub(crate) async fn change(&self, name: &str, change: MirrorChange) -> Result<()> {
         self.submit(Mirroring::Of(name.to_owned(), change)).await
     }
@@ -117,6 +118,7 @@ impl Mirrors {
         self.submit(Mirroring::Steps(steps)).await
     }
 
+    /// Submits an operation to the controller, and waits for it. A refusal becomes [`Kind::Conflict`].
     async fn submit(&self, mirroring: Mirroring) -> Result<()> {
         // An older controller could not read the operation.
         Kind::Conflict.unless(

@@ -30,7 +30,7 @@ pub(crate) fn has_group(choice: &Choice, name: &str) -> bool {
     matches(&choice.groups, name) && !matches(&choice.excluded_groups, name)
 }
 
-/// Refuses what would silently match nothing.
+/// Validates the patterns and the rate of a mirror. Refuses patterns that would silently match nothing.
 pub(crate) fn check(choice: &Choice) -> Result<(), String> {
     let is_of_topic = |it: char| it.is_ascii_alphanumeric() || "._-*".contains(it);
     let is_of_group = |it: char| !it.is_control() && !"\\^$|()[]+?".contains(it);

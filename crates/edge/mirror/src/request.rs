@@ -9,24 +9,24 @@ use crate::returning::Claim;
 /// A request about the mirror with a name. All changes answer with its [`Status`], unless they say otherwise.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MirrorRequest {
-    /// A list with that of one mirror, or of all.
+    /// Answers with a list that has the status of one mirror, or of all.
     Status(Option<String>),
-    /// With the name of its source.
+    /// Creates a mirror, given its name, the name of its source, and what it copies.
     Create(String, String, Choice),
-    /// Replaces what it copies.
+    /// Replaces the choice of what the mirror copies.
     Choose(String, Choice),
     /// Stops all copying, and a promotion that has opened nothing.
     Pause(String),
-    /// Goes on. With `true`, stopped partitions leave out what the source has deleted.
+    /// Resumes copying. With `true`, stopped partitions leave out what the source has deleted.
     Resume(String, bool),
     /// Begins the promotion. With `true`, it needs no source.
     Promote(String, bool),
-    /// Answers with nothing.
+    /// Deletes the mirror. Answers with nothing.
     Delete(String),
     /// Makes this cluster a mirror of the one that has promoted its topics, which this source names. With `false`, it changes nothing.
-    /// Answers with each topic and partition, and the offset from which on its records are set aside.
+    /// Answers with each topic and partition, and the offset from which on its records are quarantined.
     Reverse(String, String, bool),
-    /// What the cluster with this id needs for that.
+    /// Answers with what the former source with this cluster id needs for a `Reverse`.
     Promoted(String),
     /// The topics that belong to queues, which a mirror leaves out.
     QueueTopics,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// With the name of a mirror, the group that remembers how far its records are copied back. The text beside each of its offsets ends
 /// with the offset that the former source had reached then.
 pub const COPY_BACK_GROUP: &str = "walser-copy-back-";
-/// A lease ends so long after its last renewal.
+/// A lease ends this long after its last renewal.
 pub const LEASE_TIME: Duration = Duration::from_secs(15);
 
 /// Takes, renews or ends the lease on a mirror.
@@ -48,11 +48,12 @@ struct Lease {
     ends_at: Duration,
 }
 
-/// By mirror.
+/// The current leases, by the name of their mirror.
 #[derive(Default)]
 pub(crate) struct Leases(Mutex<HashMap<String, Lease>>);
 
 impl Leases {
+    /// Takes, renews or ends a lease, unless another run holds it. Returns whether the claimant holds the lease afterwards.
     fn decide(&self, claim: Claim, now: Duration) -> bool {
         let mut leases = self.0.lock();
         leases.retain(|_, lease| now < lease.ends_at);
@@ -70,7 +71,7 @@ impl Leases {
     }
 }
 
-/// The leases of one node.
+/// Grants the leases while this node is the controller, and forwards claims to the controller.
 pub(crate) struct Keeper {
     pub(crate) remote: Arc<gateway::Remote>,
     pub(crate) leases: Leases,
@@ -81,7 +82,7 @@ impl Keeper {
         Ok(Granted(self.leases.decide(claim, self.remote.router.now())))
     }
 
-    /// Asks the controller's node.
+    /// Sends a claim to the controller's node. Returns whether the run holds the lease now.
     pub(crate) async fn claim(&self, claim: &Claim) -> Result<bool> {
         let controller = self.remote.node().image().controller();
         let controller = controller.ok_or_else(|| unavailable("The cluster has no controller."))?;

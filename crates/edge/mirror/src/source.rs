@@ -93,7 +93,7 @@ impl Source {
         self.cluster.info().cluster_id.unwrap_or_default()
     }
 
-    /// Fails unless that is the expected one. Another cluster's rules and offsets would replace the copied ones.
+    /// Fails unless the source has the cluster id `id`. Another cluster's ACLs and offsets would replace the copied ones.
     pub(crate) fn expect(&self, id: &str) -> Result<(), String> {
         match self.id() {
             found if found == id => Ok(()),
@@ -171,6 +171,7 @@ impl Source {
     }
 }
 
+/// Describes why the source's file cannot be used, for operators.
 fn explain(error: Unusable) -> String {
     match error {
         Unusable::File(reason) => reason,

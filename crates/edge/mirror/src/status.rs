@@ -30,7 +30,7 @@ pub struct Status {
     pub name: String,
     /// The name of the file with the source's address.
     pub source: String,
-    /// How far it is.
+    /// The stage of the mirror.
     pub stage: Stage,
     /// What it copies.
     pub choice: Choice,
@@ -92,6 +92,7 @@ impl Reply for Reported {
     const ID: &'static [u8] = &[14];
 }
 
+/// Answers a [`Report`]: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
 pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Result<Reported> {
     let image = mirrors.node().image();
     let mut reported = Reported::default();
@@ -109,7 +110,7 @@ pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Resul
 }
 
 impl Mirrors {
-    /// Whether health names a failure that has begun at this time.
+    /// Whether a failure that began at `since_ms` has lasted long enough for the health check to report it.
     fn has_lasted(&self, since_ms: Option<i64>) -> bool {
         since_ms.is_some_and(|since_ms| self.remote.now_ms() - since_ms >= STALLED_MS)
     }
@@ -166,7 +167,7 @@ impl Mirrors {
         (led, problems)
     }
 
-    /// `None` if there is no such mirror.
+    /// Builds the status of a mirror from the metadata and the reports of all nodes. `None` if there is no such mirror.
     pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
         let mirror = image.mirror(name)?;
         let (mut led, mut problems) = self.reports(image, name).await;
@@ -209,6 +210,7 @@ pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
     })
 }
 
+/// Builds the status of one partition from its metadata and its leader's report, which is `None` if the leader did not answer.
 fn describe(
     topic: &str,
     partition: i32,

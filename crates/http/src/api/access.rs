@@ -111,6 +111,7 @@ fn kinds() -> Vec<String> {
     ResourceKind::ALL.iter().map(|it| snake_case(it.name())).collect()
 }
 
+/// Parses the names of an action and a resource type, as the API spells them.
 fn parse<'a>(action: &str, kind: &str, name: &'a str) -> Result<(Action, Resource<'a>)> {
     let action = Action::named(action)
         .ok_or_else(|| invalid(format!("The action must be one of {}.", actions().join(", "))))?;
@@ -122,6 +123,7 @@ fn parse<'a>(action: &str, kind: &str, name: &'a str) -> Result<(Action, Resourc
 }
 
 impl Acl {
+    /// Converts the API's form of an ACL into the broker's.
     fn into_rule(self) -> Result<access::Acl> {
         let (action, Resource { kind, name }) =
             parse(&self.action, &self.resource_type, &self.name)?;
@@ -152,6 +154,7 @@ pub(crate) async fn users(call: Call, (): ()) -> Result<Json<List<User>>> {
     Ok(Json(List { items: users.collect() }))
 }
 
+/// Creates a user or sets its password. With `disconnect`, also ends the user's connections and tokens.
 pub(crate) async fn set_user(
     call: Call,
     Json(Password { password, disconnect }): Json<Password>,
@@ -172,6 +175,7 @@ pub(crate) async fn user_remains(call: Call, (): ()) -> Result<Json<insight::acc
     Ok(Json(insight::access::remains_of(&call.agent, call.name("user")).await?))
 }
 
+/// Deletes a user by removing its credentials for every mechanism.
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
     let user = call.name("user");
     let policy = call.gateway().guard().policy();
@@ -208,6 +212,7 @@ pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()>
     apply(&call, vec![Change::RemoveAcl(rule)]).await
 }
 
+/// Explains whether the ACLs let a principal perform an action on a resource, an MQTT topic or a NATS subject.
 pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Json<Decision>> {
     let (action, resource) = parse(&asked.action, &asked.resource_type, &asked.name)?;
     if !asked.principal.contains(':') {
@@ -251,6 +256,7 @@ pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
     Ok(Json(List { items: quotas.collect() }))
 }
 
+/// Sets one quota of a user, client id or address, or removes it if its value is null.
 pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()> {
     let kinds = || QuotaKind::ALL.map(QuotaKind::name).join(", ");
     let kind = QuotaKind::named(&quota.kind)

@@ -68,6 +68,7 @@ pub(crate) struct Factor {
     replication_factor: u16,
 }
 
+/// Shows the replicas and leaders of each node, and the running and planned moves.
 pub(crate) async fn show(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<Balance>> {
     let overview = call.agent.overview(wanted.dry_run).await?;
     let share = |NodeView {
@@ -143,6 +144,7 @@ async fn serve(call: &Call, service: Service) -> Result<()> {
     Ok(call.agent.steer_balancer(BalanceCommand::Serve(NodeId(node), service)).await?)
 }
 
+/// Begins to change a topic's replication factor.
 pub(crate) async fn set_factor(call: Call, Json(wanted): Json<Factor>) -> Result<()> {
     Ok(call
         .agent

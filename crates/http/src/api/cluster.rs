@@ -98,6 +98,7 @@ fn address(node: &BrokerImage) -> String {
     node.endpoints.first().map(broker::address).unwrap_or_default()
 }
 
+/// Describes the cluster, with the totals of the last survey.
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
     let survey = call.gateway().surveyor().survey().await;
     let gateway = call.gateway();
@@ -160,6 +161,7 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     page.map(Json)
 }
 
+/// Lists the recent changes of leaders, without the topics that the caller may not describe.
 pub(crate) async fn elections(call: Call, (): ()) -> Result<Json<Elections>> {
     let not_preferred = call.gateway().surveyor().survey().await.counts.not_preferred;
     let history = call.gateway().surveyor().history.lock();

@@ -55,6 +55,7 @@ pub(crate) struct Wanted {
     rate: Option<NonZeroUsize>,
 }
 
+/// Streams a topic's records over a WebSocket if the request asks for an upgrade, and otherwise as Server-Sent Events.
 pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
     let upgrade = Upgrade::of(&mut call).await?;
     let events = open(call, wanted).await?;
@@ -66,7 +67,7 @@ pub(crate) async fn follow(mut call: Call, Query(wanted): Query<Wanted>) -> Resu
     Ok(event_stream(Body::from_stream(events.map(|it| Ok::<_, Infallible>(as_text(it))))))
 }
 
-/// An answer that streams such events.
+/// Builds a response whose body is a stream of Server-Sent Events.
 pub fn event_stream(body: Body) -> Response {
     let mut response = typed(EVENTS, body);
     // Otherwise nginx holds events back.
@@ -74,7 +75,7 @@ pub fn event_stream(body: Body) -> Response {
     response
 }
 
-/// A stream holds this until it ends.
+/// Counts a stream against the node's and the user's limits, until the result is dropped. Fails if a limit is reached.
 pub fn stream_place(call: &Call) -> Result<Portion> {
     let place = call.app.streams.take(call.agent.caller(), 1, STREAMS_MAX);
     place.ok_or_else(|| {
@@ -82,6 +83,7 @@ pub fn stream_place(call: &Call) -> Result<Portion> {
     })
 }
 
+/// Opens the stream of events for the topic in the path. It resumes at the client's last event id, or else starts at `from`.
 async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> {
     let place = stream_place(&call)?;
     let filter = Filter::new(wanted.key, wanted.contains.as_deref(), wanted.filter.as_deref())?
@@ -93,7 +95,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
 
     let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
     let last_id = last_id.or(wanted.cursor.as_deref());
-    // The ids of a recreated topic always name it. So an id without a name is that of an earlier topic.
+    // The event ids of a recreated topic always include its topic id. So an event id without one belongs to an earlier topic.
     let is_recreated = call.gateway().image().had_topic(&source.topic.name);
     let has_name = last_id.is_some_and(|it| it.contains('/'));
     let names_topic = wanted.topic_ids || has_name || is_recreated;
@@ -152,6 +154,7 @@ fn parts(event: Event) -> (&'static str, String) {
     }
 }
 
+/// Formats events and their ids as Server-Sent Events.
 fn as_text(events: Events) -> String {
     let mut text = String::new();
     for (event, id) in events {

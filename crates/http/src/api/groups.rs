@@ -79,6 +79,7 @@ pub(crate) struct Listing {
     limit: Option<usize>,
 }
 
+/// Lists one page of the groups that the caller may describe. Their lag counts only the topics that the caller may describe.
 pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<Json<Page<Group>>> {
     let survey = call.gateway().surveyor().survey().await;
     let matches = page::containing(&listing.q);
@@ -117,6 +118,7 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
     page.map(Json)
 }
 
+/// Describes one group: its members, and its offset and lag in each partition.
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<GroupDetails>> {
     let (group, mut committed, sees_all) = call.agent.describe_group(call.name("group")).await?;
     let survey = call.gateway().surveyor().survey().await;

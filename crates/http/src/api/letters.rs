@@ -115,7 +115,7 @@ pub(crate) struct Settled {
     cursor: Option<String>,
 }
 
-/// One request's walk over the open letters.
+/// One request's scan of the open dead letters of a topic.
 struct Walk<'a> {
     call: &'a Call,
     wanted: Wanted,
@@ -128,6 +128,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
+    /// Opens the dead-letter topic, limited to the offsets that the query's cursor has left. Waits for a search slot first.
     async fn open(call: &'a Call, topic: &'a TopicImage, wanted: Wanted) -> Result<Walk<'a>> {
         cursor::check_count(topic.partitions.len())?;
         let rest = match wanted.cursor.as_deref().map(|it| it.split_once('~').unwrap_or_default()) {
@@ -145,7 +146,7 @@ impl<'a> Walk<'a> {
         Ok(Walk { call, wanted, letters, until: None, bytes: 0, place })
     }
 
-    /// `None` at the end of the letters or of the budget.
+    /// The next open dead letter that matches the query. `None` at the end of the topic, or of the budget of time and bytes.
     async fn next(&mut self) -> gateway::Result<Option<dead_letters::DeadLetter>> {
         let Wanted { reason, group, source, .. } = &self.wanted;
         while self.bytes < FOUND_BYTES_MAX && !self.until.is_some_and(Deadline::has_passed) {
@@ -170,7 +171,7 @@ impl<'a> Walk<'a> {
         Ok(None)
     }
 
-    /// Returns the cursor.
+    /// Frees the search slot, and charges the fetch quota. Returns the cursor for the next request, or `None` if nothing is left.
     async fn finish(self) -> Option<String> {
         drop(self.place);
         self.call.agent.pay(QuotaKind::Fetch, self.bytes).await;
@@ -183,6 +184,7 @@ impl<'a> Walk<'a> {
     }
 }
 
+/// Counts the open dead letters by reason, group and source topic, the most frequent first.
 pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterErrors>> {
     let limit = page::limit(wanted.limit, PAGE_MAX)?;
     let mut counts = BTreeMap::new();
@@ -225,6 +227,7 @@ pub(super) async fn count_by_source(
     Ok((counts, walk.finish().await.is_none()))
 }
 
+/// Lists one page of open dead letters, each with its original record.
 pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterPage>> {
     let limit = page::limit(wanted.limit, 50)?;
     let mut items = Vec::new();
@@ -251,6 +254,7 @@ pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
     Ok(Json(LetterPage { items, cursor: walk.finish().await }))
 }
 
+/// Sends the records of the selected dead letters to their source topics again, or to the topic `to`.
 pub(crate) async fn redrive(
     call: Call,
     Json(mut selection): Json<Selection>,
@@ -270,6 +274,7 @@ pub(crate) async fn discard(call: Call, Json(selection): Json<Selection>) -> Res
     Box::pin(settle(&call, selection, dead_letters::Action::Discard)).await
 }
 
+/// Redrives or discards the selected dead letters, as many as one request's budget allows.
 async fn settle(
     call: &Call,
     selection: Selection,

@@ -32,6 +32,7 @@ enum ViewName {
     KafkaExporter,
 }
 
+/// Renders the metrics of a view in the OpenMetrics format.
 pub(crate) async fn metrics(call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
     let view = match wanted.view {
         ViewName::Node => View::Node,
@@ -49,6 +50,7 @@ pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
     Ok(typed("text/plain", "ok\n".into()))
 }
 
+/// The readiness probe. Fails if the node is stopping or cannot serve clients, and adds a warning if it is slow.
 pub(crate) async fn ready(call: Call, (): ()) -> Result<Response> {
     let leaving = call.app.is_leaving.load(Ordering::Relaxed).then_some("The node is stopping.");
     match (call.gateway().slowness(), leaving.or_else(|| call.gateway().obstacle())) {

@@ -29,7 +29,7 @@ pub(crate) struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Only the items of the page become rows.
+    /// Builds the page of up to `most` items from `offset` on. Calls `row` only for those items.
     pub fn of<I>(
         survey: &Survey,
         all: &[I],

@@ -104,7 +104,7 @@ pub(crate) struct Receipts {
     records: Vec<Receipt>,
 }
 
-/// Stops at the limit, before the rest takes memory.
+/// Deserializes a list of records. Fails as soon as it exceeds `RECORDS_MAX`, before the rest takes memory.
 fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft>, D::Error> {
     struct Records;
     impl<'de> Visitor<'de> for Records {
@@ -136,6 +136,7 @@ fn bounded<'de, D: Deserializer<'de>>(input: D) -> std::result::Result<Vec<Draft
 }
 
 impl Input for Draft {
+    /// Builds one record whose value is the request's body. The URL's parameters give its key, partition, timestamp and headers.
     fn read(head: &Parts, body: Bytes) -> Result<Draft> {
         let mut fields = Fields::default();
         for (name, value) in query::<Vec<(String, String)>>(head)? {
@@ -192,6 +193,7 @@ pub(crate) async fn one(call: Call, draft: Draft) -> Result<Json<Stored>> {
         .map(Json)
 }
 
+/// Appends the records of a JSON body. Answers 207 if only some were stored, and with the first error if none was.
 pub(crate) async fn many(
     call: Call,
     Json(new): Json<NewRecords>,
@@ -213,6 +215,7 @@ pub(crate) async fn many(
     Ok((status, Receipts { records: outcomes.into_iter().map(receipt).collect() }))
 }
 
+/// The topic in the path. Creates it if it is missing and `auto.create.topics.enable` is set.
 async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
     let name = call.name("topic");
     topics::refuse_internal(name)?;
@@ -224,8 +227,7 @@ async fn topic_or_create(call: &Call) -> Result<Arc<TopicImage>> {
     Ok(call.agent.create_missing_topic(new).await?)
 }
 
-/// The key of the request, with a checksum of its records.
-/// The header `Idempotency-Key`.
+/// The value of the header `Idempotency-Key`, without quotes. Fails if it is empty, too long or repeated.
 pub fn given_key(call: &Call) -> Result<Option<&[u8]>> {
     let mut keys = call.head.headers.get_all("idempotency-key").iter();
     let Some(key) = keys.next().map(|it| it.as_bytes().trim_ascii()) else { return Ok(None) };
@@ -245,6 +247,7 @@ fn idempotency_key(call: &Call, drafts: &[Draft]) -> Result<Option<IdempotencyKe
     Ok(Some(call.agent.idempotency_key(key, content)))
 }
 
+/// Encodes records as one uncompressed batch, or as no bytes if there are none. Records without a timestamp get `now`.
 fn batch_of<'a>(drafts: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Bytes> {
     let mut builder = BatchBuilder::new(Codec::None);
     for draft in drafts {
@@ -255,9 +258,10 @@ fn batch_of<'a>(drafts: impl Iterator<Item = &'a Draft>, now: i64) -> Result<Byt
     if builder.is_empty() { Ok(Bytes::new()) } else { builder.build().map_err(invalid) }
 }
 
-/// Records of one partition, each with its place in the request.
+/// Records of one partition, each with its index in the request.
 type Batch = Vec<(usize, Draft)>;
 
+/// Appends records to the topic in the path, and returns the outcome of each in the order of the request.
 async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> {
     let key = idempotency_key(call, &drafts)?;
     let topic = topic_or_create(call).await?;
@@ -299,7 +303,8 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
     Ok(outcomes.into_iter().map(|it| it.1).collect())
 }
 
-/// Checks the records, and deals them into batches for their partitions.
+/// Validates the records, and splits them by partition into batches of at most `bytes_max`. Records without a key or a partition go to
+/// the partition of `shared_key`.
 fn deal(
     topic: &TopicImage,
     drafts: Vec<Draft>,

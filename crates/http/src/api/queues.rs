@@ -39,6 +39,7 @@ struct Queue {
     estimated: bool,
 }
 
+/// Counts the records of a share group in each partition by state: ready, held, retrying, delayed and dead.
 pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
     let (group, committed, _) = call.agent.describe_group(call.name("group")).await?;
     if group.kind != GroupKind::Share {

@@ -59,6 +59,7 @@ struct OffsetChange {
     lag_after: i64,
 }
 
+/// Works out a group's new offsets, and commits them unless the request is a dry run. The group must have no members for that.
 pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<OffsetChanges>> {
     let name = call.name("group");
     let (kind, members, committed) = match call.agent.describe_group(name).await {
@@ -115,6 +116,7 @@ impl Reset {
         }
     }
 
+    /// Works out the new offset in each of these partitions, within the bounds of its log. A shift skips partitions without an offset.
     async fn plan(
         &self,
         call: &Call,

@@ -72,6 +72,7 @@ pub(crate) async fn many(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
     search(&call, wanted).await.map(Json)
 }
 
+/// Reads the record at the partition and offset in the path.
 pub(crate) async fn one(call: Call, (): ()) -> Result<Json<Record>> {
     let partition: i32 = call.number("partition")?;
     let offset: i64 = call.number("offset")?;
@@ -95,6 +96,7 @@ pub(crate) async fn value(call: Call, (): ()) -> Result<Response> {
     Ok(response)
 }
 
+/// Runs one page of a search in the topic in the path, within its budget of time and bytes, and charges the fetch quota.
 async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let budget_ms = wanted.budget_ms.unwrap_or(1000);
     if budget_ms > BUDGET_MS_MAX {
@@ -119,7 +121,7 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let place = call.app.searches.take(call.user(), 1).await;
     let clock = &call.gateway().env().clock;
 
-    // The answer counts once it exists. So no search begins while unread ones have taken all room.
+    // A response counts against the memory for deliveries only once it exists. So no search begins while that memory is full.
     call.gateway().budget().deliveries().until_room().await;
     let began = clock.monotonic();
     let until = Deadline::after(Duration::from_millis(budget_ms));

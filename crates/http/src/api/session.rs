@@ -40,7 +40,8 @@ impl<O: Output> Output for WithCookie<O> {
     }
 }
 
-/// An empty token removes the cookie. Without a path, it applies to the API below any prefix.
+/// Builds the `Set-Cookie` value for a session token. An empty token removes the cookie. Without a path, it applies to the API below any
+/// prefix.
 fn cookie(call: &Call, token: &str) -> String {
     let is_tls = call.peer.is_tls
         || header(&call.head.headers, "origin").is_some_and(|it| it.starts_with("https:"));
@@ -49,6 +50,7 @@ fn cookie(call: &Call, token: &str) -> String {
     format!("{}={token}; HttpOnly; SameSite=Strict{secure}{expiry}", login::cookie_name(call.peer))
 }
 
+/// Tells whether the broker requires authentication, and as which user the request is authenticated.
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Session>> {
     let is_open = call.gateway().guard().is_open();
     origin::check(&call.head.headers, &call.app.config.allowed_origins, is_open)?;
@@ -60,6 +62,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Session>> {
     Ok(Json(Session { login_required: !is_open, user: caller.map(|it| it.name().to_owned()) }))
 }
 
+/// Checks a user's password, and starts a session with a cookie.
 pub(crate) async fn log_in(
     call: Call,
     Json(given): Json<Credentials>,

@@ -61,7 +61,7 @@ struct SettingChange {
     warning: Option<&'static str>,
 }
 
-/// The owner in the path.
+/// The topic, group or node in the path, whose settings the request is about.
 fn owner(call: &Call) -> Result<SettingsOf<'_>> {
     Ok(match call.names.first().map(|(part, name)| (part.as_str(), name.as_str())) {
         Some(("topic", name)) => call.topic().map(|_| SettingsOf::Topic(name))?,
@@ -70,6 +70,7 @@ fn owner(call: &Call) -> Result<SettingsOf<'_>> {
     })
 }
 
+/// Lists the settings of a topic, a group or a node, each with the value that applies if its own is removed.
 async fn settings(call: &Call, owner: SettingsOf<'_>) -> Result<Vec<Setting>> {
     let config = call.gateway().config();
     let none = BTreeMap::new();
@@ -98,6 +99,7 @@ async fn settings(call: &Call, owner: SettingsOf<'_>) -> Result<Vec<Setting>> {
     Ok(own.into_iter().zip(inherited).map(setting).collect())
 }
 
+/// Lists the settings of a node, each with the value that applies if its dynamic one is removed.
 async fn node_settings(call: &Call, node: NodeId) -> Result<Vec<Setting>> {
     let result = call.agent.node_settings(node).await?;
     let settings = result.configs.into_iter().map(|it| {
@@ -124,6 +126,7 @@ async fn node_settings(call: &Call, node: NodeId) -> Result<Vec<Setting>> {
     Ok(settings.collect())
 }
 
+/// Maps Kafka's `ConfigSource` number to the API's name.
 fn source(kafka_number: i8) -> SettingSource {
     match kafka_number {
         1 => SettingSource::Topic,
@@ -139,6 +142,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<List<Setting>>> {
     Ok(Json(List { items: settings(&call, owner(&call)?).await? }))
 }
 
+/// Changes settings, or only validates the changes in a dry run. Returns each value before and after, with any warning.
 pub(crate) async fn change(
     call: Call,
     Json(new): Json<NewSettings>,

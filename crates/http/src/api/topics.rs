@@ -96,6 +96,7 @@ pub(crate) struct Growth {
     total: i32,
 }
 
+/// Describes a topic from its metadata and its statistics in the last survey.
 fn row(topic: &TopicImage, figures: &TopicFigures) -> Topic {
     let led = || (0..).zip(&topic.partitions).filter(|(_, it)| it.leader.is_some());
     Topic {
@@ -121,6 +122,7 @@ pub(crate) async fn list(call: Call, Query(listing): Query<Listing>) -> Result<J
     select(&call, &listing, &|topic| listing.internal || !topic.internal).await
 }
 
+/// Lists the dead-letter topics, including those of the AMQP queues that get dead letters.
 pub(crate) async fn list_dead_letters(
     call: Call,
     Query(listing): Query<Listing>,
@@ -133,6 +135,7 @@ pub(crate) async fn list_dead_letters(
     select(&call, &listing, &takes_letters).await
 }
 
+/// Builds one sorted page of the topics that pass `is_wanted`, match the query, and that the caller may describe.
 async fn select(
     call: &Call,
     listing: &Listing,
@@ -165,6 +168,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Topic>> {
     Ok(Json(row(&topic, call.gateway().surveyor().survey().await.topic(topic.id))))
 }
 
+/// Lists one page of a topic's partitions, with their replicas, offsets and sizes.
 pub(crate) async fn partitions(
     call: Call,
     Query(paging): Query<Paging>,

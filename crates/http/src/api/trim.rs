@@ -41,6 +41,7 @@ struct TrimmedPartition {
     new_start: i64,
 }
 
+/// Deletes the records before an offset or a time, unless the request is a dry run. Returns each partition's old and new start.
 pub(crate) async fn trim(call: Call, Json(trim): Json<Trim>) -> Result<Json<Trimmed>> {
     let topic = call.topic()?;
     refuse_internal(&topic.name)?;

@@ -21,6 +21,8 @@ pub(crate) enum Origin {
 }
 
 impl Origin {
+    /// Parses `start`, `end`, `newest`, an offset, a date or `@MILLISECONDS`. The default is the end. `name` is the parameter, for
+    /// errors.
     pub fn parse(name: &str, text: Option<&str>) -> Result<Origin> {
         let text = match text {
             None | Some("newest" | "end") => return Ok(Origin::Lookup(END)),
@@ -45,6 +47,7 @@ fn natural(text: &str) -> Option<i64> {
     text.parse().ok().filter(|_| !text.starts_with(['+', '-']))
 }
 
+/// Parses a cursor such as `0:15,1:7` into an offset for each partition.
 pub(crate) fn parse(text: &str) -> Result<Offsets> {
     let pairs = text.split(',').map(|pair| {
         let (partition, offset) = pair.split_once(':')?;
@@ -55,7 +58,7 @@ pub(crate) fn parse(text: &str) -> Result<Offsets> {
         .ok_or_else(|| invalid("A cursor has the form PARTITION:OFFSET,PARTITION:OFFSET."))
 }
 
-/// `None` if there is no partition left.
+/// Formats partitions and offsets as a cursor such as `0:15,1:7`. `None` if there is no partition.
 pub(crate) fn format(offsets: impl IntoIterator<Item = (i32, i64)>) -> Option<String> {
     let pairs: Vec<_> =
         offsets.into_iter().map(|(partition, offset)| format!("{partition}:{offset}")).collect();
@@ -65,7 +68,7 @@ pub(crate) fn format(offsets: impl IntoIterator<Item = (i32, i64)>) -> Option<St
 /// The leader epoch of each position, as far as it is known.
 pub(crate) type Epochs = BTreeMap<i32, i32>;
 
-/// Reads the cursor of a stream. That of another topic has no positions.
+/// Parses the cursor of a stream into offsets and leader epochs. A cursor that names another topic's id gives empty ones.
 pub(crate) fn parse_dated(text: &str, topic: TopicId) -> Result<(Offsets, Epochs)> {
     let mut offsets = Offsets::new();
     let mut epochs = Epochs::new();
@@ -90,7 +93,7 @@ pub(crate) fn format_dated(offsets: &Offsets, epochs: &Epochs) -> Option<String>
     (!offsets.is_empty()).then(|| Vec::from_iter(offsets.iter().map(part)).join(","))
 }
 
-/// One partition, or all.
+/// The numbers of all partitions of a topic, or just `only`. Fails if that one does not exist.
 pub(crate) fn partitions(topic: &TopicImage, only: Option<i32>) -> Result<Vec<i32>> {
     match only {
         Some(number) => topic

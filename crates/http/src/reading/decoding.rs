@@ -30,7 +30,7 @@ pub type Parts<'a> = (Option<&'a [u8]>, Option<&'a [u8]>, &'a [(&'a [u8], Option
 
 /// Knows the schemas of one search or stream.
 pub trait Decoder: Send + Sync {
-    /// It may wait for the registry, so it has to run on a worker.
+    /// Decodes a record's key and value by their schemas. It may wait for the registry, so it has to run on a worker.
     fn decode(&self, record: Parts<'_>) -> Decoded;
 }
 

@@ -18,7 +18,8 @@ use crate::limits::BATCH_BYTES_MAX;
 use gateway::finding::{Page, Sought, Stretch, Term};
 use gateway::{Agent, END, Fetched, Offsets, START};
 
-/// A header takes two bytes in a batch and a hundred here, so a compressed batch could fill the memory.
+/// The most headers that are read of a record. A header takes two bytes in a batch and a hundred here, so a compressed batch could fill
+/// the memory.
 pub(super) const HEADERS_MAX: usize = 100_000;
 
 /// A topic that is being read.
@@ -45,7 +46,7 @@ impl Source {
         Ok(Source { agent: call.agent.clone(), topic: call.topic()?, isolation })
     }
 
-    /// The offset of each partition. One beyond the end stands for the end.
+    /// Resolves `origin` to an offset in each partition. An offset beyond the end becomes the end.
     pub async fn locate(&self, partitions: &[i32], origin: Origin) -> Result<Offsets> {
         let (at, most) = match origin {
             Origin::Lookup(at) => (at, i64::MAX),
@@ -87,7 +88,8 @@ impl Source {
         self.agent.has_key_index(&self.topic)
     }
 
-    /// Some records with a key or an id, from the beginning of `offsets` or from their end. The caller has paid for them.
+    /// Finds up to `count` records with a key or an id, from the beginning of `offsets` or from their end. The gateway charges the fetch
+    /// quota for them.
     pub async fn look_up(
         &self,
         term: &Term,

@@ -28,7 +28,7 @@ impl Selector {
 }
 
 impl Filter {
-    /// Joins the three parameters of a request.
+    /// Builds the filter that requires all three parameters of a request: an exact key, a text anywhere, and an expression.
     pub fn new(
         key: Option<String>,
         contains: Option<&str>,

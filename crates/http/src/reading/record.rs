@@ -74,7 +74,7 @@ pub(crate) enum Time {
 }
 
 impl Time {
-    /// The time to look for.
+    /// The time in milliseconds since 1970. Fails if it is malformed or implausible.
     pub fn ms(&self) -> Result<i64> {
         let ms = match self {
             Time::Number(ms) => forms::time::plausible((*ms).max(0)),
@@ -95,6 +95,7 @@ impl Seen<'_> {
         [self.key, self.value].into_iter().chain(headers).flatten()
     }
 
+    /// Copies the record into its JSON form, with what its schemas have decoded.
     pub fn to_record(&self, decoded: Decoded) -> Record {
         let fields = |part| match part {
             Some(Part { id, json: Ok(json) }) => (Some(id), Some(json), None),
@@ -131,6 +132,7 @@ impl Seen<'_> {
 }
 
 impl Record {
+    /// Converts a consumed record into its JSON form, without decoding by a schema.
     pub fn of(record: &ConsumedRecord) -> Record {
         let headers: Vec<_> =
             record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref())).collect();
@@ -157,7 +159,7 @@ fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
     }
 }
 
-/// The bytes of a field that has one of the two forms.
+/// The bytes of a field that is given as text or as base64. Fails if it has both forms.
 pub(crate) fn decode(
     field: &str,
     text: Option<String>,

@@ -29,7 +29,7 @@ const WINDOW_MIN: i64 = 16;
 /// Windows grow until they have about this many bytes.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// How long one search keeps a worker from the others.
+/// How long one search may occupy a worker before other requests get it.
 const TURN: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Serialize, JsonSchema)]
@@ -51,7 +51,7 @@ pub(crate) struct Scanned {
 pub(crate) struct Search {
     pub source: Source,
     pub filter: Arc<Selector>,
-    /// What all matches have, if the topic has an index of it.
+    /// The key or id that all matches have, if the topic has a key index.
     pub indexed: Option<Term>,
     pub is_backward: bool,
     pub limit: usize,
@@ -71,7 +71,7 @@ pub(crate) struct Outcome {
 struct Lane {
     partition: i32,
     unread: Range<i64>,
-    /// Matches that wait for their turn, in the order of the search.
+    /// Matches that wait to be merged into the result, in the order of the search.
     found: VecDeque<Record>,
     /// The timestamp at the edge of `unread`.
     reached: Option<i64>,
@@ -93,6 +93,7 @@ struct Window {
 }
 
 impl Search {
+    /// Searches these offset ranges of partitions, and merges the matches by timestamp, until the limit or the budget is reached.
     pub async fn run(&self, app: &App, ranges: Vec<(i32, Range<i64>)>) -> Result<Outcome> {
         let lane = |(partition, unread)| Lane {
             partition,
@@ -122,7 +123,7 @@ impl Search {
                 records.push(record);
             } else {
                 stopped = self.spent(scanned.bytes, held).filter(|_| has_moved);
-                // Without a budget, the lanes that have matches still hand them in.
+                // Once the budget is spent, partitions that have buffered matches still contribute them.
                 if stopped.is_some() || lane.unread.is_empty() {
                     continue;
                 }
@@ -167,7 +168,7 @@ impl Search {
         }
     }
 
-    /// Gets the lane's next records from the index. Returns the memory of the matches.
+    /// Gets the next matches of one partition from the key index, and stores them in `lane`. Returns their size in memory.
     async fn look_up(
         &self,
         app: &App,
@@ -212,7 +213,10 @@ impl Search {
         Ok(window.cost)
     }
 
-    /// Reads the lane's next window. Returns the memory of the matches.
+    /// Reads and filters the next window of offsets in one partition, stores the matches in `lane`, and adapts the window's size. Returns
+    /// the size of the matches in memory.
+    ///
+    /// With `may_give_up`, it reads nothing if the budget is already spent.
     async fn advance(
         &self,
         app: &App,
@@ -275,6 +279,8 @@ impl Search {
 }
 
 impl Window {
+    /// Counts a record, and keeps it if it matches. A forward search breaks once the window is full. A backward search goes on, and drops
+    /// its oldest matches instead.
     fn add(
         &mut self,
         seen: &Seen<'_>,

@@ -25,10 +25,10 @@ use crate::response::json_text;
 const FETCH_BYTES: i32 = 256 << 10;
 const FETCH_WAIT_MS: i32 = 2000;
 
-/// The records of one step.
+/// The most bytes of records in one step.
 const STEP_BYTES: usize = 256 << 10;
 
-/// How long one step keeps a worker from the others.
+/// How long one step may occupy a worker before other requests get it.
 const TURN: Duration = Duration::from_millis(100);
 
 /// The pause after a failed fetch, and before each fetch of a stream with a rate.
@@ -95,8 +95,9 @@ impl Tail {
         }
     }
 
+    /// The event id from which a client can resume at the current positions. `None` if there is no partition.
     pub fn cursor(&self) -> Option<String> {
-        // Other ids keep the form that clients and older nodes know.
+        // Only recovered partitions get an epoch, so other ids keep the form that clients and older nodes know.
         let Plan { call, source, .. } = &self.plan;
         let is_dated = |number| call.agent.last_recovery(source.topic.id, number) > 0;
         let dated = self.epochs.iter().filter(|it| is_dated(*it.0)).map(|it| (*it.0, *it.1));
@@ -137,7 +138,7 @@ impl Tail {
         Ok(vec![(Event::Idle, self.cursor())])
     }
 
-    /// A stream ends with its login or its permission.
+    /// Fails if the stream's login has ended, or its caller may no longer read the topic.
     async fn check_access(&self) -> Result<()> {
         let call = &self.plan.call;
         if !call.gateway().guard().is_open() {
@@ -149,12 +150,13 @@ impl Tail {
         call.require(Action::Read, Resource::topic(&self.plan.source.topic.name))
     }
 
-    /// Asks every leader that has no fetch yet, and takes the first answer.
+    /// Starts a fetch at every leader that has none in flight, and waits up to a second for the first answer, whose batches it queues.
+    /// Rewinds the positions that a recovery or a recreated topic has made invalid.
     async fn fetch(&mut self) -> Result<()> {
         let Plan { source, call, only, rate, .. } = &self.plan;
         let pause = std::mem::take(&mut self.pause);
         if !pause.is_zero() {
-            // Their answers would keep their room during the pause.
+            // Cancel the fetches in flight, because their answers would hold memory during the pause.
             (self.fetches, self.asked) = Default::default();
             sleep(pause).await;
         }
@@ -186,7 +188,7 @@ impl Tail {
 
         cursor::check_count(self.positions.len())?;
         for (leader, mut from) in by_leader {
-            // The first partitions may use up the fetch, so they take turns.
+            // The first partitions may use up the fetch, so start at a random one.
             let first = call.gateway().env().random.next_u64() as usize % from.len();
             from.rotate_left(first);
             self.asked.insert(leader);
@@ -244,6 +246,8 @@ impl Tail {
         Ok(())
     }
 
+    /// Turns the matching records of a fetched chunk into events, and advances the position. Requeues the chunk if records remain. If the
+    /// stream's rate is used up, waits for the next second and skips to the end instead.
     async fn take(&mut self, mut chunk: Chunk) -> Result<Events> {
         let now = self.plan.call.gateway().env().clock.monotonic();
         if now >= self.second.0 {
@@ -289,6 +293,7 @@ impl Tail {
         Ok(events)
     }
 
+    /// Moves all positions to the ends of their partitions. Returns a `Skipped` event if that passes over any offsets.
     async fn skip(&mut self) -> Result<Events> {
         let partitions: Vec<_> = self.positions.keys().copied().collect();
         let ends = self.plan.source.locate(&partitions, Origin::Lookup(END)).await?;
@@ -300,6 +305,8 @@ impl Tail {
     }
 }
 
+/// Fetches from one leader for a stream, and reserves memory for the batches. Fetches again if there was no memory for them. With
+/// `is_paced`, pauses first.
 async fn ask(source: Source, leader: NodeId, from: Vec<(i32, i64)>, is_paced: bool) -> Fetched {
     if is_paced {
         sleep(PAUSE).await;

@@ -2,12 +2,12 @@
 
 use broker::security::SetupError;
 
-/// Why a client's settings cannot be used. None quotes a secret.
+/// Why a client's settings cannot be used. No variant quotes a secret.
 #[derive(Debug)]
 pub enum Unusable {
-    /// What is wrong with the file, which this names.
+    /// A message that names the file and says what is wrong with it.
     File(String),
-    /// The login of this user has no password.
+    /// No password was given for this user.
     NoPassword(String),
     /// A file for TLS cannot be used.
     Tls(SetupError),

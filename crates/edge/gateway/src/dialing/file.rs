@@ -29,7 +29,7 @@ const QUOTED_KEYS: [&str; 4] = [".servers", ".list", ".url", ".location"];
 /// The longest value that an error calls unknown.
 const WORD_BYTES_MAX: usize = 100;
 
-/// The settings of a client. A key that both clients have goes by Java's name.
+/// The properties of a Kafka client. A setting that both the Java client and librdkafka have is stored under Java's key.
 #[derive(Clone, Default)]
 pub struct ClientFile {
     /// Its path, for errors.
@@ -97,7 +97,7 @@ impl ClientFile {
         self.entries.get(key).map(String::as_str)
     }
 
-    /// Refuses the first key about the security of this server that Walser cannot honour.
+    /// Fails at the first security setting for `server` that Walser cannot honour.
     pub(super) fn check_keys(&self, server: Server) -> Result<(), Unusable> {
         for (key, value) in self.entries.iter().filter(|(_, value)| !value.is_empty()) {
             match keys::allowed(key, server) {
@@ -128,7 +128,7 @@ impl ClientFile {
         }
     }
 
-    /// Refuses a Java class that logs in by other means.
+    /// Fails if the file names a Java login callback handler whose behaviour Walser does not implement.
     pub(super) fn check_handler(&self) -> Result<(), Unusable> {
         const KEY: &str = "sasl.login.callback.handler.class";
         match self.get(KEY).is_none_or(keys::is_known_handler) {
@@ -165,7 +165,9 @@ impl ClientFile {
         Unusable::File(format!("{}: {reason}", self.shown))
     }
 
-    /// Quotes the value only if it is one word, because it could hold the next line.
+    /// Builds the error for an unsupported value of `key`. `known` lists the supported values.
+    ///
+    /// The error quotes the value only if it is one word, because a stray backslash could have joined a line with a secret to it.
     pub(super) fn unknown_value(&self, key: &str, known: &str) -> Unusable {
         let value = self.get(key).unwrap_or_default();
         let is_word = value.len() <= WORD_BYTES_MAX
@@ -176,7 +178,7 @@ impl ClientFile {
     }
 }
 
-/// Whether a text has the key of a secret, and the separator that follows a key.
+/// Whether `text` contains the key of a secret setting, followed by a key-value separator.
 fn has_secret_key(text: &str) -> bool {
     let is_separator = |it: char| it == '=' || it == ':' || it.is_whitespace();
     SECRET_KEYS

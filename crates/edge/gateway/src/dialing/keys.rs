@@ -3,7 +3,7 @@
 //! Any other such key is an error. Ignoring it would give a connection that is weaker than the file asks for, or a failed login
 //! without a cause. Keys about anything else are ignored.
 
-/// Stands before the keys for the schema registry. Its login may lack that.
+/// The prefix of the keys for the schema registry. The keys for its credentials may omit it.
 pub(super) const REGISTRY: &str = "schema.registry.";
 
 /// librdkafka's keys, and the keys of Java that mean the same.
@@ -18,7 +18,7 @@ const ALIASES: [(&str, &str); 8] = [
     ("ssl.key.pem", "ssl.keystore.key"),
 ];
 
-/// The beginnings of the keys about security.
+/// The prefixes of the security settings for the broker.
 const OF_BROKER: [&str; 6] =
     ["ssl.", "sasl.", "security.", "https.", "enable.ssl.", "enable.sasl."];
 const OF_REGISTRY_LOGIN: [&str; 2] = ["basic.auth.", "bearer.auth."];
@@ -96,7 +96,7 @@ const IGNORED: [&str; 28] = [
     "ssl.truststore.type",
 ];
 
-/// Keys of which Walser has only one value.
+/// Keys for which Walser supports only one value, each with that value.
 const FIXED: [(&str, &str); 3] = [
     ("enable.ssl.certificate.verification", "true"),
     ("sasl.oauthbearer.grant.type", "client_credentials"),
@@ -106,18 +106,18 @@ const FIXED: [(&str, &str); 3] = [
     ),
 ];
 
-/// The ends of the classes that get a token as Walser does: Kafka's, and Strimzi's.
+/// The suffixes of the Java classes that get a token as Walser does: Kafka's, and Strimzi's.
 const LOGIN_HANDLERS: [&str; 2] =
     [".OAuthBearerLoginCallbackHandler", ".JaasClientOauthLoginCallbackHandler"];
 
-/// Whom a key is for.
+/// The server that a key configures.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Server {
     Broker,
     Registry,
 }
 
-/// The name under which a [`ClientFile`] has a key. That of a registry always begins with [`REGISTRY`].
+/// Normalizes a key to the name under which a [`ClientFile`] stores it. A key for the registry always begins with [`REGISTRY`].
 pub(super) fn java_name(key: &str) -> String {
     let (server, rest) = split(key);
     let name = ALIASES.iter().find(|(alias, _)| *alias == rest).map_or(rest, |(_, name)| name);
@@ -157,15 +157,15 @@ pub(super) fn is_ignored(key: &str) -> bool {
     begins(split(key).1, &IGNORED)
 }
 
-/// What a file may say about a key.
+/// The values that a key may have.
 pub(super) enum Allowed<'a> {
     Anything,
     Only(&'static str),
-    /// The key is about security, and unknown. People write it with this name.
+    /// The key is an unknown security setting. Holds its name as users write it.
     Nothing(&'a str),
 }
 
-/// The keys of the other server may have any value.
+/// The values that `key` may have in a connection to `server`. Keys for the other server may have any value.
 pub(super) fn allowed(key: &str, server: Server) -> Allowed<'_> {
     let (of_key, rest) = split(key);
     if of_key != server || is_read(key) || begins(rest, &IGNORED) {

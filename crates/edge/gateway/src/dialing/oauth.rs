@@ -29,7 +29,7 @@ impl TokenSource for Endpoint {
     }
 }
 
-/// Without a token endpoint, `password` is the token.
+/// Builds the credentials for OAUTHBEARER. If the file names no token endpoint, its access token or else `password` is the token.
 pub(super) fn login(
     env: &Env,
     file: &ClientFile,
@@ -72,6 +72,7 @@ fn setting(file: &ClientFile, key: &str, options: &[&str]) -> Option<String> {
         .or_else(|| options.iter().find_map(|name| file.jaas_option(name)))
 }
 
+/// Reads the OAuth client's id, secret, scope and TLS settings for the token endpoint.
 fn client(file: &ClientFile) -> Result<OauthClient, Unusable> {
     let id = setting(
         file,
@@ -110,6 +111,7 @@ fn client(file: &ClientFile) -> Result<OauthClient, Unusable> {
     })
 }
 
+/// Collects the SASL extensions, as names and values, from the JAAS options and from `sasl.oauthbearer.extensions`.
 fn extensions(file: &ClientFile) -> Vec<(String, String)> {
     let mut extensions = Vec::new();
     for (option, value) in file.jaas_options() {

@@ -17,6 +17,8 @@ enum Provider {
     Directory,
 }
 
+/// Replaces each `${provider:argument}` in `value`. `entries` are all properties of the file, and `variable` reads the environment.
+///
 /// The error continues a sentence that begins with the key of `value`.
 pub(super) fn expand(
     env: &Env,
@@ -46,6 +48,7 @@ pub(super) fn expand(
     Ok(expanded + rest)
 }
 
+/// Finds the config provider with this name. `None` if the name is not a provider, and an error if its class is unsupported.
 fn provider(name: &str, entries: &BTreeMap<String, String>) -> Result<Option<Provider>, String> {
     let class = entries.get(&format!("config.providers.{name}.class"));
     Ok(Some(match (class.and_then(|class| class.rsplit('.').next()), name) {
@@ -62,6 +65,7 @@ fn provider(name: &str, entries: &BTreeMap<String, String>) -> Result<Option<Pro
 }
 
 impl Provider {
+    /// Resolves an `argument` of the form `PATH:NAME`, or `NAME` for an environment variable.
     fn look_up(
         &self,
         env: &Env,

@@ -15,26 +15,26 @@ const BEARER_SOURCE: &str = "schema.registry.bearer.auth.credentials.source";
 /// How to reach a schema registry.
 #[derive(Debug, Default)]
 pub struct RegistryAccess {
-    /// Its URL, perhaps with a login.
+    /// Its URL, perhaps with credentials.
     pub url: String,
     /// The user.
     pub user: Option<String>,
     /// Its password.
     pub password: Option<Secret>,
-    /// The bearer token, which counts if there is no user.
+    /// The bearer token, which is used if there is no user.
     pub token: Option<Secret>,
-    /// The authorities, and the client's certificate.
+    /// The trusted certificate authorities, and the client's certificate.
     pub tls: TlsSettings,
 }
 
 impl ClientFile {
-    /// The URL of the schema registry. Of several, the first counts.
+    /// The URL of the schema registry. If the file lists several, returns the first.
     #[must_use]
     pub fn registry_url(&self) -> Option<&str> {
         self.get("schema.registry.url")?.split(',').next()
     }
 
-    /// `None` if the file names no schema registry. It reads the files for TLS.
+    /// Reads the URL, credentials and TLS files for the schema registry. `None` if the file names no registry.
     pub fn registry(&self, env: &Env) -> Result<Option<RegistryAccess>, Unusable> {
         let Some(url) = self.registry_url() else { return Ok(None) };
         if self.get(BEARER_SOURCE).is_some_and(|it| !it.eq_ignore_ascii_case("STATIC_TOKEN")) {

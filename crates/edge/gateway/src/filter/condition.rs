@@ -21,13 +21,13 @@ pub(crate) enum Filter {
     All(Vec<Filter>),
     Any(Vec<Filter>),
     IsNull(Box<Filter>),
-    /// The first equals one of the others.
+    /// The first operand equals one of the others.
     In(Box<Filter>, Vec<Filter>),
     Is(Box<Filter>, Ordering, Box<Filter>),
-    /// Whether a text has another at a place is as the flag says. It is never unknown.
+    /// `CONTAINS`, `STARTSWITH` or `ENDSWITH` with a substring. The flag is false for the negated form. The result is never unknown.
     Has(Box<Filter>, Place, String, bool),
     Like(Box<Filter>, Like),
-    /// With `+`, `-`, `*` or `/`.
+    /// Arithmetic with `+`, `-`, `*` or `/`.
     Compute(Box<Filter>, &'static str, Box<Filter>),
 }
 
@@ -58,12 +58,13 @@ impl Filter {
         self.truth(message) == Some(true)
     }
 
-    /// `None` is unknown. A text on its own is false, whatever it says.
+    /// Evaluates the filter as a condition in three-valued logic, where `None` is unknown. A bare text is false, whatever it says.
     fn truth(&self, message: &dyn Source) -> Option<bool> {
         let value = self.value(message);
         (value != Value::Null).then(|| value == Value::Boolean(true))
     }
 
+    /// Evaluates the expression for a message. An unknown result is `Value::Null`.
     fn value<'a>(&'a self, message: &'a dyn Source) -> Value<'a> {
         let truth = match self {
             Filter::Constant(Value::Text(text)) => return Value::Text(Cow::Borrowed(text)),
@@ -115,7 +116,9 @@ impl Filter {
     }
 }
 
-/// The decisive value if a part has it. Else unknown if a part is, else the opposite.
+/// Three-valued OR (`decisive` is true) or AND (`decisive` is false), where `None` is unknown.
+///
+/// Returns `decisive` if any part has that value, else unknown if any part is unknown, else the opposite of `decisive`.
 fn decide(decisive: bool, parts: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut result = Some(!decisive);
     for part in parts {
@@ -138,7 +141,7 @@ impl Place {
 }
 
 impl Value<'_> {
-    /// Properties are texts. What they are compared with gives them a type.
+    /// Tests two values for equality. `None` is unknown. Properties are texts, and take the type of the value they are compared with.
     fn equals(&self, other: &Value<'_>) -> Option<bool> {
         match (self, other) {
             (Value::Null, other) => (*other == Value::Null).then_some(true),
@@ -153,6 +156,8 @@ impl Value<'_> {
         }
     }
 
+    /// Applies the arithmetic operator `sign`, on integers if both operands are integers. `None` if an operand is not a number, or if
+    /// integer arithmetic overflows or divides by zero.
     fn compute(&self, sign: &str, other: &Value<'_>) -> Option<Value<'static>> {
         if let Some((left, right)) = self.whole().zip(other.whole()) {
             return match sign {
@@ -172,6 +177,7 @@ impl Value<'_> {
         }))
     }
 
+    /// Compares two values as numbers. `None` if one of them is not a number.
     fn compare(&self, other: &Value<'_>) -> Option<Ordering> {
         if let Some((left, right)) = self.whole().zip(other.whole()) {
             return Some(left.cmp(&right));
@@ -190,6 +196,7 @@ impl Value<'_> {
         }
     }
 
+    /// The value as a floating-point number. A text may have one of Java's suffixes, `d` or `f`.
     fn fraction(&self) -> Option<f64> {
         match self {
             Value::Whole(number) => Some(*number as f64),

@@ -1,6 +1,6 @@
 //! The patterns of `LIKE`: `_` stands for one character, and `%` for any number.
 
-/// The pieces between the `%`. `None` is any character.
+/// A parsed `LIKE` pattern: the pieces between the `%` signs. In a piece, `None` matches any character.
 #[derive(Clone, Debug)]
 pub(crate) struct Like(Vec<Vec<Option<char>>>);
 
@@ -22,7 +22,7 @@ impl Like {
         Like(pieces)
     }
 
-    /// Each piece takes its first place, so nothing is tried twice.
+    /// Whether the pattern matches all of `text`. Each piece takes its leftmost match, so there is no backtracking.
     pub(super) fn matches(&self, text: &str) -> bool {
         let fits = |piece: &[Option<char>], text: &[char]| {
             piece.len() == text.len()

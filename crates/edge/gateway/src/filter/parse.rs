@@ -18,6 +18,7 @@ const ORDERS: [(&str, Ordering, bool); 4] =
 const PLACES: [(&str, Place); 3] =
     [("CONTAINS", Place::Anywhere), ("STARTSWITH", Place::Start), ("ENDSWITH", Place::End)];
 
+/// Parses an SQL condition. `is_jms` selects the syntax of JMS selectors instead of RocketMQ's.
 pub(super) fn sql(text: &str, is_jms: bool) -> Result<Filter> {
     let mut parser = Parser { tokens: tokens::of(text, is_jms)?, is_jms };
     parser.tokens.reverse();
@@ -30,7 +31,7 @@ pub(super) fn sql(text: &str, is_jms: bool) -> Result<Filter> {
 }
 
 struct Parser<'a> {
-    /// The next one is the last.
+    /// The remaining tokens in reverse order, each with the text from its start on.
     tokens: Vec<(Token<'a>, &'a str)>,
     is_jms: bool,
 }
@@ -39,6 +40,7 @@ fn negate(is_negated: bool, filter: Filter) -> Filter {
     if is_negated { Filter::Not(Box::new(filter)) } else { filter }
 }
 
+/// Passes `filter` through, unless it is a number or a text and so cannot be a condition.
 fn condition(filter: Filter) -> Result<Filter> {
     let is_data = matches!(
         filter,
@@ -49,6 +51,7 @@ fn condition(filter: Filter) -> Result<Filter> {
     Kind::BadFilter.unless(!is_data, "a number or a text is no condition").map(|()| filter)
 }
 
+/// Builds the test that `left` compares to `right` as `order`. Fails unless both operands can be numbers.
 fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
     let may_be_number = |it: &Filter| {
         matches!(
@@ -78,6 +81,7 @@ impl Parser<'_> {
         self.joined("OR", Filter::Any, |it| it.joined("AND", Filter::All, |it| it.negation(depth)))
     }
 
+    /// Parses one or more `part`s with `separator` between them. Returns a single part as it is, and combines several with `join`.
     fn joined(
         &mut self,
         separator: &str,
@@ -97,6 +101,7 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses a chain of `=`, `<>`, `!=` and `IS [NOT] NULL`.
     fn equality(&mut self, mut depth: usize) -> Result<Filter> {
         let mut left = self.comparison(depth)?;
         while let Some(operator) = ["=", "<>", "!=", "IS"].into_iter().find(|it| self.take(it)) {
@@ -114,6 +119,7 @@ impl Parser<'_> {
         Ok(left)
     }
 
+    /// Parses a sum, followed by any number of `<`, `>`, `<=`, `>=`, `BETWEEN`, `IN`, `LIKE` or substring tests.
     fn comparison(&mut self, mut depth: usize) -> Result<Filter> {
         let mut left = self.sum(depth)?;
         loop {
@@ -170,6 +176,7 @@ impl Parser<'_> {
         self.computed(["+", "-"], depth, |it, depth| it.computed(["*", "/"], depth, Self::operand))
     }
 
+    /// Parses a left-associative chain of `part`s with the arithmetic operators in `signs`. Only JMS has arithmetic.
     fn computed(
         &mut self,
         signs: [&'static str; 2],
@@ -184,6 +191,7 @@ impl Parser<'_> {
         Ok(left)
     }
 
+    /// Parses a property, a constant, a unary operator with its operand, or a condition in parentheses.
     fn operand(&mut self, depth: usize) -> Result<Filter> {
         let (token, rest) = self.tokens.pop().unzip();
         Ok(match token {
@@ -213,6 +221,7 @@ impl Parser<'_> {
         })
     }
 
+    /// Parses one or more `item`s with `separator` between them.
     fn list(
         &mut self,
         separator: &str,

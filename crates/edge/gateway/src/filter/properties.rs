@@ -20,6 +20,7 @@ pub(crate) struct Properties<'a> {
 }
 
 impl<'a> Properties<'a> {
+    /// The value of a property: the last header with this name, or else a system property derived from the record.
     pub(crate) fn get(&self, name: &str) -> Option<Cow<'a, str>> {
         let record = self.entry.record();
         let last = |name: &str| values(record, name).last();

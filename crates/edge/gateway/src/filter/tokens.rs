@@ -29,7 +29,7 @@ pub(super) enum Token<'a> {
     Constant(Value<'static>),
 }
 
-/// Each token with the text from its start on.
+/// Splits a filter into tokens, and skips comments. Each token comes with the text from its start on, for error messages.
 pub(super) fn of(mut rest: &str, is_jms: bool) -> Result<Vec<(Token<'_>, &str)>> {
     let mut tokens = Vec::new();
     loop {
@@ -56,7 +56,9 @@ pub(super) fn expected(what: &str, rest: &str) -> Error {
     }
 }
 
-/// JMS has two more signs and two more keywords. A name ends at a sign, and may stand in double quotes.
+/// Reads the first token if JMS has its own rule for it, and returns it with the remaining text.
+///
+/// JMS has two more operators and two more keywords. A name ends at an operator, and may stand in double quotes.
 fn of_jms(text: &str) -> Option<(Token<'_>, &str)> {
     if let Some(sign) = ["*", "/"].into_iter().find(|it| text.starts_with(it)) {
         return Some((Token::Fixed(sign), &text[1..]));
@@ -79,6 +81,7 @@ fn of_jms(text: &str) -> Option<(Token<'_>, &str)> {
     ))
 }
 
+/// Reads the first token of `text`, and returns it with the remaining text.
 fn first(text: &str) -> Result<(Token<'_>, &str)> {
     if let Some(found) =
         SIGNS.into_iter().find_map(|sign| Some((Token::Fixed(sign), text.strip_prefix(sign)?)))
@@ -92,7 +95,7 @@ fn first(text: &str) -> Result<(Token<'_>, &str)> {
     }
 }
 
-/// Two quotes in a row stand for one.
+/// Reads a string literal, and returns it with the remaining text. Two quotes in a row stand for one. `None` if it is not closed.
 fn quoted(mut rest: &str) -> Option<(Token<'_>, &str)> {
     let mut pieces = Vec::new();
     while let Some(inside) = rest.strip_prefix('\'') {
@@ -103,6 +106,8 @@ fn quoted(mut rest: &str) -> Option<(Token<'_>, &str)> {
     Some((Token::Constant(Value::Text(pieces.join("'").into())), rest))
 }
 
+/// Reads a keyword or a property name, and returns it with the remaining text.
+///
 /// Unlike in Apache's filters, a name can have `.`, `-` and `+`. The headers of Kafka's producers often do.
 fn word(text: &str) -> (Token<'_>, &str) {
     let is_plain = |it: char| it.is_alphanumeric() || "_$".contains(it);
@@ -121,6 +126,7 @@ fn word(text: &str) -> (Token<'_>, &str) {
     (Token::Name(name), after)
 }
 
+/// Reads an integer or floating-point literal, and returns it with the remaining text.
 fn number(text: &str) -> Option<(Token<'_>, &str)> {
     fn after_digits(text: &str) -> &str {
         text.trim_start_matches(|it: char| it.is_ascii_digit())

@@ -13,6 +13,7 @@ use crate::finding::SearchStep;
 use crate::stored::{Response, Stored};
 
 impl Leader {
+    /// Runs one step of a search in a partition that this node leads. [`SearchStep`] describes the reply.
     pub(super) async fn find(self: Arc<Leader>, ask: SearchStep) -> Result<Response> {
         let SearchStep { topic: (name, id), stretch, sought } = ask;
         let number = stretch.partition;

@@ -19,6 +19,7 @@ impl Leader {
         Ok(self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?)
     }
 
+    /// Finds the offset at which a leader epoch ended. Fails if the partition may have a newer leader than this node.
     pub(super) async fn end_of_epoch(
         self: Arc<Leader>,
         EpochEnd { partition: id, epoch, current }: EpochEnd,
@@ -33,6 +34,9 @@ impl Leader {
         end.ok_or_else(|| unavailable("the leader has not begun its epoch"))
     }
 
+    /// Reads committed records from offset `from`, and waits up to `wait` for the first. The reply's `offset` is the next to read.
+    ///
+    /// If `from` is outside the log, the reply has no records and names the log's start (with `is_early`) or its end.
     pub(super) async fn read(
         self: Arc<Leader>,
         Read { partition: id, from, wait }: Read,

@@ -1,6 +1,6 @@
-//! The tasks of consumers of lite topics, at a leader. Each lite topic is read like a group of its own.
+//! Serves the consumers of RocketMQ's lite topics at a leader. Each lite topic is a key that is read like a group of its own.
 //!
-//! They look in all partitions, because adding partitions moves a lite topic and leaves its old messages behind.
+//! Requests look in all partitions, because adding partitions moves a lite topic and leaves its old messages behind.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::error::Result;
 use crate::request::{Position, Source, Start};
 use crate::stored::{Place, Response};
 
-/// A lease answers after this time with what it has. Its caller gives up later, and would lose the messages.
+/// A lease request returns what it has after this time. Otherwise its caller would time out and lose the messages.
 const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
 
 /// A wait looks at all lite topics of its client after each append, so it pauses in between.
@@ -40,6 +40,9 @@ impl Leader {
         Ok(found)
     }
 
+    /// Leases up to `count` messages from the queues of a consumer's lite topics, within limits on bytes and time.
+    ///
+    /// The failure of one queue is returned only if no message was leased.
     pub(super) async fn lease_lite(
         &self,
         source: &Source,
@@ -76,6 +79,7 @@ impl Leader {
         failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(Response::from(leased)), Err)
     }
 
+    /// Waits until one of a consumer's lite topics may have messages. Looks for further queues after each append.
     pub(super) async fn wait_for_lite(&self, source: Source) -> Result<Response> {
         loop {
             let mut seen = Vec::new();
@@ -94,6 +98,7 @@ impl Leader {
         }
     }
 
+    /// Moves a group's position for one key (a lite topic) to `start`. The reply has the new offset.
     pub(super) async fn seek(
         &self,
         place: Place,

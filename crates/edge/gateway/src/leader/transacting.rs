@@ -26,6 +26,7 @@ fn refusal(error: TransactionError) -> Error {
 }
 
 impl Leader {
+    /// Performs one step of a transaction, as its coordinator or as the leader of one of its partitions.
     pub(super) async fn transact(self: Arc<Leader>, step: Step) -> Result<Response> {
         let transactions = &self.drivers.transactions;
         match step {

@@ -1,4 +1,4 @@
-//! Takes over the users and the rules of another broker.
+//! Imports the users and ACLs of another broker.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
-/// The changes in one entry of the metadata log.
+/// The most changes in one entry of the metadata log.
 const CHANGES_MAX: usize = 500;
 
 /// What an import adds.
@@ -16,35 +16,35 @@ const CHANGES_MAX: usize = 500;
 pub struct Accounts {
     /// Users with the hashes of their passwords.
     pub users: Vec<(String, Credential)>,
-    /// Rules.
+    /// The ACLs to add.
     pub rules: Vec<Acl>,
-    /// The rules that those replace.
+    /// The ACLs to remove, because `rules` replaces them.
     pub replaced: Vec<Acl>,
-    /// Further users whose names are taken here, so that their rights are left out.
+    /// Further users whose names already exist here. Their ACLs are left out.
     pub taken: Vec<String>,
     /// Only find out what would change.
     pub is_dry_run: bool,
 }
 
-/// What it has done, or would do.
+/// What an import has done, or would do in a dry run.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct ImportedAccounts {
-    /// The users and rules that are new, or have a new hash.
+    /// The number of users and ACLs that are new, or have a new password hash.
     pub added: usize,
-    /// Those that existed.
+    /// The number of users and ACLs that already existed.
     pub unchanged: usize,
-    /// The users that are left out with their rules, because their names belong to other users or to super users.
+    /// The users that are left out with their ACLs, because their names belong to other users or to super users.
     pub kept: Vec<String>,
     /// The users of an earlier import that get another password.
     pub changed: Vec<String>,
-    /// The rules that go.
+    /// The ACLs that are removed.
     pub replaced: Vec<String>,
-    /// Whether the broker has no login, so that the users and rules have no effect yet.
+    /// Whether the broker requires no authentication, so that the users and ACLs have no effect yet.
     pub is_idle: bool,
 }
 
 impl ImportedAccounts {
-    /// What a person has to know about it.
+    /// The warnings to show to the operator, one line each.
     pub fn notes(&self) -> impl Iterator<Item = String> {
         let kept = self.kept.iter().map(|it| {
             format!("the user {it} is left out with its rights, because that name is taken here; to give it those rights, import them without the user")
@@ -60,7 +60,7 @@ impl ImportedAccounts {
 }
 
 impl Accounts {
-    /// Says why a name of another broker's user cannot be taken over. In a rule, some names stand for others.
+    /// Fails with the reason if a user name of another broker cannot be imported. Some names have a special meaning in ACLs.
     pub fn check_name(name: &str) -> std::result::Result<(), &'static str> {
         match name {
             "" => Err("its name is empty"),
@@ -74,14 +74,15 @@ impl Accounts {
 }
 
 impl Agent {
-    /// Whether a user of this name has all rights, also once a broker without a login gets one.
+    /// Whether this user is in `super.users`. That also holds while the broker requires no authentication yet.
     #[must_use]
     pub fn is_super_user(&self, name: &str) -> bool {
         self.gateway.config().security.super_users.contains(&principal_of(name))
     }
 
-    /// Adds users and rules. It changes nothing if one of them is invalid. Removals and denials come first, and users last, so that nobody has
-    /// too many rights if it is interrupted.
+    /// Imports users and ACLs. Changes nothing if one of them is invalid.
+    ///
+    /// Removals and denials come first, and users last, so that nobody has too many permissions if the import is interrupted.
     #[env::boxed]
     pub async fn import_accounts(&self, accounts: Accounts) -> Result<ImportedAccounts> {
         self.require_for_cluster(Action::Alter)?;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::Agent;
 use crate::error::{Kind, Result, unavailable};
 
-/// A backup that dies holds up trims for so long.
+/// How long one request blocks trims. This bounds the delay if the backup dies.
 const HOLD: Duration = Duration::from_secs(10);
 
 /// A request of `walser backup create`. The answers are in postcard.
@@ -28,16 +28,16 @@ pub enum BackupRequest {
         partition: i32,
         /// The first offset.
         from: i64,
-        /// The batch before it.
+        /// The batch before `from`.
         last: Option<LastBatch>,
-        /// Whether that is from an earlier backup.
+        /// Whether `last` comes from an earlier backup.
         is_old: bool,
     },
-    /// This node holds its high watermarks. The answer is empty.
+    /// Stops the high watermarks of this node from advancing. The answer is empty.
     Pause {
         /// A random number that names the pause.
         token: u64,
-        /// After so long, it ends by itself.
+        /// The pause ends by itself after this time.
         time_max: Duration,
     },
     /// Ends the pause with this token. The answer has a [`broker::pauses::Paused`] for each led partition.
@@ -47,7 +47,7 @@ pub enum BackupRequest {
 }
 
 impl Agent {
-    /// Appends the answer to `bytes`.
+    /// Performs a request of a backup, and appends the answer to `bytes`. Reading the metadata goes to the audit log.
     #[env::boxed]
     pub async fn back_up(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
         self.require_for_cluster(broker::access::Action::Alter)?;
@@ -58,6 +58,7 @@ impl Agent {
         }
     }
 
+    /// Checks that the caller is a super user, performs the request, and appends its postcard-encoded answer to `bytes`.
     async fn answer_backup(&self, request: BackupRequest, bytes: Vec<u8>) -> Result<Vec<u8>> {
         self.require_super_user(
             "A backup has all records and all keys, so only a super user can make one.",

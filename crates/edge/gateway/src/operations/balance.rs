@@ -25,7 +25,7 @@ impl Agent {
         Ok(self.gateway.broker.cluster().damage().await)
     }
 
-    /// Steers the placement. The moves follow in the background.
+    /// Sends a command to the balancer. The replicas move later, in the background.
     #[env::boxed]
     pub async fn steer_balancer(&self, command: BalanceCommand) -> Result<()> {
         self.require(Action::Alter, Resource::CLUSTER)?;

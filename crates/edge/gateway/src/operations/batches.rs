@@ -47,13 +47,13 @@ impl Agent {
         self.gateway.peers.offsets(topic, partitions, at, isolation).await
     }
 
-    /// The last leader epoch in which a partition may have lost its end; 0 if there was none.
+    /// The last leader epoch in which a partition may have been truncated; 0 if there was none.
     #[must_use]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> i32 {
         self.gateway.broker.drivers().last_recovery(topic, partition).0
     }
 
-    /// Where an earlier leader epoch ended. A position from that epoch is right only up to this offset.
+    /// Where an earlier leader epoch ended. A position from that epoch is valid only up to this offset.
     #[env::boxed]
     pub async fn end_of_epoch(
         &self,
@@ -69,9 +69,10 @@ impl Agent {
         })
     }
 
-    /// One fetch from partitions that a node leads. Each partition succeeds or fails by itself.
+    /// Sends one Fetch request for partitions that `leader` leads. `from` has each partition with its offset. Each partition succeeds or
+    /// fails by itself.
     ///
-    /// A search reads more than it returns, so the caller pays for what it uses: [`Agent::pay`].
+    /// This charges no quota. A search reads more than it returns, so the caller charges what it uses with [`Agent::pay`].
     #[env::boxed]
     pub async fn fetch(
         &self,
@@ -84,7 +85,7 @@ impl Agent {
         let (topic, isolation) = source;
         self.require(Action::Read, Resource::topic(&topic.name))?;
 
-        // Fetches that wait would all get their batches at once. So a task waits, and then the fetches take turns.
+        // Long polls would all get their batches at once. So a separate request waits for records, and then the fetch takes a permit.
         let mut turn = None;
         if max_wait_ms > 0 && self.gateway.image().knows(Level::CONTRACT) {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
@@ -97,7 +98,7 @@ impl Agent {
                 .map_err(|error| unavailable(error.message))?;
             let has_records = reply.offset > 0;
 
-            // A fetch that finds nothing in spite of that must not spin.
+            // If the fetch finds nothing although records were reported, the caller must not spin.
             max_wait_ms = if has_records { 10 } else { 0 };
             turn = self.gateway.peers.fetch_turn(leader).await;
         }
@@ -131,7 +132,7 @@ impl Agent {
         Ok(all.flat_map(|it| it.partitions).map(|data| fetched(data, &from, isolation)).collect())
     }
 
-    /// Fetches from an offset below the end. The answer has batches, or has moved on past a gap.
+    /// Fetches one partition from an offset below its end, with retries. The result has batches, or its `next` has skipped a gap.
     #[env::boxed]
     pub async fn read(
         &self,
@@ -158,6 +159,7 @@ impl Agent {
     }
 }
 
+/// Converts one partition of a Fetch response. `from` has the requested offsets. An offset below the log start moves up to it.
 fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<Fetched> {
     let partition = data.partition_index;
     let mut next = *from.get(&partition).ok_or_else(incomplete)?;

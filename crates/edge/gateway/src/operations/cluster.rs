@@ -1,4 +1,4 @@
-//! Users, rules, quotas, elections and metrics.
+//! Users, ACLs, quotas, elections and metrics.
 
 use broker::access::{Action, Change, Invalid, Resource};
 use monitor::metrics::{Scrape, View};
@@ -7,7 +7,7 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
 impl Agent {
-    /// Changes users, rules or quotas. The broker writes these changes to the audit log.
+    /// Changes users, ACLs or quotas. The broker writes these changes to the audit log.
     #[env::boxed]
     pub async fn change_policy(&self, changes: Vec<Change>) -> Result<()> {
         for change in &changes {

@@ -61,7 +61,7 @@ impl Agent {
 
         let partitions = (0..).take(topic.partitions.len());
         if !self.has_key_index(topic) {
-            // A derived id names its place, which spares the scan.
+            // A derived id encodes its partition and offset, which spares the scan.
             let places = partitions.clone().filter_map(|partition| {
                 let offset = sought.term.place_in(&topic.name, partition)?;
                 Some(stretch(partition, offset..offset + 1))
@@ -88,7 +88,9 @@ impl Agent {
         self.find_newest(topic, sought, all, until).await
     }
 
-    /// Partitions take turns, so that each has shown its newest records when the time is up.
+    /// Searches `stretches` for the newest matches until the deadline `until`. Fails only if a partition fails and nothing is found.
+    ///
+    /// The partitions are searched round-robin, one step at a time, so that each has shown its newest records when the time is up.
     async fn find_newest(
         &self,
         topic: &TopicImage,
@@ -136,7 +138,7 @@ impl Agent {
         failure.filter(|_| messages.is_empty()).map_or(Ok(Found { messages, is_complete }), Err)
     }
 
-    /// Takes one step in each stretch, or in as many as fill an answer. Each gives at most `sought.count` records.
+    /// Runs one search step in each range, or in as many as fill an answer. Each step returns at most `sought.count` records.
     #[env::boxed]
     pub async fn find_page(
         &self,
@@ -179,6 +181,7 @@ impl Agent {
         )
     }
 
+    /// Runs one search step at the leader of a partition, and charges the fetch quota. Returns the matches and the remaining range.
     async fn step(
         &self,
         topic: &TopicImage,
@@ -188,7 +191,7 @@ impl Agent {
     ) -> Result<Page> {
         let router = &self.gateway.router;
         let place = (topic.name.clone(), stretch.partition);
-        // The pause for earlier steps comes first, so that no match waits for it.
+        // Wait for the quota that earlier steps have used before this step, so that no match is delayed by it.
         self.pay(QuotaKind::Fetch, 0).await;
 
         let ask =
@@ -216,7 +219,7 @@ impl Agent {
     }
 }
 
-/// Sorts the messages and keeps `count` of them. Returns false if fewer fit into an answer.
+/// Sorts the messages newest first, and truncates them to `count` and to `ANSWER_BYTES`. Returns false if the byte limit dropped any.
 fn keep_newest(messages: &mut Vec<Stored>, count: usize) -> bool {
     messages.sort_by_key(|it| Reverse((it.timestamp, it.offset, it.partition)));
     messages.truncate(count);

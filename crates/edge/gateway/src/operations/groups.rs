@@ -17,7 +17,7 @@ use crate::limits::CALL_TIME_MAX;
 use crate::request::Request;
 use crate::stored::Place;
 
-/// The committed offset of each partition. Queues also know their lag.
+/// The committed offset and the lag of each partition. Only share groups have a lag here.
 pub type Committed = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
 
 impl Agent {
@@ -71,11 +71,11 @@ impl Agent {
         self.gateway.image().topic(OFFSETS_TOPIC)?.partition(shard)?.leader
     }
 
-    /// A group and its offsets, without the topics that the caller may not see. Also returns whether that is all.
+    /// A group and its offsets, without the topics that the caller may not see. Also returns whether no topic was left out.
     #[env::boxed]
     pub async fn describe_group(&self, name: &str) -> Result<(GroupDescription, Committed, bool)> {
         self.require_sight(Resource::group(name))?;
-        // Looking for a coordinator would create that topic.
+        // Looking for a coordinator would create the offsets topic.
         self.gateway.topic(OFFSETS_TOPIC).map_err(|_| no_such("group", name))?;
         let admin = self.admin().await?;
         let mut group = match admin.describe_group(name).await {

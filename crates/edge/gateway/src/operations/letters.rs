@@ -1,7 +1,7 @@
 //! Reads, redrives and discards dead letters.
 //!
-//! Anyone who may write to a dead-letter topic can forge a letter. So the caller needs the permissions for the topic
-//! that a letter names, and a redrive to that topic checks the letter's origin.
+//! Anyone who may write to a dead-letter topic can forge a dead letter. So the caller needs the permissions for the topic that a dead
+//! letter names, and a redrive to that topic checks the letter's origin.
 
 use broker::TopicImage;
 use broker::access::{Action, Resource};
@@ -21,14 +21,14 @@ use crate::gateway::Gateway;
 const COUNT_TIME: std::time::Duration = std::time::Duration::from_secs(1);
 const COUNTS_AT_ONCE: usize = 16;
 
-/// One caller's walk over the letters of a topic.
+/// One caller's cursor over the dead letters of a topic.
 pub struct OpenLetters<'a> {
     agent: &'a Agent,
     topic: &'a TopicImage,
     cluster: Cluster,
     letters: Letters,
     originals: Originals,
-    /// With its action, and whether it is a dry run.
+    /// The redrive or discard in progress, with its action and whether it is a dry run.
     settlement: Option<(Settlement<'a>, dead_letters::Action<'a>, bool)>,
 }
 
@@ -47,7 +47,7 @@ impl Agent {
         Ok(OpenLetters { agent: self, topic, cluster, letters, originals, settlement: None })
     }
 
-    /// The letters of a topic that a queue's consumer has dealt with.
+    /// The dead letters in a topic that a queue's consumer has already settled.
     #[env::boxed]
     pub async fn consumed_letters(&self, topic: &str) -> Result<Consumed> {
         self.require(Action::Read, Resource::topic(topic))?;
@@ -69,7 +69,7 @@ impl Agent {
 }
 
 impl Gateway {
-    /// Adds the letters in the queues of [`LetterQueues`] to each survey.
+    /// Makes each survey count the dead letters in the queues of [`LetterQueues`].
     pub(crate) fn count_letters_of_queues(self: &Arc<Gateway>) {
         let gateway = Arc::downgrade(self);
         _ = self.surveyor().letter_queues.set(Box::new(move |survey| {
@@ -106,14 +106,14 @@ impl Gateway {
 pub struct LetterQueues {
     /// Answers [`Agent::letter_queues`].
     pub topics: fn(Agent) -> BTreeSet<String>,
-    /// Those of them that are no step of a delay or a retry. Only their letters count as open.
+    /// Those of `topics` that are not a stage of a delay or a retry. Only their dead letters count as open.
     pub final_topics: fn(Agent) -> BTreeSet<String>,
     /// Answers [`Agent::consumed_letters`].
     pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<Consumed>>,
 }
 
 impl<'a> OpenLetters<'a> {
-    /// Reads one record. The inner `None` stands for a record that is no letter.
+    /// Reads one record. Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
     #[env::boxed]
     pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>> {
         Ok(self.letters.read().await?)
@@ -125,7 +125,7 @@ impl<'a> OpenLetters<'a> {
         (self.letters.rest(), self.letters.left())
     }
 
-    /// The record that a letter is about. `None` if it is deleted, or if the caller may not read it.
+    /// The record that a dead letter refers to. `None` if it is deleted, or if the caller may not read it.
     #[env::boxed]
     pub async fn original(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>> {
         match letter.has_copy()
@@ -145,7 +145,7 @@ impl<'a> OpenLetters<'a> {
         Ok(())
     }
 
-    /// Redrives or discards a letter. [`OpenLetters::save`] settles it.
+    /// Redrives or discards a dead letter. [`OpenLetters::save`] then records it as settled.
     #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<()> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(not_begun)?;
@@ -163,8 +163,9 @@ impl<'a> OpenLetters<'a> {
         Ok(settlement.take(letter).await?)
     }
 
-    /// Settles what was taken, also after a failure. Returns how many letters are settled, and how many stay open
-    /// because their record is deleted or their origin is in doubt.
+    /// Records the dead letters passed to [`OpenLetters::take`] as settled, also after a `failure`, which is then returned.
+    ///
+    /// Returns how many are settled, and how many stay open because their record is deleted or their origin is in doubt.
     #[env::boxed]
     pub async fn save(&mut self, failure: Option<crate::error::Error>) -> Result<(u64, u64)> {
         let (mut settlement, action, dry_run) = self.settlement.take().ok_or_else(not_begun)?;

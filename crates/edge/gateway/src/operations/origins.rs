@@ -1,4 +1,4 @@
-//! Tells a redrive what the settings and the rules say about the origin that a dead letter names.
+//! Tells a redrive what the settings and the ACLs say about the origin that a dead letter names.
 
 use broker::access::RETRY_PREFIX;
 use std::collections::BTreeSet;
@@ -18,7 +18,7 @@ use crate::agent::Agent;
 use crate::error::Result;
 
 impl Agent {
-    /// Judges a claim, for a caller who may redrive its letter.
+    /// Decides how far a redrive can trust the source topic that a dead letter claims. The caller must be allowed to redrive it.
     #[env::boxed]
     pub async fn trust(&self, claim: &Claim) -> Result<Trust> {
         if self.gateway.guard().is_open() {
@@ -37,7 +37,7 @@ impl Agent {
         })
     }
 
-    /// Whether the source sends its letters to the topic.
+    /// Whether the claimed source topic really sends its dead letters to the claim's dead-letter topic.
     async fn is_related(&self, Claim { topic, source, group, .. }: &Claim) -> Result<bool> {
         let config = self.gateway.config();
         let Some(group) = group else {
@@ -60,7 +60,7 @@ impl Agent {
 
     /// Whether a group has a queue or an offset in a topic. Only a user who may read the topic can give it one.
     async fn has_read(&self, group: &str, topic: &str) -> Result<bool> {
-        // Looking for a coordinator would create that topic.
+        // Looking for a coordinator would create the offsets topic.
         if self.gateway.topic(OFFSETS_TOPIC).is_err() {
             return Ok(false);
         }
@@ -81,11 +81,11 @@ impl Agent {
         })
     }
 
-    /// Whether a user who may not write to the source can make a letter with any content.
+    /// Whether a user who may not write to the source topic could create a dead letter with arbitrary content.
     fn is_forgeable(&self, Claim { topic, source, group, has_offset }: &Claim) -> bool {
         let config = self.gateway.config();
         let image = self.gateway.image();
-        // Rules about names and subjects let further users write to these.
+        // Topic mappings for MQTT topics and NATS subjects let further users write to such topics.
         let is_mapped = config.maps_names_to(topic)
             || image.services().iter().any(|it| matches!(it.1, Mode::Bound(it) if it == topic));
 

@@ -1,4 +1,4 @@
-//! Leases single messages and settles them, reads them by offset, and ends hidden ones.
+//! Leases and settles single messages, reads them by offset, and commits or cancels half and delayed messages.
 
 use crate::rpc::Reply;
 use std::collections::BTreeMap;
@@ -22,17 +22,17 @@ use crate::stored::{self, Place, Response, keep};
 /// A lease of this length ends soon enough by itself.
 const SHORT_LEASE: Duration = Duration::from_secs(60);
 
-/// What a consumer asks for.
+/// The parameters of a consumer's request for a lease.
 pub struct Terms {
-    /// Names the lease.
+    /// Identifies the lease.
     pub token: i64,
-    /// How long it lasts.
+    /// How long the lease lasts.
     pub time: Duration,
-    /// Whether it may have several messages of one key.
+    /// Whether the consumer may hold several messages of one key.
     pub is_sequential: bool,
-    /// The most messages.
+    /// The maximum number of messages.
     pub count: usize,
-    /// The group skips all others for good.
+    /// The group permanently skips the messages that do not match.
     pub filter: Expression,
 }
 
@@ -257,7 +257,7 @@ impl Agent {
         Ok(self.gateway.broker.queues().count_queues(group, queues).await)
     }
 
-    /// Decides about one of the caller's own hidden messages, given its offset and id.
+    /// Commits, rolls back or recalls one of the caller's own half or delayed messages, given its offset and id.
     #[env::boxed]
     pub async fn end_hidden(
         &self,

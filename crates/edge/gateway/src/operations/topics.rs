@@ -34,7 +34,7 @@ impl Agent {
         Ok(topic)
     }
 
-    /// Creates a topic unless another caller is faster.
+    /// Creates a topic, or returns the existing one if another caller has created it first.
     #[env::boxed]
     pub async fn create_missing_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = new.name.clone();
@@ -95,7 +95,7 @@ impl Agent {
         for &(partition, start) in starts {
             match insist(|| self.trim_partition(topic, partition, start)).await {
                 Ok(()) => trimmed.push(partition.to_string()),
-                // The other partitions would wait as long.
+                // Stop here, because the other partitions would take as long to fail.
                 Err(error) if !error.is(Kind::Conflict) => {
                     outcome = Err(error);
                     break;
@@ -114,6 +114,7 @@ impl Agent {
         self.audit("DeleteRecords", &topic.name, outcome)
     }
 
+    /// Sends one `DeleteRecords` request to the partition's leader, which deletes the records below `offset`.
     async fn trim_partition(&self, topic: &TopicImage, number: i32, offset: i64) -> Result<()> {
         let partitions = vec![DeleteRecordsPartition { partition_index: number, offset }];
         let request = DeleteRecordsRequest {

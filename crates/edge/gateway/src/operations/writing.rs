@@ -36,9 +36,9 @@ pub enum Hiding {
     },
 }
 
-/// Makes a caller's own repetition of a request safe, at any node.
+/// Makes a client's retry of a request safe, at any node.
 ///
-/// The key becomes a producer id and the content a sequence number. So each partition knows a repeated batch by itself.
+/// The key becomes a producer id and the content a sequence number. So each partition detects a duplicate batch by itself.
 pub struct IdempotencyKey {
     key: Secret,
     content: u32,

@@ -11,13 +11,13 @@ use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
 pub(super) enum Fault {
     Stalled,
     Incomplete,
-    /// With the number of such partitions.
+    /// This many partitions have stopped.
     Stopped(usize),
     Paused,
     UnfinishedRestore,
 }
 
-/// Each with the name of its mirror.
+/// Finds the faults of all mirrors, each with the name of its mirror.
 pub(super) async fn faults(agent: &Agent) -> Vec<(String, Fault)> {
     let image = agent.gateway().image();
     if image.mirrors().next().is_none() {
@@ -54,7 +54,7 @@ pub(super) async fn faults(agent: &Agent) -> Vec<(String, Fault)> {
     faults
 }
 
-/// The mirrors that some node names.
+/// Sends `ask` to all nodes, and collects the names of the mirrors in their replies.
 async fn named(agent: &Agent, ask: NodeRequest) -> Vec<String> {
     let mut names = Vec::new();
     for (_, reply) in ask_all_within(agent, &ask, SCRAPE_WAIT).await.replies {

@@ -9,7 +9,7 @@ use gateway::Agent;
 use crate::limits::{OUTDATED_SHOWN_MS, SCRAPE_WAIT};
 use crate::nodes::{Dropped, NodeReply, NodeRequest, ask_all_within};
 
-/// One for each client and request, however many nodes and connections have refused it.
+/// Summarizes the recent refusals of outdated clients: once for each client and request, however many nodes have refused it.
 pub(super) async fn summaries(agent: &Agent) -> BTreeSet<String> {
     let since_ms = agent.gateway().env().clock.wall_ms() - OUTDATED_SHOWN_MS;
 

@@ -17,6 +17,7 @@ pub(super) struct IdleQueues {
     pub is_complete: bool,
 }
 
+/// Finds the queues that have waiting messages and no consumers.
 pub(super) async fn idle(agent: &Agent) -> IdleQueues {
     let image = agent.gateway().image();
     if image.topology().queues().next().is_none() {
@@ -50,7 +51,8 @@ pub(super) async fn idle(agent: &Agent) -> IdleQueues {
     }
 }
 
-/// Dead letters have a finding of their own, and a queue that delays messages by their TTL needs no consumer.
+/// Whether it is a problem if this queue has no consumers. Dead letters have a finding of their own, and a queue that delays messages by
+/// their TTL needs no consumer.
 fn expects_consumers(queue: &Queue, survey: &Survey) -> bool {
     let holds_letters = survey.topic(queue.topic).open_letters.is_some_and(|count| count > 0);
     let delays = queue.rules.message_ttl_ms.is_some() && queue.rules.dead_letter_exchange.is_some();

@@ -9,7 +9,10 @@ use crate::nodes::{NodeRequest, ask_all};
 /// The partitions that an answer names.
 const NAMED_MAX: usize = 10;
 
-/// Returns the node, which is this one by default, and what speaks against stopping it. That holds for one node at a time.
+/// Checks whether a node, by default this one, can stop without costing the quorum its majority or a partition its minimum of in-sync
+/// replicas.
+///
+/// Returns the node's id and the reasons against stopping it. The answer assumes that no other node stops.
 #[env::boxed]
 pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     agent.require_for_cluster(Action::Describe)?;

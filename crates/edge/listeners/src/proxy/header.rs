@@ -15,11 +15,11 @@ const V2_BYTES_MAX: usize = 4_096;
 pub(super) enum Header {
     /// The beginning of a header that has at least so many more bytes.
     Lacks(usize),
-    /// A whole one. It has no address if the balancer connects for itself, as for a health check.
+    /// A complete header. It has no address if the balancer connects for itself, as for a health check.
     Whole(Option<SocketAddr>),
 }
 
-/// `None` if the bytes begin no header.
+/// Parses the bytes read so far as a PROXY header of either version. `None` if they cannot be the start of one.
 pub(super) fn parse(bytes: &[u8]) -> Option<Header> {
     let begins = |start: &[u8]| start.iter().zip(bytes).all(|it| it.0 == it.1);
     match bytes.len() {
@@ -30,6 +30,7 @@ pub(super) fn parse(bytes: &[u8]) -> Option<Header> {
     }
 }
 
+/// Parses a version 1 header, which is a line of text. `None` if it is malformed or too long.
 fn parse_line(bytes: &[u8]) -> Option<Header> {
     let Some(line) = bytes.strip_suffix(b"\r\n") else {
         let lacking = if bytes.ends_with(b"\r") { 1 } else { 2 };
@@ -44,6 +45,7 @@ fn parse_line(bytes: &[u8]) -> Option<Header> {
     }
 }
 
+/// Parses a binary version 2 header, from after its signature. `None` if it is malformed or too long.
 fn parse_block(bytes: &[u8]) -> Option<Header> {
     let (&[command, family, high, low], rest) = bytes.split_first_chunk()?;
     let len = usize::from(u16::from_be_bytes([high, low]));

@@ -15,11 +15,11 @@ use super::lane::{Lane, Route};
 use super::link::{self, Link, refused};
 use crate::planted::is_off;
 
-/// Why a lane gets no route.
+/// Why a lane cannot fetch from its source yet.
 pub(super) enum Obstacle {
-    /// It may pass by itself.
+    /// A failure that may end by itself.
     Passing(String),
-    /// The logs do not fit.
+    /// The copy does not match the source's log.
     Misfit(String),
     /// The metadata has to change first.
     Step(Step),
@@ -46,6 +46,7 @@ pub(super) struct Tail {
 }
 
 impl Tail {
+    /// Reads the bounds of the lane's local log, and the header of its last batch. An empty log at rest is not opened.
     pub(super) async fn of(lane: &Lane) -> Result<Tail, String> {
         let read = |partition: Arc<Partition>| {
             if let Some((start, end)) =
@@ -106,7 +107,7 @@ pub(super) async fn route(
     if epoch >= lane.epoch && !is_off("epochs") {
         return Err(Obstacle::Step(Step::Pass(epoch.0)));
     }
-    // Before the comparison, so that a source which restarts after it ends this connection.
+    // Connect before the comparison, so that a restart of the source after the comparison ends this connection.
     let connection = link.fetching.node(node).await?;
     let newest_ms = newest_gone(lane, end).filter(|_| last.is_none() && end.0 > known.start);
     let at = if last.is_some() || newest_ms.is_some() { end - 1 } else { end };
@@ -186,7 +187,7 @@ pub(super) async fn route(
         || (has_expired && !takes_gap && in_bucket.is_none());
     match next > end {
         true if begins_anew => Err(Obstacle::Step(Step::Start(next.0))),
-        // The next marker of its producer would decide it.
+        // The producer's next marker would wrongly decide the open transaction.
         true if has_open_transaction => Err(Obstacle::Misfit(format!(
             "the source has deleted the offsets {end} to {}, and so the outcome of a copied transaction; copy the topic anew",
             next - 1
@@ -197,7 +198,7 @@ pub(super) async fn route(
         ))),
         _ => {
             if start == end {
-                // Nothing here can lack its tombstone.
+                // An empty copy has no value whose tombstone could be missing.
                 lane.empty_ms = lane.mirrors.remote.now_ms();
             }
             Ok(Route { node, connection, epoch, next, end, awaited: Offset::ZERO })
@@ -213,7 +214,7 @@ fn newest_gone(lane: &Lane, end: Offset) -> Option<i64> {
     }
     let config = lane.partition.config();
     let kept = config.retention_ms.filter(|_| config.cleanup.delete && !lane.may_skip())?;
-    // They can be newer if the retention was shorter, or if a trim before a reversal has deleted them.
+    // The records can be newer if the retention was shorter, or if a trim before a reversal has deleted them.
     Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(kept).max(lane.synced_ms()))
 }
 

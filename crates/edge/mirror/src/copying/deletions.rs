@@ -28,7 +28,9 @@ use crate::marks::Marks;
 
 const MAY_LACK: &str = "the copy was behind for longer than the source's delete.retention.ms, so it may lack deletions";
 
-/// Prepares an append past a gap that may have held a tombstone. The outer error may pass, and the inner one will not.
+/// Prepares an append past a gap that may have held a tombstone, and marks the partition as unchecked.
+///
+/// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
 pub(super) async fn pass_gap(lane: &mut Lane) -> Result<Result<(), String>, String> {
     // The check reads no records from a bucket.
     let can_check =
@@ -125,7 +127,7 @@ async fn trim_expired(lane: &Lane) -> Result<(), String> {
     trimming.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-/// At least one batch, if the copy has one between these offsets.
+/// Reads batches of the local copy from `from` to `end`, up to `bytes_max`. Returns at least one batch if there is any.
 async fn read_copy(
     lane: &Lane,
     from: Offset,

@@ -30,6 +30,7 @@ struct News {
 }
 
 impl News {
+    /// Selects the whole batches in a fetch response that have offsets at or after `next`. Fails if a batch cannot be parsed.
     fn of(bytes: &Bytes, mut next: Offset) -> Result<News, String> {
         let mut news = News::default();
         let mut from = 0;
@@ -61,7 +62,9 @@ impl News {
     }
 }
 
-/// Returns the lanes, and the bytes that came. With a `rate`, an answer has a quarter of it.
+/// Sends one fetch to `node` of the source for all `lanes`, and appends the batches. Returns the lanes and the bytes received.
+///
+/// With a `rate` in bytes per second, the fetch asks for a quarter of it.
 #[env::boxed]
 pub(super) async fn run(
     name: &str,
@@ -132,7 +135,8 @@ pub(super) async fn run(
     (lanes, bytes)
 }
 
-/// Returns the pause that the disk's budget for background work demands.
+/// Handles one partition of a fetch response: appends its new batches, and updates the lane's progress. `asked_ms` is when the fetch was
+/// sent. Returns the pause that the disk's budget for background work demands.
 async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<Duration, String> {
     ErrorCode::from_wire(answer.error_code).ok().map_err(refused)?;
     let Some(next) = lane.route.as_ref().map(|it| it.next) else { return Ok(Duration::ZERO) };
@@ -167,7 +171,8 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
     Ok(outcome.unwrap_or_default())
 }
 
-/// Nothing else would delete the records of a topic for repartitioning.
+/// Trims the copy of a Kafka Streams repartition topic to the source's log `start`, after `TRIM_DELAY`. Such a topic has no retention, so
+/// nothing else would delete its records.
 async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
     let partition = lane.partition.clone();
     let now = lane.now();
@@ -181,7 +186,9 @@ async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
     trimming.await.map_err(|it| it.to_string())?.map_err(|it| it.to_string())
 }
 
-/// The outer error may pass, and the inner one will not.
+/// Appends fetched batches to the copy, and returns the pause that the disk's budget for background work demands.
+///
+/// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
 async fn append(
     lane: &mut Lane,
     news: News,

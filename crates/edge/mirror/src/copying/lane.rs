@@ -29,12 +29,13 @@ pub(super) struct Route {
     pub(super) epoch: LeaderEpoch,
     /// The offset to ask for. It lies after the log's end if a gap is accepted.
     pub(super) next: Offset,
-    /// The end of the log, and its end before the last append. The followers have to reach that before the next one.
+    /// `end` is the end of the log, and `awaited` its end before the last append. The followers must reach `awaited` before the next
+    /// append.
     pub(super) end: Offset,
     pub(super) awaited: Offset,
 }
 
-/// What the source had at one time.
+/// The bounds of the source's log at one time.
 #[derive(Clone, Copy)]
 pub(super) struct Mark {
     pub(super) time_ms: i64,
@@ -50,7 +51,7 @@ pub(super) enum Need {
     Comparison,
     /// The next step of the check that the copy lacks no deletion.
     DeletionCheck,
-    /// From this node of the source.
+    /// A fetch from this node of the source.
     Fetch(i32),
     /// A step in the metadata.
     Step(Step),
@@ -62,13 +63,13 @@ pub(super) struct Lane {
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
-    /// What the metadata said at the last look.
+    /// The topic's and the partition's mirror state in the metadata, as of the last `look_at`.
     pub(super) known: Option<(Arc<MirroredTopic>, Arc<MirroredPartition>)>,
     pub(super) route: Option<Route>,
     pub(super) progress: Progress,
-    /// The oldest one that the replicas have not reached.
+    /// The oldest observed bounds of the source whose end the replicas here have not reached.
     pub(super) mark: Option<Mark>,
-    /// Monotonic times: since when the source's end stands still, since when the logs do not fit, and the end of a pause.
+    /// Monotonic times: since when the source's end stands still, since when the logs do not match, and the end of a pause.
     pub(super) still_since: Option<Duration>,
     doubted_since: Option<Duration>,
     pub(super) rests_until: Duration,
@@ -78,11 +79,11 @@ pub(super) struct Lane {
     noted_ms: i64,
     /// The end of the empty log for which this lane has sent [`Step::Synced`].
     noted_empty: Option<Offset>,
-    /// What it has found that the metadata needs.
+    /// A metadata step that the lane has yet to submit.
     pub(super) step: Option<Step>,
     /// Why the partition has to stop.
     verdict: Option<String>,
-    /// When it last got records. Those that have waited longest come first in a fetch.
+    /// When the lane last got records. The lanes that have waited longest come first in a fetch.
     pub(super) served_at: Duration,
     /// Where the source of a topic for repartitioning began, and the monotonic time from which the copy may begin there too.
     pub(super) trim: Option<(Offset, Duration)>,
@@ -92,7 +93,7 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    /// `earlier` is the lane of this node's last epoch.
+    /// Creates the lane for the partition's current leader epoch. It inherits the progress of `earlier`, this node's previous lane.
     pub(super) fn new(
         mirrors: Arc<Mirrors>,
         partition: Arc<Partition>,
@@ -150,7 +151,7 @@ impl Lane {
         self.mirrors.progress.lock().insert(self.key(), progress);
     }
 
-    /// Begins again with a comparison, after a pause.
+    /// Records a failure that begins now. The lane starts again with a comparison, after a pause.
     pub(super) fn fail(&mut self, problem: impl Into<String>) {
         self.fail_since(self.mirrors.remote.now_ms(), problem);
     }
@@ -173,7 +174,7 @@ impl Lane {
         }
     }
 
-    /// The source has given an answer that fits.
+    /// Clears the lane's doubts and its problem, after the source has given an answer that matches the copy.
     pub(super) fn trust(&mut self) {
         self.doubted_since = None;
         self.verdict = None;
@@ -237,12 +238,12 @@ impl Lane {
         self.marks().is_first_copy && both_delete && (is_by_size || is_by_age)
     }
 
-    /// The copy lacks no tombstone that the source had at this time.
+    /// The latest time at which the copy is known to have had every tombstone of the source.
     pub(super) fn synced_ms(&self) -> i64 {
         self.progress.synced_ms.unwrap_or(0).max(self.empty_ms).max(self.noted_ms)
     }
 
-    /// Takes over what the metadata says, and what the replicas have reached.
+    /// Refreshes the lane from the metadata, and advances its sync time if the replicas have reached the source's observed end.
     pub(super) fn look_at(&mut self, image: &Image) {
         let topic = image.topic_by_id(self.key().0);
         let own = topic
@@ -252,7 +253,7 @@ impl Lane {
             topic.and_then(|it| it.mirror.clone()).zip(own.and_then(|it| it.mirror.clone()));
 
         if known.as_ref().map(|it| &it.1.phase) != self.known.as_ref().map(|it| &it.1.phase) {
-            // A person may have resumed the partition before this lane has seen it stopped.
+            // An operator may have resumed the partition before this lane has seen it stopped.
             self.doubted_since = None;
             self.verdict = None;
             self.deletions = DeletionCheck::default();
@@ -267,7 +268,7 @@ impl Lane {
         self.noted_ms = noted.map_or(0, |it| it.synced_ms);
 
         let end = self.partition.high_watermark();
-        // After a gap at the end, the copy has all although its log is shorter.
+        // After a gap at the end, the copy has all records although its log is shorter.
         let has_all = |mark: &Mark| {
             end >= mark.end
                 || self.route.as_ref().is_some_and(|it| it.next >= mark.end && end >= it.end)
@@ -281,6 +282,7 @@ impl Lane {
         }
     }
 
+    /// Decides what the lane has to do next, from the partition's phase, the mirror's `stage` and the progress of the copy.
     pub(super) fn need(&mut self, stage: Stage, now: Duration) -> Need {
         let Some((_, known)) = self.known.clone().filter(|_| now >= self.rests_until) else {
             return Need::Nothing;
@@ -334,7 +336,7 @@ impl Lane {
         let is_new =
             known.phase == Phase::Copying && known.synced_ms == 0 && route.end.0 <= known.start;
 
-        // The first time ends the first copy. From then on, the partition skips nothing by itself.
+        // The first sync time that is stored ends the first copy. From then on, the partition skips nothing by itself.
         let is_due = match marks.is_first_copy || is_new {
             true => has_caught_up,
             false => self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced)),

@@ -15,7 +15,7 @@ const BY_NAME: i16 = 12;
 /// A large answer may take long on a slow link.
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
 
-/// The source, and its connections for fetches, which wait by design.
+/// The client of the source, and separate connections for fetches, because those are long polls.
 pub(super) struct Link {
     pub(super) source: Source,
     pub(super) fetching: Cluster,
@@ -24,7 +24,7 @@ pub(super) struct Link {
 /// One partition in a fetch: the epoch of its leader at the source, and the offset.
 pub(super) type Wanted<'a> = (&'a Lane, LeaderEpoch, Offset);
 
-/// Returns the answer for each partition, in their order, and how long the source wants a pause.
+/// Sends one Fetch request to a node of the source. Returns the answer for each partition, in the order given, and the throttle time.
 pub(super) async fn fetch(
     connection: &Connection,
     wanted: &[Wanted<'_>],
@@ -89,7 +89,7 @@ pub(super) async fn fetch(
     ))
 }
 
-/// An error code of the source as a problem.
+/// Describes an error code of the source for operators.
 pub(super) fn refused(code: ErrorCode) -> String {
     match code {
         ErrorCode::ClusterAuthorizationFailed => {

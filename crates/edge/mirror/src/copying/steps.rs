@@ -12,7 +12,8 @@ use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
 use crate::mirrors::Mirrors;
 use crate::planted::is_off;
 
-/// Finds the lane's route, or its next step.
+/// Does the slow work that a lane needs: a comparison with the source, a step of the deletion check, or the end of a promotion. Stores
+/// the resulting route, metadata step or failure in the lane.
 pub(super) async fn prepare(
     lane: &mut Lane,
     need: Need,
@@ -58,7 +59,7 @@ pub(super) async fn prepare(
     }
 }
 
-/// Takes the steps of many lanes in one operation.
+/// Submits the metadata steps of many lanes in one operation, and returns the lanes.
 pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<Lane> {
     let mut lanes = Vec::new();
     let mut steps = Vec::new();
@@ -75,7 +76,7 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
     for lane in &mut lanes {
         lane.step = None;
         match &outcome {
-            // In case the controller has left the step out.
+            // Pause briefly, in case the controller has left the step out.
             Ok(()) => lane.rests_until = lane.now() + RETRY_PAUSE / 20,
             Err(error) => lane.fail(&error.message),
         }
@@ -83,7 +84,8 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
     lanes
 }
 
-/// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the replicas have all.
+/// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the in-sync replicas have the
+/// whole log.
 async fn end(lane: &Lane) -> Result<Step, String> {
     let partition = lane.partition.clone();
     let epoch = lane.epoch;

@@ -40,7 +40,7 @@ impl Check {
 /// An offset of some of the mirror's partitions.
 type Offsets = HashMap<TopicPartition, Offset>;
 
-/// The warnings come first.
+/// Builds the checklist for a promotion, with the warnings first. If the source cannot be checked, a warning says so.
 #[env::boxed]
 pub(crate) async fn make(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Vec<Check> {
     let asking = async {
@@ -69,6 +69,7 @@ pub(crate) async fn make(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Vec<
     checks
 }
 
+/// The note that lists what a mirror with these settings never copies.
 fn never_follows(choice: &Choice) -> Check {
     let acls = if choice.acls { "ACLs on the cluster" } else { "ACLs" };
     let schemas = if choice.schemas { "" } else { "schemas, " };
@@ -79,6 +80,7 @@ fn never_follows(choice: &Choice) -> Check {
     Check::note("never_follows", text)
 }
 
+/// Compares both clusters, and returns the checks about deleted records, groups, and topics that are not copied.
 async fn compare(round: &Round<'_>) -> Result<Vec<Check>, ClientError> {
     let image = round.image();
     let mut places = Vec::new();
@@ -110,6 +112,7 @@ async fn compare(round: &Round<'_>) -> Result<Vec<Check>, ClientError> {
     Ok(checks)
 }
 
+/// A note for each topic whose copy still has offsets that the source has deleted.
 async fn deleted_records(round: &Round<'_>, places: &[TopicPartition]) -> Vec<Check> {
     let at =
         |cluster, spec| offsets(cluster, places.iter().cloned(), spec, Isolation::ReadUncommitted);
@@ -144,6 +147,7 @@ struct Groups<'a> {
     source_ends: Offsets,
 }
 
+/// Checks each group of the source, and finds the mirrored groups that have offsets only here.
 async fn of_groups(
     round: &Round<'_>,
     places: &[TopicPartition],
@@ -184,6 +188,7 @@ async fn of_groups(
     Ok(checks)
 }
 
+/// The warning for a group whose offsets or members could not be read.
 fn unreadable(group: &str, error: &ClientError) -> Check {
     match error.code() {
         Some(ErrorCode::GroupAuthorizationFailed) => Check::warning(
@@ -211,6 +216,7 @@ impl Groups<'_> {
         Ok(copied.map(|it| (it.place, it.offset)).collect())
     }
 
+    /// Checks one group of the source: whether it still has members there, and whether its offsets are missing or behind here.
     async fn at_source(&self, group: &GroupListing) -> Result<Vec<Check>, ClientError> {
         let id = &group.id;
         let theirs = self.positions(self.round.theirs(), group).await?;

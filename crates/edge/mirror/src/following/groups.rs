@@ -24,7 +24,7 @@ type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
 /// What this node remembers of groups between rounds. A key is a group's name, and whether it is a share group.
 #[derive(Default)]
 pub(super) struct Sent {
-    /// The offsets that it has copied since the last renewal.
+    /// The offsets that this node has copied since the last renewal.
     groups: BTreeMap<(String, bool), Offsets>,
     until: Option<Deadline>,
     /// What the source has last said of each group, whether or not it could be copied.
@@ -38,7 +38,10 @@ pub(super) struct Followed {
     pub(super) is_whole: bool,
 }
 
-/// With `is_last`, it needs all nodes of the source, waits for the offsets of open transactions, and writes all offsets anew.
+/// Copies the offsets of the chosen groups from the source, capped at the end of the copy, and reports the groups that do not follow.
+///
+/// With `is_last`, as at a promotion, it needs all nodes of the source, waits for the offsets of open transactions, and writes all
+/// offsets anew.
 pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) -> Followed {
     if round.mirror.choice.groups.is_empty() {
         return Followed { problems: Vec::new(), is_whole: true };
@@ -156,6 +159,7 @@ pub(super) async fn moved(own: &Cluster, sent: &Sent) -> Vec<String> {
     moved.collect()
 }
 
+/// Reads the offsets of a group, or the starts of a share group. With `is_stable`, waits for the offsets of open transactions.
 async fn read(
     admin: Admin,
     (id, is_share): &(String, bool),
@@ -194,7 +198,7 @@ pub async fn offsets_of(
         .or_else(none_if_missing)
 }
 
-/// Sets them for a group without members.
+/// Sets the offsets of a group without members, or the starts of a share group.
 pub async fn set_offsets(
     admin: &Admin,
     id: &str,
@@ -211,7 +215,9 @@ pub async fn set_offsets(
     }
 }
 
-/// Returns the offsets of the source, and those that were here.
+/// Commits the source's offsets of one group here, capped at `ends`. Skips those that are unchanged since `before` on both sides.
+///
+/// Returns the capped offsets, and the offsets that the group had here.
 async fn copy(
     own: Admin,
     group: &(String, bool),

@@ -1,7 +1,7 @@
 //! The controller's part of a promotion.
 //!
 //! The leaders seal their partitions one by one. So before any takes a write, one more look checks that the source has not moved, and
-//! copies the offsets, rules and schemas that go with these ends.
+//! copies the offsets, ACLs and schemas that go with these ends.
 
 use std::collections::HashMap;
 
@@ -35,7 +35,8 @@ pub(super) fn is_sealed(round: &Round<'_>) -> bool {
     round.image().mirrored(round.name).all(|it| matches!(it.1.phase, Phase::Sealed(_)))
 }
 
-/// Releases the sealed partitions if the source has not moved. Returns the obstacles.
+/// Copies the last offsets, settings, ACLs and schemas, and releases the sealed partitions for writes if the source has no new records.
+/// Returns the problems that prevent this.
 #[env::boxed]
 pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<String> {
     let sealed = sealed(&round.image(), round.name);
@@ -64,7 +65,7 @@ pub(super) async fn keep_copying(round: &Round<'_>) -> Result<(), String> {
     unseal_moved(round, &sealed(&round.image(), round.name)).await.map(drop)
 }
 
-/// Returns whether the source has another end in some of these partitions, or does not tell it.
+/// Unseals the partitions whose end at the source has changed or is unknown. Returns whether there were any.
 async fn unseal_moved(round: &Round<'_>, sealed: &[Sealed]) -> Result<bool, String> {
     let ends = source_ends(round, sealed).await;
     let is_moved = |it: &&Sealed| ends.get(&it.0).is_none_or(|end| end.0 != it.2.source_end);
@@ -75,6 +76,7 @@ async fn unseal_moved(round: &Round<'_>, sealed: &[Sealed]) -> Result<bool, Stri
     round.mirrors.take(moved).await.map(|()| true).map_err(|it| it.message)
 }
 
+/// Asks the source for the high watermark of each sealed partition.
 async fn source_ends(round: &Round<'_>, sealed: &[Sealed]) -> HashMap<TopicPartition, Offset> {
     let places = Vec::from_iter(sealed.iter().map(|it| it.0.clone()));
     offsets(
@@ -86,7 +88,9 @@ async fn source_ends(round: &Round<'_>, sealed: &[Sealed]) -> HashMap<TopicParti
     .await
 }
 
-/// Kafka confirms a record with `acks=1` before any reader can have it. The end of the present epoch includes such records.
+/// Fails if the source's leader has records beyond the seal that are not replicated yet.
+///
+/// Kafka confirms a record with `acks=1` before any consumer can read it. The end of the current leader epoch includes such records.
 async fn check_tail(round: &Round<'_>, place: &TopicPartition, seal: Seal) -> Result<(), String> {
     let cluster = &round.source.cluster;
     let topic = cluster.topic(&place.topic).await.text()?;
@@ -100,7 +104,8 @@ async fn check_tail(round: &Round<'_>, place: &TopicPartition, seal: Seal) -> Re
     }
 }
 
-/// Needs no source.
+/// Ends a promotion: makes the copied schema subjects writable, and marks the mirror as promoted once no partition is read-only. Needs no
+/// source.
 #[env::boxed]
 pub(super) async fn finish(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Result<(), String> {
     if mirror.choice.schemas {
@@ -114,7 +119,7 @@ pub(super) async fn finish(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Re
     Ok(())
 }
 
-/// Where the source ended after the last `copy-back`. That command has named the source's own records below.
+/// The source's end offsets after the last `copy-back`. That command has already reported the source's own records below them.
 async fn returned_ends(round: &Round<'_>) -> HashMap<TopicPartition, i64> {
     let group = format!("{COPY_BACK_GROUP}{}", round.name);
     let offsets = groups::offsets_of(&Admin::new(&round.own), &group, false).await;
@@ -125,7 +130,7 @@ async fn returned_ends(round: &Round<'_>) -> HashMap<TopicPartition, i64> {
     ends.collect()
 }
 
-/// Names the records that only the source has.
+/// Describes the records that the source has received after the promotion, one line for each partition.
 pub(super) async fn late_records(round: &Round<'_>) -> Vec<String> {
     let Ok(topics) = round.source.cluster.topics().await else { return Vec::new() };
     let epochs = HashMap::<_, _>::from_iter(topics.iter().flat_map(|topic| {

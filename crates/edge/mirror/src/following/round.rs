@@ -14,7 +14,7 @@ use crate::limits::ASKED_AT_ONCE;
 use crate::mirrors::Mirrors;
 use crate::source::Source;
 
-/// One look at the source.
+/// The context of one pass over the source's metadata.
 pub(super) struct Round<'a> {
     pub(super) mirrors: &'a Mirrors,
     pub(super) name: &'a str,
@@ -49,7 +49,7 @@ impl Round<'_> {
     }
 }
 
-/// An offset of each partition that answers now.
+/// Looks up the offset `at` in each partition, without retries. Leaves out the partitions that do not answer.
 pub(super) async fn offsets(
     cluster: &Cluster,
     places: impl Iterator<Item = TopicPartition> + Send,
@@ -61,7 +61,7 @@ pub(super) async fn offsets(
     listed.into_iter().flatten().filter_map(|it| Some((it.place, it.offset?))).collect()
 }
 
-/// Runs a few at a time, and keeps the order.
+/// Runs the futures, `ASKED_AT_ONCE` at a time, and returns their results in order.
 pub(super) async fn all<T: Send>(work: Vec<impl Future<Output = T> + Send>) -> Vec<T> {
     futures_util::stream::iter(work).buffered(ASKED_AT_ONCE).collect::<Vec<_>>().boxed().await
 }

@@ -1,6 +1,6 @@
 //! Follows the source's ACLs on topics, groups and transactional ids.
 //!
-//! Rules on the cluster stay behind: with them, the source could make anybody an administrator here.
+//! ACLs on the cluster are not copied: with them, the source could make anybody an administrator here.
 
 use std::collections::BTreeSet;
 
@@ -14,9 +14,9 @@ pub(crate) fn is_copied(rule: &Acl) -> bool {
     matches!(rule.kind, ResourceKind::Topic | ResourceKind::Group | ResourceKind::TransactionalId)
 }
 
-/// What the mirror's rules become, if they are `own` now. Also returns the rules that this cluster refuses.
+/// Decides which of the source's ACLs the mirror should have, given that it has `own` now. Also returns those that this cluster refuses.
 ///
-/// While one of those denies, rules that allow only go, and none comes.
+/// While a refused ACL is a denial, ACLs that allow can be removed, but none is added.
 fn usable(
     theirs: BTreeSet<Acl>,
     own: &BTreeSet<Acl>,
@@ -31,7 +31,8 @@ fn usable(
     (wanted, Vec::from_iter(refused))
 }
 
-/// Returns the rules that are left out. That is an error if one denies.
+/// Copies the source's ACLs, and writes each change to the audit log. Returns a problem for each ACL that this cluster refuses, or an
+/// error if one of those is a denial.
 pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
     if !round.mirror.choice.acls {
         return Ok(Vec::new());

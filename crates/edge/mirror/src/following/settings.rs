@@ -11,7 +11,7 @@ use super::round::{Round, Text, all};
 
 type Settings = BTreeMap<String, String>;
 
-/// These count even where the source has its default, because this cluster's default may keep less.
+/// These settings are copied even where the source has its default, because this cluster's default may retain less.
 const KEEPING: [&str; 5] = [
     "cleanup.policy",
     "delete.retention.ms",
@@ -19,7 +19,7 @@ const KEEPING: [&str; 5] = [
     "retention.bytes",
     "retention.ms",
 ];
-/// The beginnings of the settings for replication, durability and tiers, which each cluster chooses itself.
+/// The prefixes of the settings for replication, durability and tiers, which each cluster chooses itself.
 const OWN: [&str; 10] = [
     "durability",
     "flush.",
@@ -32,14 +32,15 @@ const OWN: [&str; 10] = [
     "remote.",
     "unclean.",
 ];
-/// The source of a setting that nobody has changed.
+/// Kafka's `ConfigSource` for a setting that has its default value.
 const DEFAULT: i8 = 5;
-/// That of a topic's own setting.
+/// Kafka's `ConfigSource` for a topic's own setting.
 const OF_TOPIC: i8 = 1;
 
-/// The settings of a topic at the source that follow, in their normal form. Also returns those that a new copy needs as its own.
+/// Reads the settings of a topic at the source that a mirror copies, in their normal form. Also returns the subset that a new copy needs
+/// as topic-level overrides.
 ///
-/// A retention that a topic inherits in both clusters stays inherited, because a topic's own one also deletes what waits in a queue.
+/// A retention that a topic inherits in both clusters stays inherited, because a topic-level one also deletes what waits in a queue.
 pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Settings), String> {
     let entries =
         round.theirs().describe_configs(&ConfigResource::topic(topic), None, false).await.text()?;
@@ -68,7 +69,7 @@ pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Se
     Ok((all, own))
 }
 
-/// Whether a topic keeps less with the second value than with the first.
+/// Whether changing the setting `key` from `before` to `after` makes a topic retain fewer records.
 fn keeps_less(key: &str, before: &str, after: &str) -> bool {
     let amount = |it: &str| it.parse::<i64>().ok().map(i64::cast_unsigned);
     match key {
@@ -77,7 +78,7 @@ fn keeps_less(key: &str, before: &str, after: &str) -> bool {
     }
 }
 
-/// Names the changes of a topic that wait for a person.
+/// Describes the source's changes to a topic's settings that wait for an operator, because they would delete records here.
 pub(crate) fn waiting(topic: &TopicImage) -> impl Iterator<Item = String> {
     let settings = topic
         .mirror
@@ -91,17 +92,18 @@ pub(crate) fn waiting(topic: &TopicImage) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the problems.
+/// Copies the settings of all topics of the mirror. Returns the problems.
 pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
     let image = round.image();
     let following = image.topics_of_mirror(round.name).map(|it| follow_one(round, it));
     all(Vec::from_iter(following)).await.into_iter().filter_map(Result::err).collect()
 }
 
+/// Applies the source's changes to the settings of one topic. A change that would delete records is only recorded as waiting.
 async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String> {
     let Some(known) = &topic.mirror else { return Ok(()) };
     let name = &*topic.name;
-    // The partitions of a deleted topic say so themselves.
+    // If the source has deleted the topic, its partitions report that themselves.
     match round.source.cluster.topic(name).await {
         Ok(theirs) if known.is_of(theirs.id.unwrap_or_default()) => {}
         _ => return Ok(()),

@@ -13,14 +13,14 @@ use crate::limits::SOURCE_WAIT;
 use crate::patterns;
 use crate::request::MirrorRequest;
 
-/// Returns the problems of the chosen topics that it cannot copy.
+/// Creates the chosen topics and partitions that are new at the source. Returns a problem for each topic that cannot be copied.
 pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
     let (topics, image) = match round.source.cluster.topics().await {
         Ok(topics) => (topics, round.image()),
         Err(error) => return vec![error.to_string()],
     };
 
-    // After the list, so that it has no queue's topic that is missing here.
+    // Ask after listing the topics, so that every listed topic of a queue is in this set.
     let of_queues = match queue_topics(round).await {
         Ok(of_queues) => of_queues,
         Err(problem) => return vec![problem],
@@ -81,7 +81,8 @@ async fn require_denials(
     }
 }
 
-/// A copy of such a topic would not know which messages are done.
+/// Asks a Walser source which of its topics belong to queues. Those are not mirrored, because a copy would not know which messages are
+/// settled.
 async fn queue_topics(round: &Round<'_>) -> Result<BTreeSet<String>, String> {
     let node = round.source.cluster.any().await.text()?;
     if node.versions().feature(wire::WALSER).is_none() {
@@ -92,6 +93,7 @@ async fn queue_topics(round: &Round<'_>) -> Result<BTreeSet<String>, String> {
         .map_err(|it| format!("the source does not name its queues: {}", it.message))
 }
 
+/// Creates the local copy of a source topic, or adds its new partitions, with the source's settings, log starts and leader epochs.
 async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
     let adopting = async {
         let (settings, configs) = settings::read(round, &theirs.name).await?;
@@ -105,7 +107,7 @@ async fn adopt(round: &Round<'_>, theirs: &Topic) -> Result<(), String> {
         )
         .await;
 
-        // The leader makes up for what is unknown now.
+        // A start or an epoch that is unknown now becomes 0. The partition's leader corrects it later.
         let partitions = Vec::from_iter(theirs.partitions.iter().map(|it| {
             (starts.get(&place(it)).map_or(0, |it| it.0), it.leader_epoch.map_or(0, |it| it.0))
         }));

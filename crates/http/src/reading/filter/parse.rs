@@ -43,6 +43,7 @@ struct Parser<'a> {
     patterns: usize,
 }
 
+/// Parses a whole filter expression.
 pub(super) fn parse(text: &str) -> Result<Filter> {
     if text.len() > BYTES_MAX {
         return Err(invalid(format!("A filter may have {BYTES_MAX} bytes at most.")));
@@ -94,6 +95,7 @@ impl<'a> Parser<'a> {
         Ok(Filter::All(all))
     }
 
+    /// Parses a negation, an expression in parentheses, or a field with an optional test. A field alone tests that it exists.
     fn term(&mut self, depth: usize) -> Result<Filter> {
         if depth > DEPTH_MAX {
             return Err(self.needs("less nesting"));
@@ -124,6 +126,7 @@ impl<'a> Parser<'a> {
         Ok(Filter::Test(field, test))
     }
 
+    /// Parses the name of a field, with its JSON path if it is the key or the value.
     fn field(&mut self) -> Result<Field> {
         let word = self.peek_word();
         let field =
@@ -143,7 +146,8 @@ impl<'a> Parser<'a> {
         Ok(field)
     }
 
-    /// Refuses the parts of JSONPath that would be taken for names, and find nothing.
+    /// Parses the JSON path in a word such as `value.items[0].id`. Refuses the other parts of JSONPath, which would be taken for names
+    /// and find nothing.
     fn path(&self, word: &str) -> Result<Vec<Step>> {
         let mut brackets = word.split('[').skip(1).filter_map(|it| it.split(']').next());
         let is_selector = |it: &str| it.starts_with(['-', '?']) || it.contains([':', ',']);
@@ -155,6 +159,8 @@ impl<'a> Parser<'a> {
         Ok(steps.map(|it| if it == "*" { Step::Any } else { Step::One(it.to_owned()) }).collect())
     }
 
+    /// Parses the literal after a comparison operator, and builds a test for null, a number, a time or a text. `holds` tells which
+    /// orderings satisfy the operator.
     fn comparison(&mut self, field: Field, holds: Holds) -> Result<Filter> {
         let word = self.peek_word();
         if word == "null" && !holds(Ordering::Less) && !holds(Ordering::Greater) {
@@ -187,6 +193,7 @@ impl<'a> Parser<'a> {
         Ok(Filter::Test(field, test))
     }
 
+    /// Parses and compiles the quoted regular expression after `~`.
     fn pattern(&mut self) -> Result<Test> {
         self.patterns += 1;
         if self.patterns > PATTERNS_MAX {
@@ -198,7 +205,7 @@ impl<'a> Parser<'a> {
             .map_err(|error| invalid(format!("The filter's pattern is invalid: {error}.")))
     }
 
-    /// A backslash escapes the quote and itself. Any other one stays, for patterns.
+    /// Parses a text in single or double quotes. A backslash escapes the quote and itself. Any other backslash stays, for patterns.
     fn quoted(&mut self) -> Result<String> {
         let mut chars = self.rest.chars();
         let mut text = String::new();

@@ -50,7 +50,7 @@ pub(crate) enum Test {
     Matches(Regex),
     Text(fn(Ordering) -> bool, String),
     Number(fn(Ordering) -> bool, String),
-    /// A date. One in quotes is text for fields that are no time.
+    /// A comparison with a date in milliseconds. If the date was quoted, its text is compared with fields that are not times.
     Time(fn(Ordering) -> bool, i64, Option<String>),
 }
 
@@ -70,7 +70,7 @@ impl Filter {
         }
     }
 
-    /// A test of a key or value passes if its bytes do, or its decoded JSON.
+    /// Whether a record matches. A test of a key or value passes if its bytes do, or its decoded JSON.
     pub fn matches(&self, record: &Seen<'_>, decoded: &Decoded) -> bool {
         match self {
             Filter::All(all) => all.iter().all(|it| it.matches(record, decoded)),
@@ -127,7 +127,7 @@ impl Field {
         Part::text(part.as_ref()).is_some_and(|json| passes_at(json, path, test))
     }
 
-    /// A field that is missing or null passes no test.
+    /// Whether this field of the raw record passes `test`. A field that is missing or null passes no test.
     fn passes(&self, record: &Seen<'_>, test: &Test) -> bool {
         let (bytes, path) = match self {
             Field::Key(path) => (record.key, &path[..]),
@@ -147,7 +147,7 @@ impl Field {
     }
 }
 
-/// Tests the content of a JSON string, or the text of any other JSON value.
+/// Whether any value at `path` in `json` passes `test`. Tests the content of a JSON string, or the text of any other value.
 fn passes_at(json: &str, path: &[Step], test: &Test) -> bool {
     let Some((step, rest)) = path.split_first() else {
         return match json {
@@ -162,6 +162,7 @@ fn passes_at(json: &str, path: &[Step], test: &Test) -> bool {
 }
 
 impl Step {
+    /// The children of a JSON array or object that this step selects. `None` if there is no such child, or the text is neither.
     pub(super) fn take<'a>(&self, json: &'a str) -> Option<Vec<&'a RawValue>> {
         let list = || serde_json::from_str::<Vec<_>>(json).ok();
         let object = || serde_json::from_str::<BTreeMap<String, _>>(json).ok();
@@ -175,6 +176,7 @@ impl Step {
 }
 
 impl Test {
+    /// Whether the bytes of a field pass this test.
     fn passes(&self, found: &[u8]) -> bool {
         match self {
             Test::Exists => true,

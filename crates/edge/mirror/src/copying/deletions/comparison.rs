@@ -24,7 +24,7 @@ pub(super) struct Comparison {
     replaced_below: Offset,
     /// The keys and offsets of the tombstones that only the source has.
     missed: HashMap<Vec<u8>, Offset>,
-    /// The size of the keys in both.
+    /// The memory of the keys in `suspects` and `missed`.
     key_bytes: usize,
     is_second_pass: bool,
     /// The producers with a transaction that is open in the copy at `next`.
@@ -38,7 +38,7 @@ struct Pair<'a> {
     theirs: Option<Batch<'a>>,
 }
 
-/// What matters of a record.
+/// The parts of a record that the comparison needs.
 struct Entry {
     key: Vec<u8>,
     is_tombstone: bool,
@@ -57,7 +57,9 @@ impl Comparison {
         }
     }
 
-    /// `None` while it cannot tell. The copy ends at `end`, and has all that the source has below `copied_below`.
+    /// The result of the comparison, or `None` while it cannot tell. Begins the second pass if one is needed.
+    ///
+    /// The copy ends at `end`, and has all that the source has below `copied_below`.
     pub(super) fn verdict(
         &mut self,
         end: Offset,
@@ -79,7 +81,8 @@ impl Comparison {
         None
     }
 
-    /// Takes the next batches of the copy. `theirs` has all batches of the source from the same offset up to `covered`.
+    /// Compares the next batches of the copy (`ours`) with the source's. `theirs` has all batches of the source from the same offset up
+    /// to `covered`.
     pub(super) fn add(
         &mut self,
         ours: &[u8],
@@ -105,6 +108,8 @@ impl Comparison {
         if self.key_bytes > SUSPECT_BYTES_MAX { Err(Lacking) } else { Ok(()) }
     }
 
+    /// Compares the batches of both logs at one base offset. Tracks open transactions, the keys whose value is gone at the source, and
+    /// the tombstones that only the source has. Fails if the outcome of a transaction may be lost.
     fn add_pair(
         &mut self,
         base: Offset,
@@ -133,7 +138,7 @@ impl Comparison {
         let theirs = entries(base, pair.theirs)?;
         for (offset, Entry { key, is_tombstone }) in &ours {
             let is_gone = !theirs.contains_key(offset);
-            // It may be aborted. Then it replaces nothing, and its marker may be gone too.
+            // The record may be aborted. Then it replaces no earlier value, and its marker may be gone too.
             if is_transactional && is_gone {
                 return Err(Lacking);
             }

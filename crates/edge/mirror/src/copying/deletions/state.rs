@@ -10,9 +10,9 @@ use super::comparison::Comparison;
 #[derive(Default)]
 pub(crate) struct DeletionCheck {
     pub(super) comparison: Comparison,
-    /// The leader of the source that it compares with. Another replica may be compacted otherwise.
+    /// The source's leader and epoch that the check compares with. Another replica may be compacted differently.
     pub(super) leader: Option<(i32, LeaderEpoch)>,
-    /// The check and the fetches take turns.
+    /// Whether the check runs next. It alternates with the fetches.
     pub(crate) has_turn: bool,
     /// Whether its last step has failed. A fetch that succeeds then does not end the lane's problem.
     pub(crate) is_failing: bool,
