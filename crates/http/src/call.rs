@@ -68,9 +68,9 @@ impl App {
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<T> {
-        let place = self.workers.clone().acquire_owned().await;
+        let permit = self.workers.clone().acquire_owned().await;
         let done = env::blocking(move || {
-            let _place = place;
+            let _permit = permit;
             work()
         });
         done.await.map_err(internal)?

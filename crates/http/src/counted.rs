@@ -11,19 +11,19 @@ use hyper::body::{Frame, SizeHint};
 
 const PIECE_BYTES: usize = 32 << 10;
 
-pub(crate) struct Counted {
+pub(crate) struct CountedBody {
     body: Body,
     rest: Bytes,
     room: Room,
 }
 
-impl Counted {
-    pub fn new(body: Body, budget: &Budget) -> Counted {
-        Counted { body, rest: Bytes::new(), room: budget.deliveries().room() }
+impl CountedBody {
+    pub fn new(body: Body, budget: &Budget) -> CountedBody {
+        CountedBody { body, rest: Bytes::new(), room: budget.deliveries().room() }
     }
 }
 
-impl hyper::body::Body for Counted {
+impl hyper::body::Body for CountedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -32,7 +32,7 @@ impl hyper::body::Body for Counted {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Counted { body, rest, room } = &mut *self;
+        let CountedBody { body, rest, room } = &mut *self;
         if rest.is_empty() {
             *rest = Bytes::new();
             room.count(0);

@@ -109,6 +109,9 @@ pub(crate) struct Peer {
 }
 
 impl Logins {
+    /// Authenticates a request by its session cookie or its `Authorization` header, which has a bearer token or a password.
+    ///
+    /// Uses a cached login if it is still current, and caches a new one.
     #[env::boxed]
     pub(crate) async fn identify(
         &self,
@@ -142,6 +145,7 @@ impl Logins {
             }
             _ => return Err(required()),
         };
+
         let caller = outcome?;
         self.remember(Secret::Authorization(authorization), peer, &caller);
         Ok(caller)

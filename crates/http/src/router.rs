@@ -78,13 +78,15 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
         }
     });
 
-    let one = app.clone();
-    let other = app.clone();
+    let app_for_method = app.clone();
+    let app_for_path = app.clone();
     router
         .method_not_allowed_fallback(async move |uri: Uri| {
-            failure_for(&one, &uri)(Code::WrongMethod.says("The route has no such method."))
+            failure_for(&app_for_method, &uri)(
+                Code::WrongMethod.says("The route has no such method."),
+            )
         })
-        .fallback(async move |uri: Uri| failure_for(&other, &uri)(unknown))
+        .fallback(async move |uri: Uri| failure_for(&app_for_path, &uri)(unknown))
 }
 
 /// The function that formats an error for this URI. The clients of the schema registry expect their own format.
@@ -202,11 +204,11 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         return handle(&route, call, body).await;
     }
 
-    let place = app.changes.take(call.user(), 1).await;
+    let slot = app.changes.take(call.user(), 1).await;
     let (sender, outcome) = oneshot::channel();
     app.tasks.spawn(async move {
         let app = call.app.clone();
-        let _held = (place, room);
+        let _held = (slot, room);
         let outcome = handle(&route, call, body).await;
         app.gateway.surveyor().note_change(false);
         let _ = sender.send(outcome);

@@ -17,11 +17,11 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{Counts, Place, Tasks, Tls};
+use listeners::{ConnectionPermit, Counts, Tasks, Tls};
 use tokio::sync::Semaphore;
 
 use crate::call::App;
-use crate::counted::Counted;
+use crate::counted::CountedBody;
 use crate::limits::{
     BODIES_BYTES_MAX, CONNECTIONS_MAX, HEAD_BYTES_MAX, RECEIVE_WAIT, RECORDS_BYTES_MAX,
     SEARCHES_MAX, WORKERS_MAX,
@@ -74,13 +74,13 @@ impl Server {
         let local_port = listener.local_address().map_or(0, |it| it.port());
         let server = self.clone();
         let counts = self.counts.clone();
-        let serve = move |stream, from: SocketAddr, place| {
+        let serve = move |stream, from: SocketAddr, permit| {
             let entrance = Entrance::new(FrontEnd::Http, from.ip());
             server.clone().serve(
                 stream,
                 Peer { entrance, local_port, is_tls: tls != Tls::Off },
                 tls,
-                place,
+                permit,
             )
         };
 
@@ -102,7 +102,7 @@ impl Server {
     }
 
     /// Serves one connection: the TLS handshake if there is one, and then its HTTP/1.1 requests.
-    async fn serve(self, stream: Stream, mut peer: Peer, tls: Tls, place: Place) {
+    async fn serve(self, stream: Stream, mut peer: Peer, tls: Tls, permit: ConnectionPermit) {
         let guard = self.app.gateway.guard();
         let offer = (tls, socket::PROTOCOLS);
         let Ok(stream) =
@@ -111,7 +111,7 @@ impl Server {
             return;
         };
 
-        let slot = ConnectionSlot::new(place);
+        let slot = ConnectionSlot::new(permit);
         let socket = Socket::new(
             stream,
             Duration::from_millis(self.app.config.write_timeout_ms),
@@ -127,7 +127,7 @@ impl Server {
                 self.router.get_or_init(|| router::build(&self.app, &self.additions)).clone();
             async move {
                 let response = router::answer(&app, router, request.map(Body::new)).await;
-                Ok::<_, Infallible>(response.map(|it| Counted::new(it, app.gateway.budget())))
+                Ok::<_, Infallible>(response.map(|it| CountedBody::new(it, app.gateway.budget())))
             }
         });
 

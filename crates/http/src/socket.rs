@@ -13,7 +13,7 @@ use broker::budget::Budget;
 use broker::security::Caller;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use listeners::{Backlog, Counts, Limits, Place, Unsent};
+use listeners::{Backlog, ConnectionPermit, Counts, Limits, UnsentBytes};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
@@ -35,21 +35,21 @@ pub(crate) fn counts() -> Arc<Counts> {
     Counts::new("http", limits, None)
 }
 
-/// The slot of a connection in its listener's counts, shared with its requests.
+/// The permit of a connection, shared with its requests.
 #[derive(Clone)]
-pub struct ConnectionSlot(Arc<Mutex<Place>>);
+pub struct ConnectionSlot(Arc<Mutex<ConnectionPermit>>);
 
 impl ConnectionSlot {
-    pub(crate) fn new(place: Place) -> ConnectionSlot {
-        ConnectionSlot(Arc::new(Mutex::new(place)))
+    pub(crate) fn new(permit: ConnectionPermit) -> ConnectionSlot {
+        ConnectionSlot(Arc::new(Mutex::new(permit)))
     }
 
-    /// [`Place::assign`]
+    /// [`ConnectionPermit::assign`]
     pub fn assign(&self, caller: &Caller) -> bool {
         self.0.lock().assign(caller)
     }
 
-    /// [`Place::move_to`]
+    /// [`ConnectionPermit::move_to`]
     pub fn move_to(&self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
         self.0.lock().move_to(counts, owner)
     }
@@ -57,7 +57,7 @@ impl ConnectionSlot {
 
 pub(crate) struct Socket {
     stream: Stream,
-    patience: Duration,
+    write_timeout: Duration,
     /// Runs while the peer takes no bytes.
     stall: Option<Timer>,
     slot: ConnectionSlot,
@@ -66,8 +66,13 @@ pub(crate) struct Socket {
 }
 
 impl Socket {
-    pub fn new(stream: Stream, patience: Duration, slot: ConnectionSlot, budget: Budget) -> Socket {
-        Socket { stream, patience, stall: None, slot, budget, backlog: Backlog::default() }
+    pub fn new(
+        stream: Stream,
+        write_timeout: Duration,
+        slot: ConnectionSlot,
+        budget: Budget,
+    ) -> Socket {
+        Socket { stream, write_timeout, stall: None, slot, budget, backlog: Backlog::default() }
     }
 
     /// Passes the result of a write through, but fails it if the peer has read nothing for too long, or holds memory that others need.
@@ -76,7 +81,7 @@ impl Socket {
         context: &mut Context<'_>,
         polled: Poll<io::Result<T>>,
     ) -> Poll<io::Result<T>> {
-        let unsent = polled.is_pending().then_some(Unsent { own: HEAD_BYTES_MAX, sent: 0 });
+        let unsent = polled.is_pending().then_some(UnsentBytes { own: HEAD_BYTES_MAX, sent: 0 });
         if self.backlog.is_in_the_way(context, (&self.budget, "http"), unsent) {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
@@ -87,7 +92,7 @@ impl Socket {
 
         ready!(
             self.stall
-                .get_or_insert_with(|| Timer::at(Deadline::after(self.patience)))
+                .get_or_insert_with(|| Timer::at(Deadline::after(self.write_timeout)))
                 .poll(context)
         );
         tracing::info!(peer = %self.slot.0.lock().address(), "HTTP connection closed: does not read its answers");

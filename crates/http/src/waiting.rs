@@ -30,10 +30,10 @@ const METRICS: &str = "# TYPE walser_majority gauge\nwalser_majority 0\n# EOF\n"
 
 /// Serves a listener until the future is dropped, which ends its connections.
 pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls) -> Infallible {
-    let serve = |stream, from: SocketAddr, place| {
+    let serve = |stream, from: SocketAddr, permit| {
         let serving =
             Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
-        async move { drop((timeout(RECEIVE_WAIT, serving).await, place)) }
+        async move { drop((timeout(RECEIVE_WAIT, serving).await, permit)) }
     };
     listeners::accept(listener, &socket::counts(), None, serve).await
 }

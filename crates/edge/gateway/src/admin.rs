@@ -59,8 +59,8 @@ pub fn read<T: DeserializeOwned>(answer: &[u8]) -> Result<T> {
     })?
 }
 
-type Answering = BoxFuture<'static, Vec<u8>>;
-type Handler = fn(&str, Agent) -> serde_json::Result<Answering>;
+type PendingAnswer = BoxFuture<'static, Vec<u8>>;
+type Handler = fn(&str, Agent) -> serde_json::Result<PendingAnswer>;
 
 /// The handlers of a gateway, by the names of their requests.
 #[derive(Default)]
@@ -96,10 +96,17 @@ impl Gateway {
     }
 }
 
-fn begin(gateway: Arc<Gateway>, caller: Caller, request: &[u8]) -> serde_json::Result<Answering> {
+/// Decodes a request of the form `{name: arguments}`, and calls the handler for its name. Fails if there is no such handler.
+fn begin(
+    gateway: Arc<Gateway>,
+    caller: Caller,
+    request: &[u8],
+) -> serde_json::Result<PendingAnswer> {
     let named: BTreeMap<&str, &RawValue> = serde_json::from_slice(request)?;
     let handlers = gateway.part::<Handlers>();
-    let known = named.iter().find_map(|it| Some((*handlers.0.read().get(it.0)?, it.1.get())));
+    let known = named
+        .iter()
+        .find_map(|(name, arguments)| Some((*handlers.0.read().get(name)?, arguments.get())));
     let unknown = || serde::de::Error::custom("it is older, or built without that protocol");
     let (handler, text) = known.ok_or_else(unknown)?;
     handler(text, Agent::new(gateway, caller, CLIENT_ID.into()))

@@ -20,13 +20,13 @@ use broker::security::dial_with_tls;
 use client::Login;
 use env::Env;
 
-pub use self::error::Unusable;
+pub use self::error::ClientSettingsError;
 pub use self::file::ClientFile;
 pub use self::registry::RegistryAccess;
 
 /// Settings from the command line, which override those of the properties file.
 #[derive(Debug, Default)]
-pub struct Given<'a> {
+pub struct ClientOverrides<'a> {
     /// The user.
     pub user: Option<&'a str>,
     /// The user's password. A file that names both the user and a password takes precedence.
@@ -37,24 +37,26 @@ pub struct Given<'a> {
     pub cert: Option<&'a Path>,
 }
 
-/// Works out how to connect from a client's properties file and the overrides in `given`. Reads the files for TLS.
+/// Works out how to connect from a client's properties file and `overrides`. Reads the files for TLS.
 ///
 /// Returns an `Env` whose connections use TLS if the settings ask for it, and the SASL credentials if there are any.
 pub fn resolve(
     env: &Env,
     file: &ClientFile,
-    given: Given<'_>,
-) -> Result<(Env, Option<Login>), Unusable> {
+    overrides: ClientOverrides<'_>,
+) -> Result<(Env, Option<Login>), ClientSettingsError> {
     let protocol = match file.get("security.protocol") {
         Some(name) => Security::named(name).ok_or_else(|| {
             file.unknown_value("security.protocol", "PLAINTEXT, SSL, SASL_PLAINTEXT and SASL_SSL")
         })?,
-        None if given.user.is_some() => Security::SaslTls,
-        None if given.ca.is_some() || given.cert.is_some() => Security::Tls,
+        None if overrides.user.is_some() => Security::SaslTls,
+        None if overrides.ca.is_some() || overrides.cert.is_some() => Security::Tls,
         None => file.require_plaintext().map(|()| Security::Plaintext)?,
     };
-    let login =
-        protocol.has_sasl().then(|| login(env, file, given.user, given.password)).transpose()?;
+    let login = protocol
+        .has_sasl()
+        .then(|| login(env, file, overrides.user, overrides.password))
+        .transpose()?;
     if !protocol.has_tls() {
         return Ok((env.clone(), login));
     }
@@ -62,11 +64,11 @@ pub fn resolve(
     let store = |path: Option<&Path>| path.map(|it| Store::File(it.to_owned(), Secret::default()));
     let tls = tls::settings(env, file, "")?;
     let tls = TlsSettings {
-        trust: store(given.ca).or(tls.trust),
-        keys: store(given.cert).or(tls.keys),
+        trust: store(overrides.ca).or(tls.trust),
+        keys: store(overrides.cert).or(tls.keys),
         ..tls
     };
-    Ok((dial_with_tls(env, &tls).map_err(Unusable::Tls)?, login))
+    Ok((dial_with_tls(env, &tls).map_err(ClientSettingsError::Tls)?, login))
 }
 
 /// Builds the SASL credentials. A `user` from the command line overrides the user and password in `file`.
@@ -75,7 +77,7 @@ fn login(
     file: &ClientFile,
     user: Option<&str>,
     password: Option<Secret>,
-) -> Result<Login, Unusable> {
+) -> Result<Login, ClientSettingsError> {
     let mechanism = match file.get("sasl.mechanism") {
         Some(name) => Mechanism::named(name).ok_or_else(|| {
             file.unknown_value(
@@ -97,7 +99,7 @@ fn login(
         return oauth::login(env, file, user, password);
     }
 
-    let password = password.ok_or_else(|| Unusable::NoPassword(user.clone()))?;
+    let password = password.ok_or_else(|| ClientSettingsError::NoPassword(user.clone()))?;
     let is_token = file.jaas_option("tokenauth").is_some_and(|it| it == "true");
     Ok(Login { mechanism, user, password, is_token, tokens: None, extensions: Vec::new() })
 }

@@ -80,13 +80,13 @@ const NUMBERS: [(Kind, i32); 18] = [
 
 impl From<i32> for Kind {
     fn from(number: i32) -> Kind {
-        NUMBERS.iter().find(|it| it.1 == number).map_or(Kind::Failed, |it| it.0)
+        NUMBERS.iter().find(|(_, known)| *known == number).map_or(Kind::Failed, |(kind, _)| *kind)
     }
 }
 
 impl From<Kind> for i32 {
     fn from(kind: Kind) -> i32 {
-        NUMBERS.iter().find(|it| it.0 == kind).map_or(0, |it| it.1)
+        NUMBERS.iter().find(|(known, _)| *known == kind).map_or(0, |(_, number)| *number)
     }
 }
 

@@ -28,7 +28,7 @@ pub enum Term {
 
 /// A search in one topic.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Sought {
+pub struct SearchQuery {
     /// The key or id to match.
     pub term: Term,
     /// The range of timestamps to match.
@@ -39,7 +39,7 @@ pub struct Sought {
 
 /// The outcome of a search.
 #[derive(Debug)]
-pub struct Found {
+pub struct SearchResult {
     /// The newest matching records, newest first.
     pub messages: Vec<Stored>,
     /// False if the time ran out before all was searched, a partition failed, or the records were too large for one answer.
@@ -48,7 +48,7 @@ pub struct Found {
 
 /// The offsets of a partition that a search has yet to read, and how it reads them.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Stretch {
+pub struct SearchRange {
     /// The partition.
     pub partition: i32,
     /// The offsets. Those that the partition does not have are passed over.
@@ -65,7 +65,7 @@ pub struct Page {
     /// The matches of each partition, in the order of its search.
     pub messages: Vec<Stored>,
     /// The ranges that are still to be searched.
-    pub rest: Vec<Stretch>,
+    pub rest: Vec<SearchRange>,
 }
 
 /// The request of the command line. Its answer is a [`Page`], or `None` if the topic has no index.
@@ -74,9 +74,9 @@ pub struct FindRequest {
     /// The topic.
     pub topic: String,
     /// What to search for. Its `count` applies to each partition.
-    pub sought: Sought,
+    pub sought: SearchQuery,
     /// Where to search.
-    pub stretches: Vec<Stretch>,
+    pub stretches: Vec<SearchRange>,
 }
 
 /// One step of a search, at the leader of a partition.
@@ -87,15 +87,15 @@ pub struct FindRequest {
 pub(crate) struct SearchStep {
     /// The topic's name and id. The name alone could refer to a topic that was deleted and created again.
     pub topic: (Arc<str>, TopicId),
-    pub stretch: Stretch,
-    pub sought: Sought,
+    pub stretch: SearchRange,
+    pub sought: SearchQuery,
 }
 
-impl Sought {
+impl SearchQuery {
     /// A search for up to `count` records with any timestamp.
     #[must_use]
-    pub fn ever(term: Term, count: usize) -> Sought {
-        Sought { term, times: i64::MIN..=i64::MAX, count }
+    pub fn ever(term: Term, count: usize) -> SearchQuery {
+        SearchQuery { term, times: i64::MIN..=i64::MAX, count }
     }
 }
 

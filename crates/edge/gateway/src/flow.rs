@@ -16,7 +16,7 @@ use env::clock::timeout;
 use crate::error::{Kind, Result};
 use crate::limits::{CALL_TIME_MAX, HELD_AFTER};
 use crate::producer::Producer;
-use crate::router::{Patience, Router};
+use crate::router::{RequestDeadlines, Router};
 use crate::stored::Response;
 use crate::tenure::Tenure;
 
@@ -102,7 +102,7 @@ impl Flow {
         is_delayed: bool,
     ) -> Result<Response> {
         let (topic, partition) = place;
-        let write = |patience| producer.append(place, batch, is_delayed, patience);
+        let write = |deadlines| producer.append(place, batch, is_delayed, deadlines);
         self.write((&topic.name, partition), write).await
     }
 
@@ -110,11 +110,11 @@ impl Flow {
     pub async fn write<T, F: Future<Output = Result<T>>>(
         &self,
         place: (&str, i32),
-        write: impl FnOnce(Patience) -> F,
+        write: impl FnOnce(RequestDeadlines) -> F,
     ) -> Result<T> {
         self.require_tenure()?;
 
-        let mut write = pin!(write(Patience::ENDLESS));
+        let mut write = pin!(write(RequestDeadlines::ENDLESS));
         for _ in 0..CALL_TIME_MAX.as_millis() / HELD_AFTER.as_millis() {
             if let Some(outcome) = timeout(HELD_AFTER, &mut write).await {
                 return outcome;

@@ -18,7 +18,7 @@ use crate::stored::{PartitionId, Response, Stored, within};
 
 /// The offset at which a leader epoch ended. The log may have been truncated there.
 #[derive(Clone, Copy, Debug)]
-pub struct Cut {
+pub struct EpochBoundary {
     /// Offsets from that epoch are valid up to this one.
     pub end: i64,
     /// The leader epoch that a consumer uses after it has rewound.
@@ -26,19 +26,19 @@ pub struct Cut {
 }
 
 /// What a consumer finds at its position.
-pub enum Followed {
+pub enum FollowOutcome {
     /// The records, and the leader epoch of the next offset.
     Records(Response, i32),
     /// The log may have been truncated, so the consumer has to rewind.
-    Cut(Cut),
+    Cut(EpochBoundary),
 }
 
-impl Followed {
+impl FollowOutcome {
     /// The records, if it has any.
     pub fn messages(&mut self) -> &mut [Stored] {
         match self {
-            Followed::Records(read, _) => &mut read.messages,
-            Followed::Cut(_) => &mut [],
+            FollowOutcome::Records(read, _) => &mut read.messages,
+            FollowOutcome::Cut(_) => &mut [],
         }
     }
 }
@@ -97,10 +97,13 @@ impl Remote {
 
     /// Asks the leader at which offset the epoch `known` ended.
     #[env::boxed]
-    pub async fn cut(&self, partition: PartitionId, known: i32) -> Result<Cut> {
+    pub async fn cut(&self, partition: PartitionId, known: i32) -> Result<EpochBoundary> {
         let current = self.epoch(partition);
         let request = EpochEnd { partition, epoch: known, current };
-        Ok(Cut { end: self.at(partition, &request, NODE_WAIT).await?.offset, epoch: current })
+        Ok(EpochBoundary {
+            end: self.at(partition, &request, NODE_WAIT).await?.offset,
+            epoch: current,
+        })
     }
 
     /// Reads some records, and waits for the first, unless the reader has to rewind.
@@ -112,18 +115,18 @@ impl Remote {
         partition: PartitionId,
         position: (i64, i32),
         wait: Duration,
-    ) -> Result<Followed> {
+    ) -> Result<FollowOutcome> {
         let (from, known) = position;
         let place = self.place_of(partition)?;
-        let patience = self.router.within(wait + NODE_WAIT);
+        let deadlines = self.router.within(wait + NODE_WAIT);
         let go_on = || {
             Kind::Unavailable.unless(self.renew(partition, known).is_some(), "the log may be cut")
         };
         let read =
-            self.router.repeat(&place, &Read { partition, from, wait }, patience, go_on).await;
+            self.router.repeat(&place, &Read { partition, from, wait }, deadlines, go_on).await;
         match self.renew(partition, known) {
-            Some(epoch) => Ok(Followed::Records(read?, epoch)),
-            None => Box::pin(self.cut(partition, known)).await.map(Followed::Cut),
+            Some(epoch) => Ok(FollowOutcome::Records(read?, epoch)),
+            None => Box::pin(self.cut(partition, known)).await.map(FollowOutcome::Cut),
         }
     }
 
@@ -134,8 +137,8 @@ impl Remote {
         partition: PartitionId,
         position: (i64, i32),
         wait: Duration,
-    ) -> Result<Followed> {
+    ) -> Result<FollowOutcome> {
         let follow = || self.follow(partition, position, wait);
-        within(self.deliveries().urgent_room(), Followed::messages, follow).await
+        within(self.deliveries().urgent_room(), FollowOutcome::messages, follow).await
     }
 }

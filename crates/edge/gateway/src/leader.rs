@@ -19,7 +19,7 @@ use futures_util::{FutureExt, TryFutureExt};
 use crate::error::{Kind, Result};
 use crate::request::{AwaitMetadata, Pull, Request};
 use crate::rpc::{Services, unserved};
-use crate::stored::{Place, Response};
+use crate::stored::{Response, TopicAndPartition};
 use crate::tenure::Tenures;
 
 /// The message that a request expects at an offset.
@@ -64,7 +64,7 @@ impl Leader {
     }
 
     /// The partition at `place`. Fails unless this node leads it.
-    pub(crate) fn led(&self, place: &Place) -> Result<Arc<Partition>> {
+    pub(crate) fn led(&self, place: &TopicAndPartition) -> Result<Arc<Partition>> {
         let (topic, number) = place;
         Ok(self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?)
     }

@@ -58,7 +58,7 @@ impl Peers {
         let options = ClientOptions {
             connect_timeout: Duration::from_secs(3),
             request_timeout: NODE_WAIT,
-            shortcut: node.address_of(node.id).map(|own| (own, pipes)),
+            shortcut: node.address_of(node.id).map(|own_address| (own_address, pipes)),
             // Open brokers exempt such client ids from quotas. The caller was charged already.
             ..ClientOptions::named("walser-broker-http")
         };
@@ -68,8 +68,8 @@ impl Peers {
     /// A client for one request that needs coordinators. It starts with empty caches.
     #[env::boxed]
     pub async fn cluster(&self) -> Result<Cluster> {
-        let own = self.address(self.node.id)?;
-        Ok(Box::pin(Cluster::connect(&self.node.env, &own, self.options.clone())).await?)
+        let own_address = self.address(self.node.id)?;
+        Ok(Box::pin(Cluster::connect(&self.node.env, &own_address, self.options.clone())).await?)
     }
 
     /// Sends a Kafka request to a node over a pooled or new connection, and returns the connection to the pool after a response.
@@ -96,6 +96,7 @@ impl Peers {
         Ok(response)
     }
 
+    /// Waits for one of the `FETCHES_MAX` permits for fetches from `node`.
     #[env::boxed]
     pub async fn fetch_turn(&self, node: NodeId) -> Option<OwnedSemaphorePermit> {
         let turns = self

@@ -25,8 +25,8 @@ use tokio::sync::oneshot;
 use crate::error::{Error, Kind, Result, unavailable};
 use crate::limits::{BATCHES_IN_FLIGHT_MAX, HELD_AFTER};
 use crate::request::Request;
-use crate::router::{Patience, Router};
-use crate::stored::{Place, Response};
+use crate::router::{RequestDeadlines, Router};
+use crate::stored::{Response, TopicAndPartition};
 use crate::tenure::Tenure;
 
 /// For a larger message, the copy costs more than the write.
@@ -45,7 +45,7 @@ pub struct Producer {
 struct PartitionWriter {
     router: Arc<Router>,
     topic: TopicId,
-    place: Place,
+    place: TopicAndPartition,
     state: Mutex<State>,
     /// An attempt has found the partition unavailable, and none has succeeded since.
     is_stuck: AtomicBool,
@@ -93,7 +93,7 @@ struct PendingAppend {
     stays_alone: bool,
     /// See [`Producer::append_surely`].
     is_sure: bool,
-    patience: Patience,
+    deadlines: RequestDeadlines,
     tenure: Tenure,
     outcome: oneshot::Sender<Result<Response>>,
 }
@@ -109,14 +109,14 @@ impl PendingAppend {
             && !other.stays_alone
             && self.is_delayed == other.is_delayed
             && self.tenure == other.tenure
-            && self.patience.is_endless() == other.patience.is_endless()
+            && self.deadlines.is_endless() == other.deadlines.is_endless()
     }
 }
 
 /// The callers that wait for one batch, and their combined requirements.
 #[derive(Clone, Copy)]
 struct Callers<'a> {
-    patience: Patience,
+    deadlines: RequestDeadlines,
     tenure: Tenure,
     /// See [`Producer::append_surely`].
     is_sure: bool,
@@ -135,10 +135,10 @@ impl Producer {
         place: (&TopicImage, i32),
         batch: Bytes,
         is_delayed: bool,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> impl Future<Output = Result<Response>> {
         let (topic, partition) = place;
-        self.append_as(topic, partition, batch, is_delayed, patience, false)
+        self.append_as(topic, partition, batch, is_delayed, deadlines, false)
     }
 
     /// Appends like [`Producer::append`], and guarantees that a refused batch is not stored.
@@ -149,11 +149,11 @@ impl Producer {
         &self,
         place: (&TopicImage, i32),
         batch: (Bytes, bool),
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> impl Future<Output = Result<Response>> {
         let (topic, partition) = place;
         let (batch, is_delayed) = batch;
-        self.append_as(topic, partition, batch, is_delayed, patience, true)
+        self.append_as(topic, partition, batch, is_delayed, deadlines, true)
     }
 
     /// Sends a batch directly if it cannot be joined and its partition is idle. Otherwise queues it, and waits for the outcome.
@@ -163,7 +163,7 @@ impl Producer {
         partition: i32,
         batch: Bytes,
         is_delayed: bool,
-        patience: Patience,
+        deadlines: RequestDeadlines,
         is_sure: bool,
     ) -> Result<Response> {
         let stays_alone = !is_small_message(&batch);
@@ -171,10 +171,10 @@ impl Producer {
         let tenure = self.router.here.tenures.current();
 
         if stays_alone
-            && self.router.now() < patience.until
+            && self.router.now() < deadlines.until
             && let Some(mut guard) = writer.take_slot_if_idle()
         {
-            let callers = Callers { patience, tenure, is_sure, group: &[] };
+            let callers = Callers { deadlines, tenure, is_sure, group: &[] };
             return Box::pin(writer.send(&mut guard.slot, batch, is_delayed, callers)).await;
         }
 
@@ -184,15 +184,15 @@ impl Producer {
             is_delayed,
             stays_alone,
             is_sure,
-            patience,
+            deadlines,
             tenure,
             outcome,
         });
 
-        if patience.is_endless() {
+        if deadlines.is_endless() {
             return done.await.map_err(unavailable)?;
         }
-        let time_left = patience.until.saturating_sub(self.router.now());
+        let time_left = deadlines.until.saturating_sub(self.router.now());
         match env::clock::timeout(time_left, done).await {
             Some(received) => received.map_err(unavailable)?,
             None => {
@@ -335,7 +335,7 @@ impl PartitionWriter {
             if is_joined { join(group.iter().map(|it| &it.batch))? } else { first.batch.clone() };
 
         let callers = Callers {
-            patience: group.iter().map(|it| it.patience).max().unwrap_or_default(),
+            deadlines: group.iter().map(|it| it.deadlines).max().unwrap_or_default(),
             tenure: first.tenure,
             is_sure: is_joined || first.is_sure,
             group,
@@ -401,9 +401,9 @@ impl PartitionWriter {
 
     /// Sends a request to the leader. While the partition is unavailable, retries for as long as a caller waits.
     async fn store(&self, request: &Request, callers: Callers<'_>) -> Result<Response> {
-        let Callers { patience, tenure, is_sure, group } = callers;
+        let Callers { deadlines, tenure, is_sure, group } = callers;
         let require_tenure = || self.router.here.tenures.require(tenure);
-        let no_retries = Patience { retries_until: Duration::ZERO, ..patience };
+        let no_retries = RequestDeadlines { retries_until: Duration::ZERO, ..deadlines };
 
         let outcome =
             match self.router.repeat(&self.place, request, no_retries, require_tenure).await {
@@ -416,7 +416,7 @@ impl PartitionWriter {
                         require_tenure()
                     };
                     // The first attempt may be stored, so the messages must not count as refused, or go again one by one.
-                    match self.router.repeat(&self.place, request, patience, may_retry).await {
+                    match self.router.repeat(&self.place, request, deadlines, may_retry).await {
                         Err(error) if is_sure && is_refusal(&error) => {
                             Err(unavailable(error.message))
                         }

@@ -22,10 +22,10 @@ use crate::leader;
 use crate::limits::{CATCH_UP_READS_MAX, SPREAD_WAIT};
 use crate::peers::insist;
 use crate::producer::Producer;
-use crate::request::{AwaitMetadata, Position, Pull, Pulled, Request};
-use crate::router::{Patience, Router};
+use crate::request::{AwaitMetadata, Position, Pull, PullResult, Request};
+use crate::router::{RequestDeadlines, Router};
 use crate::rpc::Rpc;
-use crate::stored::{PartitionId, Place, Response};
+use crate::stored::{PartitionId, Response, TopicAndPartition};
 
 /// The cluster as a node may use it. It checks no permission, so the code of a connection never gets it.
 pub struct Remote {
@@ -49,16 +49,16 @@ pub struct Remote {
 
 /// A task that ends when this is dropped. It goes on while its owner waits for a slow client.
 #[derive(Debug)]
-pub struct Spawned<T>(JoinHandle<T>);
+pub struct AbortOnDrop<T>(JoinHandle<T>);
 
-impl<T: Send + 'static> Spawned<T> {
+impl<T: Send + 'static> AbortOnDrop<T> {
     /// Spawns `task`.
-    pub fn new(task: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
-        Spawned(env::spawn(task))
+    pub fn new(task: impl Future<Output = T> + Send + 'static) -> AbortOnDrop<T> {
+        AbortOnDrop(env::spawn(task))
     }
 }
 
-impl<T> Future for Spawned<Result<T>> {
+impl<T> Future for AbortOnDrop<Result<T>> {
     type Output = Result<T>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
@@ -66,7 +66,7 @@ impl<T> Future for Spawned<Result<T>> {
     }
 }
 
-impl<T> Drop for Spawned<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -159,17 +159,17 @@ impl Remote {
     }
 
     /// A partition that this node leads.
-    pub fn led(&self, place: &Place) -> Result<Arc<Partition>> {
+    pub fn led(&self, place: &TopicAndPartition) -> Result<Arc<Partition>> {
         self.router.here.led(place)
     }
 
     /// Reads from a partition that this node leads.
     #[env::boxed]
-    pub async fn read_led(&self, pull: Pull) -> Result<Pulled> {
+    pub async fn read_led(&self, pull: Pull) -> Result<PullResult> {
         self.router.here.read_from(pull).await
     }
 
-    pub(crate) fn place_of(&self, partition: PartitionId) -> Result<Place> {
+    pub(crate) fn place_of(&self, partition: PartitionId) -> Result<TopicAndPartition> {
         let name = self.node().image().topic_by_id(partition.topic_id()).map(|it| it.name.clone());
         Ok((name.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))?, partition.number))
     }
@@ -186,14 +186,24 @@ impl Remote {
 
     /// The offset of a position.
     #[env::boxed]
-    pub async fn offset_at(&self, place: &Place, at: Position, within: Duration) -> Result<i64> {
+    pub async fn offset_at(
+        &self,
+        place: &TopicAndPartition,
+        at: Position,
+        within: Duration,
+    ) -> Result<i64> {
         let request = Request::Locate { place: place.clone(), at };
         Ok(self.router.at_leader(place, &request, self.router.within(within)).await?.offset)
     }
 
     /// The offset that a group has committed. Fails with [`Kind::NoOffset`] if it has none.
     #[env::boxed]
-    pub async fn committed(&self, group: &Arc<str>, place: Place, within: Duration) -> Result<i64> {
+    pub async fn committed(
+        &self,
+        group: &Arc<str>,
+        place: TopicAndPartition,
+        within: Duration,
+    ) -> Result<i64> {
         let request = Request::FetchOffset { group: group.clone(), place };
         Ok(self.router.at_coordinator(group, &request, self.router.within(within)).await?.offset)
     }
@@ -204,12 +214,12 @@ impl Remote {
         &self,
         partition: PartitionId,
         batch: Bytes,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> Result<Response> {
         let place = self.place_of(partition)?;
         let topic = partition.topic_id();
         let request = Request::Store { place: place.clone(), topic, batch, is_delayed: false };
-        self.router.at_leader(&place, &request, patience).await
+        self.router.at_leader(&place, &request, deadlines).await
     }
 
     /// Waits until all live nodes have the metadata that this one has. Only upgraded nodes understand that.

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::filter::Expression;
 use crate::rpc::{Effect, Rpc};
-use crate::stored::{PartitionId, Place, Response, Stored};
+use crate::stored::{PartitionId, Response, Stored, TopicAndPartition};
 
 /// The keys that a consumer reads, each as a queue of its own.
 pub type LiteTopics = Arc<BTreeSet<Arc<str>>>;
@@ -33,23 +33,23 @@ pub struct Source {
 pub(crate) enum Request {
     /// A batch without a producer id, while a node of release 4ae1dc5 is in the cluster.
     Append {
-        place: Place,
+        place: TopicAndPartition,
         batch: Bytes,
         is_delayed: bool,
     },
     Prepare {
-        place: Place,
+        place: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
     },
     End {
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         message_id: String,
         commits: bool,
     },
     Recall {
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         message_id: String,
         due: i64,
@@ -74,21 +74,21 @@ pub(crate) enum Request {
         source: Source,
     },
     Settle {
-        place: Place,
+        place: TopicAndPartition,
         group: Arc<str>,
         offset: i64,
         token: i64,
         disposition: Disposition,
     },
     Pull {
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         count: usize,
         filter: Expression,
         wait: Duration,
     },
     Locate {
-        place: Place,
+        place: TopicAndPartition,
         at: Position,
     },
     /// Makes a group's queues known to the tools that show lag.
@@ -98,16 +98,16 @@ pub(crate) enum Request {
     },
     CommitOffset {
         group: Arc<str>,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
     },
     FetchOffset {
         group: Arc<str>,
-        place: Place,
+        place: TopicAndPartition,
     },
     /// Sets where a group reads a lite topic.
     Seek {
-        place: Place,
+        place: TopicAndPartition,
         group: Arc<str>,
         key: Arc<str>,
         start: Start,
@@ -119,7 +119,7 @@ pub(crate) enum Request {
     },
     /// A batch with a producer id.
     Store {
-        place: Place,
+        place: TopicAndPartition,
         /// The name alone could refer to a topic that was deleted and created again.
         topic: TopicId,
         batch: Bytes,
@@ -127,7 +127,7 @@ pub(crate) enum Request {
     },
     /// The retry of a `Prepare`, which an earlier leader may have stored already.
     PrepareAgain {
-        place: Place,
+        place: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
     },
@@ -211,11 +211,11 @@ impl Rpc for AwaitRecords {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Step {
     /// Ends once the partition takes writes.
-    Probe(Place),
+    Probe(TopicAndPartition),
     /// Tells the coordinator all partitions of the transaction.
-    Begin { producer: i64, epoch: i16, timeout: Duration, places: Vec<Place> },
+    Begin { producer: i64, epoch: i16, timeout: Duration, places: Vec<TopicAndPartition> },
     /// A [`Request::Store`] of a transactional batch.
-    Store { place: Place, topic: TopicId, batch: Bytes, is_delayed: bool },
+    Store { place: TopicAndPartition, topic: TopicId, batch: Bytes, is_delayed: bool },
     /// Asks the coordinator to commit or abort. The offset of the answer is 1 if the transaction is committed, and 0 if it is aborted.
     End { producer: i64, epoch: i16, commits: bool },
     /// Ends once the coordinator has written all markers of this producer.
@@ -290,7 +290,7 @@ pub enum Position {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Pull {
     /// The partition.
-    pub place: Place,
+    pub place: TopicAndPartition,
     /// The first offset. One below the start of the log stands for the start.
     pub offset: i64,
     /// The most messages.
@@ -305,7 +305,7 @@ pub struct Pull {
 
 /// What a [`Pull`] has read.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Pulled {
+pub struct PullResult {
     /// The messages.
     pub messages: Vec<Stored>,
     /// The offset to go on from. It is below that of the pull if the log ends before.

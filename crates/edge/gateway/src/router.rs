@@ -14,7 +14,7 @@ use crate::leader::{self, Leader};
 use crate::limits::{CALL_TIME_MAX, RELAY_BYTES_MAX};
 use crate::link::Link;
 use crate::rpc::{AnyRpc, Effect, Outcome, Rpc, SignalReader, put, typed};
-use crate::stored::Place;
+use crate::stored::TopicAndPartition;
 
 /// The first pause before a retry. Each further pause is twice as long.
 const RETRY_MIN: Duration = Duration::from_millis(5);
@@ -23,16 +23,17 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// The deadlines of a request, on the monotonic clock.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Patience {
+pub struct RequestDeadlines {
     /// An attempt times out at this time.
     pub until: Duration,
     /// No further attempt begins after this.
     pub retries_until: Duration,
 }
 
-impl Patience {
+impl RequestDeadlines {
     /// The request is retried until its caller leaves, also if the replicas do not answer.
-    pub const ENDLESS: Patience = Patience { until: Duration::MAX, retries_until: Duration::MAX };
+    pub const ENDLESS: RequestDeadlines =
+        RequestDeadlines { until: Duration::MAX, retries_until: Duration::MAX };
 
     pub(crate) fn is_endless(self) -> bool {
         self.until == Duration::MAX
@@ -54,9 +55,9 @@ impl Router {
 
     /// Deadlines that end both attempts and retries `time` from now.
     #[must_use]
-    pub fn within(&self, time: Duration) -> Patience {
+    pub fn within(&self, time: Duration) -> RequestDeadlines {
         let until = self.now() + time;
-        Patience { until, retries_until: until }
+        RequestDeadlines { until, retries_until: until }
     }
 
     /// Serves a kind of request from now on, for as long as its server exists. Every node has to serve what any node asks.
@@ -102,42 +103,42 @@ impl Router {
     /// Runs a request at the leader of a partition. Retries through a failover, so the request must be idempotent.
     pub async fn at_leader<R: Rpc>(
         &self,
-        place: &Place,
+        place: &TopicAndPartition,
         request: &R,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        typed(self.in_tenure(place, request, request, patience).await)
+        typed(self.in_tenure(place, request, request, deadlines).await)
     }
 
     /// Runs `first` at the leader of a partition, and sends `retry` in its place on every retry.
     pub(crate) async fn at_leader_then<R: Rpc>(
         &self,
-        place: &Place,
+        place: &TopicAndPartition,
         first: &R,
         retry: &R,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        typed(self.in_tenure(place, first, retry, patience).await)
+        typed(self.in_tenure(place, first, retry, deadlines).await)
     }
 
     /// Runs a request at the leader of a partition, with retries. Calls `may_try` before each attempt, and stops at its error.
     pub(crate) async fn repeat<R: Rpc>(
         &self,
-        place: &Place,
+        place: &TopicAndPartition,
         request: &R,
-        patience: Patience,
+        deadlines: RequestDeadlines,
         may_try: impl Fn() -> Result<()> + Sync,
     ) -> Result<R::Reply> {
-        typed(self.with_retries(place, request, request, patience, &may_try).await)
+        typed(self.with_retries(place, request, request, deadlines, &may_try).await)
     }
 
     /// Runs a request at a leader, with retries. A write is attempted only until the node's current tenure ends.
     async fn in_tenure(
         &self,
-        place: &Place,
+        place: &TopicAndPartition,
         first: &dyn AnyRpc,
         retry: &dyn AnyRpc,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> Outcome {
         let tenures = &self.here.tenures;
         let tenure = if first.effect().is_write() { Some(tenures.current()) } else { None };
@@ -145,16 +146,16 @@ impl Router {
             Some(tenure) => tenures.require(tenure),
             None => Ok(()),
         };
-        self.with_retries(place, first, retry, patience, &may_try).await
+        self.with_retries(place, first, retry, deadlines, &may_try).await
     }
 
     /// Sends `first` to the leader of a partition, and then `retry` with growing pauses while the partition is unavailable.
     async fn with_retries(
         &self,
-        place: &Place,
+        place: &TopicAndPartition,
         first: &dyn AnyRpc,
         retry: &dyn AnyRpc,
-        patience: Patience,
+        deadlines: RequestDeadlines,
         may_try: &(dyn Fn() -> Result<()> + Sync),
     ) -> Outcome {
         let mut request = first;
@@ -167,10 +168,10 @@ impl Router {
             let outcome = if is_cut_off_write {
                 Err(unavailable("the node cannot reach a majority of the cluster"))
             } else {
-                self.try_leader(place, request, patience).await
+                self.try_leader(place, request, deadlines).await
             };
             let is_unavailable = outcome.as_ref().is_err_and(|error| error.is(Kind::Unavailable));
-            if !is_unavailable || self.now() + pause >= patience.retries_until {
+            if !is_unavailable || self.now() + pause >= deadlines.retries_until {
                 return outcome;
             }
 
@@ -185,7 +186,7 @@ impl Router {
         &self,
         group: &str,
         request: &R,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
         if leader::topic(&self.here.node, OFFSETS_TOPIC).is_err() {
             // Another call may be creating it.
@@ -194,14 +195,19 @@ impl Router {
 
         let shard = self.here.drivers.groups.partition_of(group);
         let shard = shard.ok_or_else(|| unavailable("the group has no coordinator yet"))?;
-        self.at_leader(&(OFFSETS_TOPIC.into(), shard), request, patience).await
+        self.at_leader(&(OFFSETS_TOPIC.into(), shard), request, deadlines).await
     }
 
     /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as another node leads.
-    async fn try_leader(&self, place: &Place, request: &dyn AnyRpc, patience: Patience) -> Outcome {
+    async fn try_leader(
+        &self,
+        place: &TopicAndPartition,
+        request: &dyn AnyRpc,
+        deadlines: RequestDeadlines,
+    ) -> Outcome {
         // A frame can be lost, so even an attempt of an endless request ends. That request is then retried.
-        let is_endless = patience.is_endless();
-        let until = if is_endless { self.now() + CALL_TIME_MAX } else { patience.until };
+        let is_endless = deadlines.is_endless();
+        let until = if is_endless { self.now() + CALL_TIME_MAX } else { deadlines.until };
         let timeout_kind = if is_endless { Kind::Unavailable } else { Kind::TimedOut };
 
         if let Effect::Write(Some(topic)) = request.effect() {
@@ -226,7 +232,7 @@ impl Router {
     }
 
     /// The node that leads a partition, according to this node's metadata.
-    fn leader(&self, place: &Place) -> Result<NodeId> {
+    fn leader(&self, place: &TopicAndPartition) -> Result<NodeId> {
         let (topic, number) = place;
         let topic = leader::topic(&self.here.node, topic)?;
         let partition = topic

@@ -138,16 +138,16 @@ pub(crate) fn typed<R: Reply>(outcome: Outcome) -> Result<R> {
 }
 
 /// A decoded value and the bytes after it, or `None` if decoding failed.
-type Taken<'a, T> = Option<(Box<T>, &'a [u8])>;
-type Take<T> = fn(&[u8]) -> Taken<'_, T>;
+type Decoded<'a, T> = Option<(Box<T>, &'a [u8])>;
+type Decoder<T> = fn(&[u8]) -> Decoded<'_, T>;
 type Handler = dyn Fn(Box<dyn Any>) -> Option<BoxFuture<'static, Outcome>> + Send + Sync;
 type Receiver = dyn Fn() -> Option<SignalReader> + Send + Sync;
 
 /// One kind of request that this node serves.
 #[derive(Clone)]
 struct Service {
-    request: (&'static [u8], Take<dyn AnyRpc>),
-    reply: (&'static [u8], Take<dyn AnyReply>),
+    request: (&'static [u8], Decoder<dyn AnyRpc>),
+    reply: (&'static [u8], Decoder<dyn AnyReply>),
     kind: TypeId,
     handler: Arc<Handler>,
 }
@@ -159,12 +159,12 @@ pub(crate) struct Services {
     receivers: ArcSwap<Vec<(u8, Arc<Receiver>)>>,
 }
 
-fn take_request<R: Rpc>(bytes: &[u8]) -> Taken<'_, dyn AnyRpc> {
+fn take_request<R: Rpc>(bytes: &[u8]) -> Decoded<'_, dyn AnyRpc> {
     let (request, rest) = postcard::take_from_bytes::<R>(bytes).ok()?;
     Some((Box::new(request), rest))
 }
 
-fn take_reply<R: Reply>(bytes: &[u8]) -> Taken<'_, dyn AnyReply> {
+fn take_reply<R: Reply>(bytes: &[u8]) -> Decoded<'_, dyn AnyReply> {
     let (reply, rest) = postcard::take_from_bytes::<R>(bytes).ok()?;
     Some((Box::new(reply), rest))
 }
@@ -217,13 +217,13 @@ impl Services {
         handling.ok_or_else(|| unavailable("the node starts or stops"))?.await
     }
 
-    pub(crate) fn take_request<'a>(&self, bytes: &'a [u8]) -> Taken<'a, dyn AnyRpc> {
+    pub(crate) fn take_request<'a>(&self, bytes: &'a [u8]) -> Decoded<'a, dyn AnyRpc> {
         let (id, take) =
             self.all.load().iter().map(|it| it.request).find(|it| bytes.starts_with(it.0))?;
         take(&bytes[id.len()..])
     }
 
-    pub(crate) fn take_reply<'a>(&self, bytes: &'a [u8]) -> Taken<'a, dyn AnyReply> {
+    pub(crate) fn take_reply<'a>(&self, bytes: &'a [u8]) -> Decoded<'a, dyn AnyReply> {
         let (id, take) =
             self.all.load().iter().map(|it| it.reply).find(|it| bytes.starts_with(it.0))?;
         take(&bytes[id.len()..])

@@ -14,7 +14,7 @@ use records::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
 /// A topic name and a partition number.
-pub type Place = (Arc<str>, i32);
+pub type TopicAndPartition = (Arc<str>, i32);
 
 /// A partition of one particular topic. A topic that is created anew has another id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

@@ -44,7 +44,7 @@ const REPORT_WAIT: Duration = Duration::from_secs(5);
 const SHORT_WAIT: Duration = Duration::from_millis(100);
 
 /// Lists the topics of the queues that get dead letters, each with the offsets that its consumers have settled, if those are known.
-pub(crate) type ConsumedLetters = Box<
+pub(crate) type SettledLetterLookup = Box<
     dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<Consumed>)>> + Send + Sync,
 >;
 
@@ -54,7 +54,7 @@ pub struct Surveyor {
     peers: Arc<Peers>,
     remote: Arc<Remote>,
     has_started: Once,
-    pub(crate) letter_queues: OnceLock<ConsumedLetters>,
+    pub(crate) letter_queues: OnceLock<SettledLetterLookup>,
     last: watch::Sender<Arc<Survey>>,
     wanted: Notify,
     times: Mutex<Times>,
@@ -107,6 +107,7 @@ impl Surveyor {
             times.asked = Some(now);
             times.changed
         };
+
         let last = self.last.borrow().clone();
         let age = now.saturating_sub(last.taken);
         let age_max = age_max(&last);
@@ -123,6 +124,7 @@ impl Surveyor {
     }
 }
 
+/// How long a survey counts as fresh. That grows with the size of the cluster.
 fn age_max(survey: &Survey) -> Duration {
     AGE_MIN.max(AGE_PER_ITEM * u32::try_from(survey.size).unwrap_or(u32::MAX))
 }
@@ -175,6 +177,7 @@ async fn renew(
         .map(|it| it.id)
         .collect();
     let reports = join_all(live.iter().map(|node| report(surveyor, *node))).await;
+
     let broker = surveyor.broker.clone();
     let reports = live.into_iter().zip(reports).collect();
     let joining = env::blocking(move || Survey::join(&broker, now, reports, &last));
@@ -192,8 +195,9 @@ async fn renew(
     consumed.keys().for_each(|id| survey.mark_letters(*id));
     survey.count_open_letters(|topic, partition, held| {
         let open = |it: Range<i64>| tally.open(&topic.0.to_string(), partition, it);
-        let own = consumed.get(&topic).into_iter().flatten().filter(|it| it.0 == partition);
-        let done = own.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
+        let in_partition =
+            consumed.get(&topic).into_iter().flatten().filter(|it| it.0 == partition);
+        let done = in_partition.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
         open(held.clone()) - done.filter(|it| !it.is_empty()).map(open).sum::<i64>()
     });
 

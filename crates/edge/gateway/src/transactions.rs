@@ -19,8 +19,8 @@ use crate::flow::Flow;
 use crate::leader;
 use crate::limits::{COMMIT_TIMEOUT, MARKERS_WAIT, SLOT_IDLE_MAX};
 use crate::request::Step;
-use crate::router::{Patience, Router};
-use crate::stored::{Place, Response};
+use crate::router::{RequestDeadlines, Router};
+use crate::stored::{Response, TopicAndPartition};
 
 /// Begins transactions for the clients of this node.
 pub struct Transactor {
@@ -40,10 +40,10 @@ pub struct Transaction<'a> {
     transactor: &'a Transactor,
     flow: &'a Flow,
     slot: Producer,
-    coordinator: Place,
+    coordinator: TopicAndPartition,
     timeout: Duration,
     /// The deadlines for appends, which end with the transaction's timeout.
-    patience: Patience,
+    deadlines: RequestDeadlines,
 }
 
 impl Transactor {
@@ -55,7 +55,7 @@ impl Transactor {
 
     /// Waits until a partition takes writes. The flow is held while a disk has no room.
     #[env::boxed]
-    pub async fn await_writable(&self, flow: &Flow, place: &Place) -> Result<()> {
+    pub async fn await_writable(&self, flow: &Flow, place: &TopicAndPartition) -> Result<()> {
         self.write(flow, place, Step::Probe(place.clone())).await.map(drop)
     }
 
@@ -63,7 +63,7 @@ impl Transactor {
     pub async fn begin<'a>(
         &'a self,
         flow: &'a Flow,
-        places: Vec<Place>,
+        places: Vec<TopicAndPartition>,
         timeout: Duration,
     ) -> Result<Transaction<'a>> {
         let slot = self.take_slot(timeout);
@@ -73,8 +73,8 @@ impl Transactor {
         }
         let begin = Step::Begin { producer: slot.id.0, epoch: slot.epoch.0, timeout, places };
         self.write(flow, &coordinator, begin).await?;
-        let patience = self.router.within(timeout);
-        Ok(Transaction { transactor: self, flow, slot, coordinator, timeout, patience })
+        let deadlines = self.router.within(timeout);
+        Ok(Transaction { transactor: self, flow, slot, coordinator, timeout, deadlines })
     }
 
     /// Takes an idle slot or creates one. A slot keeps its first timeout, so only slots with the usual timeout are reused.
@@ -94,7 +94,7 @@ impl Transactor {
     }
 
     /// The partition of the transaction state topic that coordinates `producer`. Creates that topic and waits for it if it is missing.
-    async fn coordinator_of(&self, producer: ProducerId) -> Result<Place> {
+    async fn coordinator_of(&self, producer: ProducerId) -> Result<TopicAndPartition> {
         let here = &self.router.here;
         if leader::topic(&here.node, TRANSACTION_STATE_TOPIC).is_err() {
             // Another call may be creating it.
@@ -112,9 +112,11 @@ impl Transactor {
         }
     }
 
-    async fn write(&self, flow: &Flow, place: &Place, step: Step) -> Result<Response> {
+    /// Runs a step at the leader of a partition as a write of `flow`, with retries until the flow's tenure ends.
+    async fn write(&self, flow: &Flow, place: &TopicAndPartition, step: Step) -> Result<Response> {
         let task = &step;
-        let write = |patience| self.router.repeat(place, task, patience, || flow.require_tenure());
+        let write =
+            |deadlines| self.router.repeat(place, task, deadlines, || flow.require_tenure());
         flow.write((&place.0, place.1), write).await
     }
 }
@@ -136,7 +138,7 @@ impl Transaction<'_> {
         let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
         let task = Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed };
         let go_on = || self.require_topic(topic.id).and_then(|()| self.flow.require_tenure());
-        self.transactor.router.repeat(&place, &task, self.patience, go_on).await.map(drop)
+        self.transactor.router.repeat(&place, &task, self.deadlines, go_on).await.map(drop)
     }
 
     fn require_topic(&self, topic: TopicId) -> Result<()> {

@@ -12,8 +12,8 @@ use broker::{Broker, CreateTopic, Endpoint, Marker, Partition, Security, TopicIm
 use env::sim::Sim;
 use messages::{ID_HEADER, KEY_HEADER, derived_id};
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
-use walser_gateway::finding::{Found, Sought, Stretch, Term};
-use walser_gateway::{Agent, Ending, Gateway, Hiding};
+use walser_gateway::finding::{SearchQuery, SearchRange, SearchResult, Term};
+use walser_gateway::{Agent, Deferral, Gateway, ProducerDecision};
 
 const WITHIN: Duration = Duration::from_secs(60);
 
@@ -28,7 +28,7 @@ fn key(text: &str) -> Term {
     Term::Key(text.into())
 }
 
-fn places(found: &Found) -> Vec<(i32, i64)> {
+fn places(found: &SearchResult) -> Vec<(i32, i64)> {
     found.messages.iter().map(|it| (it.partition, it.offset)).collect()
 }
 
@@ -94,12 +94,12 @@ impl Bench {
         }
     }
 
-    async fn find(&self, sought: &Sought) -> Found {
+    async fn find(&self, sought: &SearchQuery) -> SearchResult {
         self.agent.find(&self.topic, sought, WITHIN).await.unwrap()
     }
 
     async fn all(&self, term: Term) -> Vec<(i32, i64)> {
-        let found = self.find(&Sought::ever(term, 100)).await;
+        let found = self.find(&SearchQuery::ever(term, 100)).await;
         assert!(found.is_complete);
         places(&found)
     }
@@ -118,8 +118,8 @@ async fn the_newest_matches_of_all_partitions_come_first() {
         bench.put(0, &one(50, "a", 1, &[])).await;
 
         assert_eq!(bench.all(key("a")).await, [(0, 4), (0, 1), (1, 0), (0, 0)]);
-        assert_eq!(places(&bench.find(&Sought::ever(key("a"), 2)).await), [(0, 4), (0, 1)]);
-        let between = Sought { term: key("a"), times: 20..=30, count: 9 };
+        assert_eq!(places(&bench.find(&SearchQuery::ever(key("a"), 2)).await), [(0, 4), (0, 1)]);
+        let between = SearchQuery { term: key("a"), times: 20..=30, count: 9 };
         assert_eq!(places(&bench.find(&between).await), [(0, 1), (1, 0)]);
         assert_eq!(bench.all(Term::Id("a".into())).await, [(0, 2)]);
         let derived = |offset, time| Term::Id(derived_id("t", 0, offset, time));
@@ -140,12 +140,12 @@ async fn only_what_a_committed_reader_sees_is_found() {
         let batch = one(now, "a", 1, headers).build().unwrap();
         bench.agent.send(&bench.topic, 0, batch, hiding, WITHIN).await.unwrap()
     };
-    send(&[("walser-deliver-after", "3600000")], Hiding::Delayed).await;
-    let half = send(&[(ID_HEADER, "half")], Hiding::Half { check_after_ms: 3_600_000 }).await;
+    send(&[("walser-deliver-after", "3600000")], Deferral::Delayed).await;
+    let half = send(&[(ID_HEADER, "half")], Deferral::Half { check_after_ms: 3_600_000 }).await;
     bench.index().await;
     assert_eq!(bench.all(key("a")).await, []);
     let place = (bench.topic.name.clone(), 0);
-    bench.agent.end_hidden(place, half, "half", Ending::Commit, WITHIN).await.unwrap();
+    bench.agent.end_hidden(place, half, "half", ProducerDecision::Commit, WITHIN).await.unwrap();
     let mut visible = bench.all(Term::Id("half".into())).await;
     assert!(matches!(visible[..], [(0, copy)] if copy > half), "{visible:?}");
 
@@ -175,11 +175,11 @@ async fn an_answer_that_is_cut_short_says_so() {
         bench.put(0, &one(time, "a", 1_000_000, &[])).await;
     }
 
-    let large = bench.find(&Sought::ever(key("a"), 100)).await;
+    let large = bench.find(&SearchQuery::ever(key("a"), 100)).await;
     assert_eq!(places(&large), Vec::from_iter((7..12).rev().map(|offset| (0, offset))));
     assert!(!large.is_complete);
 
-    let absent = Sought::ever(key("b"), 1);
+    let absent = SearchQuery::ever(key("b"), 1);
     assert!(bench.find(&absent).await.is_complete);
     assert!(!bench.agent.find(&bench.topic, &absent, Duration::ZERO).await.unwrap().is_complete);
     bench.broker.stop().await;
@@ -222,9 +222,9 @@ async fn the_pages_of_any_stretch_have_each_match_once() {
                 expected.reverse();
             }
 
-            let sought = Sought::ever(key(&wanted), count);
+            let sought = SearchQuery::ever(key(&wanted), count);
             let mut rest =
-                vec![Stretch { partition: 0, offsets, is_backward, is_uncommitted: false }];
+                vec![SearchRange { partition: 0, offsets, is_backward, is_uncommitted: false }];
             let mut found = Vec::new();
             while !rest.is_empty() {
                 let page = bench.agent.find_page(&bench.topic, &sought, rest).await.unwrap();

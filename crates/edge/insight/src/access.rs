@@ -76,12 +76,12 @@ async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
 fn other_logins(agent: &Agent, user: &str) -> Vec<String> {
     let mut logins = Vec::new();
     for listener in &agent.gateway().config().security.listeners {
-        let ways = [
+        let methods = [
             (listener.plain_users.contains_key(user), "its password in sasl.jaas.config"),
             (listener.oauth.is_some(), "an OAuth token with its name"),
             (listener.has_login() && !listener.protocol.has_sasl(), "a certificate with its name"),
         ];
-        let open = ways.into_iter().filter(|(is_open, _)| *is_open);
+        let open = methods.into_iter().filter(|(is_open, _)| *is_open);
         logins.extend(
             open.map(|(_, way)| format!("a login at the listener {} with {way}", listener.name)),
         );
@@ -116,9 +116,10 @@ async fn scheduled(agent: &Agent, principal: &str) -> Result<Vec<String>> {
     }
 
     for kind in ["reminders", "notices"].into_iter().filter(|_| has_indirect_rule) {
-        let wanted = backlog::Wanted { kind: Some(kind.to_owned()), ..backlog::Wanted::default() };
+        let query =
+            backlog::ViewQuery { kind: Some(kind.to_owned()), ..backlog::ViewQuery::default() };
         let readers =
-            backlog::list(agent, wanted).await?.items.into_iter().filter(|it| it.delayed > 0);
+            backlog::list(agent, query).await?.items.into_iter().filter(|it| it.delayed > 0);
         lines
             .extend(readers.map(|it| {
                 format!("{kind} of {}, which may be its own: {}", it.reader, it.delayed)

@@ -24,7 +24,7 @@ const KINDS: [&str; 8] = [
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
-pub struct Wanted {
+pub struct ViewQuery {
     /// One kind of reader.
     pub kind: Option<String>,
     /// One topic.
@@ -39,21 +39,21 @@ pub struct Wanted {
 
 /// Lists the backlogs that match the query and that the caller may see, the longest first.
 #[env::boxed]
-pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Backlog>> {
-    let page = page(wanted.offset, wanted.limit)?;
-    let text = wanted.q.to_lowercase();
-    let is_known = wanted.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
+pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
+    let page = page(query.offset, query.limit)?;
+    let text = query.q.to_lowercase();
+    let is_known = query.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
     Kind::Invalid.unless(is_known, format_args!("The kinds are {}.", KINDS.join(", ")))?;
 
     let (answers, survey) =
         tokio::join!(ask_all(agent, &NodeRequest::Readers), agent.gateway().surveyor().survey());
-    let parts = answers
-        .replies
-        .into_iter()
-        .flat_map(|it| if let NodeReply::Readers(some) = it.1 { some } else { Vec::new() });
+    let parts = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
+        NodeReply::Readers(of_node) => of_node,
+        _ => Vec::new(),
+    });
     let shown = parts.filter(|Reader { backlog: it, need, .. }| {
-        wanted.kind.as_ref().is_none_or(|kind| *kind == it.kind)
-            && (wanted.topic.is_none() || wanted.topic == it.topic)
+        query.kind.as_ref().is_none_or(|kind| *kind == it.kind)
+            && (query.topic.is_none() || query.topic == it.topic)
             && (text.is_empty() || it.reader.to_lowercase().contains(&text))
             && need.is_met(agent, &it.reader, it.topic.as_deref())
     });
@@ -94,10 +94,10 @@ pub(crate) fn joined(mut parts: Vec<Reader>) -> Vec<Reader> {
         if is_same {
             let part = &part.backlog;
             let sum = &mut sum.backlog;
-            (sum.waiting, sum.in_flight) =
-                (both(sum.waiting, part.waiting), both(sum.in_flight, part.in_flight));
-            (sum.delayed, sum.consumers) =
-                (sum.delayed + part.delayed, sum.consumers.max(part.consumers));
+            sum.waiting = both(sum.waiting, part.waiting);
+            sum.in_flight = both(sum.in_flight, part.in_flight);
+            sum.delayed += part.delayed;
+            sum.consumers = sum.consumers.max(part.consumers);
             sum.oldest = sum.oldest.into_iter().chain(part.oldest).min();
             sum.dead_letters = both(sum.dead_letters, part.dead_letters);
             sum.estimated |= part.estimated;

@@ -9,7 +9,9 @@ use gateway::{Agent, Kind, Result, no_such, unavailable};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::NODE_WAIT;
-use crate::nodes::{Listing, NodeReply, NodeRequest, Open, Selection, ask_all, page, user_of};
+use crate::nodes::{
+    ConnectionFilter, ConnectionReport, Listing, NodeReply, NodeRequest, ask_all, page, user_of,
+};
 
 /// The names of the listeners' protocols.
 const PROTOCOLS: [&str; 8] =
@@ -19,7 +21,7 @@ const PROTOCOLS: [&str; 8] =
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
-pub struct Wanted {
+pub struct ViewQuery {
     /// `kafka`, `rocketmq`, `remoting`, `mqtt`, `amqp`, `stomp`, `nats` or `http`.
     pub protocol: Option<String>,
     /// The name of a user.
@@ -68,22 +70,22 @@ pub struct OpenConnection {
 
 /// Lists the connections of all nodes that match the query. Without Describe on the cluster, the caller sees only its own.
 #[env::boxed]
-pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnection>> {
-    let page = page(wanted.offset, wanted.limit)?;
+pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<OpenConnection>> {
+    let page = page(query.offset, query.limit)?;
     let sees_all = agent.may(Action::Describe, Resource::CLUSTER);
-    let mut principal = wanted.user.as_deref().map(principal_of);
-    let own = agent.caller().principal();
-    if !sees_all && principal.get_or_insert_with(|| own.to_owned()) != own {
+    let mut principal = query.user.as_deref().map(principal_of);
+    let own_principal = agent.caller().principal();
+    if !sees_all && principal.get_or_insert_with(|| own_principal.to_owned()) != own_principal {
         agent.require(Action::Describe, Resource::CLUSTER)?;
     }
 
-    let protocol = wanted.protocol.map(|it| it.to_lowercase());
-    let text = wanted.q.to_lowercase();
-    let selection = Selection {
+    let protocol = query.protocol.map(|it| it.to_lowercase());
+    let text = query.q.to_lowercase();
+    let selection = ConnectionFilter {
         protocol: protocol.clone(),
         principal,
         text,
-        is_by_rate: wanted.busiest,
+        is_by_rate: query.busiest,
         count: page.end,
     };
 
@@ -100,15 +102,17 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<OpenConnectio
     // A protocol of a program that embeds the broker has a name of its own.
     let is_known = total > 0 || protocol.is_none_or(|it| PROTOCOLS.contains(&&*it));
     Kind::Invalid.unless(is_known, format_args!("The protocols are {}.", PROTOCOLS.join(", ")))?;
-    match wanted.busiest {
-        true => all.sort_by_key(|it| Reverse(it.bytes_in_per_second + it.bytes_out_per_second)),
-        false => all.sort_by_key(|it| it.since),
+
+    if query.busiest {
+        all.sort_by_key(|it| Reverse(it.bytes_in_per_second + it.bytes_out_per_second));
+    } else {
+        all.sort_by_key(|it| it.since);
     }
     Ok(Listing { total, ..Listing::of(agent, all, page, answers.missing) })
 }
 
 /// Converts a node's report of a connection into a row of the listing, without the topics that the caller may not describe.
-fn row(agent: &Agent, node: NodeId, open: Open) -> OpenConnection {
+fn row(agent: &Agent, node: NodeId, open: ConnectionReport) -> OpenConnection {
     let is_shown = |(name, is_topic): &(String, bool)| {
         !is_topic || agent.may(Action::Describe, Resource::topic(name))
     };

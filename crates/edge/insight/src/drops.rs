@@ -13,7 +13,7 @@ use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all, page};
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
-pub struct Wanted {
+pub struct ViewQuery {
     /// A part of the protocol, the reason, the topic, the user, the client or the detail.
     pub q: String,
     /// So many rows are left out.
@@ -24,10 +24,10 @@ pub struct Wanted {
 
 /// Lists the recent drops and refusals that match the query, the newest first.
 #[env::boxed]
-pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
+pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Dropped>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
-    let page = page(wanted.offset, wanted.limit)?;
-    let text = wanted.q.to_lowercase();
+    let page = page(query.offset, query.limit)?;
+    let text = query.q.to_lowercase();
     let (mut all, missing) = of_visible_topics(agent).await;
     if !agent.may(Action::Alter, Resource::CLUSTER) {
         // These details name exchanges, keys, groups or MQTT topics, which an ACL may hide.
@@ -46,10 +46,10 @@ pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Dropped>> {
 /// Collects the recent drops of all nodes, except in topics that the caller may not describe. Also returns the nodes that did not answer.
 pub(crate) async fn of_visible_topics(agent: &Agent) -> (Vec<Dropped>, Vec<i32>) {
     let answers = ask_all(agent, &NodeRequest::Drops).await;
-    let all = answers
-        .replies
-        .into_iter()
-        .flat_map(|it| if let NodeReply::Drops(some) = it.1 { some } else { Vec::new() });
+    let all = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
+        NodeReply::Drops(of_node) => of_node,
+        _ => Vec::new(),
+    });
     let is_shown = |it: &Dropped| {
         it.topic.as_ref().is_none_or(|it| agent.may(Action::Describe, Resource::topic(it)))
     };

@@ -15,7 +15,9 @@ use records::Offset;
 
 use crate::inspector::{Inspect, Inspector};
 use crate::limits::{AT_ONCE, LEADER_WAIT, STANDINGS_MAX, expiry};
-use crate::protocol::{Need, Pending, Progress, Question, Reader, Routed, Spot, Standing, State};
+use crate::protocol::{
+    DeliveryStatus, MessageLocation, Need, Pending, Progress, Question, Reader, RoutePlan, State,
+};
 
 pub(crate) struct Groups;
 
@@ -96,7 +98,7 @@ impl Inspect for Groups {
                 subscriptions(&groups).partition(|it| is_share(it.group));
             let all_places = with_offsets
                 .iter()
-                .flat_map(|it| places(&image, *it).chain(uncommitted(&image, *it)))
+                .flat_map(|it| committed_offsets(&image, *it).chain(uncommitted(&image, *it)))
                 .collect();
             let heads = here.heads(all_places).await;
 
@@ -107,8 +109,9 @@ impl Inspect for Groups {
             readers.extend(with_offsets.into_iter().map(|subscription| {
                 let mut reader = reader(node, subscription.group, Some(subscription.topic));
                 let backlog = &mut reader.backlog;
-                let own =
-                    Vec::from_iter(places(&image, subscription).map(|place| heads.get(&place)));
+                let own = Vec::from_iter(
+                    committed_offsets(&image, subscription).map(|place| heads.get(&place)),
+                );
 
                 // Members that never commit keep their positions to themselves.
                 let sum: Option<i64> = own.iter().map(|head| Some((*head)?.offsets)).sum();
@@ -138,13 +141,13 @@ impl Inspect for Groups {
     fn standings<'a>(
         &'a self,
         here: &'a Inspector,
-        spot: &'a Spot,
-    ) -> BoxFuture<'a, Vec<Standing>> {
+        location: &'a MessageLocation,
+    ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move {
             let groups = Groups::list(here).await;
             let own =
-                subscriptions(&groups).filter(|it| *it.topic == spot.topic).take(STANDINGS_MAX);
-            stream::iter(Vec::from_iter(own.map(|it| standing(here, it, spot))))
+                subscriptions(&groups).filter(|it| *it.topic == location.topic).take(STANDINGS_MAX);
+            stream::iter(Vec::from_iter(own.map(|it| standing(here, it, location))))
                 .buffered(AT_ONCE)
                 .collect()
                 .await
@@ -172,19 +175,19 @@ impl Inspect for Groups {
                 }
             };
             own.flat_map(|subscription| {
-                places(&image, subscription)
+                committed_offsets(&image, subscription)
                     .map(move |(partition, offset)| pending(subscription, partition, offset))
             })
             .collect()
         })
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
         matches!(&*question.protocol, "kafka" | "rocketmq" | "remoting" | "http").then(|| {
             let topic =
                 question.to.as_deref().ok_or_else(|| Kind::Invalid.because("Name the topic."))?;
             agent.require(Action::Describe, Resource::topic(topic))?;
-            Ok(Routed {
+            Ok(RoutePlan {
                 steps: Vec::new(),
                 topics: vec![(topic.into(), question.key.clone().map(Into::into))],
             })
@@ -203,7 +206,7 @@ fn subscriptions(groups: &[Group]) -> impl Iterator<Item = Subscription<'_>> {
 }
 
 /// The partitions in which a subscription has an offset, each with that offset.
-fn places<'a>(
+fn committed_offsets<'a>(
     image: &'a Image,
     subscription: Subscription<'a>,
 ) -> impl Iterator<Item = (PartitionId, i64)> {
@@ -270,14 +273,19 @@ async fn count_queues(here: &Inspector, image: &Image, subscription: Subscriptio
     let is_open = |number| {
         counts.get(&(topic.clone(), number)).is_some_and(|it| it.ready + it.retrying + it.held > 0)
     };
-    reader.heads =
-        places(image, subscription).filter(|(partition, _)| is_open(partition.number)).collect();
+    reader.heads = committed_offsets(image, subscription)
+        .filter(|(partition, _)| is_open(partition.number))
+        .collect();
     reader
 }
 
 /// The state of a message for a group, with a note about each of the group's filters.
-async fn standing(here: &Inspector, subscription: Subscription<'_>, spot: &Spot) -> Standing {
-    let mut standing = standing_by_progress(here, subscription, spot).await;
+async fn standing(
+    here: &Inspector,
+    subscription: Subscription<'_>,
+    location: &MessageLocation,
+) -> DeliveryStatus {
+    let mut standing = standing_by_progress(here, subscription, location).await;
     let filters =
         subscription.group.interests.filters.iter().filter(|(topic, text)| {
             topic == subscription.topic && !matches!(text.trim(), "" | "*")
@@ -297,29 +305,31 @@ async fn standing(here: &Inspector, subscription: Subscription<'_>, spot: &Spot)
 async fn standing_by_progress(
     here: &Inspector,
     subscription: Subscription<'_>,
-    spot: &Spot,
-) -> Standing {
+    location: &MessageLocation,
+) -> DeliveryStatus {
     let Subscription { group, topic, positions } = subscription;
     let reader = reader(here.remote.node(), group, Some(topic));
     if is_share(group) {
-        let standing = here.in_queue(reader, &group.name, spot).await;
+        let standing = here.in_queue(reader, &group.name, location).await;
         // A numeric holder is the token of a lease, which does not identify a consumer.
-        return Standing {
+        return DeliveryStatus {
             holder: standing.holder.filter(|it| it.parse::<i64>().is_err()),
             ..standing
         };
     }
 
     let committed =
-        positions.iter().find(|it| it.partition == spot.partition.number).map(|it| it.offset);
-    match (committed, spot.offset) {
-        (_, None) => Standing::new(reader, State::Waiting, ""),
-        (None, _) => {
-            Standing::new(reader, State::Unknown, "it has committed no offset in this partition")
-        }
+        positions.iter().find(|it| it.partition == location.partition.number).map(|it| it.offset);
+    match (committed, location.offset) {
+        (_, None) => DeliveryStatus::new(reader, State::Waiting, ""),
+        (None, _) => DeliveryStatus::new(
+            reader,
+            State::Unknown,
+            "it has committed no offset in this partition",
+        ),
         (Some(committed), Some(offset)) => {
             let state = if committed > offset { State::Done } else { State::Waiting };
-            Standing::new(reader, state, &format!("it has committed offset {committed}"))
+            DeliveryStatus::new(reader, state, &format!("it has committed offset {committed}"))
         }
     }
 }

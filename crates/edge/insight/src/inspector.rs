@@ -21,7 +21,9 @@ use crate::limits::{
     TRANSACTION_AGE_MS, expiry,
 };
 use crate::nodes::{Head, NodeReply, NodeRequest};
-use crate::protocol::{Pending, Question, Reader, Routed, Scanned, Spot, Standing};
+use crate::protocol::{
+    DeliveryStatus, MessageLocation, Pending, Question, Reader, RoutePlan, ScanResult,
+};
 
 /// What a protocol shows of itself. All methods but `route` act with a node's rights, and speak only of readers whose state this
 /// node holds.
@@ -30,7 +32,11 @@ pub trait Inspect: Send + Sync {
     fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>>;
 
     /// The state of a message for each reader that it is for.
-    fn standings<'a>(&'a self, _: &'a Inspector, _: &'a Spot) -> BoxFuture<'a, Vec<Standing>> {
+    fn standings<'a>(
+        &'a self,
+        _: &'a Inspector,
+        _: &'a MessageLocation,
+    ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async { Vec::new() })
     }
 
@@ -55,7 +61,7 @@ pub trait Inspect: Send + Sync {
     }
 
     /// Explains where the protocol would send a message, as far as the caller may see. `None` if the message is for another protocol.
-    fn route(&self, _: &Agent, _: &Question) -> Option<Result<Routed>> {
+    fn route(&self, _: &Agent, _: &Question) -> Option<Result<RoutePlan>> {
         None
     }
 }
@@ -75,12 +81,12 @@ pub struct Inspector {
     counted: [tokio::sync::Mutex<(Arc<[Reader]>, Duration)>; 2],
     /// The last finished count without the numerous readers, and its time.
     finished: Mutex<(Arc<[Reader]>, Duration)>,
-    times: Mutex<HashMap<(PartitionId, i64), First>>,
+    times: Mutex<HashMap<(PartitionId, i64), FirstMessage>>,
 }
 
 /// The first message from an offset on.
 #[derive(Clone, Copy)]
-enum First {
+enum FirstMessage {
     /// The message has this timestamp.
     At(i64),
     /// Up to this offset, there are only markers of transactions, or hidden records.
@@ -148,9 +154,9 @@ impl Inspector {
     }
 
     /// Asks all protocols on this node for the state of a message at each of their readers.
-    pub(crate) async fn standings(&self, spot: &Spot) -> Vec<Standing> {
+    pub(crate) async fn standings(&self, location: &MessageLocation) -> Vec<DeliveryStatus> {
         let protocols = self.protocols.read().clone();
-        let asking = Vec::from_iter(protocols.iter().map(|it| it.standings(self, spot)));
+        let asking = Vec::from_iter(protocols.iter().map(|it| it.standings(self, location)));
         join_all(asking)
             .await
             .into_iter()
@@ -185,25 +191,38 @@ impl Inspector {
     }
 
     /// Asks the leader of a message's partition for the state of the message in the queue `name`.
-    pub async fn in_queue(&self, reader: Reader, name: &str, spot: &Spot) -> Standing {
-        let leader = spot.partition.in_image(&self.remote.node().image()).and_then(|it| it.leader);
-        let Some(offset) = spot.offset else {
-            return Standing::in_queue(reader, Some((broker::queues::Standing::Ready, 0)));
+    pub async fn in_queue(
+        &self,
+        reader: Reader,
+        name: &str,
+        location: &MessageLocation,
+    ) -> DeliveryStatus {
+        let leader =
+            location.partition.in_image(&self.remote.node().image()).and_then(|it| it.leader);
+        let Some(offset) = location.offset else {
+            return DeliveryStatus::in_queue(reader, Some((broker::queues::Standing::Ready, 0)));
         };
 
-        let ask = NodeRequest::InQueue(name.to_owned(), spot.partition, offset);
+        let ask = NodeRequest::InQueue(name.to_owned(), location.partition, offset);
         let asking = async { self.remote.router.at_node(leader?, &ask).await.ok() };
         let reply = timeout(LEADER_WAIT, asking).await.flatten();
         match if let Some(NodeReply::Standings(mut found)) = reply { found.pop() } else { None } {
-            Some(it) => Standing { reader, ..it },
-            None => {
-                Standing::new(reader, crate::protocol::State::Unknown, "a leader does not answer")
-            }
+            Some(it) => DeliveryStatus { reader, ..it },
+            None => DeliveryStatus::new(
+                reader,
+                crate::protocol::State::Unknown,
+                "a leader does not answer",
+            ),
         }
     }
 
     /// Asks the leader to read a backlog. With a `count`, the leader stops after so many messages, and returns them.
-    pub async fn scan(&self, pending: Pending, count: usize, within: Duration) -> Option<Scanned> {
+    pub async fn scan(
+        &self,
+        pending: Pending,
+        count: usize,
+        within: Duration,
+    ) -> Option<ScanResult> {
         let leader = pending.partition.in_image(&self.remote.node().image())?.leader?;
         let ask = NodeRequest::Scan(Box::new(pending), count);
         match timeout(within, self.remote.router.at_node(leader, &ask)).await? {
@@ -253,8 +272,8 @@ impl Inspector {
         let first =
             if from < end { Some(self.first(id, &partition, from..end).await?) } else { None };
         match first {
-            Some(First::At(timestamp)) => head.timestamp = Some(timestamp),
-            Some(First::NoneBefore(offset)) if offset >= end => head.offsets = 0,
+            Some(FirstMessage::At(timestamp)) => head.timestamp = Some(timestamp),
+            Some(FirstMessage::NoneBefore(offset)) if offset >= end => head.offsets = 0,
             _ => {}
         }
 
@@ -271,12 +290,12 @@ impl Inspector {
         id: PartitionId,
         partition: &Arc<Partition>,
         offsets: Range<Offset>,
-    ) -> Option<First> {
+    ) -> Option<FirstMessage> {
         let place = (id, offsets.start.0);
         // Hidden records appear when they are due.
-        let is_valid = |it: &First| match *it {
-            First::At(_) => true,
-            First::NoneBefore(end) => end >= offsets.end && !partition.delays_delivery(),
+        let is_valid = |it: &FirstMessage| match *it {
+            FirstMessage::At(_) => true,
+            FirstMessage::NoneBefore(end) => end >= offsets.end && !partition.delays_delivery(),
         };
         let known = self.times.lock().get(&place).copied().filter(is_valid);
         if known.is_some() {
@@ -286,10 +305,10 @@ impl Inspector {
         let reading =
             self.remote.replicas.read_entries(partition, offsets.start, Isolation::Committed);
         let window = reading.await.ok()?;
-        let first = window
-            .entries
-            .first()
-            .map_or(First::NoneBefore(window.offsets.end), |it| First::At(it.timestamp.0));
+        let first =
+            window.entries.first().map_or(FirstMessage::NoneBefore(window.offsets.end), |it| {
+                FirstMessage::At(it.timestamp.0)
+            });
         let mut times = self.times.lock();
         if times.len() >= TIMES_MAX {
             *times = HashMap::new();

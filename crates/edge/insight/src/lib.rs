@@ -35,8 +35,8 @@ pub use self::inspector::{Inspect, Selector};
 pub use self::metrics::{METRICS, scrape};
 pub use self::nodes::Listing;
 pub use self::protocol::{
-    Backlog, Need, Pending, Progress, Question, Reader, Routed, Scanned, Spot, Standing, State,
-    Step, Unsettled,
+    Backlog, DeliveryStatus, MessageLocation, Need, Pending, Progress, Question, Reader, RoutePlan,
+    ScanResult, State, Step, Unsettled,
 };
 
 /// Starts to answer other nodes and the command line. Call this before attaching the protocols.

@@ -8,7 +8,7 @@ use crate::inspector::Inspector;
 use crate::protocol::Backlog;
 
 /// The backlogs that the caller may see, and the time.
-struct Collected(Vec<Backlog>, i64);
+struct ScrapedBacklogs(Vec<Backlog>, i64);
 
 /// The rows for the table of metrics.
 #[rustfmt::skip]
@@ -39,14 +39,16 @@ pub async fn scrape(agent: &Agent, view: View) -> Result<Scrape> {
             .iter()
             .filter(|it| it.need.is_met(agent, &it.backlog.reader, it.backlog.topic.as_deref()));
         let backlogs = joined(shown.cloned().collect()).into_iter().map(|it| it.backlog);
-        scrape.collected = Some(Box::new(Collected(backlogs.collect(), here.remote.now_ms())));
+        scrape.collected =
+            Some(Box::new(ScrapedBacklogs(backlogs.collect(), here.remote.now_ms())));
     }
     Ok(scrape)
 }
 
 /// Adds one sample for each backlog in `scrape`. `value` gets the backlog and the current time in milliseconds.
 fn each(scrape: &Scrape, out: &mut Samples<'_>, value: fn(&Backlog, i64) -> Option<i64>) {
-    let Some(Collected(all, now_ms)) = scrape.collected.as_ref().and_then(|it| it.downcast_ref())
+    let Some(ScrapedBacklogs(all, now_ms)) =
+        scrape.collected.as_ref().and_then(|it| it.downcast_ref())
     else {
         return;
     };

@@ -11,14 +11,14 @@ use gateway::{Agent, Kind, PartitionId, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{NODE_WAIT, ROWS_MAX};
-use crate::protocol::{Pending, Reader, Scanned, Spot, Standing};
+use crate::protocol::{DeliveryStatus, MessageLocation, Pending, Reader, ScanResult};
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
-    Connections(Selection),
+    Connections(ConnectionFilter),
     Close(u64),
     Readers,
-    Standings(Spot),
+    Standings(MessageLocation),
     Drops,
     /// Asks a leader what follows each offset in its partition.
     Heads(Vec<(PartitionId, i64)>),
@@ -44,15 +44,15 @@ pub(crate) enum NodeRequest {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NodeReply {
     /// Some connections, and the number of all that match.
-    Connections(Vec<Open>, usize),
+    Connections(Vec<ConnectionReport>, usize),
     /// A description of the closed connection, for the audit log. `None` if there was no such connection.
     Closed(Option<String>),
     Readers(Vec<Reader>),
-    Standings(Vec<Standing>),
+    Standings(Vec<DeliveryStatus>),
     Drops(Vec<Dropped>),
     Heads(Vec<Option<Head>>),
     Pending(Vec<Pending>),
-    Scanned(Scanned),
+    Scanned(ScanResult),
     /// The name of each group, and how its members differ.
     MixedGroups(Vec<(String, String)>),
     Stalled(Vec<String>),
@@ -74,7 +74,7 @@ impl Reply for NodeReply {
 
 /// Selects the first `count` connections of a node that match.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Selection {
+pub(crate) struct ConnectionFilter {
     pub protocol: Option<String>,
     pub principal: Option<String>,
     pub text: String,
@@ -83,7 +83,7 @@ pub(crate) struct Selection {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Open {
+pub(crate) struct ConnectionReport {
     pub number: u64,
     pub protocol: String,
     pub peer: SocketAddr,
@@ -196,7 +196,9 @@ pub(crate) async fn ask_all_within(agent: &Agent, ask: &NodeRequest, time: Durat
     let asking = image.brokers().map(|node| async move {
         let is_up = !node.fenced || node.id == gateway.node();
         let asking = async {
-            is_up.then_some(())?;
+            if !is_up {
+                return None;
+            }
             gateway.remote().router.at_node(node.id, ask).await.ok()
         };
         (node.id, timeout(time, asking).await.flatten())

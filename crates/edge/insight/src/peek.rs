@@ -14,7 +14,7 @@ use crate::protocol::{Pending, Unsettled};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub struct Wanted {
+pub struct ViewQuery {
     /// The name of a reader in the list of backlogs.
     pub reader: String,
     /// Its kind, if several have that name.
@@ -27,21 +27,21 @@ pub struct Wanted {
 
 /// Lists the oldest messages that a reader has not settled. The caller needs the permission to read their topics.
 #[env::boxed]
-pub async fn list(agent: &Agent, wanted: Wanted) -> Result<Listing<Unsettled>> {
-    let count = wanted.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);
-    let answers = ask_all(agent, &NodeRequest::Pending(wanted.reader.clone())).await;
-    let all = answers
-        .replies
-        .into_iter()
-        .flat_map(|it| if let NodeReply::Pending(some) = it.1 { some } else { Vec::new() });
+pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Unsettled>> {
+    let count = query.limit.unwrap_or(PEEKED_MAX).clamp(1, PEEKED_MAX);
+    let answers = ask_all(agent, &NodeRequest::Pending(query.reader.clone())).await;
+    let all = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
+        NodeReply::Pending(of_node) => of_node,
+        _ => Vec::new(),
+    });
     let shown = Vec::from_iter(all.filter(|Pending { reader, .. }| {
-        wanted.kind.as_ref().is_none_or(|it| *it == reader.backlog.kind)
-            && (wanted.topic.is_none() || wanted.topic == reader.backlog.topic)
+        query.kind.as_ref().is_none_or(|it| *it == reader.backlog.kind)
+            && (query.topic.is_none() || query.topic == reader.backlog.topic)
             && reader.need.is_met(agent, &reader.backlog.reader, reader.backlog.topic.as_deref())
     }));
     Kind::NotFound.unless(
         !shown.is_empty(),
-        format_args!("No reader '{}' has a backlog in a topic.", wanted.reader),
+        format_args!("No reader '{}' has a backlog in a topic.", query.reader),
     )?;
     for topic in shown.iter().filter_map(|it| it.reader.backlog.topic.as_deref()) {
         agent.require(Action::Read, Resource::topic(topic))?;

@@ -139,7 +139,7 @@ pub struct Unsettled {
 
 /// What the leader has found for a [`Pending`].
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Scanned {
+pub struct ScanResult {
     /// The messages that no consumer has. Offsets that were not read count too.
     pub waiting: i64,
     /// The messages that a consumer holds.
@@ -154,7 +154,7 @@ pub struct Scanned {
 
 /// The location of a stored message, or of the next message to be stored.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Spot {
+pub struct MessageLocation {
     /// Its topic.
     pub topic: Arc<str>,
     /// Its partition.
@@ -184,7 +184,7 @@ pub enum State {
 
 /// The delivery state of a message for one of its readers, with details.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Standing {
+pub struct DeliveryStatus {
     /// The reader. Its counts are not used, apart from the consumers.
     pub reader: Reader,
     /// The state of the message.
@@ -197,18 +197,18 @@ pub struct Standing {
     pub detail: String,
 }
 
-impl Standing {
+impl DeliveryStatus {
     /// Creates a status without a delivery count or a consumer that holds the message.
     #[must_use]
-    pub fn new(reader: Reader, state: State, detail: &str) -> Standing {
-        Standing { reader, state, attempt: None, holder: None, detail: detail.to_owned() }
+    pub fn new(reader: Reader, state: State, detail: &str) -> DeliveryStatus {
+        DeliveryStatus { reader, state, attempt: None, holder: None, detail: detail.to_owned() }
     }
 
     /// Converts the state and delivery count of a record in a queue, from [`queues::Excerpt::standing`]. `None` means that it is done.
     #[must_use]
-    pub fn in_queue(reader: Reader, found: Option<(queues::Standing, i16)>) -> Standing {
+    pub fn in_queue(reader: Reader, found: Option<(queues::Standing, i16)>) -> DeliveryStatus {
         let Some((standing, deliveries)) = found else {
-            return Standing::new(reader, State::Done, "");
+            return DeliveryStatus::new(reader, State::Done, "");
         };
         let (state, holder, detail) = match standing {
             queues::Standing::Ready => (State::Waiting, None, ""),
@@ -219,10 +219,10 @@ impl Standing {
             queues::Standing::Dead => (State::Waiting, None, "to become a dead letter"),
             queues::Standing::Held(by) => (State::Held, Some(by.to_string()), ""),
         };
-        Standing {
+        DeliveryStatus {
             attempt: Some(deliveries).filter(|it| *it > 0),
             holder,
-            ..Standing::new(reader, state, detail)
+            ..DeliveryStatus::new(reader, state, detail)
         }
     }
 }
@@ -270,7 +270,7 @@ impl Step {
 
 /// What a protocol would do with a message.
 #[derive(Debug, Default)]
-pub struct Routed {
+pub struct RoutePlan {
     /// Its decisions.
     pub steps: Vec<Step>,
     /// The topics that would store it, each with the key of the record.

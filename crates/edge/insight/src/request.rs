@@ -12,25 +12,25 @@ use crate::{access, backlog, connections, drops, health, peek, route, subscripti
 #[serde(rename_all = "snake_case")]
 pub enum InsightRequest {
     /// [`connections::list`]
-    Connections(connections::Wanted),
+    Connections(connections::ViewQuery),
     /// [`connections::close`]
     Close(String),
     /// [`backlog::list`]
-    Backlog(backlog::Wanted),
+    Backlog(backlog::ViewQuery),
     /// [`peek::list`]
-    Peek(peek::Wanted),
+    Peek(peek::ViewQuery),
     /// [`route::explain`]
     Route(Question),
     /// [`trace::follow`]
-    Trace(trace::Wanted),
+    Trace(trace::ViewQuery),
     /// [`drops::list`]
-    Drops(drops::Wanted),
+    Drops(drops::ViewQuery),
     /// [`health::check`]
     Check,
     /// [`health::can_stop`]
     CanStop(Option<i32>),
     /// [`subscriptions::receive`]
-    Receive(String, subscriptions::Next),
+    Receive(String, subscriptions::NextAction),
     /// [`access::rights_of`]
     Rights(String),
     /// [`access::remains_of`]
@@ -44,13 +44,13 @@ impl AdminRequest for InsightRequest {
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         match self {
-            InsightRequest::Connections(wanted) => json(&connections::list(&agent, wanted).await),
+            InsightRequest::Connections(query) => json(&connections::list(&agent, query).await),
             InsightRequest::Close(id) => json(&connections::close(&agent, &id).await),
-            InsightRequest::Backlog(wanted) => json(&backlog::list(&agent, wanted).await),
-            InsightRequest::Peek(wanted) => json(&peek::list(&agent, wanted).await),
+            InsightRequest::Backlog(query) => json(&backlog::list(&agent, query).await),
+            InsightRequest::Peek(query) => json(&peek::list(&agent, query).await),
             InsightRequest::Route(question) => json(&route::explain(&agent, question).await),
-            InsightRequest::Trace(wanted) => json(&trace::follow(&agent, wanted).await),
-            InsightRequest::Drops(wanted) => json(&drops::list(&agent, wanted).await),
+            InsightRequest::Trace(query) => json(&trace::follow(&agent, query).await),
+            InsightRequest::Drops(query) => json(&drops::list(&agent, query).await),
             InsightRequest::Rights(user) => json(&access::rights_of(&agent, &user)),
             InsightRequest::Remains(user) => json(&access::remains_of(&agent, &user).await),
             InsightRequest::Copies => json(&access::copies(&agent)),

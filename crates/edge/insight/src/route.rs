@@ -9,7 +9,7 @@ use gateway::{Agent, Kind, PartitionId, Result};
 use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, STANDINGS_MAX};
 use crate::nodes::Listing;
-use crate::protocol::{Question, Routed, Spot, Standing, State, Step};
+use crate::protocol::{DeliveryStatus, MessageLocation, Question, RoutePlan, State, Step};
 use crate::trace::standings;
 
 /// Explains where a message would go: the routing decisions of its protocol, and then the readers of each topic that would store it.
@@ -21,7 +21,7 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     let unknown = || {
         Kind::Invalid.because("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
     };
-    let Routed { mut steps, mut topics } = routed.ok_or_else(unknown)??;
+    let RoutePlan { mut steps, mut topics } = routed.ok_or_else(unknown)??;
     topics.retain(|(name, _)| agent.may(Action::Describe, Resource::topic(name)));
 
     let is_for_queue = matches!(&*question.protocol, "amqp" | "stomp");
@@ -83,7 +83,7 @@ async fn readers(
             None => Step::new("topic", &name, true, "any partition"),
         };
 
-    let spot = Spot {
+    let location = MessageLocation {
         topic: name,
         partition: PartitionId::of(&topic, number.unwrap_or(0)),
         offset: None,
@@ -91,8 +91,9 @@ async fn readers(
         has_qos_0: false,
     };
 
-    let (mut all, missing) = standings(agent, spot).await;
-    let is_full = |it: &Standing| it.state == State::Skipped && it.reader.backlog.kind == "queue";
+    let (mut all, missing) = standings(agent, location).await;
+    let is_full =
+        |it: &DeliveryStatus| it.state == State::Skipped && it.reader.backlog.kind == "queue";
     if let Some(at) = all.iter().position(is_full) {
         // A full queue keeps the messages of AMQP out of its topic, and no others.
         if is_for_queue {
@@ -104,7 +105,7 @@ async fn readers(
         }
     }
 
-    let steps = all.into_iter().map(|Standing { reader, state, detail, .. }| {
+    let steps = all.into_iter().map(|DeliveryStatus { reader, state, detail, .. }| {
         let why = match (&*detail, reader.backlog.consumers) {
             ("", Some(0)) => "it reads the topic, and has no consumer now",
             ("", _) => "it reads the topic",

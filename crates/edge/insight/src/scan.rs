@@ -8,13 +8,16 @@ use records::delivery::QueueId;
 
 use crate::inspector::Inspector;
 use crate::limits::{PEEKED_BYTES_MAX, RUNS_MAX, SCAN_BYTES_MAX};
-use crate::protocol::{Pending, Progress, Scanned, Unsettled};
+use crate::protocol::{Pending, Progress, ScanResult, Unsettled};
 
 /// Each read counts as at least this many bytes, so that a log with only transaction markers ends the scan too.
 const WINDOW_BYTES_MIN: usize = 4096;
 
+/// Counts the waiting and held messages of a reader in a partition that this node leads, and returns the first `count` of them.
+///
+/// Reads until it has `count` messages, or to the end if `count` is 0, but at most `SCAN_BYTES_MAX`. Unread offsets count as waiting.
 #[env::boxed]
-pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> Result<Scanned> {
+pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> Result<ScanResult> {
     let partition = here
         .led(pending.partition)
         .ok_or_else(|| unavailable("the partition has another leader"))?;
@@ -23,7 +26,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
     let mut from = excerpt.start().max(partition.log_start());
     let end = partition.last_stable();
 
-    let mut scanned = Scanned::default();
+    let mut scanned = ScanResult::default();
     let mut bytes = 0;
     while from < end && bytes < SCAN_BYTES_MAX && (count == 0 || scanned.first.len() < count) {
         let window =
@@ -35,7 +38,11 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
                 .filter(|_| selector.as_ref().is_none_or(|it| it(&record)));
             let Some((standing, deliveries)) = open else { continue };
             let held = matches!(standing, Standing::Held(_));
-            *(if held { &mut scanned.held } else { &mut scanned.waiting }) += 1;
+            if held {
+                scanned.held += 1;
+            } else {
+                scanned.waiting += 1;
+            }
             scanned.oldest.get_or_insert(entry.timestamp.0);
 
             if scanned.first.len() < count {

@@ -12,9 +12,10 @@ use records::delivery::QueueId;
 
 use crate::inspector::Inspector;
 use crate::limits::RATE_TIME;
-use crate::nodes::{Dropped, NodeReply, NodeRequest, Open, Selection, user_of};
-use crate::protocol::{Reader, Standing, State};
+use crate::nodes::{ConnectionFilter, ConnectionReport, Dropped, NodeReply, NodeRequest, user_of};
+use crate::protocol::{DeliveryStatus, Reader, State};
 
+/// Answers a request that a view has sent to this node.
 #[env::boxed]
 pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<NodeReply> {
     Ok(match ask {
@@ -27,7 +28,7 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
         NodeRequest::Readers => NodeReply::Readers(
             here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?.to_vec(),
         ),
-        NodeRequest::Standings(spot) => NodeReply::Standings(here.standings(&spot).await),
+        NodeRequest::Standings(location) => NodeReply::Standings(here.standings(&location).await),
         NodeRequest::Drops => NodeReply::Drops(
             activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect(),
         ),
@@ -67,8 +68,8 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
             let offset = Offset(offset);
             let excerpt = here.remote.drivers.queues.excerpt(&name, queue, offset, 1).await?;
             NodeReply::Standings(vec![match excerpt {
-                Some(it) => Standing::in_queue(Reader::default(), it.standing(offset)),
-                None => Standing::new(
+                Some(it) => DeliveryStatus::in_queue(Reader::default(), it.standing(offset)),
+                None => DeliveryStatus::new(
                     Reader::default(),
                     State::Unknown,
                     "it has not begun with this partition",
@@ -79,7 +80,7 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
 }
 
 /// Lists the connections of this node that match `selection`. Sleeps for `RATE_TIME` to measure their traffic rates.
-async fn connections(here: &Inspector, selection: &Selection) -> NodeReply {
+async fn connections(here: &Inspector, selection: &ConnectionFilter) -> NodeReply {
     let mut all = here.connections.all();
     all.retain(|it| selection.matches(here.remote.node().id, it));
     let total = all.len();
@@ -106,7 +107,7 @@ async fn connections(here: &Inspector, selection: &Selection) -> NodeReply {
         let Notes { user, client, host, reads, writes } = it.notes();
         let [reads, writes] = [reads, writes]
             .map(|all| all.into_iter().map(|it| (it.name.into(), it.is_topic)).collect());
-        Open {
+        ConnectionReport {
             number: it.number,
             protocol: it.protocol.to_owned(),
             peer: it.peer,
@@ -122,11 +123,13 @@ async fn connections(here: &Inspector, selection: &Selection) -> NodeReply {
     });
 
     // A proxy's connection may have got another user meanwhile.
-    let is_own = |it: &Open| selection.principal.is_none() || it.principal == selection.principal;
+    let is_own = |it: &ConnectionReport| {
+        selection.principal.is_none() || it.principal == selection.principal
+    };
     NodeReply::Connections(rows.filter(is_own).collect(), total)
 }
 
-impl Selection {
+impl ConnectionFilter {
     /// Whether a connection of `node` has the selected protocol and user, and the text in its client id, address or id.
     fn matches(&self, node: NodeId, connection: &Connection) -> bool {
         if self.protocol.as_ref().is_some_and(|it| it != connection.protocol) {

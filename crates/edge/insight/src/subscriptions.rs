@@ -21,7 +21,7 @@ pub const RECEIVED_BYTES_MAX: usize = 256 << 10;
 
 /// A message for the command line.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Received {
+pub struct ReceivedMessage {
     /// Its MQTT topic, subject or routing key.
     pub name: String,
     /// Its headers, as texts.
@@ -47,7 +47,7 @@ mod as_base64 {
 /// One subscription in the terms of a protocol.
 pub trait Subscriber: Send + 'static {
     /// Waits for at least one message, and takes at most `most` from a queue. Cancelling the wait loses nothing.
-    fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<Received>>>;
+    fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>>;
 
     /// Settles the messages that `next` has returned.
     fn settle(&mut self) {}
@@ -66,7 +66,7 @@ pub trait Subscriber: Send + 'static {
 /// What the command does next.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Next {
+pub enum NextAction {
     /// The command has printed all messages, and takes up to this many more.
     Take(u32),
     /// The command has printed all messages, and ends.
@@ -75,7 +75,7 @@ pub enum Next {
     Abandon,
 }
 
-type Request = (Next, oneshot::Sender<Result<Vec<Received>>>);
+type Request = (NextAction, oneshot::Sender<Result<Vec<ReceivedMessage>>>);
 
 #[derive(Default)]
 struct Subscriptions {
@@ -97,6 +97,7 @@ pub async fn open(
     let portion = all.room.take(agent.caller(), 1, SUBSCRIPTIONS_MAX).ok_or_else(|| {
         Kind::Busy.because("Too many commands subscribe at this node, or too many of this user.")
     })?;
+
     let mut subscriber: Box<dyn Subscriber> = Box::new(subscribing.await?);
     let token = random_text(gateway.env());
     let key = (agent.caller().principal().to_owned(), token.clone());
@@ -110,6 +111,7 @@ pub async fn open(
             sleep(RECEIVE_WAIT).await;
         }
     };
+
     gateway.remote().spawn(async move {
         let last = tokio::select! {
             last = serve(&mut *subscriber, inbox) => last,
@@ -132,17 +134,17 @@ pub async fn open(
 async fn serve(
     subscriber: &mut dyn Subscriber,
     mut inbox: mpsc::Receiver<Request>,
-) -> Option<oneshot::Sender<Result<Vec<Received>>>> {
+) -> Option<oneshot::Sender<Result<Vec<ReceivedMessage>>>> {
     loop {
         let (next, reply) = tokio::select! {
             request = timeout(SUBSCRIPTION_IDLE_MAX, inbox.recv()) => request??,
             () = subscriber.evicted() => return None,
         };
-        if !matches!(next, Next::Abandon) {
+        if !matches!(next, NextAction::Abandon) {
             subscriber.settle();
         }
 
-        let Next::Take(most) = next else { return Some(reply) };
+        let NextAction::Take(most) = next else { return Some(reply) };
         let taking = subscriber.next(most.clamp(1, RECEIVED_MAX));
         let taken = timeout(RECEIVE_WAIT, taking).await.unwrap_or(Ok(Vec::new()));
         let has_failed = taken.is_err();
@@ -153,7 +155,11 @@ async fn serve(
 }
 
 /// Returns the next messages of the subscription with this token, or an empty list if none arrives within `RECEIVE_WAIT`.
-pub async fn receive(agent: &Agent, token: String, next: Next) -> Result<Vec<Received>> {
+pub async fn receive(
+    agent: &Agent,
+    token: String,
+    next: NextAction,
+) -> Result<Vec<ReceivedMessage>> {
     let key = (agent.caller().principal().to_owned(), token);
     let (reply, answer) = oneshot::channel();
     let requests = agent.gateway().part_or(Subscriptions::default).open.lock().get(&key).cloned();

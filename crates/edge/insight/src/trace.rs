@@ -12,20 +12,20 @@ use broker::{Level, TopicImage};
 use dead_letters::{LEDGER, PREFIX};
 use env::clock::timeout;
 use futures_util::{StreamExt, stream};
-use gateway::finding::{Sought, Term};
+use gateway::finding::{SearchQuery, Term};
 use gateway::{Agent, Kind, PartitionId, Result, Stored};
 use serde::{Deserialize, Serialize};
 
 use crate::drops::{self, Dropped};
 use crate::limits::{AT_ONCE, MATCHES_MAX, SEARCH_TIME};
 use crate::nodes::{NodeReply, NodeRequest, ask_all};
-use crate::protocol::{Need, Reader, Spot, Standing, State};
+use crate::protocol::{DeliveryStatus, MessageLocation, Need, Reader, State};
 
 /// What to look for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
-pub struct Wanted {
+pub struct ViewQuery {
     /// A key, a message id or a correlation id.
     pub id: String,
     /// Only this topic is searched.
@@ -96,14 +96,14 @@ impl Source {
 
 /// Searches for a message, and asks the readers of each match what has become of it.
 #[env::boxed]
-pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
+pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
     let is_upgraded = agent.gateway().image().knows(Level::FRAMES);
     Kind::Unavailable
         .unless(is_upgraded, "This works once all nodes of the cluster are upgraded.")?;
-    Kind::Invalid.unless(!wanted.id.is_empty(), "The id is empty.")?;
+    Kind::Invalid.unless(!query.id.is_empty(), "The id is empty.")?;
 
-    let (found, complete) = search(agent, &wanted).await?;
-    let asking = found.iter().map(|(topic, stored)| standings(agent, spot_of(topic, stored)));
+    let (found, complete) = search(agent, &query).await?;
+    let asking = found.iter().map(|(topic, stored)| standings(agent, location_of(topic, stored)));
     let answers: Vec<_> = stream::iter(Vec::from_iter(asking)).buffered(AT_ONCE).collect().await;
 
     // A message that a reader is done with may have become a dead letter, or been dropped.
@@ -154,10 +154,10 @@ pub async fn follow(agent: &Agent, wanted: Wanted) -> Result<Trace> {
 }
 
 /// What readers need to know about a stored message to tell its state.
-fn spot_of(topic: &TopicImage, stored: &Stored) -> Spot {
+fn location_of(topic: &TopicImage, stored: &Stored) -> MessageLocation {
     let entry = stored.entry();
     let record = entry.record();
-    Spot {
+    MessageLocation {
         topic: topic.name.clone(),
         partition: PartitionId::of(topic, stored.partition),
         offset: Some(stored.offset),
@@ -167,10 +167,13 @@ fn spot_of(topic: &TopicImage, stored: &Stored) -> Spot {
 }
 
 /// Finds the newest matches, and returns them oldest first. Also returns whether those are all matches.
-async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>, Stored)>, bool)> {
+async fn search(
+    agent: &Agent,
+    query: &ViewQuery,
+) -> Result<(Vec<(Arc<TopicImage>, Stored)>, bool)> {
     let gateway = agent.gateway();
-    let sought = Sought::ever(Term::Any(wanted.id.clone()), MATCHES_MAX + 1);
-    let topics = match &wanted.topic {
+    let sought = SearchQuery::ever(Term::Any(query.id.clone()), MATCHES_MAX + 1);
+    let topics = match &query.topic {
         Some(name) => {
             agent.require(Action::Read, Resource::topic(name))?;
             vec![gateway.topic(name)?]
@@ -217,13 +220,16 @@ async fn search(agent: &Agent, wanted: &Wanted) -> Result<(Vec<(Arc<TopicImage>,
 }
 
 /// Asks all nodes for a message's state at each reader that the caller may see. Also returns the nodes that did not answer.
-pub(crate) async fn standings(agent: &Agent, spot: Spot) -> (Vec<Standing>, Vec<i32>) {
-    let answers = ask_all(agent, &NodeRequest::Standings(spot)).await;
+pub(crate) async fn standings(
+    agent: &Agent,
+    location: MessageLocation,
+) -> (Vec<DeliveryStatus>, Vec<i32>) {
+    let answers = ask_all(agent, &NodeRequest::Standings(location)).await;
     let all = answers.replies.into_iter().flat_map(|(_, reply)| match reply {
         NodeReply::Standings(standings) => standings,
         _ => Vec::new(),
     });
-    let is_shown = |standing: &Standing| {
+    let is_shown = |standing: &DeliveryStatus| {
         let Reader { backlog, need, .. } = &standing.reader;
         need.is_met(agent, &backlog.reader, backlog.topic.as_deref())
     };
@@ -288,8 +294,13 @@ async fn read_dead_letters(
 }
 
 /// Describes the state of the message at `place` for one reader. A dead letter or a drop explains a message that is done.
-fn event(place: &Event, standing: Standing, letters: &[DeadLetter], drops: &[Dropped]) -> Event {
-    let Standing { reader: Reader { backlog, need, .. }, state, attempt, holder, detail } =
+fn event(
+    place: &Event,
+    standing: DeliveryStatus,
+    letters: &[DeadLetter],
+    drops: &[Dropped],
+) -> Event {
+    let DeliveryStatus { reader: Reader { backlog, need, .. }, state, attempt, holder, detail } =
         standing;
     let name = match state {
         State::Waiting => "waiting",

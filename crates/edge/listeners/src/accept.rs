@@ -12,7 +12,7 @@ use broker::activity::{Connections, Registration};
 use env::JoinSet;
 use env::net::{Listener, Stream};
 
-use crate::counts::{Counts, Place};
+use crate::counts::{ConnectionPermit, Counts};
 use crate::proxy;
 
 /// The pause after running out of file descriptors.
@@ -29,7 +29,7 @@ pub async fn accept<F: Future<Output = ()> + Send + 'static>(
     listener: &mut Listener,
     counts: &Arc<Counts>,
     table: Option<&Arc<Connections>>,
-    serve: impl Fn(Stream, SocketAddr, Place) -> F,
+    serve: impl Fn(Stream, SocketAddr, ConnectionPermit) -> F,
 ) -> Infallible {
     let mut connections = JoinSet::new();
     let mut proxied = JoinSet::new();
@@ -55,11 +55,11 @@ pub async fn accept<F: Future<Output = ()> + Send + 'static>(
             },
         };
 
-        let Some(mut place) = counts.take(peer) else { continue };
+        let Some(mut permit) = counts.take(peer) else { continue };
         let registration = table.map(|it| it.register(counts.protocol, peer, stream.socket()));
         connections.spawn(Registration::scope(registration, |registration| {
-            place.registration = registration;
-            serve(stream, peer, place)
+            permit.registration = registration;
+            serve(stream, peer, permit)
         }));
     }
 }

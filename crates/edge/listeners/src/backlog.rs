@@ -18,9 +18,9 @@ const LIMIT: &str = "a connection was closed: it does not read its messages, and
 
 /// Watches a connection whose socket is full. Allocates nothing while the socket accepts every write.
 #[derive(Default)]
-pub struct Backlog(Option<Box<Stuck>>);
+pub struct Backlog(Option<Box<StalledSocket>>);
 
-struct Stuck {
+struct StalledSocket {
     room: Room,
     timer: Timer,
     /// What the connection had sent at the beginning of the period.
@@ -39,7 +39,7 @@ struct Lag {
 
 /// A connection whose socket is full.
 #[derive(Clone, Copy, Debug)]
-pub struct Unsent {
+pub struct UnsentBytes {
     /// The unsent bytes that are not already counted against the budget.
     pub own: usize,
     /// How many bytes the connection has sent in total.
@@ -61,7 +61,7 @@ impl Backlog {
         &mut self,
         context: &mut Context<'_>,
         of: (&Budget, &'static str),
-        unsent: Option<Unsent>,
+        unsent: Option<UnsentBytes>,
     ) -> bool {
         let (budget, protocol) = of;
         self.must_close(context, budget, protocol, unsent, false)
@@ -74,17 +74,17 @@ impl Backlog {
         context: &mut Context<'_>,
         budget: &Budget,
         protocol: &'static str,
-        unsent: Option<Unsent>,
+        unsent: Option<UnsentBytes>,
         may_be_busy: bool,
     ) -> bool {
-        let Some(Unsent { own, sent }) = unsent else {
+        let Some(UnsentBytes { own, sent }) = unsent else {
             self.0 = None;
             return false;
         };
 
         let stuck = self.0.get_or_insert_with(|| {
             let timer = Timer::at(Deadline::after(PERIOD));
-            Box::new(Stuck {
+            Box::new(StalledSocket {
                 room: budget.deliveries().room(),
                 timer,
                 sent,

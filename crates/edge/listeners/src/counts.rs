@@ -62,11 +62,11 @@ pub struct Counts {
     users: Pool,
     limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
     gauge: Option<&'static AtomicUsize>,
-    open: Mutex<Open>,
+    open: Mutex<OpenCounts>,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenCounts {
     total: usize,
     by_address: HashMap<IpAddr, usize>,
     /// The connections refused since the last log line about them.
@@ -75,7 +75,7 @@ struct Open {
 }
 
 /// Counts a connection against the limits until it is dropped.
-pub struct Place {
+pub struct ConnectionPermit {
     counts: Arc<Counts>,
     address: IpAddr,
     share: Option<Box<Portion>>,
@@ -125,15 +125,15 @@ impl Counts {
         self.share_of(caller).is_none().then(|| format!("the user has its share of {limit}"))
     }
 
-    /// Takes a slot for a new connection from `peer`. `None` if a limit is reached, which is counted and logged from time to time.
-    pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<Place> {
+    /// Takes a permit for a new connection from `peer`. `None` if a limit is reached, which is counted and logged from time to time.
+    pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<ConnectionPermit> {
         let address = peer.ip();
         let Limits { total, of_address } = (self.limits)(address);
         let mut open = self.open.lock();
         let here = open.by_address.get(&address).copied().unwrap_or(0);
         let reached = [(open.total, total), (here, of_address)]
             .into_iter()
-            .find(|(count, it)| *count >= it.0);
+            .find(|(count, (max, _))| count >= max);
 
         if let Some((_, (_, limit))) = reached {
             broker::refusals::count(self.protocol, limit);
@@ -148,23 +148,25 @@ impl Counts {
 
         open.by_address.insert(address, here + 1);
         open.total += 1;
-        self.gauge.inspect(|it| _ = it.fetch_add(1, Relaxed));
-        Some(Place { counts: self.clone(), address, share: None, registration: None })
+        if let Some(gauge) = self.gauge {
+            gauge.fetch_add(1, Relaxed);
+        }
+        Some(ConnectionPermit { counts: self.clone(), address, share: None, registration: None })
     }
 }
 
-impl Place {
+impl ConnectionPermit {
     /// Moves the connection to another set of `counts`. Returns false, and changes nothing, if their limit or the per-user limit of
     /// `owner` is reached.
     pub fn move_to(&mut self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
-        let Some(mut place) = counts.take(SocketAddr::new(self.address, 0)) else { return false };
+        let Some(mut permit) = counts.take(SocketAddr::new(self.address, 0)) else { return false };
         if owner.is_some() {
             let (max, _) = (counts.limits)(self.address).total;
             let Some(share) = counts.users.take_for(owner, 1, max) else { return false };
-            place.share = Some(Box::new(share));
+            permit.share = Some(Box::new(share));
         }
-        place.registration = self.registration.take();
-        *self = place;
+        permit.registration = self.registration.take();
+        *self = permit;
         true
     }
 
@@ -188,11 +190,13 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = self.counts.open.lock();
         open.total -= 1;
-        self.counts.gauge.inspect(|it| _ = it.fetch_sub(1, Relaxed));
+        if let Some(gauge) = self.counts.gauge {
+            gauge.fetch_sub(1, Relaxed);
+        }
         if let Some(count @ 2..) = open.by_address.remove(&self.address) {
             open.by_address.insert(self.address, count - 1);
         }

@@ -21,7 +21,7 @@ use env::net::Stream;
 use parking_lot::Mutex;
 use security::Caller;
 
-use crate::backlog::{Backlog, Unsent};
+use crate::backlog::{Backlog, UnsentBytes};
 use crate::input::{Input, UNCOUNTED_BYTES};
 use crate::output::{LINGER_TIME, Output, linger, until_peer_closes};
 
@@ -79,13 +79,13 @@ pub struct Outlet(Arc<Sink>);
 
 #[derive(Default)]
 struct Sink {
-    state: Mutex<Sending>,
+    state: Mutex<SendState>,
     queued: AtomicUsize,
     withheld: Arc<()>,
 }
 
 #[derive(Default)]
-struct Sending {
+struct SendState {
     output: Output,
     waiting: Vec<Waker>,
     /// The tasks that wait until the socket has accepted more bytes.
@@ -97,7 +97,7 @@ struct Sending {
     is_cut: bool,
 }
 
-impl Sending {
+impl SendState {
     fn cut(&mut self) {
         self.output.clear();
         self.is_closed = true;
@@ -108,7 +108,7 @@ impl Sending {
 
 /// How much of a connection's output the socket has accepted.
 #[derive(Clone, Copy, Debug)]
-pub struct Handed {
+pub struct SendProgress {
     /// The socket has all bytes before this position.
     pub end: u64,
     /// Whether the connection is cut, so that the socket gets no more bytes.
@@ -147,7 +147,7 @@ impl Outlet {
     /// socket is closed.
     #[must_use]
     pub fn mark(&self, token: &Arc<()>) -> u64 {
-        let Sending { output, marked, .. } = &mut *self.0.state.lock();
+        let SendState { output, marked, .. } = &mut *self.0.state.lock();
         let end = output.sent + output.len() as u64;
         marked.get_or_insert_with(|| (end, token.clone())).0 = end;
         output.is_exact = true;
@@ -156,9 +156,9 @@ impl Outlet {
 
     /// How much of the output the socket has accepted.
     #[must_use]
-    pub fn handed(&self) -> Handed {
+    pub fn handed(&self) -> SendProgress {
         let state = self.0.state.lock();
-        Handed { end: state.output.handed, is_cut: state.is_cut }
+        SendProgress { end: state.output.handed, is_cut: state.is_cut }
     }
 
     /// Wakes the task once the result of [`Outlet::handed`] changes.
@@ -229,16 +229,16 @@ impl Reservation {
 }
 
 /// Carries requests to a part of a connection, in order. Clones share it.
-pub struct Mailbox<T>(Arc<Mutex<Waiting<T>>>);
+pub struct Mailbox<T>(Arc<Mutex<MailboxState<T>>>);
 
-struct Waiting<T> {
+struct MailboxState<T> {
     requests: VecDeque<(T, Load)>,
     reader: Option<Waker>,
 }
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        Mailbox(Arc::new(Mutex::new(Waiting { requests: VecDeque::new(), reader: None })))
+        Mailbox(Arc::new(Mutex::new(MailboxState { requests: VecDeque::new(), reader: None })))
     }
 }
 
@@ -417,6 +417,7 @@ impl Duplex {
         }
     }
 
+    /// Whether the unfinished requests and the unsent answers are both below their limits.
     fn may_read(&self) -> bool {
         self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX
             && self.outlet.write(|it| it.own_len()) < ANSWER_BYTES_MAX
@@ -527,7 +528,7 @@ impl Duplex {
     }
 
     /// Sends what is written, and returns what the backlog has to count. A failed write only cuts the output, because what the peer has sent before may still be readable.
-    fn send(&mut self, context: &mut Context<'_>) -> Option<Unsent> {
+    fn send(&mut self, context: &mut Context<'_>) -> Option<UnsentBytes> {
         let mut state = self.outlet.0.state.lock();
         if state.output.len() > 0
             && let Some(beats) = &mut self.beats
@@ -558,10 +559,8 @@ impl Duplex {
             }
         }
 
-        state
-            .output
-            .unsent()
-            .or((Arc::strong_count(&self.outlet.0.withheld) > 1).then_some(Unsent { own: 0, sent }))
+        state.output.unsent().or((Arc::strong_count(&self.outlet.0.withheld) > 1)
+            .then_some(UnsentBytes { own: 0, sent }))
     }
 }
 

@@ -16,9 +16,9 @@ mod tls;
 pub mod websocket;
 
 pub use accept::accept;
-pub use backlog::{Backlog, Unsent};
-pub use counts::{Counts, Limits, Place};
-pub use duplex::{Duplex, Handed, Load, Mailbox, Outlet, Protocol, Reservation, is_due};
+pub use backlog::{Backlog, UnsentBytes};
+pub use counts::{ConnectionPermit, Counts, Limits};
+pub use duplex::{Duplex, Load, Mailbox, Outlet, Protocol, Reservation, SendProgress, is_due};
 pub use input::{Input, READ_BYTES, UNCOUNTED_BYTES};
 pub use login::{BEARER, log_in};
 pub use output::{Output, linger};

@@ -14,7 +14,7 @@ use env::clock::timeout;
 use env::net::Stream;
 use tokio::io::AsyncWrite;
 
-use crate::backlog::Unsent;
+use crate::backlog::UnsentBytes;
 use crate::input::Input;
 
 /// A payload up to this size is copied. Connections share a larger one.
@@ -70,8 +70,8 @@ impl Output {
 
     /// What the [`Backlog`](crate::Backlog) counts after a pending send. Shared payloads count where they were read.
     #[must_use]
-    pub fn unsent(&self) -> Option<Unsent> {
-        (self.len() > 0).then(|| Unsent { own: self.own_len(), sent: self.sent })
+    pub fn unsent(&self) -> Option<UnsentBytes> {
+        (self.len() > 0).then(|| UnsentBytes { own: self.own_len(), sent: self.sent })
     }
 
     /// Where the next frame is written.

@@ -27,6 +27,7 @@ pub fn behind(listener: Listener, config: &SecurityConfig) -> Listener {
     }
 }
 
+/// Whether `peer` is a listed load balancer of this listener, and so has to send a PROXY header.
 pub(crate) fn is_expected(listener: &Listener, peer: IpAddr) -> bool {
     matches!(listener, Listener::Proxied(_, all) if all.iter().any(|it| is_in_network(it, peer) == Some(true)))
 }

@@ -10,7 +10,7 @@ use env::Supervisor;
 use env::net::{Listener, Stream};
 
 use crate::accept::accept;
-use crate::counts::{Counts, Place};
+use crate::counts::{ConnectionPermit, Counts};
 use crate::tasks::Tasks;
 
 /// The result of a handshake: the future that serves the connection, and the caller if one has authenticated.
@@ -61,17 +61,17 @@ impl Service {
     {
         let counts = self.counts.clone();
         let is_closed = self.is_closed.clone();
-        let serve = move |stream, peer, mut place: Place| {
+        let serve = move |stream, peer, mut permit: ConnectionPermit| {
             let is_open = !is_closed.load(Ordering::Acquire);
             let opening = is_open.then(|| Box::pin(open(stream, peer)));
             async move {
                 let Some(opening) = opening else { return };
                 let Some((serving, caller)) = opening.await else { return };
-                let is_within_limit = caller.is_none_or(|caller| place.assign(&caller));
+                let is_within_limit = caller.is_none_or(|caller| permit.assign(&caller));
                 if is_within_limit {
                     serving.await;
                 }
-                drop(place);
+                drop(permit);
             }
         };
 

@@ -25,7 +25,7 @@ const WRITE_BYTES_MAX: usize = 64 << 10;
 
 /// What a front end accepts in a WebSocket handshake and afterwards.
 #[derive(Clone, Copy, Debug)]
-pub struct Terms<'a> {
+pub struct HandshakeOptions<'a> {
     /// A client has to offer one of these, if there are any.
     pub subprotocols: &'a [&'static str],
     /// The origins of web pages that may connect besides local ones. `None` allows all, for a broker that requires authentication.
@@ -37,34 +37,42 @@ pub struct Terms<'a> {
 }
 
 /// A stream with the bytes that were read from it before.
-type Rewound = Join<Chain<io::Cursor<Bytes>, ReadHalf<Stream>>, WriteHalf<Stream>>;
+type PrefixedStream = Join<Chain<io::Cursor<Bytes>, ReadHalf<Stream>>, WriteHalf<Stream>>;
 
 #[derive(Debug)]
 struct Socket {
-    messages: WebSocketStream<Rewound>,
+    messages: WebSocketStream<PrefixedStream>,
     unread: Bytes,
     is_text: bool,
 }
 
 /// Performs the WebSocket handshake, at any path, and returns the byte stream inside. `start` holds the bytes of the HTTP request that
 /// were read already. The caller sets a time limit.
-pub async fn accept(stream: Stream, start: Bytes, terms: Terms<'_>) -> io::Result<Stream> {
+pub async fn accept(
+    stream: Stream,
+    start: Bytes,
+    options: HandshakeOptions<'_>,
+) -> io::Result<Stream> {
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
         .write_buffer_size(0)
         // Answers to pings would pile up for a client that does not read.
         .max_write_buffer_size(4 * WRITE_BYTES_MAX)
-        .max_frame_size(Some(terms.message_bytes_max))
-        .max_message_size(Some(terms.message_bytes_max));
+        .max_frame_size(Some(options.message_bytes_max))
+        .max_message_size(Some(options.message_bytes_max));
 
     let (reader, writer) = tokio::io::split(stream);
     let rewound = tokio::io::join(AsyncReadExt::chain(io::Cursor::new(start), reader), writer);
-    let messages = tokio_tungstenite::accept_hdr_async_with_config(rewound, terms, Some(config));
+    let messages = tokio_tungstenite::accept_hdr_async_with_config(rewound, options, Some(config));
     let messages = messages.await.map_err(io::Error::other)?;
-    Ok(Stream::Layered(Box::new(Socket { messages, unread: Bytes::new(), is_text: terms.is_text })))
+    Ok(Stream::Layered(Box::new(Socket {
+        messages,
+        unread: Bytes::new(),
+        is_text: options.is_text,
+    })))
 }
 
-impl Callback for Terms<'_> {
+impl Callback for HandshakeOptions<'_> {
     /// Checks the origin of an upgrade request, and chooses the subprotocol.
     fn on_request(
         self,
@@ -80,7 +88,7 @@ impl Callback for Terms<'_> {
         let text = |name| headers.get(name).map(|it| it.to_str().unwrap_or_default());
 
         if let (Some(allowed), Some(origin)) = (self.origins, text(ORIGIN))
-            && !is_welcome(origin, text(HOST).unwrap_or_default(), allowed)
+            && !is_origin_allowed(origin, text(HOST).unwrap_or_default(), allowed)
         {
             let advice =
                 "This broker has no login. Add the page's origin to http.allowed.origins.\n";
@@ -110,7 +118,7 @@ impl Callback for Terms<'_> {
 ///
 /// A page from elsewhere must not use its visitor's browser to reach such a broker. Some programs name the broker itself (`host`) as
 /// their origin. That counts only for an IP address, because anybody can point a host name at the broker.
-fn is_welcome(origin: &str, host: &str, allowed: &[String]) -> bool {
+fn is_origin_allowed(origin: &str, host: &str, allowed: &[String]) -> bool {
     let origin = origin.to_ascii_lowercase();
     let uri = origin.parse::<Uri>().ok().filter(|it| it.scheme().is_some());
     let is_near = uri.as_ref().and_then(Uri::authority).is_some_and(|it| {
@@ -203,7 +211,7 @@ mod tests {
             ("", "", false),
         ] {
             let allowed = ["https://app.example.com".to_owned()];
-            assert_eq!(super::is_welcome(origin, host, &allowed), expected, "{origin}");
+            assert_eq!(super::is_origin_allowed(origin, host, &allowed), expected, "{origin}");
         }
     }
 }

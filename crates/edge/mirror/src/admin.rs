@@ -19,7 +19,7 @@ use crate::mirrors::Mirrors;
 use crate::patterns;
 use crate::planted::is_off;
 use crate::request::{MirrorRequest, PromotedTopic, Promotion};
-use crate::returning::{COPY_BACK_GROUP, Claim, Keeper};
+use crate::returning::{COPY_BACK_GROUP, Claim, LeaseService};
 use crate::source::{Source, check_name, level_of};
 use crate::status::{Status, restore_advice};
 
@@ -27,46 +27,48 @@ impl AdminRequest for MirrorRequest {
     const NAME: &'static str = "mirror";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        let it = Operator::new(agent);
+        let mirrors = MirrorAdmin::new(agent);
         match self {
-            MirrorRequest::Status(name) => json(&it.list(name.as_deref()).await),
-            MirrorRequest::Promoted(cluster_id) => json(&it.promoted(&cluster_id)),
-            MirrorRequest::QueueTopics => json(&Ok(it.queue_topics())),
-            MirrorRequest::Of(topic) => json(&Ok(it.mirror_of(&topic))),
-            MirrorRequest::Checklist(name) => json(&it.checklist(&name).await),
-            MirrorRequest::Promotion(name) => json(&it.promotion(&name)),
-            MirrorRequest::Claim(claim) => json(&it.claim(&claim).await),
-            MirrorRequest::Create(name, source, choice) => {
-                json(&it.change("CreateMirror", &name, it.create(&name, source, choice)).await)
-            }
+            MirrorRequest::Status(name) => json(&mirrors.list(name.as_deref()).await),
+            MirrorRequest::Promoted(cluster_id) => json(&mirrors.promoted(&cluster_id)),
+            MirrorRequest::QueueTopics => json(&Ok(mirrors.queue_topics())),
+            MirrorRequest::Of(topic) => json(&Ok(mirrors.mirror_of(&topic))),
+            MirrorRequest::Checklist(name) => json(&mirrors.checklist(&name).await),
+            MirrorRequest::Promotion(name) => json(&mirrors.promotion(&name)),
+            MirrorRequest::Claim(claim) => json(&mirrors.claim(&claim).await),
+            MirrorRequest::Create(name, source, choice) => json(
+                &mirrors.change("CreateMirror", &name, mirrors.create(&name, source, choice)).await,
+            ),
             MirrorRequest::Choose(name, choice) => {
                 let choosing = async { checked(choice).map(MirrorChange::Choose) };
-                json(&it.change("ChangeMirror", &name, choosing).await)
+                json(&mirrors.change("ChangeMirror", &name, choosing).await)
             }
-            MirrorRequest::Pause(name) => json(&it.pause(&name).await),
+            MirrorRequest::Pause(name) => json(&mirrors.pause(&name).await),
             MirrorRequest::Resume(name, accepts_gaps) => {
-                json(&it.resume(&name, accepts_gaps).await)
+                json(&mirrors.resume(&name, accepts_gaps).await)
             }
             MirrorRequest::Promote(name, true) => json(
-                &it.change("ForcePromotion", &name, async {
-                    Ok(MirrorChange::Enter(Stage::Opening))
-                })
-                .await,
+                &mirrors
+                    .change("ForcePromotion", &name, async {
+                        Ok(MirrorChange::Enter(Stage::Opening))
+                    })
+                    .await,
             ),
             MirrorRequest::Promote(name, false) => {
-                json(&it.change("PromoteMirror", &name, it.promote(&name)).await)
+                json(&mirrors.change("PromoteMirror", &name, mirrors.promote(&name)).await)
             }
             MirrorRequest::Delete(name) => {
-                json(&it.change("DeleteMirror", &name, async { it.delete(&name) }).await)
+                json(&mirrors.change("DeleteMirror", &name, async { mirrors.delete(&name) }).await)
             }
             MirrorRequest::Reverse(name, source, is_meant) => {
-                json(&it.reverse(&name, source, is_meant).await)
+                json(&mirrors.reverse(&name, source, is_meant).await)
             }
         }
     }
 }
 
-pub(crate) struct Operator {
+/// Performs the requests about mirrors for one caller, and checks its permissions.
+pub(crate) struct MirrorAdmin {
     agent: Agent,
     mirrors: Arc<Mirrors>,
 }
@@ -83,9 +85,9 @@ fn refuse_restore(mirror: &Mirror) -> Result<()> {
     restore_advice(mirror).map_or(Ok(()), |advice| Err(Kind::Conflict.because(advice)))
 }
 
-impl Operator {
-    pub(crate) fn new(agent: Agent) -> Operator {
-        Operator { mirrors: agent.gateway().part(), agent }
+impl MirrorAdmin {
+    pub(crate) fn new(agent: Agent) -> MirrorAdmin {
+        MirrorAdmin { mirrors: agent.gateway().part(), agent }
     }
 
     fn require_rights(&self) -> Result<()> {
@@ -155,6 +157,7 @@ impl Operator {
         Ok(self.mirrors.status(&self.mirrors.node().image(), name).await)
     }
 
+    /// Connects to the source with this name within `SOURCE_WAIT`. Refuses a Walser that is too old, and this cluster itself.
     #[env::boxed]
     async fn connect(&self, source: &str) -> Result<Source> {
         let connecting = async {
@@ -257,7 +260,7 @@ impl Operator {
         self.promotion(&claim.name)?;
         self.agent
             .require(Action::Read, Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)))?;
-        self.agent.gateway().part::<Keeper>().claim(claim).await
+        self.agent.gateway().part::<LeaseService>().claim(claim).await
     }
 
     /// Builds the change that begins a promotion. Fails if a partition has stopped, or if the expected source cannot be reached.
@@ -366,6 +369,9 @@ impl Operator {
         Ok((choice, acls, topics))
     }
 
+    /// Makes this cluster, the former source, a mirror of the promoted cluster `source`. Without `is_meant`, this is a dry run.
+    ///
+    /// Returns each topic and partition with the offset from which its records here are quarantined.
     #[env::boxed]
     async fn reverse(
         &self,

@@ -32,7 +32,7 @@ const LATER: Duration = Duration::from_millis(100);
 const RECONNECT: Duration = Duration::from_secs(30);
 
 /// What a finished task returns.
-enum Done {
+enum TaskResult {
     Connected(Box<Result<Source, String>>),
     Prepared(Box<Lane>),
     Stepped(Vec<Lane>),
@@ -40,7 +40,8 @@ enum Done {
     Fetched(i32, Vec<Lane>, u64),
 }
 
-struct Copying {
+/// The state of the task that copies one mirror on this node.
+struct Copier {
     mirrors: Arc<Mirrors>,
     name: String,
     link: Option<Arc<Link>>,
@@ -52,16 +53,16 @@ struct Copying {
     asked: HashSet<i32>,
     preparing: usize,
     is_stepping: bool,
-    tasks: JoinSet<Done>,
+    tasks: JoinSet<TaskResult>,
     /// The monotonic time until which the fetches so far have used up the rate.
-    paid_until: Duration,
+    throttled_until: Duration,
 }
 
 /// Copies the partitions of one mirror that this node leads, until the mirror is deleted.
 pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
     let mut applied = mirrors.node().applied.subscribe();
     let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
-    let mut it = Copying {
+    let mut copier = Copier {
         mirrors,
         name,
         link: None,
@@ -72,32 +73,32 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
         preparing: 0,
         is_stepping: false,
         tasks,
-        paid_until: Default::default(),
+        throttled_until: Default::default(),
     };
 
     let mut has_changed = true;
     loop {
-        let image = it.mirrors.node().image();
-        let Some(mirror) = image.mirror(&it.name) else { return };
+        let image = copier.mirrors.node().image();
+        let Some(mirror) = image.mirror(&copier.name) else { return };
         if std::mem::take(&mut has_changed) {
-            it.follow_leadership(&image);
+            copier.follow_leadership(&image);
         }
 
-        let pause = it.dispatch(&image, mirror);
+        let pause = copier.dispatch(&image, mirror);
         tokio::select! {
-            Some(done) = it.tasks.join_next() => {
-                for done in std::iter::once(done).chain(Vec::from_iter(std::iter::from_fn(|| it.tasks.try_join_next()))) {
+            Some(done) = copier.tasks.join_next() => {
+                for done in std::iter::once(done).chain(Vec::from_iter(std::iter::from_fn(|| copier.tasks.try_join_next()))) {
                     // Only a panic loses a lane, and the process then stops.
-                    has_changed |= done.is_ok_and(|done| it.take_back(done, mirror));
+                    has_changed |= done.is_ok_and(|done| copier.take_back(done, mirror));
                 }
             }
             Ok(()) = applied.changed() => has_changed = true,
-            () = sleep(pause), if !it.idle.is_empty() => {}
+            () = sleep(pause), if !copier.idle.is_empty() => {}
         }
     }
 }
 
-impl Copying {
+impl Copier {
     fn now(&self) -> Duration {
         self.mirrors.node().env.clock.monotonic()
     }
@@ -142,13 +143,15 @@ impl Copying {
                 Need::Nothing => {}
                 Need::Followers => pause = SOON,
                 Need::Fetch(node) if self.asked.contains(&node) => {}
-                Need::Fetch(_) if now < self.paid_until => pause = pause.min(self.paid_until - now),
+                Need::Fetch(_) if now < self.throttled_until => {
+                    pause = pause.min(self.throttled_until - now);
+                }
                 Need::Fetch(node) => fetches.entry(node).or_default().push(*key),
                 Need::Comparison | Need::DeletionCheck if self.link.is_none() => lacks_link = true,
                 Need::Step(step) => steps.push((*key, step)),
                 need => {
                     lacks_link |= need == Need::Comparison && lane.progress.problem.is_some();
-                    unready.push((lane.rests_until, *key, need));
+                    unready.push((lane.paused_until, *key, need));
                 }
             }
         }
@@ -160,8 +163,9 @@ impl Copying {
             let mirrors = self.mirrors.clone();
             let source = mirror.source.clone();
             self.connects_at = now + RECONNECT;
-            self.tasks
-                .spawn(async move { Done::Connected(Box::new(mirrors.connect(&source).await)) });
+            self.tasks.spawn(async move {
+                TaskResult::Connected(Box::new(mirrors.connect(&source).await))
+            });
         }
 
         if !self.is_stepping && !steps.is_empty() {
@@ -172,7 +176,8 @@ impl Copying {
             let wanted = Vec::from_iter(wanted);
             let mirrors = self.mirrors.clone();
             self.is_stepping = true;
-            self.tasks.spawn(async move { Done::Stepped(steps::take(&mirrors, wanted).await) });
+            self.tasks
+                .spawn(async move { TaskResult::Stepped(steps::take(&mirrors, wanted).await) });
         }
 
         // Serve the lanes that have waited longest, so that lanes which keep failing slowly do not starve the others.
@@ -186,7 +191,7 @@ impl Copying {
             self.preparing += 1;
             self.tasks.spawn(async move {
                 steps::prepare(&mut lane, need, link.as_deref(), &cluster_id, rate).await;
-                Done::Prepared(Box::new(lane))
+                TaskResult::Prepared(Box::new(lane))
             });
         }
 
@@ -197,21 +202,22 @@ impl Copying {
             self.asked.insert(node);
             self.tasks.spawn(async move {
                 let (lanes, bytes) = fetch::run(&name, node, lanes, rate).await;
-                Done::Fetched(node, lanes, bytes)
+                TaskResult::Fetched(node, lanes, bytes)
             });
         }
         pause
     }
 
+    /// Takes an idle lane for a task, and marks it as busy until `take_back`.
     fn lend(&mut self, key: Key) -> Option<Lane> {
         self.busy.insert(key);
         self.idle.remove(&key)
     }
 
     /// Applies the result of a finished task, and makes its lanes idle again. Returns whether one of them has lost its leader epoch.
-    fn take_back(&mut self, done: Done, mirror: &Mirror) -> bool {
+    fn take_back(&mut self, done: TaskResult, mirror: &Mirror) -> bool {
         let lanes = match done {
-            Done::Connected(connected) => {
+            TaskResult::Connected(connected) => {
                 match *connected {
                     Ok(source) => {
                         self.link = Some(Arc::new(Link {
@@ -229,19 +235,19 @@ impl Copying {
                 }
                 Vec::new()
             }
-            Done::Stepped(lanes) => {
+            TaskResult::Stepped(lanes) => {
                 self.is_stepping = false;
                 lanes
             }
-            Done::Prepared(lane) => {
+            TaskResult::Prepared(lane) => {
                 self.preparing -= 1;
                 vec![*lane]
             }
-            Done::Fetched(node, lanes, bytes) => {
+            TaskResult::Fetched(node, lanes, bytes) => {
                 self.asked.remove(&node);
                 if let Some(rate) = mirror.choice.rate {
                     let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
-                    self.paid_until = self.paid_until.max(self.now()) + cost;
+                    self.throttled_until = self.throttled_until.max(self.now()) + cost;
                 }
                 lanes
             }

@@ -16,7 +16,7 @@ use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
 use metadata::mirrors::{Mirror, Stage};
 
-use self::round::{Round, Text};
+use self::round::{ErrorAsText, Round};
 use crate::limits::{ROUND_PAUSE, SLOW_ROUND_PAUSE};
 use crate::mirrors::{Mirrors, Part};
 use crate::patterns;
@@ -33,7 +33,7 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
 /// and ends when the mirror is deleted.
 async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
     let mut source = None;
-    let mut sent = groups::Sent::default();
+    let mut cache = groups::GroupCache::default();
     let mut reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
     loop {
         let image = mirrors.node().image();
@@ -54,11 +54,11 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
                 }
                 (true, Stage::Copying | Stage::Promoting, _)
                 | (true, Stage::Promoted, Part::Slow) => {
-                    work(mirrors, name, mirror, part, &mut source, &mut sent).await
+                    work(mirrors, name, mirror, part, &mut source, &mut cache).await
                 }
                 _ => {
                     source = None;
-                    sent = groups::Sent::default();
+                    cache = groups::GroupCache::default();
                     Vec::new()
                 }
             };
@@ -114,7 +114,7 @@ async fn work(
     mirror: &Mirror,
     part: Part,
     kept: &mut Option<Source>,
-    sent: &mut groups::Sent,
+    cache: &mut groups::GroupCache,
 ) -> Vec<String> {
     let connecting = async {
         let source = match kept.take() {
@@ -132,12 +132,13 @@ async fn work(
         Err(problem) => {
             // A forced promotion would keep these offsets.
             let moved = match mirrors.own.connect().await {
-                Ok(own) => groups::moved(&own, sent).await,
+                Ok(own) => groups::moved(&own, cache).await,
                 Err(_) => Vec::new(),
             };
             return std::iter::once(problem).chain(moved).collect();
         }
     };
+
     match (mirror.stage, part) {
         (Stage::Promoted, _) => promotion::late_records(&round).await,
         (_, Part::Quick) => {
@@ -147,9 +148,9 @@ async fn work(
             }
             let is_whole = problems.is_empty();
             if mirror.stage == Stage::Promoting && is_whole && promotion::is_sealed(&round) {
-                return promotion::release(&round, sent).await;
+                return promotion::release(&round, cache).await;
             }
-            problems.extend(groups::follow(&round, sent, false).await.problems);
+            problems.extend(groups::follow(&round, cache, false).await.problems);
             problems
         }
         (_, Part::Rules) => rules::follow(&round).await.unwrap_or_else(|it| vec![it]),

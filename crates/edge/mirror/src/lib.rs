@@ -34,7 +34,7 @@ use self::mirrors::Mirrors;
 pub use self::patterns::{has_topic, matches};
 pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
 pub use self::returning::{COPY_BACK_GROUP, Claim, LEASE_TIME};
-use self::returning::{Keeper, Leases};
+use self::returning::{LeaseService, Leases};
 #[cfg(feature = "http")]
 pub use self::routes::routes;
 pub use self::status::{PartitionStatus, Status};
@@ -46,9 +46,10 @@ pub fn attach(gateway: &Gateway, plain: Env) {
     gateway.remote().spawn(driver::run(mirrors.clone()));
     gateway.attach(&mirrors);
 
-    let keeper = Arc::new(Keeper { remote: gateway.remote().clone(), leases: Leases::default() });
-    gateway.remote().router.serve(&keeper, Keeper::answer);
-    gateway.attach(&keeper);
+    let lease_service =
+        Arc::new(LeaseService { remote: gateway.remote().clone(), leases: Leases::default() });
+    gateway.remote().router.serve(&lease_service, LeaseService::answer);
+    gateway.attach(&lease_service);
 
     insight::add(gateway, mirrors);
     gateway.administer::<MirrorRequest>();

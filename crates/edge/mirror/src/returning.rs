@@ -61,24 +61,23 @@ impl Leases {
             return false;
         }
 
-        match claim.is_wanted {
-            true => {
-                leases.insert(claim.name, Lease { token: claim.token, ends_at: now + LEASE_TIME })
-            }
-            false => leases.remove(&claim.name),
-        };
+        if claim.is_wanted {
+            leases.insert(claim.name, Lease { token: claim.token, ends_at: now + LEASE_TIME });
+        } else {
+            leases.remove(&claim.name);
+        }
         claim.is_wanted
     }
 }
 
 /// Grants the leases while this node is the controller, and forwards claims to the controller.
-pub(crate) struct Keeper {
+pub(crate) struct LeaseService {
     pub(crate) remote: Arc<gateway::Remote>,
     pub(crate) leases: Leases,
 }
 
-impl Keeper {
-    pub(crate) async fn answer(self: Arc<Keeper>, claim: Claim) -> Result<Granted> {
+impl LeaseService {
+    pub(crate) async fn answer(self: Arc<LeaseService>, claim: Claim) -> Result<Granted> {
         Ok(Granted(self.leases.decide(claim, self.remote.router.now())))
     }
 

@@ -10,7 +10,7 @@ use metadata::mirrors::Stage;
 use schemars::JsonSchema;
 use serde::Serialize;
 
-use crate::admin::Operator;
+use crate::admin::MirrorAdmin;
 use crate::status::{PartitionStatus, Status};
 
 /// The routes.
@@ -58,16 +58,16 @@ impl From<Status> for Mirror {
 }
 
 async fn list(call: Call, (): ()) -> Result<Json<All<Mirror>>> {
-    let mirrors = Operator::new(call.agent.clone()).list(None).await?;
+    let mirrors = MirrorAdmin::new(call.agent.clone()).list(None).await?;
     Ok(Json(All { items: mirrors.into_iter().map(Mirror::from).collect() }))
 }
 
 async fn pause(call: Call, (): ()) -> Result<()> {
-    Operator::new(call.agent.clone()).pause(call.name("mirror")).await?;
+    MirrorAdmin::new(call.agent.clone()).pause(call.name("mirror")).await?;
     Ok(())
 }
 
 async fn resume(call: Call, (): ()) -> Result<()> {
-    Operator::new(call.agent.clone()).resume(call.name("mirror"), false).await?;
+    MirrorAdmin::new(call.agent.clone()).resume(call.name("mirror"), false).await?;
     Ok(())
 }

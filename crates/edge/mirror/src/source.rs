@@ -9,7 +9,7 @@ use std::time::Duration;
 use broker::read::{STORED_LEVEL, STORED_SINCE};
 use client::{Admin, ClientOptions, Cluster, Connection};
 use env::Env;
-use gateway::dialing::{self, ClientFile, Given, Unusable};
+use gateway::dialing::{self, ClientFile, ClientOverrides, ClientSettingsError};
 use metadata::mirrors::Choice;
 use schema_client::Server;
 use wire::messages::{
@@ -60,13 +60,14 @@ impl Source {
             format!("the node needs the setting mirror.sources.dir, and a file {name}.properties in that folder")
         })?;
         let path = Path::new(&folder).join(format!("{name}.properties"));
+
         let machine = plain.clone();
         let reading = env::blocking(move || {
             let file = ClientFile::read(&machine, &path)?;
             let Some(bootstrap) = file.get("bootstrap.servers").map(str::to_owned) else {
                 return Err(file.fault("it lacks bootstrap.servers"));
             };
-            let dialed = dialing::resolve(&machine, &file, Given::default())?;
+            let dialed = dialing::resolve(&machine, &file, ClientOverrides::default())?;
             Ok((Arc::new(file), bootstrap, dialed))
         });
         let (file, bootstrap, (env, login)) =
@@ -172,13 +173,13 @@ impl Source {
 }
 
 /// Describes why the source's file cannot be used, for operators.
-fn explain(error: Unusable) -> String {
+fn explain(error: ClientSettingsError) -> String {
     match error {
-        Unusable::File(reason) => reason,
-        Unusable::NoPassword(_) => {
+        ClientSettingsError::File(reason) => reason,
+        ClientSettingsError::NoPassword(_) => {
             "its file needs a username and a password in sasl.jaas.config, or sasl.username and sasl.password".to_owned()
         }
-        Unusable::Tls(error) => error.to_string(),
+        ClientSettingsError::Tls(error) => error.to_string(),
     }
 }
 

@@ -67,35 +67,38 @@ pub struct PartitionStatus {
 
 /// Asks a node what it knows of a mirror.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Report(String);
+pub(crate) struct ReportRequest(String);
 
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Reported {
-    partitions: Vec<((TopicId, i32), Led)>,
+pub(crate) struct NodeReport {
+    partitions: Vec<((TopicId, i32), LeaderReport)>,
     problems: Vec<String>,
 }
 
 /// A partition at its leader.
 #[derive(Serialize, Deserialize)]
-struct Led {
+struct LeaderReport {
     end: i64,
     progress: Progress,
 }
 
-impl Rpc for Report {
+impl Rpc for ReportRequest {
     const ID: &'static [u8] = &[28];
     const LEVEL: Level = Level::MIRRORS;
-    type Reply = Reported;
+    type Reply = NodeReport;
 }
 
-impl Reply for Reported {
+impl Reply for NodeReport {
     const ID: &'static [u8] = &[14];
 }
 
-/// Answers a [`Report`]: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
-pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Result<Reported> {
+/// Answers a [`ReportRequest`]: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
+pub(crate) async fn report(
+    mirrors: Arc<Mirrors>,
+    ReportRequest(name): ReportRequest,
+) -> Result<NodeReport> {
     let image = mirrors.node().image();
-    let mut reported = Reported::default();
+    let mut reported = NodeReport::default();
     for topic in image.topics_of_mirror(&name) {
         reported
             .partitions
@@ -116,7 +119,7 @@ impl Mirrors {
     }
 
     /// The read-only partitions of a topic that this node leads.
-    fn led(&self, topic: &TopicImage) -> Vec<(i32, Led)> {
+    fn led(&self, topic: &TopicImage) -> Vec<(i32, LeaderReport)> {
         let Ok(here) = self.remote.replicas.topic(TopicRef::Id(topic.id)) else {
             return Vec::new();
         };
@@ -127,7 +130,7 @@ impl Mirrors {
             let end = it.high_watermark();
             let mut progress = self.progress_of(name, topic.id, number);
             progress.has_open_transaction |= it.last_stable() < end;
-            (number, Led { end: end.0, progress })
+            (number, LeaderReport { end: end.0, progress })
         });
         led.collect()
     }
@@ -149,8 +152,8 @@ impl Mirrors {
         &self,
         image: &Image,
         name: &str,
-    ) -> (HashMap<(TopicId, i32), Led>, Vec<String>) {
-        let request = Report(name.to_owned());
+    ) -> (HashMap<(TopicId, i32), LeaderReport>, Vec<String>) {
+        let request = ReportRequest(name.to_owned());
         let asking = image
             .brokers()
             .filter(|it| !it.fenced)
@@ -216,11 +219,11 @@ fn describe(
     partition: i32,
     stage: Stage,
     known: &MirroredPartition,
-    led: Option<Led>,
+    led: Option<LeaderReport>,
     now_ms: i64,
 ) -> PartitionStatus {
     let (end, progress) = match led {
-        Some(Led { end, progress }) => (Some(end), progress),
+        Some(LeaderReport { end, progress }) => (Some(end), progress),
         None => (
             None,
             Progress {
@@ -284,16 +287,20 @@ impl Inspect for Mirrors {
         let mut readers = Vec::new();
         for (name, mirror) in image.mirrors() {
             for topic in image.topics_of_mirror(name) {
-                readers.extend(self.led(topic).into_iter().map(|(_, Led { end, progress })| {
-                    let mut reader = Reader::new("mirror", name, Some(&topic.name), Need::Cluster);
-                    let is_current = progress.problem.is_none()
-                        && mirror.stage != Stage::Paused
-                        && progress.lag(end) == Some(0);
-                    reader.backlog.waiting = progress.lag(end).filter(|it| *it > 0 || is_current);
-                    reader.backlog.oldest = progress.complete_until().filter(|_| !is_current);
-                    reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
-                    reader
-                }));
+                readers.extend(self.led(topic).into_iter().map(
+                    |(_, LeaderReport { end, progress })| {
+                        let mut reader =
+                            Reader::new("mirror", name, Some(&topic.name), Need::Cluster);
+                        let is_current = progress.problem.is_none()
+                            && mirror.stage != Stage::Paused
+                            && progress.lag(end) == Some(0);
+                        reader.backlog.waiting =
+                            progress.lag(end).filter(|it| *it > 0 || is_current);
+                        reader.backlog.oldest = progress.complete_until().filter(|_| !is_current);
+                        reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
+                        reader
+                    },
+                ));
             }
         }
         Box::pin(async { readers })

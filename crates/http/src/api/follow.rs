@@ -77,15 +77,15 @@ pub fn event_stream(body: Body) -> Response {
 
 /// Counts a stream against the node's and the user's limits, until the result is dropped. Fails if a limit is reached.
 pub fn stream_place(call: &Call) -> Result<Portion> {
-    let place = call.app.streams.take(call.agent.caller(), 1, STREAMS_MAX);
-    place.ok_or_else(|| {
+    let permit = call.app.streams.take(call.agent.caller(), 1, STREAMS_MAX);
+    permit.ok_or_else(|| {
         Code::Busy.says("This node has too many streams. Try another node, or later.")
     })
 }
 
 /// Opens the stream of events for the topic in the path. It resumes at the client's last event id, or else starts at `from`.
 async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> {
-    let place = stream_place(&call)?;
+    let permit = stream_place(&call)?;
     let filter = Filter::new(wanted.key, wanted.contains.as_deref(), wanted.filter.as_deref())?
         .and_message_key(wanted.message_key);
     let filter = Arc::new(Selector { filter, decoder: call.decoder() });
@@ -133,10 +133,10 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
     );
 
     let ready = stream::iter([vec![(Event::Ready, tail.cursor())]]);
-    let rest = stream::unfold(Some((tail, place)), |state| async move {
-        let (mut tail, place) = state?;
+    let rest = stream::unfold(Some((tail, permit)), |state| async move {
+        let (mut tail, permit) = state?;
         Some(match tail.next().await {
-            Ok(events) => (events, Some((tail, place))),
+            Ok(events) => (events, Some((tail, permit))),
             Err(error) => (vec![(Event::Failure(error), tail.cursor_after_deletion())], None),
         })
     });

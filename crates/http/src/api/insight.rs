@@ -14,7 +14,7 @@ use crate::exchange::{Json, Query};
 
 pub(crate) async fn connections(
     call: Call,
-    Query(wanted): Query<connections::Wanted>,
+    Query(wanted): Query<connections::ViewQuery>,
 ) -> Result<Json<Listing<connections::OpenConnection>>> {
     limit(wanted.limit, 1)?;
     Ok(Json(connections::list(&call.agent, wanted).await?))
@@ -26,7 +26,7 @@ pub(crate) async fn close(call: Call, (): ()) -> Result<()> {
 
 pub(crate) async fn backlogs(
     call: Call,
-    Query(wanted): Query<backlog::Wanted>,
+    Query(wanted): Query<backlog::ViewQuery>,
 ) -> Result<Json<Listing<Backlog>>> {
     limit(wanted.limit, 1)?;
     Ok(Json(backlog::list(&call.agent, wanted).await?))
@@ -34,7 +34,7 @@ pub(crate) async fn backlogs(
 
 pub(crate) async fn peek(
     call: Call,
-    Query(wanted): Query<peek::Wanted>,
+    Query(wanted): Query<peek::ViewQuery>,
 ) -> Result<Json<Listing<Unsettled>>> {
     Ok(Json(peek::list(&call.agent, wanted).await?))
 }
@@ -48,14 +48,14 @@ pub(crate) async fn route(
 
 pub(crate) async fn trace(
     call: Call,
-    Query(wanted): Query<trace::Wanted>,
+    Query(wanted): Query<trace::ViewQuery>,
 ) -> Result<Json<trace::Trace>> {
     Ok(Json(trace::follow(&call.agent, wanted).await?))
 }
 
 pub(crate) async fn drops(
     call: Call,
-    Query(wanted): Query<drops::Wanted>,
+    Query(wanted): Query<drops::ViewQuery>,
 ) -> Result<Json<Listing<drops::Dropped>>> {
     limit(wanted.limit, 1)?;
     Ok(Json(drops::list(&call.agent, wanted).await?))

@@ -12,7 +12,7 @@ use broker::access::{Action, QuotaKind, Resource};
 use client::TopicPartition;
 use dead_letters::{Extent, LEDGER};
 use env::clock::Deadline;
-use gateway::OpenLetters;
+use gateway::DeadLetterCursor;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -116,10 +116,10 @@ pub(crate) struct Settled {
 }
 
 /// One request's scan of the open dead letters of a topic.
-struct Walk<'a> {
+struct LetterScan<'a> {
     call: &'a Call,
     wanted: Wanted,
-    letters: OpenLetters<'a>,
+    letters: DeadLetterCursor<'a>,
     /// Set by the first letter, so that every request makes progress.
     until: Option<Deadline>,
     /// The size of the selected letters and their records.
@@ -127,9 +127,9 @@ struct Walk<'a> {
     place: Option<Slot>,
 }
 
-impl<'a> Walk<'a> {
+impl<'a> LetterScan<'a> {
     /// Opens the dead-letter topic, limited to the offsets that the query's cursor has left. Waits for a search slot first.
-    async fn open(call: &'a Call, topic: &'a TopicImage, wanted: Wanted) -> Result<Walk<'a>> {
+    async fn open(call: &'a Call, topic: &'a TopicImage, wanted: Wanted) -> Result<LetterScan<'a>> {
         cursor::check_count(topic.partitions.len())?;
         let rest = match wanted.cursor.as_deref().map(|it| it.split_once('~').unwrap_or_default()) {
             Some((starts, ends)) => Some((cursor::parse(starts)?, cursor::parse(ends)?)),
@@ -143,7 +143,7 @@ impl<'a> Walk<'a> {
         };
         let place = Some(call.app.searches.take(call.user(), 1).await);
         let letters = call.agent.letters(topic, narrow).await?;
-        Ok(Walk { call, wanted, letters, until: None, bytes: 0, place })
+        Ok(LetterScan { call, wanted, letters, until: None, bytes: 0, place })
     }
 
     /// The next open dead letter that matches the query. `None` at the end of the topic, or of the budget of time and bytes.
@@ -189,9 +189,9 @@ pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<J
     let limit = page::limit(wanted.limit, PAGE_MAX)?;
     let mut counts = BTreeMap::new();
     let topic = call.topic()?;
-    let mut walk = Walk::open(&call, &topic, wanted).await?;
+    let mut scan = LetterScan::open(&call, &topic, wanted).await?;
     while counts.len() < limit
-        && let Some(letter) = walk.next().await?
+        && let Some(letter) = scan.next().await?
     {
         let at = letter.record.timestamp.0;
         let count =
@@ -209,7 +209,7 @@ pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<J
     };
     let mut errors: Vec<_> = counts.into_iter().map(error).collect();
     errors.sort_by_key(|it| std::cmp::Reverse(it.letters));
-    Ok(Json(LetterErrors { errors, cursor: walk.finish().await }))
+    Ok(Json(LetterErrors { errors, cursor: scan.finish().await }))
 }
 
 /// A group's open letters by the partition that they come from, and whether the budget was enough for all.
@@ -219,12 +219,12 @@ pub(super) async fn count_by_source(
     group: &str,
 ) -> Result<(BTreeMap<TopicPartition, u64>, bool)> {
     let wanted = Wanted { group: Some(group.to_owned()), ..Wanted::default() };
-    let mut walk = Walk::open(call, topic, wanted).await?;
+    let mut scan = LetterScan::open(call, topic, wanted).await?;
     let mut counts = BTreeMap::new();
-    while let Some(letter) = walk.next().await? {
+    while let Some(letter) = scan.next().await? {
         *counts.entry(letter.source).or_default() += 1;
     }
-    Ok((counts, walk.finish().await.is_none()))
+    Ok((counts, scan.finish().await.is_none()))
 }
 
 /// Lists one page of open dead letters, each with its original record.
@@ -232,12 +232,12 @@ pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
     let limit = page::limit(wanted.limit, 50)?;
     let mut items = Vec::new();
     let topic = call.topic()?;
-    let mut walk = Walk::open(&call, &topic, wanted).await?;
+    let mut scan = LetterScan::open(&call, &topic, wanted).await?;
     while items.len() < limit
-        && let Some(letter) = walk.next().await?
+        && let Some(letter) = scan.next().await?
     {
-        let record = walk.letters.original(&letter).await?.as_ref().map(Record::of);
-        walk.bytes += record.as_ref().map_or(0, Record::cost);
+        let record = scan.letters.original(&letter).await?.as_ref().map(Record::of);
+        scan.bytes += record.as_ref().map_or(0, Record::cost);
         items.push(DeadLetterView {
             partition: letter.record.partition,
             offset: letter.record.offset.0,
@@ -251,7 +251,7 @@ pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
             record,
         });
     }
-    Ok(Json(LetterPage { items, cursor: walk.finish().await }))
+    Ok(Json(LetterPage { items, cursor: scan.finish().await }))
 }
 
 /// Sends the records of the selected dead letters to their source topics again, or to the topic `to`.
@@ -283,23 +283,24 @@ async fn settle(
     call.require(Action::Write, Resource::topic(LEDGER))?;
     let Selection { reason, group, source, letters, dry_run, cursor, .. } = selection;
     let topic = call.topic()?;
-    let mut walk =
-        Walk::open(call, &topic, Wanted { reason, group, source, limit: None, cursor }).await?;
-    walk.letters.begin(action, dry_run).await?;
+    let mut scan =
+        LetterScan::open(call, &topic, Wanted { reason, group, source, limit: None, cursor })
+            .await?;
+    scan.letters.begin(action, dry_run).await?;
 
     let taking = async {
-        while let Some(letter) = walk.next().await? {
+        while let Some(letter) = scan.next().await? {
             let id =
                 LetterId { partition: letter.record.partition, offset: letter.record.offset.0 };
             if letters.as_ref().is_none_or(|chosen| chosen.contains(&id)) {
-                walk.letters.take(letter).await?;
+                scan.letters.take(letter).await?;
             }
         }
         Ok(())
     };
 
     let taken: gateway::Result<()> = taking.await;
-    let (settled, skipped) = walk.letters.save(taken.err()).await?;
-    let remaining = walk.letters.rest().1;
-    Ok(Json(Settled { settled, skipped, remaining, cursor: walk.finish().await }))
+    let (settled, skipped) = scan.letters.save(taken.err()).await?;
+    let remaining = scan.letters.rest().1;
+    Ok(Json(Settled { settled, skipped, remaining, cursor: scan.finish().await }))
 }

@@ -32,8 +32,12 @@ use crate::reading::record::{Header, Time, decode};
 /// The longest `Idempotency-Key`.
 const KEY_BYTES_MAX: usize = 255;
 
-/// Upper limits on what the format adds to a batch, a record and a header.
-const OVERHEAD: (usize, usize, usize) = (61, 36, 10);
+/// The most bytes that the format adds to a batch.
+const BATCH_OVERHEAD: usize = 61;
+/// The most bytes that the format adds to a record.
+const RECORD_OVERHEAD: usize = 36;
+/// The most bytes that the format adds to a header.
+const HEADER_OVERHEAD: usize = 10;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -179,10 +183,12 @@ impl Input for Draft {
     }
 }
 
+/// An upper bound on the bytes that a record takes in a batch.
 fn size_max(draft: &Draft) -> usize {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
-    let headers: usize = draft.headers.iter().map(|it| OVERHEAD.2 + it.0.len() + len(it.1)).sum();
-    OVERHEAD.1 + len(draft.key.as_deref()) + len(draft.value.as_deref()) + headers
+    let headers: usize =
+        draft.headers.iter().map(|it| HEADER_OVERHEAD + it.0.len() + len(it.1)).sum();
+    RECORD_OVERHEAD + len(draft.key.as_deref()) + len(draft.value.as_deref()) + headers
 }
 
 pub(crate) async fn one(call: Call, draft: Draft) -> Result<Json<Stored>> {
@@ -203,6 +209,7 @@ pub(crate) async fn many(
         (choices, Some(registry)) => registry.encode(&call, new.records, choices).await?,
         (_, None) => return Err(invalid("This node is built without the feature 'registry'.")),
     };
+
     let outcomes = append(&call, drafts).await?;
     let status = match outcomes.iter().find_map(|it| it.as_ref().err()) {
         None => StatusCode::OK,
@@ -239,6 +246,7 @@ pub fn given_key(call: &Call) -> Result<Option<&[u8]>> {
     Ok(Some(key))
 }
 
+/// The request's idempotency key, if it has one, with a checksum of its records and their partitions.
 fn idempotency_key(call: &Call, drafts: &[Draft]) -> Result<Option<IdempotencyKey>> {
     let Some(key) = given_key(call)? else { return Ok(None) };
     let partitions = drafts.iter().flat_map(|it| it.partition.unwrap_or(-1).to_be_bytes());
@@ -272,17 +280,17 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
     // Records without a key stay together, and so in order.
     let shared_key = key.as_ref().map_or_else(|| env.random.id().to_vec(), |it| it.seed().to_vec());
     let is_append_time = config.log.timestamp_type == TimestampType::LogAppendTime;
-    let lanes = deal(&topic, drafts, &shared_key, bytes_max)?;
+    let by_partition = split_into_batches(&topic, drafts, &shared_key, bytes_max)?;
     let now = env.clock.latest_ms();
     let mut encoded = Vec::new();
-    for (partition, batches) in &lanes {
+    for (partition, batches) in &by_partition {
         let batches = batches.iter().map(|batch| batch_of(batch.iter().map(|it| &it.1), now));
         encoded.push((*partition, batches.collect::<Result<_>>()?));
     }
 
     let done = call.agent.append(&topic, encoded, key.as_ref()).await?;
     let mut outcomes = Vec::new();
-    for ((partition, batches), done) in lanes.into_iter().zip(done) {
+    for ((partition, batches), done) in by_partition.into_iter().zip(done) {
         for (batch, done) in batches.into_iter().zip(done) {
             // The time of a repeated batch is that of its first record.
             let has_one_time =
@@ -305,13 +313,13 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
 
 /// Validates the records, and splits them by partition into batches of at most `bytes_max`. Records without a key or a partition go to
 /// the partition of `shared_key`.
-fn deal(
+fn split_into_batches(
     topic: &TopicImage,
     drafts: Vec<Draft>,
     shared_key: &[u8],
     bytes_max: usize,
 ) -> Result<Vec<(i32, Vec<Batch>)>> {
-    let mut lanes = BTreeMap::<i32, (Vec<Batch>, usize)>::new();
+    let mut by_partition = BTreeMap::<i32, (Vec<Batch>, usize)>::new();
     for (at, draft) in drafts.into_iter().enumerate() {
         let by_key = || {
             client::partition_for_key(
@@ -327,15 +335,15 @@ fn deal(
             return Err(invalid("A timestamp cannot be negative."));
         }
 
-        let (batches, filled) = lanes.entry(partition).or_default();
+        let (batches, filled) = by_partition.entry(partition).or_default();
         match batches.last_mut().filter(|_| *filled + size <= bytes_max) {
             Some(batch) => batch.push((at, draft)),
             None => {
                 batches.push(vec![(at, draft)]);
-                *filled = OVERHEAD.0;
+                *filled = BATCH_OVERHEAD;
             }
         }
         *filled += size;
     }
-    Ok(lanes.into_iter().map(|(partition, it)| (partition, it.0)).collect())
+    Ok(by_partition.into_iter().map(|(partition, it)| (partition, it.0)).collect())
 }

@@ -50,6 +50,7 @@ pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
         Some(((place.topic.clone(), place.partition), (Offset((*start)?), (*lag)?)))
     });
     let counts = call.agent.count_queues(&group.id, known.collect()).await?;
+
     let settings = call.gateway().group_settings(&group.id);
     let name = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
     let name = name.unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
@@ -59,6 +60,7 @@ pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
         Some(topic) => Box::pin(letters::count_by_source(&call, topic, &group.id)).await?,
         None => (Default::default(), true),
     };
+
     let items = committed.into_keys().map(|place| {
         let census = counts.get(&(place.topic.clone(), place.partition));
         let count = |read: fn(&Census) -> i64| census.map(read);

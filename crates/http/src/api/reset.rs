@@ -15,7 +15,7 @@ use crate::error::{Code, Result, invalid};
 use crate::exchange::Json;
 use crate::reading::cursor;
 use crate::reading::record::Time;
-use gateway::{Committed, Kind};
+use gateway::{CommittedOffsets, Kind};
 use gateway::{END, Offsets, START};
 
 #[derive(Deserialize, JsonSchema)]
@@ -65,7 +65,7 @@ pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<O
     let (kind, members, committed) = match call.agent.describe_group(name).await {
         Ok((group, committed, _)) => (group.kind, group.members_with_positions(), committed),
         Err(error) if error.is(Kind::NotFound) && reset.topic.is_some() => {
-            (GroupKind::Classic, 0, Committed::new())
+            (GroupKind::Classic, 0, CommittedOffsets::new())
         }
         Err(error) => return Err(error.into()),
     };
@@ -95,7 +95,7 @@ impl Reset {
     fn select<'a>(
         &'a self,
         call: &Call,
-        committed: &'a Committed,
+        committed: &'a CommittedOffsets,
     ) -> Result<BTreeMap<&'a str, Vec<i32>>> {
         let mut selected = BTreeMap::<_, Vec<_>>::new();
         if let Some(topic) = self.topic.as_deref() {
@@ -122,7 +122,7 @@ impl Reset {
         call: &Call,
         topic: &str,
         partitions: &[i32],
-        committed: &Committed,
+        committed: &CommittedOffsets,
     ) -> Result<Vec<OffsetChange>> {
         let value = || match &self.value {
             Some(time) if self.to == ResetTarget::Time => time.ms(),

@@ -115,10 +115,12 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let filter = Arc::new(Selector { filter, decoder: call.decoder() });
     let key = || wanted.key.clone().or(wanted.message_key.clone()).map(|key| Term::Key(key.into()));
     let indexed = wanted.id.clone().map(Term::Id).or_else(key).filter(|_| source.has_key_index());
+
     let limit = page::limit(wanted.limit, 50)?;
     let is_backward = origin == Origin::Lookup(END);
     let ranges = ranges(&source, &wanted, origin).await?;
-    let place = call.app.searches.take(call.user(), 1).await;
+
+    let slot = call.app.searches.take(call.user(), 1).await;
     let clock = &call.gateway().env().clock;
 
     // A response counts against the memory for deliveries only once it exists. So no search begins while that memory is full.
@@ -136,12 +138,13 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     };
 
     let mut outcome = search.run(&call.app, ranges).await?;
-    drop(place);
+    drop(slot);
     outcome.scanned.ms = (clock.monotonic() - began).as_millis().try_into().unwrap_or(u64::MAX);
 
     // The gateway has charged for what the index has found.
     let unpaid = if search.indexed.is_some() { 0 } else { outcome.scanned.bytes };
     call.agent.pay(QuotaKind::Fetch, unpaid).await;
+
     let edges = outcome
         .rest
         .iter()

@@ -11,12 +11,12 @@ use env::clock::Deadline;
 use wire::messages::fetch::AbortedTransaction;
 
 use super::cursor::Origin;
-use super::record::Seen;
+use super::record::RecordView;
 use crate::call::Call;
 use crate::error::{Code, Result};
 use crate::limits::BATCH_BYTES_MAX;
-use gateway::finding::{Page, Sought, Stretch, Term};
-use gateway::{Agent, END, Fetched, Offsets, START};
+use gateway::finding::{Page, SearchQuery, SearchRange, Term};
+use gateway::{Agent, END, FetchedBatches, Offsets, START};
 
 /// The most headers that are read of a record. A header takes two bytes in a batch and a hundred here, so a compressed batch could fill
 /// the memory.
@@ -99,8 +99,11 @@ impl Source {
         is_backward: bool,
     ) -> Result<Page> {
         let is_uncommitted = self.isolation == Isolation::ReadUncommitted;
-        let stretches = vec![Stretch { partition, offsets, is_backward, is_uncommitted }];
-        Ok(self.agent.find_page(&self.topic, &Sought::ever(term.clone(), count), stretches).await?)
+        let stretches = vec![SearchRange { partition, offsets, is_backward, is_uncommitted }];
+        Ok(self
+            .agent
+            .find_page(&self.topic, &SearchQuery::ever(term.clone(), count), stretches)
+            .await?)
     }
 
     /// The start and the end of each partition.
@@ -112,8 +115,8 @@ impl Source {
     }
 }
 
-impl From<Fetched> for Chunk {
-    fn from(Fetched { partition, next, bytes, aborted, .. }: Fetched) -> Chunk {
+impl From<FetchedBatches> for Chunk {
+    fn from(FetchedBatches { partition, next, bytes, aborted, .. }: FetchedBatches) -> Chunk {
         Chunk { partition, next, bytes, aborted }
     }
 }
@@ -125,7 +128,7 @@ impl Chunk {
         &mut self,
         end: i64,
         until: Deadline,
-        visitor: &mut dyn FnMut(&Seen<'_>) -> ControlFlow<()>,
+        visitor: &mut dyn FnMut(&RecordView<'_>) -> ControlFlow<()>,
     ) -> Result<bool> {
         let partition = self.partition;
         let from = self.next;
@@ -159,7 +162,7 @@ impl Chunk {
                     let value = record.value;
                     self.next = offset + 1;
 
-                    if visitor(&Seen {
+                    if visitor(&RecordView {
                         partition,
                         offset,
                         timestamp,

@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use self::tree::{Field, Filter, Test};
 use super::decoding::{Decoded, Decoder};
-use super::record::{Record, Seen};
+use super::record::{Record, RecordView};
 use crate::error::Result;
 
 /// A filter, and the schemas that make records readable for it.
@@ -18,12 +18,12 @@ pub(crate) struct Selector {
 
 impl Selector {
     /// The record, if it matches. It has to run on a worker.
-    pub fn select(&self, seen: &Seen<'_>) -> Option<Record> {
-        if !self.filter.reads_decoded() && !self.filter.matches(seen, &Decoded::default()) {
+    pub fn select(&self, view: &RecordView<'_>) -> Option<Record> {
+        if !self.filter.reads_decoded() && !self.filter.matches(view, &Decoded::default()) {
             return None;
         }
-        let decoded = self.decoder.decode((seen.key, seen.value, seen.headers));
-        self.filter.matches(seen, &decoded).then(|| seen.to_record(decoded))
+        let decoded = self.decoder.decode((view.key, view.value, view.headers));
+        self.filter.matches(view, &decoded).then(|| view.to_record(decoded))
     }
 }
 

@@ -11,7 +11,7 @@ use super::decoding::{Decoded, Part};
 use crate::error::{Result, invalid};
 
 /// A record inside a fetched batch.
-pub(crate) struct Seen<'a> {
+pub(crate) struct RecordView<'a> {
     pub partition: i32,
     pub offset: i64,
     pub timestamp: i64,
@@ -84,7 +84,7 @@ impl Time {
     }
 }
 
-impl Seen<'_> {
+impl RecordView<'_> {
     pub fn size(&self) -> usize {
         self.parts().map(<[u8]>::len).sum()
     }
@@ -110,7 +110,7 @@ impl Seen<'_> {
             let (value, value_base64) = encode(value);
             Header { name: String::from_utf8_lossy(name).into_owned(), value, value_base64 }
         });
-        let Seen { partition, offset, timestamp, .. } = *self;
+        let RecordView { partition, offset, timestamp, .. } = *self;
         Record {
             partition,
             offset,
@@ -141,7 +141,7 @@ impl Record {
         let timestamp = record.timestamp.0;
         let key = record.key.as_deref();
         let value = record.value.as_deref();
-        Seen { partition, offset, timestamp, key, value, headers: &headers }
+        RecordView { partition, offset, timestamp, key, value, headers: &headers }
             .to_record(Decoded::default())
     }
 
@@ -152,6 +152,7 @@ impl Record {
     }
 }
 
+/// Returns the bytes as text if they are UTF-8, and otherwise as base64 in the second value.
 fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
     match bytes.map(std::str::from_utf8) {
         Some(Ok(text)) => (Some(text.to_owned()), None),

@@ -18,7 +18,7 @@ use serde::Serialize;
 
 use super::fetch::{HEADERS_MAX, Source};
 use super::filter::Selector;
-use super::record::{Record, Seen};
+use super::record::{Record, RecordView};
 use crate::call::App;
 use crate::error::Result;
 use crate::limits::FOUND_BYTES_MAX;
@@ -68,7 +68,7 @@ pub(crate) struct Outcome {
 }
 
 /// One partition during a search.
-struct Lane {
+struct PartitionScan {
     partition: i32,
     unread: Range<i64>,
     /// Matches that wait to be merged into the result, in the order of the search.
@@ -95,7 +95,7 @@ struct Window {
 impl Search {
     /// Searches these offset ranges of partitions, and merges the matches by timestamp, until the limit or the budget is reached.
     pub async fn run(&self, app: &App, ranges: Vec<(i32, Range<i64>)>) -> Result<Outcome> {
-        let lane = |(partition, unread)| Lane {
+        let scan = |(partition, unread)| PartitionScan {
             partition,
             unread,
             found: VecDeque::new(),
@@ -103,13 +103,13 @@ impl Search {
             window: WINDOW_MIN,
         };
 
-        let mut lanes: Vec<_> = ranges.into_iter().map(lane).collect();
+        let mut scans: Vec<_> = ranges.into_iter().map(scan).collect();
         // The first window is read whatever the budget says.
-        if let Some(first) = lanes.last_mut().filter(|_| self.is_backward) {
+        if let Some(first) = scans.last_mut().filter(|_| self.is_backward) {
             first.window = 1;
         }
 
-        let mut turns: BinaryHeap<_> = (0..lanes.len()).map(|at| (i64::MAX, at)).collect();
+        let mut turns: BinaryHeap<_> = (0..scans.len()).map(|at| (i64::MAX, at)).collect();
         let mut records = Vec::new();
         let mut scanned = Scanned::default();
         let mut held = 0;
@@ -118,29 +118,29 @@ impl Search {
         while records.len() < self.limit
             && let Some((_, at)) = turns.pop()
         {
-            let lane = &mut lanes[at];
-            if let Some(record) = lane.found.pop_front() {
+            let scan = &mut scans[at];
+            if let Some(record) = scan.found.pop_front() {
                 records.push(record);
             } else {
                 stopped = self.spent(scanned.bytes, held).filter(|_| has_moved);
                 // Once the budget is spent, partitions that have buffered matches still contribute them.
-                if stopped.is_some() || lane.unread.is_empty() {
+                if stopped.is_some() || scan.unread.is_empty() {
                     continue;
                 }
 
                 let wanted = self.limit - records.len();
                 held += match &self.indexed {
-                    Some(term) => self.look_up(app, lane, term, &mut scanned).await?,
-                    None => self.advance(app, lane, wanted, has_moved, &mut scanned).await?,
+                    Some(term) => self.look_up(app, scan, term, &mut scanned).await?,
+                    None => self.advance(app, scan, wanted, has_moved, &mut scanned).await?,
                 };
                 has_moved = true;
             }
 
-            let time = lane.found.front().map(|it| it.timestamp).or(lane.reached);
+            let time = scan.found.front().map(|it| it.timestamp).or(scan.reached);
             turns.push((time.map_or(i64::MAX, |it| if self.is_backward { it } else { !it }), at));
         }
 
-        let rest: Vec<_> = lanes
+        let rest: Vec<_> = scans
             .iter()
             .map(|it| (it.partition, self.rest(it)))
             .filter(|it| !it.1.is_empty())
@@ -153,6 +153,7 @@ impl Search {
         Ok(Outcome { records, scanned, stopped, rest })
     }
 
+    /// Which budget is used up, if any. `scanned` is the bytes read so far, and `held` the memory of the matches.
     fn spent(&self, scanned: usize, held: usize) -> Option<Stopped> {
         if scanned >= self.bytes_max || held >= FOUND_BYTES_MAX {
             return Some(Stopped::Bytes);
@@ -160,36 +161,37 @@ impl Search {
         self.until.has_passed().then_some(Stopped::Time)
     }
 
-    fn rest(&self, lane: &Lane) -> Range<i64> {
-        match lane.found.front() {
-            None => lane.unread.clone(),
-            Some(next) if self.is_backward => lane.unread.start..next.offset + 1,
-            Some(next) => next.offset..lane.unread.end,
+    /// The offsets of a partition that the next page has to search, including those of matches that were not returned.
+    fn rest(&self, scan: &PartitionScan) -> Range<i64> {
+        match scan.found.front() {
+            None => scan.unread.clone(),
+            Some(next) if self.is_backward => scan.unread.start..next.offset + 1,
+            Some(next) => next.offset..scan.unread.end,
         }
     }
 
-    /// Gets the next matches of one partition from the key index, and stores them in `lane`. Returns their size in memory.
+    /// Gets the next matches of one partition from the key index, and stores them in `scan`. Returns their size in memory.
     async fn look_up(
         &self,
         app: &App,
-        lane: &mut Lane,
+        scan: &mut PartitionScan,
         term: &Term,
         scanned: &mut Scanned,
     ) -> Result<usize> {
-        let partition = lane.partition;
-        let count = lane.window.try_into().unwrap_or(usize::MAX);
-        let unread = lane.unread.clone();
+        let partition = scan.partition;
+        let count = scan.window.try_into().unwrap_or(usize::MAX);
+        let unread = scan.unread.clone();
         let mut page =
             self.source.look_up(term, count, partition, unread, self.is_backward).await?;
-        lane.unread = match page.rest.pop() {
+        scan.unread = match page.rest.pop() {
             Some(rest) => rest.offsets,
-            None if self.is_backward => lane.unread.start..lane.unread.start,
-            None => lane.unread.end..lane.unread.end,
+            None if self.is_backward => scan.unread.start..scan.unread.start,
+            None => scan.unread.end..scan.unread.end,
         };
-        lane.window = lane.window.saturating_mul(4);
+        scan.window = scan.window.saturating_mul(4);
 
         let Some(last) = page.messages.last() else { return Ok(0) };
-        lane.reached = Some(last.timestamp);
+        scan.reached = Some(last.timestamp);
         let filter = self.filter.clone();
         let filtering = app.work(move || {
             let mut window = Window::default();
@@ -199,9 +201,10 @@ impl Search {
                 let timestamp = stored.timestamp;
                 let records::Record { key, value, headers, .. } = entry.record();
                 let headers: Vec<_> = headers.take(HEADERS_MAX).collect();
-                let seen = Seen { partition, offset, timestamp, key, value, headers: &headers };
+                let view =
+                    RecordView { partition, offset, timestamp, key, value, headers: &headers };
                 // The page has the order of the search and a limit of its own, so the window keeps all matches.
-                let _ = window.add(&seen, &filter, usize::MAX, false);
+                let _ = window.add(&view, &filter, usize::MAX, false);
             }
             Ok(window)
         });
@@ -209,32 +212,32 @@ impl Search {
         let window = filtering.await?;
         scanned.records += window.records;
         scanned.bytes += window.bytes;
-        lane.found = window.found;
+        scan.found = window.found;
         Ok(window.cost)
     }
 
-    /// Reads and filters the next window of offsets in one partition, stores the matches in `lane`, and adapts the window's size. Returns
+    /// Reads and filters the next window of offsets in one partition, stores the matches in `scan`, and adapts the window's size. Returns
     /// the size of the matches in memory.
     ///
     /// With `may_give_up`, it reads nothing if the budget is already spent.
     async fn advance(
         &self,
         app: &App,
-        lane: &mut Lane,
+        scan: &mut PartitionScan,
         wanted: usize,
         may_give_up: bool,
         scanned: &mut Scanned,
     ) -> Result<usize> {
-        let Range { start, end } = lane.unread.clone();
+        let Range { start, end } = scan.unread.clone();
         let is_backward = self.is_backward;
         let (start, end) = match is_backward {
-            true => (start.max(end - lane.window), end),
-            false => (start, end.min(start.saturating_add(lane.window))),
+            true => (start.max(end - scan.window), end),
+            false => (start, end.min(start.saturating_add(scan.window))),
         };
 
         let mut window = Window::default();
         let mut next = start;
-        let mut fetch_bytes = i32::try_from(lane.window.min(1024) << 10).unwrap_or(i32::MAX);
+        let mut fetch_bytes = i32::try_from(scan.window.min(1024) << 10).unwrap_or(i32::MAX);
         while next < end && (is_backward || !window.is_full) {
             if (may_give_up || next > start)
                 && self.spent(scanned.bytes + window.bytes, 0).is_some()
@@ -242,13 +245,13 @@ impl Search {
                 break;
             }
 
-            let mut chunk = self.source.read(lane.partition, next, fetch_bytes).await?;
+            let mut chunk = self.source.read(scan.partition, next, fetch_bytes).await?;
             let filter = self.filter.clone();
             let until = self.until;
             let visiting = app.work(move || {
                 let turn = Deadline::after(TURN);
-                chunk.visit(end, turn.min(until), &mut |seen| {
-                    window.add(seen, &filter, wanted, is_backward)
+                chunk.visit(end, turn.min(until), &mut |view| {
+                    window.add(view, &filter, wanted, is_backward)
                 })?;
                 window.is_slow |= turn.has_passed();
                 Ok((window, chunk.next))
@@ -259,9 +262,9 @@ impl Search {
 
         scanned.bytes += window.bytes;
         if !is_backward {
-            lane.unread.start = next;
+            scan.unread.start = next;
         } else if next >= end {
-            lane.unread.end =
+            scan.unread.end =
                 window.found.back().filter(|_| window.is_full).map_or(start, |it| it.offset);
         } else {
             // The newest part of the window is unread, so none of it counts.
@@ -269,11 +272,12 @@ impl Search {
         }
 
         scanned.records += window.records;
-        lane.window = match window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
-            true => lane.window.saturating_mul(4),
-            false => (lane.window / 2).max(1),
+        scan.window = match window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
+            true => scan.window.saturating_mul(4),
+            false => (scan.window / 2).max(1),
         };
-        (lane.found, lane.reached) = (window.found, window.reached.or(lane.reached));
+        scan.found = window.found;
+        scan.reached = window.reached.or(scan.reached);
         Ok(window.cost)
     }
 }
@@ -283,17 +287,17 @@ impl Window {
     /// its oldest matches instead.
     fn add(
         &mut self,
-        seen: &Seen<'_>,
+        view: &RecordView<'_>,
         filter: &Selector,
         wanted: usize,
         is_backward: bool,
     ) -> ControlFlow<()> {
         self.records += 1;
         // An empty record takes time too.
-        self.bytes += seen.size().max(8);
-        self.reached = self.reached.filter(|_| is_backward).or(Some(seen.timestamp));
+        self.bytes += view.size().max(8);
+        self.reached = self.reached.filter(|_| is_backward).or(Some(view.timestamp));
 
-        let Some(record) = filter.select(seen) else { return ControlFlow::Continue(()) };
+        let Some(record) = filter.select(view) else { return ControlFlow::Continue(()) };
         self.cost += record.cost();
         if !is_backward {
             self.found.push_back(record);

@@ -66,17 +66,19 @@ pub(crate) struct Plan {
     pub rate: Option<usize>,
 }
 
-type Fetched = (NodeId, Offsets, Vec<Result<Chunk>>);
+type FetchOutcome = (NodeId, Offsets, Vec<Result<Chunk>>);
 
 pub(crate) struct Tail {
     plan: Plan,
     positions: Offsets,
     epochs: Epochs,
-    fetches: JoinSet<Fetched>,
+    fetches: JoinSet<FetchOutcome>,
     asked: BTreeSet<NodeId>,
     chunks: Vec<Chunk>,
-    /// The end of the current second, and the records that were sent in it.
-    second: (Duration, usize),
+    /// The monotonic time at which the current second of the rate limit ends.
+    second_ends_at: Duration,
+    /// The records that were sent in that second.
+    sent_in_second: usize,
     /// What the quota demands before the next fetch.
     pause: Duration,
 }
@@ -90,7 +92,8 @@ impl Tail {
             fetches: JoinSet::new(),
             asked: BTreeSet::new(),
             chunks: Vec::new(),
-            second: (Duration::ZERO, 0),
+            second_ends_at: Duration::ZERO,
+            sent_in_second: 0,
             pause: Duration::ZERO,
         }
     }
@@ -250,13 +253,15 @@ impl Tail {
     /// stream's rate is used up, waits for the next second and skips to the end instead.
     async fn take(&mut self, mut chunk: Chunk) -> Result<Events> {
         let now = self.plan.call.gateway().env().clock.monotonic();
-        if now >= self.second.0 {
-            self.second = (now + SECOND, 0);
+        if now >= self.second_ends_at {
+            self.second_ends_at = now + SECOND;
+            self.sent_in_second = 0;
         }
 
-        let allowed = self.plan.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.second.1));
+        let allowed =
+            self.plan.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.sent_in_second));
         if allowed == 0 {
-            sleep(self.second.0 - now).await;
+            sleep(self.second_ends_at - now).await;
             return self.skip().await;
         }
 
@@ -264,8 +269,8 @@ impl Tail {
         let visiting = self.plan.call.app.work(move || {
             let mut records = Vec::new();
             let mut cost = 0;
-            let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |seen| {
-                if let Some(record) = filter.select(seen) {
+            let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |view| {
+                if let Some(record) = filter.select(view) {
                     cost += record.cost();
                     records.push((record.partition, record.offset, json_text(&record)));
                 }
@@ -281,7 +286,7 @@ impl Tail {
         let (chunk, records, has_more) = visiting.await?;
         let count = records.len();
         let mut events = Events::new();
-        self.second.1 += count;
+        self.sent_in_second += count;
         for (partition, offset, record) in records {
             self.positions.insert(partition, offset + 1);
             let has_cursor = self.positions.len() <= CURSOR_EACH_MAX || events.len() + 1 == count;
@@ -289,7 +294,9 @@ impl Tail {
         }
 
         self.positions.insert(chunk.partition, chunk.next);
-        self.chunks.extend(has_more.then_some(chunk));
+        if has_more {
+            self.chunks.push(chunk);
+        }
         Ok(events)
     }
 
@@ -307,7 +314,12 @@ impl Tail {
 
 /// Fetches from one leader for a stream, and reserves memory for the batches. Fetches again if there was no memory for them. With
 /// `is_paced`, pauses first.
-async fn ask(source: Source, leader: NodeId, from: Vec<(i32, i64)>, is_paced: bool) -> Fetched {
+async fn ask(
+    source: Source,
+    leader: NodeId,
+    from: Vec<(i32, i64)>,
+    is_paced: bool,
+) -> FetchOutcome {
     if is_paced {
         sleep(PAUSE).await;
     }

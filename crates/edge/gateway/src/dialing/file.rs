@@ -10,8 +10,8 @@ use broker::config::{jaas_options, read_properties};
 use broker::security::limits::STORE_BYTES_MAX;
 use env::Env;
 
-use super::error::Unusable;
-use super::keys::{self, Allowed, Server};
+use super::error::ClientSettingsError;
+use super::keys::{self, AllowedValues, Server};
 use super::providers;
 
 /// Parts of the keys whose values are secret.
@@ -39,12 +39,12 @@ pub struct ClientFile {
 
 impl ClientFile {
     /// Reads a file, and fills in what it takes from the environment and from other files.
-    pub fn read(env: &Env, path: &Path) -> Result<ClientFile, Unusable> {
+    pub fn read(env: &Env, path: &Path) -> Result<ClientFile, ClientSettingsError> {
         let shown = path.display().to_string();
         let bytes = env
             .disk
             .read(path, STORE_BYTES_MAX)
-            .map_err(|error| Unusable::File(format!("cannot read {shown}: {error}")))?;
+            .map_err(|error| ClientSettingsError::File(format!("cannot read {shown}: {error}")))?;
         ClientFile::parse(env, shown, &bytes, &|name| std::env::var(name).ok())
     }
 
@@ -54,9 +54,9 @@ impl ClientFile {
         shown: String,
         bytes: &[u8],
         variable: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<ClientFile, Unusable> {
-        let written =
-            read_properties(&shown, bytes).map_err(|error| Unusable::File(error.to_string()))?;
+    ) -> Result<ClientFile, ClientSettingsError> {
+        let written = read_properties(&shown, bytes)
+            .map_err(|error| ClientSettingsError::File(error.to_string()))?;
         let mut file = ClientFile { shown, entries: BTreeMap::new() };
 
         for (key, value) in &written {
@@ -98,25 +98,25 @@ impl ClientFile {
     }
 
     /// Fails at the first security setting for `server` that Walser cannot honour.
-    pub(super) fn check_keys(&self, server: Server) -> Result<(), Unusable> {
+    pub(super) fn check_keys(&self, server: Server) -> Result<(), ClientSettingsError> {
         for (key, value) in self.entries.iter().filter(|(_, value)| !value.is_empty()) {
             match keys::allowed(key, server) {
-                Allowed::Only(only) if !value.eq_ignore_ascii_case(only) => {
+                AllowedValues::Only(only) if !value.eq_ignore_ascii_case(only) => {
                     return Err(self.unknown_value(key, &format!("only {only}")));
                 }
-                Allowed::Nothing(name) => {
+                AllowedValues::Nothing(name) => {
                     return Err(self.fault(format_args!(
                         "Walser does not know the key {name:.100}, which is about security; correct or remove it"
                     )));
                 }
-                Allowed::Only(_) | Allowed::Anything => {}
+                AllowedValues::Only(_) | AllowedValues::Anything => {}
             }
         }
         Ok(())
     }
 
     /// Refuses a file without `security.protocol` that names a protected protocol under another key.
-    pub(super) fn require_plaintext(&self) -> Result<(), Unusable> {
+    pub(super) fn require_plaintext(&self) -> Result<(), ClientSettingsError> {
         let is_protected =
             |value: &str| Security::named(value).is_some_and(|it| it != Security::Plaintext);
         let mut entries = self.entries.iter().filter(|(key, _)| !keys::is_ignored(key));
@@ -129,7 +129,7 @@ impl ClientFile {
     }
 
     /// Fails if the file names a Java login callback handler whose behaviour Walser does not implement.
-    pub(super) fn check_handler(&self) -> Result<(), Unusable> {
+    pub(super) fn check_handler(&self) -> Result<(), ClientSettingsError> {
         const KEY: &str = "sasl.login.callback.handler.class";
         match self.get(KEY).is_none_or(keys::is_known_handler) {
             true => Ok(()),
@@ -161,14 +161,14 @@ impl ClientFile {
     }
 
     /// An error that names the file.
-    pub fn fault(&self, reason: impl Display) -> Unusable {
-        Unusable::File(format!("{}: {reason}", self.shown))
+    pub fn fault(&self, reason: impl Display) -> ClientSettingsError {
+        ClientSettingsError::File(format!("{}: {reason}", self.shown))
     }
 
     /// Builds the error for an unsupported value of `key`. `known` lists the supported values.
     ///
     /// The error quotes the value only if it is one word, because a stray backslash could have joined a line with a secret to it.
-    pub(super) fn unknown_value(&self, key: &str, known: &str) -> Unusable {
+    pub(super) fn unknown_value(&self, key: &str, known: &str) -> ClientSettingsError {
         let value = self.get(key).unwrap_or_default();
         let is_word = value.len() <= WORD_BYTES_MAX
             && value.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));

@@ -158,7 +158,7 @@ pub(super) fn is_ignored(key: &str) -> bool {
 }
 
 /// The values that a key may have.
-pub(super) enum Allowed<'a> {
+pub(super) enum AllowedValues<'a> {
     Anything,
     Only(&'static str),
     /// The key is an unknown security setting. Holds its name as users write it.
@@ -166,17 +166,17 @@ pub(super) enum Allowed<'a> {
 }
 
 /// The values that `key` may have in a connection to `server`. Keys for the other server may have any value.
-pub(super) fn allowed(key: &str, server: Server) -> Allowed<'_> {
+pub(super) fn allowed(key: &str, server: Server) -> AllowedValues<'_> {
     let (of_key, rest) = split(key);
     if of_key != server || is_read(key) || begins(rest, &IGNORED) {
-        return Allowed::Anything;
+        return AllowedValues::Anything;
     }
 
     match FIXED.iter().find(|(fixed, _)| *fixed == rest) {
-        Some((_, only)) => Allowed::Only(only),
-        None if begins(rest, &OF_REGISTRY_LOGIN) => Allowed::Nothing(rest),
-        None if begins(rest, &OF_BROKER) => Allowed::Nothing(key),
-        None => Allowed::Anything,
+        Some((_, only)) => AllowedValues::Only(only),
+        None if begins(rest, &OF_REGISTRY_LOGIN) => AllowedValues::Nothing(rest),
+        None if begins(rest, &OF_BROKER) => AllowedValues::Nothing(key),
+        None => AllowedValues::Anything,
     }
 }
 

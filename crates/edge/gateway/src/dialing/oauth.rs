@@ -9,7 +9,7 @@ use broker::security::{NoToken, OauthClient, TokenEndpoint};
 use client::{ClientError, Login, PendingToken, TokenSource};
 use env::Env;
 
-use super::error::Unusable;
+use super::error::ClientSettingsError;
 use super::file::ClientFile;
 
 const URL: &str = "sasl.oauthbearer.token.endpoint.url";
@@ -35,7 +35,7 @@ pub(super) fn login(
     file: &ClientFile,
     user: String,
     password: Option<Secret>,
-) -> Result<Login, Unusable> {
+) -> Result<Login, ClientSettingsError> {
     let mut login = Login {
         mechanism: Mechanism::OauthBearer,
         user,
@@ -73,7 +73,7 @@ fn setting(file: &ClientFile, key: &str, options: &[&str]) -> Option<String> {
 }
 
 /// Reads the OAuth client's id, secret, scope and TLS settings for the token endpoint.
-fn client(file: &ClientFile) -> Result<OauthClient, Unusable> {
+fn client(file: &ClientFile) -> Result<OauthClient, ClientSettingsError> {
     let id = setting(
         file,
         "sasl.oauthbearer.client.credentials.client.id",

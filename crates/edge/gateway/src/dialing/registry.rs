@@ -4,7 +4,7 @@ use broker::access::Secret;
 use broker::config::TlsSettings;
 use env::Env;
 
-use super::error::Unusable;
+use super::error::ClientSettingsError;
 use super::file::ClientFile;
 use super::keys::{REGISTRY, Server};
 use super::tls;
@@ -35,7 +35,7 @@ impl ClientFile {
     }
 
     /// Reads the URL, credentials and TLS files for the schema registry. `None` if the file names no registry.
-    pub fn registry(&self, env: &Env) -> Result<Option<RegistryAccess>, Unusable> {
+    pub fn registry(&self, env: &Env) -> Result<Option<RegistryAccess>, ClientSettingsError> {
         let Some(url) = self.registry_url() else { return Ok(None) };
         if self.get(BEARER_SOURCE).is_some_and(|it| !it.eq_ignore_ascii_case("STATIC_TOKEN")) {
             return Err(self.unknown_value(BEARER_SOURCE, "only STATIC_TOKEN"));

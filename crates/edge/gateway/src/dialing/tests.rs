@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn parse(text: &str) -> Result<ClientFile, Unusable> {
+fn parse(text: &str) -> Result<ClientFile, ClientSettingsError> {
     let variable = |name: &str| (name == "PASSWORD").then(|| "secret".to_owned());
     ClientFile::parse(&Env::system(), "client.properties".to_owned(), text.as_bytes(), &variable)
 }
@@ -10,7 +10,7 @@ fn parse(text: &str) -> Result<ClientFile, Unusable> {
 /// The login in words, or the error.
 fn outcome(lines: &str) -> String {
     let resolved = parse(&format!("security.protocol=sasl_plaintext\n{lines}"))
-        .and_then(|file| resolve(&Env::system(), &file, Given::default()));
+        .and_then(|file| resolve(&Env::system(), &file, ClientOverrides::default()));
     match resolved {
         Ok((_, login)) => {
             let login = login.unwrap();
@@ -108,7 +108,11 @@ fn a_given_user_wins_over_the_file_s_token_endpoint() {
     let file = parse(
         "security.protocol=SASL_PLAINTEXT\nsasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.token.endpoint.url=file:token",
     );
-    let given = Given { user: Some("ada"), password: Some(Secret::new("own")), ..Given::default() };
+    let given = ClientOverrides {
+        user: Some("ada"),
+        password: Some(Secret::new("own")),
+        ..ClientOverrides::default()
+    };
     let login = resolve(&Env::system(), &file.unwrap(), given).unwrap().1.unwrap();
     assert_eq!((login.password, login.tokens.is_none()), (Secret::new("own"), true));
 }
@@ -128,8 +132,9 @@ fn no_mix_of_separators_panics() {
 
 #[test]
 fn a_protocol_under_a_wrong_key_gives_no_plaintext() {
-    let resolved =
-        |text: &str| resolve(&Env::system(), &parse(text).unwrap(), Given::default()).map(drop);
+    let resolved = |text: &str| {
+        resolve(&Env::system(), &parse(text).unwrap(), ClientOverrides::default()).map(drop)
+    };
 
     for key in ["securty.protocol", "SECURITY_PROTOCOL", "spring.kafka.security.protocol"] {
         let error = resolved(&format!("{key}=SASL_SSL\nsasl.username=ada")).unwrap_err();

@@ -7,7 +7,7 @@ use broker::config::{Store, TlsSettings};
 use broker::security::limits::STORE_BYTES_MAX;
 use env::Env;
 
-use super::error::Unusable;
+use super::error::ClientSettingsError;
 use super::file::ClientFile;
 
 /// The `ssl.` settings whose keys begin with `prefix`.
@@ -15,7 +15,7 @@ pub(super) fn settings(
     env: &Env,
     file: &ClientFile,
     prefix: &str,
-) -> Result<TlsSettings, Unusable> {
+) -> Result<TlsSettings, ClientSettingsError> {
     let get = |key: &str| file.entry(&format!("{prefix}{key}")).map(str::to_owned);
     let mut tls = TlsSettings::read(get);
     tls.ignores_host |= get("ssl.endpoint.identification.algorithm")

@@ -25,7 +25,7 @@ pub(crate) enum Filter {
     In(Box<Filter>, Vec<Filter>),
     Is(Box<Filter>, Ordering, Box<Filter>),
     /// `CONTAINS`, `STARTSWITH` or `ENDSWITH` with a substring. The flag is false for the negated form. The result is never unknown.
-    Has(Box<Filter>, Place, String, bool),
+    Has(Box<Filter>, TextPosition, String, bool),
     Like(Box<Filter>, Like),
     /// Arithmetic with `+`, `-`, `*` or `/`.
     Compute(Box<Filter>, &'static str, Box<Filter>),
@@ -46,8 +46,9 @@ pub enum Value<'a> {
     Text(Cow<'a, str>),
 }
 
+/// Where in a text a substring has to occur.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Place {
+pub(crate) enum TextPosition {
     Anywhere,
     Start,
     End,
@@ -92,23 +93,25 @@ impl Filter {
             Filter::Any(parts) => decide(true, parts.iter().map(|part| part.truth(message))),
             Filter::IsNull(inner) => Some(inner.value(message) == Value::Null),
             Filter::In(left, others) => {
-                let own = left.value(message);
+                let left_value = left.value(message);
                 // A property of JMS has a type, and a text equals no other type.
                 let differs = |side: &Filter, value: &Value<'_>, other: &Value<'_>| {
                     matches!((side, other), (Filter::Property(_), Value::Text(_)))
                         && !matches!(value, Value::Text(_) | Value::Null)
                 };
                 let equals = |right: &Filter| match right.value(message) {
-                    it if differs(left, &own, &it) || differs(right, &it, &own) => Some(false),
-                    it => own.equals(&it),
+                    it if differs(left, &left_value, &it) || differs(right, &it, &left_value) => {
+                        Some(false)
+                    }
+                    it => left_value.equals(&it),
                 };
                 decide(true, others.iter().map(equals))
             }
             Filter::Is(left, order, right) => {
                 left.value(message).compare(&right.value(message)).map(|found| found == *order)
             }
-            Filter::Has(text, place, part, wanted) => Some(match text.value(message) {
-                Value::Text(text) if !part.is_empty() => place.has(&text, part) == *wanted,
+            Filter::Has(text, position, part, wanted) => Some(match text.value(message) {
+                Value::Text(text) if !part.is_empty() => position.has(&text, part) == *wanted,
                 _ => false,
             }),
         };
@@ -130,12 +133,12 @@ fn decide(decisive: bool, parts: impl Iterator<Item = Option<bool>>) -> Option<b
     result
 }
 
-impl Place {
+impl TextPosition {
     fn has(self, text: &str, part: &str) -> bool {
         match self {
-            Place::Anywhere => text.contains(part),
-            Place::Start => text.starts_with(part),
-            Place::End => text.ends_with(part),
+            TextPosition::Anywhere => text.contains(part),
+            TextPosition::Start => text.starts_with(part),
+            TextPosition::End => text.ends_with(part),
         }
     }
 }

@@ -35,10 +35,10 @@ impl Like {
 
         let Some((head, mut rest)) = text.split_at_checked(first.len()) else { return false };
         for piece in middle.iter().filter(|it| !it.is_empty()) {
-            let Some(place) = rest.windows(piece.len()).position(|it| fits(piece, it)) else {
+            let Some(position) = rest.windows(piece.len()).position(|it| fits(piece, it)) else {
                 return false;
             };
-            rest = &rest[place + piece.len()..];
+            rest = &rest[position + piece.len()..];
         }
         fits(first, head) && fits(last, &rest[rest.len().saturating_sub(last.len())..])
     }

@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering::{self, Greater, Less};
 
-use super::condition::{Filter, Place, Value};
+use super::condition::{Filter, TextPosition, Value};
 use super::like::Like;
 use super::tokens::{self, Token};
 use crate::error::{Error, Kind, Result};
@@ -15,8 +15,11 @@ use crate::limits::FILTER_DEPTH_MAX;
 const ORDERS: [(&str, Ordering, bool); 4] =
     [("<", Less, false), (">", Greater, false), ("<=", Greater, true), (">=", Less, true)];
 
-const PLACES: [(&str, Place); 3] =
-    [("CONTAINS", Place::Anywhere), ("STARTSWITH", Place::Start), ("ENDSWITH", Place::End)];
+const TEXT_POSITIONS: [(&str, TextPosition); 3] = [
+    ("CONTAINS", TextPosition::Anywhere),
+    ("STARTSWITH", TextPosition::Start),
+    ("ENDSWITH", TextPosition::End),
+];
 
 /// Parses an SQL condition. `is_jms` selects the syntax of JMS selectors instead of RocketMQ's.
 pub(super) fn sql(text: &str, is_jms: bool) -> Result<Filter> {
@@ -70,6 +73,7 @@ fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
     Ok(Filter::Is(Box::new(left.clone()), order, Box::new(right)))
 }
 
+/// The nesting depth one level down. Fails at `FILTER_DEPTH_MAX`.
 fn deeper(depth: usize) -> Result<usize> {
     Kind::BadFilter
         .unless(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")
@@ -124,12 +128,14 @@ impl Parser<'_> {
         let mut left = self.sum(depth)?;
         loop {
             let is_negated = self.take("NOT");
-            left = if let Some((_, place)) = PLACES.into_iter().find(|(word, _)| self.take(word)) {
+            left = if let Some((_, position)) =
+                TEXT_POSITIONS.into_iter().find(|(word, _)| self.take(word))
+            {
                 let Filter::Constant(Value::Text(part)) = self.operand(depth)? else {
                     return Err(Kind::BadFilter
                         .because("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
                 };
-                Filter::Has(Box::new(left), place, part.into_owned(), !is_negated)
+                Filter::Has(Box::new(left), position, part.into_owned(), !is_negated)
             } else if self.take("LIKE") {
                 let pattern = self.text()?;
                 let escape = self.take("ESCAPE").then(|| self.text()).transpose()?;
@@ -234,12 +240,14 @@ impl Parser<'_> {
         Ok(items)
     }
 
+    /// Consumes the next token if it is this keyword or operator. Returns whether it was.
     fn take(&mut self, wanted: &str) -> bool {
         self.tokens
             .pop_if(|(token, _)| matches!(token, Token::Fixed(it) if *it == wanted))
             .is_some()
     }
 
+    /// Consumes the next token, and fails unless it is this keyword or operator.
     fn need(&mut self, token: &str) -> Result<()> {
         if self.take(token) { Ok(()) } else { Err(self.expected(token)) }
     }

@@ -42,8 +42,11 @@ pub(super) fn of(mut rest: &str, is_jms: bool) -> Result<Vec<(Token<'_>, &str)>>
         } else if rest.is_empty() {
             return Ok(tokens);
         } else {
-            let (token, after) =
-                is_jms.then(|| of_jms(rest)).flatten().map_or_else(|| first(rest), Ok)?;
+            let jms_token = if is_jms { of_jms(rest) } else { None };
+            let (token, after) = match jms_token {
+                Some(found) => found,
+                None => first(rest)?,
+            };
             tokens.push((token, std::mem::replace(&mut rest, after)));
         }
     }

@@ -22,6 +22,7 @@ impl Leader {
         let direction = if stretch.is_backward { Direction::Backward } else { Direction::Forward };
         let isolation =
             if stretch.is_uncommitted { Isolation::Uncommitted } else { Isolation::Committed };
+
         let downloads = self.replicas.downloads.clone();
         let searching = downloaded(&self.replicas.cold_reads, BUCKET_WAIT, move || {
             let also = sought.term.place_in(&name, number).map(Offset);

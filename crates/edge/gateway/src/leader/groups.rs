@@ -10,7 +10,7 @@ use records::{LeaderEpoch, Offset};
 
 use super::Leader;
 use crate::error::{Kind, Result};
-use crate::stored::{Place, Response};
+use crate::stored::{Response, TopicAndPartition};
 
 impl Leader {
     /// Adds a topic to a share group, unless the group has it, so that tools show its lag.
@@ -34,7 +34,7 @@ impl Leader {
     pub(super) async fn commit_offset(
         &self,
         group: Arc<str>,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
     ) -> Result<Response> {
         let (topic, partition) = place;
@@ -72,7 +72,11 @@ impl Leader {
     }
 
     /// Reads a group's committed offset in one partition.
-    pub(super) async fn fetch_offset(&self, group: Arc<str>, place: Place) -> Result<Response> {
+    pub(super) async fn fetch_offset(
+        &self,
+        group: Arc<str>,
+        place: TopicAndPartition,
+    ) -> Result<Response> {
         let (topic, partition) = place;
         let topic_id = Some(super::topic(&self.node, &topic)?.id.0.into_bytes());
         let topics = Some(vec![TopicPartitions {

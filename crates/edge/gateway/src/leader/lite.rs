@@ -15,7 +15,7 @@ use records::Offset;
 use super::Leader;
 use crate::error::Result;
 use crate::request::{Position, Source, Start};
-use crate::stored::{Place, Response};
+use crate::stored::{Response, TopicAndPartition};
 
 /// A lease request returns what it has after this time. Otherwise its caller would time out and lose the messages.
 const LEASE_TIME_MAX: Duration = Duration::from_millis(200);
@@ -76,7 +76,11 @@ impl Leader {
                 Err(error) => failure = Some(error),
             }
         }
-        failure.filter(|_| leased.is_empty()).map_or_else(|| Ok(Response::from(leased)), Err)
+
+        match failure {
+            Some(error) if leased.is_empty() => Err(error),
+            _ => Ok(Response::from(leased)),
+        }
     }
 
     /// Waits until one of a consumer's lite topics may have messages. Looks for further queues after each append.
@@ -101,7 +105,7 @@ impl Leader {
     /// Moves a group's position for one key (a lite topic) to `start`. The reply has the new offset.
     pub(super) async fn seek(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         group: Arc<str>,
         key: Arc<str>,
         start: Start,

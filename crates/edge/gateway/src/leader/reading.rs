@@ -19,8 +19,8 @@ use records::{Offset, Timestamp};
 use super::Leader;
 use crate::error::{Kind, Result, unavailable};
 use crate::filter::{Expression, Filter, Properties};
-use crate::request::{AwaitRecords, Disposition, Position, Pull, Pulled, Source};
-use crate::stored::{Place, Response, Stored};
+use crate::request::{AwaitRecords, Disposition, Position, Pull, PullResult, Source};
+use crate::stored::{Response, Stored, TopicAndPartition};
 
 /// Applies a consumer's filter to the records of a topic, and finds their ordering keys.
 struct Selection {
@@ -131,7 +131,7 @@ impl Leader {
     /// Ends or extends the lease of one message, and waits until that is stored.
     pub(super) async fn settle(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         group: Arc<str>,
         offset: i64,
         token: i64,
@@ -145,7 +145,7 @@ impl Leader {
     }
 
     /// Reads committed messages that match the pull's filter, and waits for the first. Also returns the offset to go on from.
-    pub(crate) async fn read_from(&self, pull: Pull) -> Result<Pulled> {
+    pub(crate) async fn read_from(&self, pull: Pull) -> Result<PullResult> {
         let Pull { place, offset, count, bytes, wait, .. } = &pull;
         let (topic, number) = place;
         let filter = Filter::parse(&pull.filter)?;
@@ -157,7 +157,7 @@ impl Leader {
         loop {
             let partition = self.led(place)?;
             let seen = [(partition.clone(), partition.high_watermark())];
-            let pulled = |messages, next: Offset| Pulled {
+            let pulled = |messages, next: Offset| PullResult {
                 messages,
                 next: next.0,
                 start: partition.log_start().0,
@@ -206,14 +206,14 @@ impl Leader {
     /// Serves a [`Pull`], and fails if its offset is beyond the end of the log.
     pub(super) async fn pull(&self, pull: Pull) -> Result<Response> {
         let asked = pull.offset;
-        let Pulled { messages, next, .. } = self.read_from(pull).await?;
+        let PullResult { messages, next, .. } = self.read_from(pull).await?;
         Kind::OutOfRange
             .unless(next >= asked, format_args!("the queue ends before the offset {asked}"))?;
         Ok(Response { messages, offset: next, ..Response::default() })
     }
 
     /// Finds the offset of a position. A time after the last record gives the last stable offset.
-    pub(super) async fn locate(&self, place: Place, at: Position) -> Result<Response> {
+    pub(super) async fn locate(&self, place: TopicAndPartition, at: Position) -> Result<Response> {
         let partition = self.led(&place)?;
         let at = match at {
             Position::Start => OffsetAt::Earliest,

@@ -5,11 +5,15 @@ use broker::{AppendRefusal, TopicRef};
 
 use super::Leader;
 use crate::error::{Result, unavailable};
-use crate::stored::Place;
+use crate::stored::TopicAndPartition;
 
 impl Leader {
     /// Fails if the topic demands schemas that a batch does not have.
-    pub(super) async fn require_schemas(&self, place: &Place, batch: &[u8]) -> Result<()> {
+    pub(super) async fn require_schemas(
+        &self,
+        place: &TopicAndPartition,
+        batch: &[u8],
+    ) -> Result<()> {
         if !self.replicas.topics.may_demand_schemas() {
             return Ok(());
         }

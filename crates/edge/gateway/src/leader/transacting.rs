@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::Leader;
 use crate::error::{Error, Kind, Result, unavailable};
 use crate::request::Step;
-use crate::stored::{Place, Response};
+use crate::stored::{Response, TopicAndPartition};
 
 fn producer_of(producer: i64, epoch: i16) -> Producer {
     Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
@@ -52,7 +52,7 @@ impl Leader {
     }
 
     /// Fails or waits as an append would, and writes nothing.
-    async fn probe(&self, place: &Place) -> Result<()> {
+    async fn probe(&self, place: &TopicAndPartition) -> Result<()> {
         let partition = self.led(place)?;
         Kind::Unavailable.unless(
             !partition.storage().dir.is_full() && !partition.lacks_replicas(),

@@ -13,13 +13,13 @@ use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
 
 use super::{ExpectedMessage, Leader};
 use crate::error::{Kind, Result, unavailable};
-use crate::stored::{Place, Response};
+use crate::stored::{Response, TopicAndPartition};
 
 impl Leader {
     /// Appends a batch, and waits for all in-sync replicas. `topic` guards against another topic with the same name.
     pub(super) async fn append(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         topic: Option<TopicId>,
         batch: Bytes,
         is_delayed: bool,
@@ -60,7 +60,7 @@ impl Leader {
     /// Stores a half message. If the request `is_repeated`, first looks for a copy that an earlier attempt has stored.
     pub(super) async fn prepare(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         batch: Bytes,
         check_after_ms: i64,
         is_repeated: bool,
@@ -78,7 +78,7 @@ impl Leader {
     /// Commits or rolls back the half message at `offset`.
     pub(super) async fn end(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         expected: ExpectedMessage,
         commits: bool,
@@ -92,7 +92,7 @@ impl Leader {
     /// Cancels the delayed message at `offset`, whose delivery time is `due`.
     pub(super) async fn recall(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         expected: ExpectedMessage,
         due: i64,

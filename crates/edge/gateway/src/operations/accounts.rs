@@ -88,7 +88,8 @@ impl Agent {
         self.require_for_cluster(Action::Alter)?;
         let Accounts { users, mut rules, mut replaced, taken, is_dry_run } = accounts;
         let policy = self.gateway.guard().policy();
-        let mut done = ImportedAccounts { kept: taken, ..ImportedAccounts::default() };
+
+        let mut report = ImportedAccounts { kept: taken, ..ImportedAccounts::default() };
         let mut count = 0;
         let mut credentials = Vec::new();
         for (user, new) in users {
@@ -98,13 +99,13 @@ impl Agent {
             if self.is_super_user(&user)
                 || known.is_some_and(|it| !it.is_some_and(is_of_same_broker))
             {
-                done.kept.push(user);
+                report.kept.push(user);
                 continue;
             }
 
             count += 1;
             if known != Some(Some(&new)) {
-                done.changed.extend(known.map(|_| user.clone()));
+                report.changed.extend(known.map(|_| user.clone()));
                 credentials.push(Change::SetCredential {
                     user,
                     hash: Hash::Imported,
@@ -113,17 +114,19 @@ impl Agent {
             }
         }
 
-        let strangers = BTreeSet::from_iter(done.kept.iter().map(|it| principal_of(it)));
-        rules.retain(|it| !strangers.contains(&it.principal));
+        let skipped_principals = BTreeSet::from_iter(report.kept.iter().map(|it| principal_of(it)));
+        rules.retain(|it| !skipped_principals.contains(&it.principal));
         rules.sort_unstable_by(|one, other| (one.allows, one).cmp(&(other.allows, other)));
         rules.dedup();
         count += rules.len();
 
         let wanted = BTreeSet::from_iter(&rules);
         replaced.retain(|it| {
-            policy.acls().contains(it) && !wanted.contains(it) && !strangers.contains(&it.principal)
+            policy.acls().contains(it)
+                && !wanted.contains(it)
+                && !skipped_principals.contains(&it.principal)
         });
-        done.replaced =
+        report.replaced =
             BTreeSet::from_iter(&replaced).into_iter().map(ToString::to_string).collect();
         rules.retain(|it| !policy.acls().contains(it));
         Kind::Invalid.unless(
@@ -132,18 +135,21 @@ impl Agent {
         )?;
 
         let mut changes = Vec::from_iter(rules.into_iter().map(Change::AddAcl).chain(credentials));
-        done.is_idle = count > 0 && self.gateway.guard().is_open();
-        done.added = changes.len();
-        done.unchanged = count - changes.len();
+        report.is_idle = count > 0 && self.gateway.guard().is_open();
+        report.added = changes.len();
+        report.unchanged = count - changes.len();
         changes.splice(..0, BTreeSet::from_iter(replaced).into_iter().map(Change::RemoveAcl));
+
         for change in &changes {
             let refuse = |why| Kind::Invalid.because(format_args!("Cannot {change}: {why}"));
             policy.check(change).map_err(refuse)?;
         }
 
-        for some in changes.chunks(CHANGES_MAX).filter(|_| !is_dry_run) {
-            self.change_policy(some.to_vec()).await?;
+        if !is_dry_run {
+            for chunk in changes.chunks(CHANGES_MAX) {
+                self.change_policy(chunk.to_vec()).await?;
+            }
         }
-        Ok(done)
+        Ok(report)
     }
 }

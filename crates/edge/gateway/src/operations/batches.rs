@@ -20,7 +20,7 @@ use crate::limits::NODE_WAIT;
 use crate::peers::{Offsets, insist};
 
 /// Batches of one partition.
-pub struct Fetched {
+pub struct FetchedBatches {
     /// The partition.
     pub partition: i32,
     /// The offset that was asked for, or the start of the log if that is later.
@@ -81,7 +81,7 @@ impl Agent {
         from: &[(i32, i64)],
         max_bytes: i32,
         mut max_wait_ms: i32,
-    ) -> Result<Vec<Result<Fetched>>> {
+    ) -> Result<Vec<Result<FetchedBatches>>> {
         let (topic, isolation) = source;
         self.require(Action::Read, Resource::topic(&topic.name))?;
 
@@ -140,7 +140,7 @@ impl Agent {
         partition: i32,
         offset: i64,
         max_bytes: i32,
-    ) -> Result<Fetched> {
+    ) -> Result<FetchedBatches> {
         let attempt = || async move {
             let leader = self.gateway.peers.leader(source.0.id, partition)?;
             let mut all = self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
@@ -160,7 +160,7 @@ impl Agent {
 }
 
 /// Converts one partition of a Fetch response. `from` has the requested offsets. An offset below the log start moves up to it.
-fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<Fetched> {
+fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<FetchedBatches> {
     let partition = data.partition_index;
     let mut next = *from.get(&partition).ok_or_else(incomplete)?;
     match ErrorCode::from_wire(data.error_code) {
@@ -180,7 +180,7 @@ fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<
         Isolation::ReadUncommitted => data.high_watermark,
     };
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
-    Ok(Fetched {
+    Ok(FetchedBatches {
         partition,
         next,
         end,

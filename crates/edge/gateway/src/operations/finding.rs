@@ -14,7 +14,7 @@ use futures_util::stream::{self, FuturesUnordered};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
-use crate::finding::{FindRequest, Found, Page, SearchStep, Sought, Stretch, Term};
+use crate::finding::{FindRequest, Page, SearchQuery, SearchRange, SearchResult, SearchStep, Term};
 use crate::limits::CALL_TIME_MAX;
 use crate::stored::Stored;
 
@@ -46,13 +46,13 @@ impl Agent {
     pub async fn find(
         &self,
         topic: &TopicImage,
-        sought: &Sought,
+        sought: &SearchQuery,
         within: Duration,
-    ) -> Result<Found> {
+    ) -> Result<SearchResult> {
         self.require_search(topic)?;
         let within = self.throttle(QuotaKind::Fetch, within).await?;
         let until = self.gateway.router.now().saturating_add(within);
-        let stretch = |partition, offsets| Stretch {
+        let stretch = |partition, offsets| SearchRange {
             partition,
             offsets,
             is_backward: true,
@@ -78,7 +78,7 @@ impl Agent {
         {
             // The index finds keys and message ids. Only other ids need the scan.
             for term in [Term::Key(text.clone().into()), Term::Id(text.clone())] {
-                let sought = Sought { term, ..sought.clone() };
+                let sought = SearchQuery { term, ..sought.clone() };
                 let found = self.find_newest(topic, &sought, all.clone(), until).await?;
                 if !found.messages.is_empty() {
                     return Ok(found);
@@ -94,10 +94,10 @@ impl Agent {
     async fn find_newest(
         &self,
         topic: &TopicImage,
-        sought: &Sought,
-        stretches: Vec<Stretch>,
+        sought: &SearchQuery,
+        stretches: Vec<SearchRange>,
         until: Duration,
-    ) -> Result<Found> {
+    ) -> Result<SearchResult> {
         let most = sought.count.min(ANSWER_RECORDS_MAX);
         let mut waiting: VecDeque<_> = stretches.into_iter().map(|it| (it, most)).collect();
         let mut running = FuturesUnordered::new();
@@ -108,7 +108,7 @@ impl Agent {
             while running.len() < STEPS_AT_ONCE
                 && let Some((stretch, count)) = waiting.pop_front()
             {
-                let sought = Sought { count, ..sought.clone() };
+                let sought = SearchQuery { count, ..sought.clone() };
                 running
                     .push(async move { (self.step(topic, sought, stretch, until).await, count) });
             }
@@ -119,8 +119,9 @@ impl Agent {
             match outcome {
                 Ok(page) => {
                     let count = count.saturating_sub(page.messages.len());
-                    waiting
-                        .extend(page.rest.into_iter().filter(|_| count > 0).map(|it| (it, count)));
+                    if count > 0 {
+                        waiting.extend(page.rest.into_iter().map(|range| (range, count)));
+                    }
                     messages.extend(page.messages);
                     is_complete &= keep_newest(&mut messages, most);
                 }
@@ -135,7 +136,10 @@ impl Agent {
 
         is_complete &= waiting.is_empty() && running.is_empty() && failure.is_none();
         is_complete &= sought.count == most || messages.len() < most;
-        failure.filter(|_| messages.is_empty()).map_or(Ok(Found { messages, is_complete }), Err)
+        match failure {
+            Some(error) if messages.is_empty() => Err(error),
+            _ => Ok(SearchResult { messages, is_complete }),
+        }
     }
 
     /// Runs one search step in each range, or in as many as fill an answer. Each step returns at most `sought.count` records.
@@ -143,11 +147,11 @@ impl Agent {
     pub async fn find_page(
         &self,
         topic: &TopicImage,
-        sought: &Sought,
-        stretches: Vec<Stretch>,
+        sought: &SearchQuery,
+        stretches: Vec<SearchRange>,
     ) -> Result<Page> {
         self.require_search(topic)?;
-        let is_known = |it: &Stretch| topic.partition(it.partition).is_some();
+        let is_known = |it: &SearchRange| topic.partition(it.partition).is_some();
         let are_known = stretches.len() <= topic.partitions.len() && stretches.iter().all(is_known);
         Kind::Invalid.unless(are_known, "the topic has no such partition")?;
 
@@ -185,8 +189,8 @@ impl Agent {
     async fn step(
         &self,
         topic: &TopicImage,
-        sought: Sought,
-        mut stretch: Stretch,
+        sought: SearchQuery,
+        mut stretch: SearchRange,
         until: Duration,
     ) -> Result<Page> {
         let router = &self.gateway.router;
@@ -196,19 +200,21 @@ impl Agent {
 
         let ask =
             SearchStep { topic: (topic.name.clone(), topic.id), stretch: stretch.clone(), sought };
-        let patience = router.within(until.saturating_sub(router.now()));
-        let done = router.at_leader(&place, &ask, patience).await?;
+        let deadlines = router.within(until.saturating_sub(router.now()));
+        let done = router.at_leader(&place, &ask, deadlines).await?;
         let read = if done.is_early { STEP_BYTES } else { 0 };
         self.charge(QuotaKind::Fetch, size_of_all(&done.messages).max(read));
-        match stretch.is_backward {
-            true => stretch.offsets.end = done.offset,
-            false => stretch.offsets.start = done.offset,
+        if stretch.is_backward {
+            stretch.offsets.end = done.offset;
+        } else {
+            stretch.offsets.start = done.offset;
         }
 
         let rest = Some(stretch).filter(|it| !it.offsets.is_empty());
         Ok(Page { messages: done.messages, rest: rest.into_iter().collect() })
     }
 
+    /// Answers a [`FindRequest`] of the command line with one page. `None` if the topic has no key index.
     pub(crate) async fn find_here(&self, request: FindRequest) -> Result<Option<Page>> {
         self.require(Action::Read, Resource::topic(&request.topic))?;
         let topic = self.gateway.topic(&request.topic)?;

@@ -15,10 +15,10 @@ use crate::agent::Agent;
 use crate::error::{Result, no_such};
 use crate::limits::CALL_TIME_MAX;
 use crate::request::Request;
-use crate::stored::Place;
+use crate::stored::TopicAndPartition;
 
 /// The committed offset and the lag of each partition. Only share groups have a lag here.
-pub type Committed = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
+pub type CommittedOffsets = BTreeMap<TopicPartition, (Option<i64>, Option<i64>)>;
 
 impl Agent {
     async fn admin(&self) -> Result<Admin> {
@@ -39,7 +39,7 @@ impl Agent {
     pub async fn commit_offset(
         &self,
         group: Arc<str>,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         within: Duration,
     ) -> Result<()> {
@@ -54,7 +54,7 @@ impl Agent {
     pub async fn committed_offset(
         &self,
         group: Arc<str>,
-        place: Place,
+        place: TopicAndPartition,
         within: Duration,
     ) -> Result<i64> {
         self.require_sight(Resource::group(&group))?;
@@ -73,7 +73,10 @@ impl Agent {
 
     /// A group and its offsets, without the topics that the caller may not see. Also returns whether no topic was left out.
     #[env::boxed]
-    pub async fn describe_group(&self, name: &str) -> Result<(GroupDescription, Committed, bool)> {
+    pub async fn describe_group(
+        &self,
+        name: &str,
+    ) -> Result<(GroupDescription, CommittedOffsets, bool)> {
         self.require_sight(Resource::group(name))?;
         // Looking for a coordinator would create the offsets topic.
         self.gateway.topic(OFFSETS_TOPIC).map_err(|_| no_such("group", name))?;
@@ -85,7 +88,7 @@ impl Agent {
             described => described?,
         };
 
-        let mut committed: Committed = if group.kind == GroupKind::Share {
+        let mut committed: CommittedOffsets = if group.kind == GroupKind::Share {
             let starts = admin.share_offsets(name).await?.into_iter();
             starts.map(|it| (it.place, (Some(it.start.0), it.lag))).collect()
         } else {

@@ -22,7 +22,7 @@ const COUNT_TIME: std::time::Duration = std::time::Duration::from_secs(1);
 const COUNTS_AT_ONCE: usize = 16;
 
 /// One caller's cursor over the dead letters of a topic.
-pub struct OpenLetters<'a> {
+pub struct DeadLetterCursor<'a> {
     agent: &'a Agent,
     topic: &'a TopicImage,
     cluster: Cluster,
@@ -38,13 +38,13 @@ impl Agent {
         &'a self,
         topic: &'a TopicImage,
         narrow: impl FnMut(Extent) -> Option<Extent>,
-    ) -> Result<OpenLetters<'a>> {
+    ) -> Result<DeadLetterCursor<'a>> {
         self.require(Action::Read, Resource::topic(&topic.name))?;
         let cluster = self.gateway.peers.cluster().await?;
         let mut letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
         letters.pass_over(self.consumed_letters(&topic.name).await?);
         let originals = Originals::new(&cluster);
-        Ok(OpenLetters { agent: self, topic, cluster, letters, originals, settlement: None })
+        Ok(DeadLetterCursor { agent: self, topic, cluster, letters, originals, settlement: None })
     }
 
     /// The dead letters in a topic that a queue's consumer has already settled.
@@ -112,7 +112,7 @@ pub struct LetterQueues {
     pub consumed: fn(Agent, Arc<TopicImage>) -> BoxFuture<'static, Result<Consumed>>,
 }
 
-impl<'a> OpenLetters<'a> {
+impl<'a> DeadLetterCursor<'a> {
     /// Reads one record. Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
     #[env::boxed]
     pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>> {
@@ -136,7 +136,7 @@ impl<'a> OpenLetters<'a> {
         }
     }
 
-    /// Chooses the action of [`OpenLetters::take`]. A dry run only counts.
+    /// Chooses the action of [`DeadLetterCursor::take`]. A dry run only counts.
     #[env::boxed]
     pub async fn begin(&mut self, action: dead_letters::Action<'a>, dry_run: bool) -> Result<()> {
         self.agent.require(Action::Write, Resource::topic(LEDGER))?;
@@ -145,7 +145,7 @@ impl<'a> OpenLetters<'a> {
         Ok(())
     }
 
-    /// Redrives or discards a dead letter. [`OpenLetters::save`] then records it as settled.
+    /// Redrives or discards a dead letter. [`DeadLetterCursor::save`] then records it as settled.
     #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<()> {
         let (settlement, action, _) = self.settlement.as_mut().ok_or_else(not_begun)?;
@@ -163,7 +163,7 @@ impl<'a> OpenLetters<'a> {
         Ok(settlement.take(letter).await?)
     }
 
-    /// Records the dead letters passed to [`OpenLetters::take`] as settled, also after a `failure`, which is then returned.
+    /// Records the dead letters passed to [`DeadLetterCursor::take`] as settled, also after a `failure`, which is then returned.
     ///
     /// Returns how many are settled, and how many stay open because their record is deleted or their origin is in doubt.
     #[env::boxed]

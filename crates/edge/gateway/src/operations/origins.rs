@@ -91,17 +91,16 @@ impl Agent {
 
         // A message of the retry topic names its source itself.
         let retries = group.as_deref().map(|it| [RETRY_PREFIX, it].concat());
-        let ways = [
+        let permissions = [
             Some((Action::Write, Resource::topic(topic))),
             retries.as_deref().map(|it| (Action::Write, Resource::topic(it))),
             group.as_deref().filter(|_| !has_offset).map(|it| (Action::Read, Resource::group(it))),
         ];
         let policy = self.gateway.guard().policy();
         is_mapped
-            || ways
-                .into_iter()
-                .flatten()
-                .any(|way| Decision::has_outsider(&config.security, policy.acls(), way, source))
+            || permissions.into_iter().flatten().any(|permission| {
+                Decision::has_outsider(&config.security, policy.acls(), permission, source)
+            })
     }
 }
 

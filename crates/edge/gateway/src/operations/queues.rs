@@ -17,13 +17,13 @@ use crate::error::Result;
 use crate::filter::Expression;
 use crate::limits::CALL_TIME_MAX;
 use crate::request::{Disposition, Position, Request, Source, Start};
-use crate::stored::{self, Place, Response, keep};
+use crate::stored::{self, Response, TopicAndPartition, keep};
 
 /// A lease of this length ends soon enough by itself.
 const SHORT_LEASE: Duration = Duration::from_secs(60);
 
 /// The parameters of a consumer's request for a lease.
-pub struct Terms {
+pub struct LeaseOptions {
     /// Identifies the lease.
     pub token: i64,
     /// How long the lease lasts.
@@ -38,7 +38,7 @@ pub struct Terms {
 
 /// What a producer decides about a message that consumers cannot see yet.
 #[derive(Clone, Copy, Debug)]
-pub enum Ending {
+pub enum ProducerDecision {
     /// A half message becomes visible.
     Commit,
     /// A half message is dropped.
@@ -54,7 +54,12 @@ impl Agent {
         self.require(Action::Read, Resource::topic(topic))
     }
 
-    async fn at_leader(&self, place: &Place, task: Request, within: Duration) -> Result<Response> {
+    async fn at_leader(
+        &self,
+        place: &TopicAndPartition,
+        task: Request,
+        within: Duration,
+    ) -> Result<Response> {
         self.gateway.router.at_leader(place, &task, self.gateway.router.within(within)).await
     }
 
@@ -71,11 +76,11 @@ impl Agent {
         &self,
         node: NodeId,
         source: Source,
-        terms: Terms,
+        options: LeaseOptions,
         room: &mut Room,
     ) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
-        let Terms { token, time, is_sequential, count, filter } = terms;
+        let LeaseOptions { token, time, is_sequential, count, filter } = options;
         let router = &self.gateway.router;
         let group = source.group.clone();
         let topic = source.topic.clone();
@@ -131,7 +136,7 @@ impl Agent {
     pub async fn settle(
         &self,
         queue: Arc<str>,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         token: i64,
         disposition: Disposition,
@@ -164,7 +169,14 @@ impl Agent {
     }
 
     /// Registers a long lease with the guard, which releases the message if an operator ends the caller's login.
-    fn hold_lease(&self, queue: &Arc<str>, place: &Place, offset: i64, token: i64, time: Duration) {
+    fn hold_lease(
+        &self,
+        queue: &Arc<str>,
+        place: &TopicAndPartition,
+        offset: i64,
+        token: i64,
+        time: Duration,
+    ) {
         self.gateway.guard().hold(self.caller(), (queue, place, offset), time, || {
             let router = Arc::downgrade(&self.gateway.router);
             let group = queue.clone();
@@ -186,7 +198,7 @@ impl Agent {
     #[env::boxed]
     pub async fn pull(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         count: usize,
         filter: Expression,
@@ -207,7 +219,12 @@ impl Agent {
 
     /// The offset of a position.
     #[env::boxed]
-    pub async fn locate(&self, place: Place, at: Position, within: Duration) -> Result<i64> {
+    pub async fn locate(
+        &self,
+        place: TopicAndPartition,
+        at: Position,
+        within: Duration,
+    ) -> Result<i64> {
         self.require_sight(Resource::topic(&place.0))?;
         let request = Request::Locate { place: place.clone(), at };
         Ok(self.at_leader(&place, request, within).await?.offset)
@@ -250,8 +267,8 @@ impl Agent {
     pub async fn count_queues(
         &self,
         group: &str,
-        mut queues: Vec<(Place, (Offset, i64))>,
-    ) -> Result<BTreeMap<Place, Census>> {
+        mut queues: Vec<(TopicAndPartition, (Offset, i64))>,
+    ) -> Result<BTreeMap<TopicAndPartition, Census>> {
         self.require_sight(Resource::group(group))?;
         queues.retain(|(place, _)| self.may(Action::Describe, Resource::topic(&place.0)));
         Ok(self.gateway.broker.queues().count_queues(group, queues).await)
@@ -261,20 +278,20 @@ impl Agent {
     #[env::boxed]
     pub async fn end_hidden(
         &self,
-        place: Place,
+        place: TopicAndPartition,
         offset: i64,
         message_id: &str,
-        ending: Ending,
+        ending: ProducerDecision,
         within: Duration,
     ) -> Result<()> {
         self.require_change(Action::Write, &place.0)?;
         let message_id = message_id.to_owned();
-        let commits = matches!(ending, Ending::Commit);
+        let commits = matches!(ending, ProducerDecision::Commit);
         let task = match ending {
-            Ending::Recall(due) => {
+            ProducerDecision::Recall(due) => {
                 Request::Recall { place: place.clone(), offset, message_id, due }
             }
-            Ending::Commit | Ending::Rollback => {
+            ProducerDecision::Commit | ProducerDecision::Rollback => {
                 Request::End { place: place.clone(), offset, message_id, commits }
             }
         };

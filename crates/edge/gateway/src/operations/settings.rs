@@ -53,10 +53,10 @@ impl<'a> SettingsOf<'a> {
 
 impl Agent {
     fn require_settings(&self, of: SettingsOf<'_>) -> Result<()> {
-        match self.may(Action::AlterConfigs, of.resource()) {
-            true => Ok(()),
-            false => self.require(Action::DescribeConfigs, of.resource()),
+        if self.may(Action::AlterConfigs, of.resource()) {
+            return Ok(());
         }
+        self.require(Action::DescribeConfigs, of.resource())
     }
 
     /// The settings of a topic.

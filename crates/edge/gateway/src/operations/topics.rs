@@ -135,6 +135,7 @@ impl Agent {
     }
 }
 
+/// The outcome of a batch operation that was given a single topic.
 fn only<T>(mut outcomes: Vec<std::result::Result<T, TopicRefusal>>) -> Result<T> {
     Ok(outcomes.pop().ok_or_else(incomplete)??)
 }

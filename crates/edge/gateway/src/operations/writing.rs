@@ -14,9 +14,9 @@ use wire::{ApiKey, ErrorCode};
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 use crate::limits::{REPLICAS_WAIT, RETRY_WAIT};
-use crate::recoveries::Appended;
+use crate::recoveries::RecoveryCheck;
 use crate::request::Request;
-use crate::router::Patience;
+use crate::router::RequestDeadlines;
 use crate::stored::Response;
 
 /// Partitions that one operation writes at a time.
@@ -24,7 +24,7 @@ const PARALLEL_MAX: usize = 8;
 
 /// Whether consumers see a message at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Hiding {
+pub enum Deferral {
     /// Consumers see the message at once.
     None,
     /// The message has a header with the time of its delivery.
@@ -78,23 +78,23 @@ impl Agent {
         topic: &TopicImage,
         partition: i32,
         batch: Bytes,
-        hiding: Hiding,
+        hiding: Deferral,
         within: Duration,
     ) -> Result<i64> {
         self.require_change(Action::Write, &topic.name)?;
         let gateway = &self.gateway;
-        let patience = self.gateway.router.within(within);
+        let deadlines = self.gateway.router.within(within);
         self.throttle(QuotaKind::Produce, within).await?;
         self.charge(QuotaKind::Produce, batch.len());
 
-        if hiding != Hiding::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
+        if hiding != Deferral::None && !gateway.wait_for_config(topic.id).await?.delivery_delay {
             Box::pin(self.allow_hidden_records(topic)).await?;
         }
 
-        let Hiding::Half { check_after_ms } = hiding else {
-            let is_delayed = hiding == Hiding::Delayed;
+        let Deferral::Half { check_after_ms } = hiding else {
+            let is_delayed = hiding == Deferral::Delayed;
             let producer = &gateway.remote().producer;
-            let stored = producer.append((topic, partition), batch, is_delayed, patience).await?;
+            let stored = producer.append((topic, partition), batch, is_delayed, deadlines).await?;
             return Ok(stored.offset);
         };
 
@@ -111,7 +111,7 @@ impl Agent {
             first.clone()
         };
         let prepared =
-            Box::pin(gateway.router.at_leader_then(&place, &first, &retry, patience)).await?;
+            Box::pin(gateway.router.at_leader_then(&place, &first, &retry, deadlines)).await?;
         Ok(prepared.offset)
     }
 
@@ -142,7 +142,7 @@ impl Agent {
                     counted(Box::pin(self.append_one(topic, partition, batch, key))).await
                 };
                 outcomes.push(outcome);
-                appends.push(Appended::now(node, topic.id, partition));
+                appends.push(RecoveryCheck::now(node, topic.id, partition));
             }
             (outcomes, appends)
         };
@@ -174,13 +174,15 @@ impl Agent {
     ) -> Result<Response> {
         let router = &self.gateway.router;
         let retries_until = router.now() + RETRY_WAIT;
-        let patience =
-            Patience { until: retries_until.max(router.now() + REPLICAS_WAIT), retries_until };
+        let deadlines = RequestDeadlines {
+            until: retries_until.max(router.now() + REPLICAS_WAIT),
+            retries_until,
+        };
 
         let place = (topic, partition);
         match key {
-            Some((key, number)) => self.append_keyed(place, batch, key, number, patience).await,
-            None => self.gateway.remote().producer.append(place, batch, false, patience).await,
+            Some((key, number)) => self.append_keyed(place, batch, key, number, deadlines).await,
+            None => self.gateway.remote().producer.append(place, batch, false, deadlines).await,
         }
     }
 
@@ -193,7 +195,7 @@ impl Agent {
         batch: Bytes,
         key: &IdempotencyKey,
         number: usize,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> Result<Response> {
         let (topic, partition) = target;
         let router = &self.gateway.router;
@@ -205,7 +207,7 @@ impl Agent {
             is_delayed: false,
         };
 
-        router.at_leader(&place, &task, patience).await.map_err(|error| match error.kind {
+        router.at_leader(&place, &task, deadlines).await.map_err(|error| match error.kind {
             Kind::OutOfSequence => {
                 Kind::Conflict.because("The idempotency key was used for another request.")
             }

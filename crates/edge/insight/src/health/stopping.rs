@@ -22,12 +22,14 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     let node = node.map_or(gateway.node(), NodeId);
     let image = gateway.image();
     image.broker(node).ok_or_else(|| no_such("node", node))?;
+
     // The controller notices a crash only after some seconds. Earlier releases do not know this question.
     let silent = match image.knows(Level::FRAMES) {
         true => ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing,
         false => Vec::new(),
     };
     let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);
+
     let voters = gateway.quorum_status().voters;
     let mut reasons = Vec::new();
     let mut others = 0;
@@ -38,6 +40,7 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
             voters.len()
         ));
     }
+
     for topic in image.topics() {
         let config = gateway.topic_config(topic.id);
         for (number, partition) in
@@ -55,9 +58,9 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
             }
         }
     }
-    reasons.extend(
-        (others > 0).then(|| format!("Other partitions that would lack replicas: {others}.")),
-    );
+    if others > 0 {
+        reasons.push(format!("Other partitions that would lack replicas: {others}."));
+    }
 
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));
     if let Some(demoted) = demoted.filter(|_| !reasons.is_empty()) {

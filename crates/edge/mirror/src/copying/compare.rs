@@ -18,9 +18,9 @@ use crate::planted::is_off;
 /// Why a lane cannot fetch from its source yet.
 pub(super) enum Obstacle {
     /// A failure that may end by itself.
-    Passing(String),
+    Temporary(String),
     /// The copy does not match the source's log.
-    Misfit(String),
+    Mismatch(String),
     /// The metadata has to change first.
     Step(Step),
 }
@@ -29,9 +29,9 @@ impl From<ClientError> for Obstacle {
     fn from(error: ClientError) -> Obstacle {
         match error {
             ClientError::UnknownTopic { .. } => {
-                Obstacle::Misfit("the source has deleted the topic".to_owned())
+                Obstacle::Mismatch("the source has deleted the topic".to_owned())
             }
-            _ => Obstacle::Passing(error.to_string()),
+            _ => Obstacle::Temporary(error.to_string()),
         }
     }
 }
@@ -76,11 +76,14 @@ impl Tail {
 }
 
 fn diverged(end: Offset) -> Obstacle {
-    Obstacle::Misfit(format!(
+    Obstacle::Mismatch(format!(
         "the source has lost or replaced records before offset {end}, as after an unclean election or a restore"
     ))
 }
 
+/// Finds the source's leader of the lane's partition, and checks that the copy is a prefix of its log. Returns where to fetch next.
+///
+/// If the source has deleted offsets that the copy lacks, decides whether to skip them, to begin anew, or to stop.
 #[env::boxed]
 pub(super) async fn route(
     lane: &mut Lane,
@@ -90,32 +93,36 @@ pub(super) async fn route(
     let cluster = &link.source.cluster;
     let id = lane.partition.id().clone();
     let (mirrored, known) =
-        lane.known.clone().ok_or(Obstacle::Passing("the leader has changed".to_owned()))?;
-    let Tail { start, end, last, stable } = Tail::of(lane).await.map_err(Obstacle::Passing)?;
+        lane.known.clone().ok_or(Obstacle::Temporary("the leader has changed".to_owned()))?;
+    let Tail { start, end, last, stable } = Tail::of(lane).await.map_err(Obstacle::Temporary)?;
     lane.progress.newest_ms = last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+
     let topic = cluster.topic(&id.topic).await;
-    link.source.expect(cluster_id).map_err(Obstacle::Passing)?;
+    link.source.expect(cluster_id).map_err(Obstacle::Temporary)?;
     let topic = topic?;
     let theirs = topic.partition(id.index).filter(|_| mirrored.is_of(topic.id.unwrap_or_default()));
-    let theirs = theirs.ok_or(Obstacle::Misfit(
+    let theirs = theirs.ok_or(Obstacle::Mismatch(
         "the source has deleted the topic, and created another with its name".to_owned(),
     ))?;
-    let node = theirs.leader.ok_or(Obstacle::Passing("the source has no leader".to_owned()))?;
+    let node = theirs.leader.ok_or(Obstacle::Temporary("the source has no leader".to_owned()))?;
     let epoch = theirs
         .leader_epoch
-        .ok_or(Obstacle::Passing("the source tells no leader epoch".to_owned()))?;
+        .ok_or(Obstacle::Temporary("the source tells no leader epoch".to_owned()))?;
+
     if epoch >= lane.epoch && !is_off("epochs") {
         return Err(Obstacle::Step(Step::Pass(epoch.0)));
     }
+
     // Connect before the comparison, so that a restart of the source after the comparison ends this connection.
     let connection = link.fetching.node(node).await?;
     let newest_ms = newest_gone(lane, end).filter(|_| last.is_none() && end.0 > known.start);
     let at = if last.is_some() || newest_ms.is_some() { end - 1 } else { end };
     let probing =
         link::fetch(&cluster.node(node).await?, &[(lane, epoch, at)], 1, Duration::ZERO).await;
-    let answer = probing.map_err(Obstacle::Passing)?.0.pop().flatten();
+    let answer = probing.map_err(Obstacle::Temporary)?.0.pop().flatten();
     let answer =
-        answer.ok_or(Obstacle::Passing("the source leaves the partition out".to_owned()))?;
+        answer.ok_or(Obstacle::Temporary("the source leaves the partition out".to_owned()))?;
+
     let mut next = end;
     match ErrorCode::from_wire(answer.error_code) {
         ErrorCode::OffsetOutOfRange => {
@@ -137,7 +144,7 @@ pub(super) async fn route(
             }
 
             if BatchHeader::parse(&bytes).is_ok_and(is_later) {
-                return Err(Obstacle::Misfit(format!(
+                return Err(Obstacle::Mismatch(format!(
                     "the source's record before offset {end} is newer than the one that was deleted here, as after a restore; if you have only raised the retention, resume with --skip-missing"
                 )));
             }
@@ -157,14 +164,14 @@ pub(super) async fn route(
                     }
                     Ok(_) => {}
                     Err(_) => {
-                        return Err(Obstacle::Passing(format!(
+                        return Err(Obstacle::Temporary(format!(
                             "the source has nothing at offset {at} yet"
                         )));
                     }
                 }
             }
         }
-        code => return Err(Obstacle::Passing(refused(code))),
+        code => return Err(Obstacle::Temporary(refused(code))),
     }
 
     let has_open_transaction = stable < end;
@@ -185,14 +192,15 @@ pub(super) async fn route(
     let begins_anew = lane.is_repartition()
         || (start == end && (has_nothing_yet || may_skip))
         || (has_expired && !takes_gap && in_bucket.is_none());
+
     match next > end {
         true if begins_anew => Err(Obstacle::Step(Step::Start(next.0))),
         // The producer's next marker would wrongly decide the open transaction.
-        true if has_open_transaction => Err(Obstacle::Misfit(format!(
+        true if has_open_transaction => Err(Obstacle::Mismatch(format!(
             "the source has deleted the offsets {end} to {}, and so the outcome of a copied transaction; copy the topic anew",
             next - 1
         ))),
-        true if !may_skip => Err(Obstacle::Misfit(format!(
+        true if !may_skip => Err(Obstacle::Mismatch(format!(
             "the source has deleted the offsets {end} to {} before they were copied",
             next - 1
         ))),

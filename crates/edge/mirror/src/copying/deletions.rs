@@ -18,7 +18,7 @@ use metadata::mirrors::Step;
 use records::{BatchHeader, Offset, batches};
 use wire::ErrorCode;
 
-use self::comparison::{Comparison, Lacking};
+use self::comparison::{Comparison, MayLackDeletion};
 use self::state::DeletionCheck;
 use super::compare::Tail;
 use super::lane::Lane;
@@ -98,14 +98,14 @@ pub(super) async fn advance(
         Ok(bytes) => {
             let cost = rate
                 .map(|rate| Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1)));
-            lane.deletions.paid_until = lane.now() + cost.unwrap_or_default();
+            lane.deletions.throttled_until = lane.now() + cost.unwrap_or_default();
             lane.deletions.comparison.verdict(end, copied_below)
         }
-        Err(Lacking) => Some(Err(Lacking)),
+        Err(MayLackDeletion) => Some(Err(MayLackDeletion)),
     };
     Ok(verdict.map(|verdict| match verdict {
         Ok(()) => Step::Synced(lane.synced_ms()),
-        Err(Lacking) => Step::Stop(MAY_LACK.to_owned()),
+        Err(MayLackDeletion) => Step::Stop(MAY_LACK.to_owned()),
     }))
 }
 
@@ -155,7 +155,7 @@ async fn step(
     connection: &Connection,
     comparison: &mut Comparison,
     end: Offset,
-) -> Result<Result<u64, Lacking>, String> {
+) -> Result<Result<u64, MayLackDeletion>, String> {
     let epoch = lane.route.as_ref().ok_or("the source's leader has changed")?.epoch;
     let from = comparison.next();
     let asked = from.max(lane.source_start);

@@ -12,7 +12,7 @@ use wire::ErrorCode;
 use wire::messages::fetch::PartitionData;
 
 use super::deletions;
-use super::lane::{Lane, Mark};
+use super::lane::{Lane, SourceBounds};
 use super::link::{self, refused};
 use crate::copy_sources;
 use crate::limits::{FETCH_BYTES_MAX, FETCH_BYTES_MIN, FETCH_WAIT, TRIM_DELAY};
@@ -20,7 +20,7 @@ use crate::planted::is_off;
 
 /// The whole batches of an answer that the copy lacks.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct News {
+struct NewBatches {
     batches: Bytes,
     last: Option<BatchHeader>,
     highest_epoch: Option<LeaderEpoch>,
@@ -29,10 +29,10 @@ struct News {
     has_hidden: bool,
 }
 
-impl News {
+impl NewBatches {
     /// Selects the whole batches in a fetch response that have offsets at or after `next`. Fails if a batch cannot be parsed.
-    fn of(bytes: &Bytes, mut next: Offset) -> Result<News, String> {
-        let mut news = News::default();
+    fn of(bytes: &Bytes, mut next: Offset) -> Result<NewBatches, String> {
+        let mut new_batches = NewBatches::default();
         let mut from = 0;
         let mut to = 0;
         for batch in batches(bytes).tolerating_partial_tail() {
@@ -46,19 +46,19 @@ impl News {
 
             let header = batch.header;
             to += batch.bytes.len();
-            if header.next_offset() <= next && news.last.is_none() {
+            if header.next_offset() <= next && new_batches.last.is_none() {
                 from = to;
                 continue;
             }
 
-            news.has_gap |=
+            new_batches.has_gap |=
                 header.base_offset > next || header.record_count <= header.last_offset_delta;
-            news.has_hidden |= has_hidden(&header);
-            news.last = Some(header);
+            new_batches.has_hidden |= has_hidden(&header);
+            new_batches.last = Some(header);
             next = header.next_offset();
-            news.highest_epoch = news.highest_epoch.max(Some(header.leader_epoch));
+            new_batches.highest_epoch = new_batches.highest_epoch.max(Some(header.leader_epoch));
         }
-        Ok(News { batches: bytes.slice(from..to), ..news })
+        Ok(NewBatches { batches: bytes.slice(from..to), ..new_batches })
     }
 }
 
@@ -79,6 +79,7 @@ pub(super) async fn run(
     else {
         return (lanes, 0);
     };
+
     let size = rate
         .and_then(|it| i32::try_from(it / 4).ok())
         .unwrap_or(i32::MAX)
@@ -86,6 +87,7 @@ pub(super) async fn run(
     let wanted = Vec::from_iter(
         lanes.iter().filter_map(|it| it.route.as_ref().map(|route| (it, route.epoch, route.next))),
     );
+
     let asked_ms = mirrors.remote.now_ms();
     let pending = mirrors.begin_fetch(name, node);
     let fetched = link::fetch(&connection, &wanted, size, FETCH_WAIT).await;
@@ -148,22 +150,24 @@ async fn take(lane: &mut Lane, answer: PartitionData, asked_ms: i64) -> Result<D
     lane.source_start = start;
     lane.deletions.has_turn = true;
 
-    let outcome =
-        match News::of(&answer.records.and_then(|it| it.to_bytes()).unwrap_or_default(), next) {
-            Ok(News { last: None, .. }) => {
-                let is_still = next == end && !has_open_transaction;
-                lane.still_since = is_still.then(|| lane.still_since.unwrap_or_else(|| lane.now()));
-                Ok(Duration::ZERO)
-            }
-            Ok(news) => append(lane, news, end).await?,
-            Err(reason) => Err(reason),
-        };
+    let outcome = match NewBatches::of(
+        &answer.records.and_then(|it| it.to_bytes()).unwrap_or_default(),
+        next,
+    ) {
+        Ok(NewBatches { last: None, .. }) => {
+            let is_still = next == end && !has_open_transaction;
+            lane.still_since = is_still.then(|| lane.still_since.unwrap_or_else(|| lane.now()));
+            Ok(Duration::ZERO)
+        }
+        Ok(new_batches) => append(lane, new_batches, end).await?,
+        Err(reason) => Err(reason),
+    };
 
     match outcome {
         Ok(_) if lane.route.is_none() => {}
         Ok(_) => {
             lane.trust();
-            lane.mark.get_or_insert(Mark { time_ms: asked_ms, start, end });
+            lane.mark.get_or_insert(SourceBounds { time_ms: asked_ms, start, end });
             follow_trims(lane, start).await?;
         }
         Err(ref reason) => lane.doubt(reason.clone()),
@@ -191,7 +195,7 @@ async fn follow_trims(lane: &mut Lane, start: Offset) -> Result<(), String> {
 /// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
 async fn append(
     lane: &mut Lane,
-    news: News,
+    new_batches: NewBatches,
     source_end: Offset,
 ) -> Result<Result<Duration, String>, String> {
     let mirrors = lane.mirrors.clone();
@@ -202,7 +206,7 @@ async fn append(
 
     if is_empty {
         lane.empty_ms = mirrors.remote.now_ms();
-    } else if news.has_gap
+    } else if new_batches.has_gap
         && !lane.may_skip()
         && lane.tombstones_ms().is_some_and(|kept| behind_ms > kept && !is_off("tombstones"))
         && let Err(reason) = deletions::pass_gap(lane).await?
@@ -210,12 +214,12 @@ async fn append(
         return Ok(Err(reason));
     }
 
-    if let Some(theirs) = news.highest_epoch.filter(|it| *it >= epoch && !is_off("epochs")) {
+    if let Some(theirs) = new_batches.highest_epoch.filter(|it| *it >= epoch && !is_off("epochs")) {
         mirrors.take(vec![(lane.led(), Step::Pass(theirs.0))]).await.map_err(|it| it.message)?;
         return Err("the source has a new leader epoch".to_owned());
     }
 
-    if news.has_hidden && !partition.delays_delivery() {
+    if new_batches.has_hidden && !partition.delays_delivery() {
         mirrors
             .remote
             .replicas
@@ -231,7 +235,7 @@ async fn append(
     }
 
     let began = lane.now();
-    let batches = news.batches;
+    let batches = new_batches.batches;
     let appending =
         mirrors.remote.replicas.cold_reads.run(move || partition.append_mirrored(&batches, epoch));
     let info = match appending.await.map_err(|it| it.to_string())? {
@@ -248,7 +252,7 @@ async fn append(
     lane.partition.count_in(&info);
     lane.still_since = None;
     lane.served_at = now;
-    lane.progress.newest_ms = news.last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
+    lane.progress.newest_ms = new_batches.last.map(|it| it.max_timestamp.0).filter(|it| *it > 0);
 
     if let Some(route) = &mut lane.route {
         route.awaited = route.end;
@@ -280,10 +284,13 @@ mod tests {
     #[test]
     fn only_whole_new_batches_are_taken() {
         let all = Bytes::from([batch(0), batch(2), batch(6), batch(8).slice(..70)].concat());
-        let news = News::of(&all, Offset(2)).unwrap();
-        assert_eq!((&news.batches[..], news.has_gap), (&[batch(2), batch(6)].concat()[..], true));
-        assert!(!News::of(&all.slice(..2 * batch(0).len()), Offset(1)).unwrap().has_gap);
-        assert_eq!(News::of(&all, Offset(8)).unwrap(), News::default());
+        let new_batches = NewBatches::of(&all, Offset(2)).unwrap();
+        assert_eq!(
+            (&new_batches.batches[..], new_batches.has_gap),
+            (&[batch(2), batch(6)].concat()[..], true)
+        );
+        assert!(!NewBatches::of(&all.slice(..2 * batch(0).len()), Offset(1)).unwrap().has_gap);
+        assert_eq!(NewBatches::of(&all, Offset(8)).unwrap(), NewBatches::default());
     }
 
     #[test]
@@ -299,7 +306,7 @@ mod tests {
         ]
         .concat();
         for count in [1, 5] {
-            let reason = News::of(&message.repeat(count).into(), Offset(7)).unwrap_err();
+            let reason = NewBatches::of(&message.repeat(count).into(), Offset(7)).unwrap_err();
             assert!(reason.contains("format v1") && reason.contains("MirrorMaker 2"), "{reason}");
         }
     }
@@ -312,7 +319,7 @@ mod tests {
         {
             let mut damaged = whole.clone();
             damaged[at] = byte;
-            let _ = News::of(&damaged.into(), Offset(1));
+            let _ = NewBatches::of(&damaged.into(), Offset(1));
         }
     }
 }

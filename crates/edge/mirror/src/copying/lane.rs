@@ -37,12 +37,13 @@ pub(super) struct Route {
 
 /// The bounds of the source's log at one time.
 #[derive(Clone, Copy)]
-pub(super) struct Mark {
+pub(super) struct SourceBounds {
     pub(super) time_ms: i64,
     pub(super) start: Offset,
     pub(super) end: Offset,
 }
 
+/// What a lane has to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Need {
     Nothing,
@@ -59,6 +60,7 @@ pub(super) enum Need {
     Opening,
 }
 
+/// The state of copying one partition, in one leader epoch of this node.
 pub(super) struct Lane {
     pub(super) mirrors: Arc<Mirrors>,
     pub(super) partition: Arc<Partition>,
@@ -68,11 +70,11 @@ pub(super) struct Lane {
     pub(super) route: Option<Route>,
     pub(super) progress: Progress,
     /// The oldest observed bounds of the source whose end the replicas here have not reached.
-    pub(super) mark: Option<Mark>,
+    pub(super) mark: Option<SourceBounds>,
     /// Monotonic times: since when the source's end stands still, since when the logs do not match, and the end of a pause.
     pub(super) still_since: Option<Duration>,
     doubted_since: Option<Duration>,
-    pub(super) rests_until: Duration,
+    pub(super) paused_until: Duration,
     /// When the copy was last seen without records.
     pub(super) empty_ms: i64,
     /// [`MirroredPartition::synced_ms`], unless the log has lost records since.
@@ -111,7 +113,7 @@ impl Lane {
             mark: Default::default(),
             still_since: Default::default(),
             doubted_since: Default::default(),
-            rests_until: Default::default(),
+            paused_until: Default::default(),
             empty_ms,
             noted_ms: 0,
             noted_empty: None,
@@ -158,7 +160,9 @@ impl Lane {
 
     /// Records the failure of an attempt that began at `began_ms`. The lane begins again with a comparison, after a pause.
     pub(super) fn fail_since(&mut self, began_ms: i64, problem: impl Into<String>) {
-        (self.route, self.still_since, self.rests_until) = (None, None, self.now() + RETRY_PAUSE);
+        self.paused_until = self.now() + RETRY_PAUSE;
+        self.route = None;
+        self.still_since = None;
         self.progress.problem = Some(problem.into());
         self.progress.failing_ms.get_or_insert(began_ms);
         self.publish();
@@ -170,7 +174,7 @@ impl Lane {
         self.fail(&reason);
         if now >= *self.doubted_since.get_or_insert(now) + DOUBT {
             self.verdict = Some(reason);
-            self.rests_until = now;
+            self.paused_until = now;
         }
     }
 
@@ -269,7 +273,7 @@ impl Lane {
 
         let end = self.partition.high_watermark();
         // After a gap at the end, the copy has all records although its log is shorter.
-        let has_all = |mark: &Mark| {
+        let has_all = |mark: &SourceBounds| {
             end >= mark.end
                 || self.route.as_ref().is_some_and(|it| it.next >= mark.end && end >= it.end)
         };
@@ -284,7 +288,7 @@ impl Lane {
 
     /// Decides what the lane has to do next, from the partition's phase, the mirror's `stage` and the progress of the copy.
     pub(super) fn need(&mut self, stage: Stage, now: Duration) -> Need {
-        let Some((_, known)) = self.known.clone().filter(|_| now >= self.rests_until) else {
+        let Some((_, known)) = self.known.clone().filter(|_| now >= self.paused_until) else {
             return Need::Nothing;
         };
         if let Some(step) = &self.step {

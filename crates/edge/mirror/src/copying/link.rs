@@ -22,12 +22,12 @@ pub(super) struct Link {
 }
 
 /// One partition in a fetch: the epoch of its leader at the source, and the offset.
-pub(super) type Wanted<'a> = (&'a Lane, LeaderEpoch, Offset);
+pub(super) type FetchPosition<'a> = (&'a Lane, LeaderEpoch, Offset);
 
 /// Sends one Fetch request to a node of the source. Returns the answer for each partition, in the order given, and the throttle time.
 pub(super) async fn fetch(
     connection: &Connection,
-    wanted: &[Wanted<'_>],
+    wanted: &[FetchPosition<'_>],
     bytes_max: i32,
     wait: Duration,
 ) -> Result<(Vec<Option<PartitionData>>, Duration), String> {

@@ -42,16 +42,17 @@ pub(super) async fn prepare(
         (Need::Comparison, Some(link)) => {
             let began_ms = lane.mirrors.remote.now_ms();
             let routing = timeout(SOURCE_WAIT, compare::route(lane, link, cluster_id)).await;
-            let routed = routing
-                .unwrap_or_else(|| Err(Obstacle::Passing("the source does not answer".to_owned())));
+            let routed = routing.unwrap_or_else(|| {
+                Err(Obstacle::Temporary("the source does not answer".to_owned()))
+            });
             if routed.is_err() {
                 link.source.cluster.forget_topic(&lane.partition.id().topic);
             }
 
             match routed {
                 Ok(route) => lane.route = Some(route),
-                Err(Obstacle::Passing(problem)) => lane.fail_since(began_ms, problem),
-                Err(Obstacle::Misfit(reason)) => lane.doubt(reason),
+                Err(Obstacle::Temporary(problem)) => lane.fail_since(began_ms, problem),
+                Err(Obstacle::Mismatch(reason)) => lane.doubt(reason),
                 Err(Obstacle::Step(step)) => lane.step = Some(step),
             }
         }
@@ -77,7 +78,7 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
         lane.step = None;
         match &outcome {
             // Pause briefly, in case the controller has left the step out.
-            Ok(()) => lane.rests_until = lane.now() + RETRY_PAUSE / 20,
+            Ok(()) => lane.paused_until = lane.now() + RETRY_PAUSE / 20,
             Err(error) => lane.fail(&error.message),
         }
     }

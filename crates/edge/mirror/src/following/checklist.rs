@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use wire::ErrorCode;
 
 use super::groups;
-use super::round::{Round, Text, all, offsets};
+use super::round::{ErrorAsText, Round, all, offsets};
 use crate::limits::CHECKLIST_WAIT;
 use crate::mirrors::Mirrors;
 use crate::patterns;
@@ -231,7 +231,9 @@ impl Groups<'_> {
         }
 
         if patterns::has_group(&self.round.mirror.choice, id) {
-            checks.extend((theirs.is_empty() && !ours.is_empty()).then(|| only_here(id)));
+            if theirs.is_empty() && !ours.is_empty() {
+                checks.push(only_here(id));
+            }
         } else if theirs
             .iter()
             .any(|(place, offset)| ours.get(place).is_none_or(|own| own < offset))

@@ -23,7 +23,7 @@ type Offsets = BTreeMap<TopicPartition, CommittedOffset>;
 
 /// What this node remembers of groups between rounds. A key is a group's name, and whether it is a share group.
 #[derive(Default)]
-pub(super) struct Sent {
+pub(super) struct GroupCache {
     /// The offsets that this node has copied since the last renewal.
     groups: BTreeMap<(String, bool), Offsets>,
     until: Option<Deadline>,
@@ -32,7 +32,7 @@ pub(super) struct Sent {
 }
 
 #[derive(Default)]
-pub(super) struct Followed {
+pub(super) struct GroupsOutcome {
     pub(super) problems: Vec<String>,
     /// Whether each group has the offsets of the source, and no others.
     pub(super) is_whole: bool,
@@ -42,30 +42,34 @@ pub(super) struct Followed {
 ///
 /// With `is_last`, as at a promotion, it needs all nodes of the source, waits for the offsets of open transactions, and writes all
 /// offsets anew.
-pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) -> Followed {
+pub(super) async fn follow(
+    round: &Round<'_>,
+    cache: &mut GroupCache,
+    is_last: bool,
+) -> GroupsOutcome {
     if round.mirror.choice.groups.is_empty() {
-        return Followed { problems: Vec::new(), is_whole: true };
+        return GroupsOutcome { problems: Vec::new(), is_whole: true };
     }
-    if sent.until.as_ref().is_none_or(|it| it.has_passed()) {
-        sent.groups = BTreeMap::new();
-        sent.until = Some(Deadline::after(RENEWAL));
+    if cache.until.as_ref().is_none_or(|it| it.has_passed()) {
+        cache.groups = BTreeMap::new();
+        cache.until = Some(Deadline::after(RENEWAL));
     }
 
     let listed = match round.theirs().list_groups_of(is_last).await {
         Ok(listed) => listed,
-        Err(error) => return Followed { problems: vec![error.to_string()], is_whole: false },
+        Err(error) => return GroupsOutcome { problems: vec![error.to_string()], is_whole: false },
     };
     let chosen = listed.into_iter().filter(|it| patterns::has_group(&round.mirror.choice, &it.id));
     let mut groups = BTreeSet::from_iter(chosen.map(|it| (it.id.clone(), it.is_share())));
 
     // A list lacks the groups of a coordinator that has just died.
-    sent.seen.retain(|it, _| patterns::has_group(&round.mirror.choice, &it.0));
-    groups.extend(sent.seen.keys().cloned());
+    cache.seen.retain(|it, _| patterns::has_group(&round.mirror.choice, &it.0));
+    groups.extend(cache.seen.keys().cloned());
     let read = all(Vec::from_iter(groups.iter().map(|it| read(round.theirs(), it, is_last)))).await;
     for (group, theirs) in groups.iter().zip(&read) {
         match theirs {
-            Ok(theirs) if theirs.is_empty() => drop(sent.seen.remove(group)),
-            Ok(theirs) => drop(sent.seen.insert(group.clone(), theirs.clone())),
+            Ok(theirs) if theirs.is_empty() => drop(cache.seen.remove(group)),
+            Ok(theirs) => drop(cache.seen.insert(group.clone(), theirs.clone())),
             Err(_) => {}
         }
     }
@@ -91,11 +95,11 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
         offsets(&round.own, places.iter().cloned(), OffsetSpec::Latest, Isolation::ReadUncommitted)
             .await;
 
-    let mut followed = Followed { problems: Vec::new(), is_whole: ends.len() == places.len() };
+    let mut followed = GroupsOutcome { problems: Vec::new(), is_whole: ends.len() == places.len() };
     let copying = groups.iter().zip(read).map(|(group, theirs)| {
         let own = Admin::new(&round.own);
         let ends = &ends;
-        let before = sent.groups.get(group).filter(|_| !is_last);
+        let before = cache.groups.get(group).filter(|_| !is_last);
         async move { copy(own, group, theirs?, ends, before).await }
     });
 
@@ -113,10 +117,11 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
                         group.0
                     ));
                 }
-                match now.is_empty() {
-                    true => sent.groups.remove(group),
-                    false => sent.groups.insert(group.clone(), now),
-                };
+                if now.is_empty() {
+                    cache.groups.remove(group);
+                } else {
+                    cache.groups.insert(group.clone(), now);
+                }
             }
             Err(error)
                 if matches!(
@@ -142,10 +147,10 @@ pub(super) async fn follow(round: &Round<'_>, sent: &mut Sent, is_last: bool) ->
 }
 
 /// Names the groups whose offsets here are ahead of their last known ones at the source. It works without the source.
-pub(super) async fn moved(own: &Cluster, sent: &Sent) -> Vec<String> {
-    let reading = sent.seen.keys().map(|it| read(Admin::new(own), it, false));
+pub(super) async fn moved(own: &Cluster, cache: &GroupCache) -> Vec<String> {
+    let reading = cache.seen.keys().map(|it| read(Admin::new(own), it, false));
     let ours = all(Vec::from_iter(reading)).await;
-    let moved = sent.seen.iter().zip(ours).filter_map(|((group, theirs), ours)| {
+    let moved = cache.seen.iter().zip(ours).filter_map(|((group, theirs), ours)| {
         let theirs = HashMap::<_, _>::from_iter(theirs.iter().map(|it| (&it.place, it.offset)));
         let (place, here, there) = ours.ok()?.into_iter().find_map(|it| {
             let there = *theirs.get(&it.place)?;

@@ -11,15 +11,15 @@ use metadata::Led;
 use metadata::mirrors::{Mirror, MirrorChange, Phase, Seal, Stage, Step};
 use records::Offset;
 
-use super::round::{Round, Text, all, offsets};
+use super::round::{ErrorAsText, Round, all, offsets};
 use super::{groups, rules, schemas, settings};
 use crate::mirrors::Mirrors;
 use crate::returning::COPY_BACK_GROUP;
 
-type Sealed = (TopicPartition, Led, Seal);
+type SealedPartition = (TopicPartition, Led, Seal);
 
 /// The partitions that copy nothing more.
-fn sealed(image: &Image, name: &str) -> Vec<Sealed> {
+fn sealed(image: &Image, name: &str) -> Vec<SealedPartition> {
     let all = image.topics_of_mirror(name).flat_map(|topic| {
         topic.mirrored().filter_map(|(led, it)| match it.phase {
             Phase::Sealed(seal) | Phase::Open(seal) => {
@@ -38,9 +38,9 @@ pub(super) fn is_sealed(round: &Round<'_>) -> bool {
 /// Copies the last offsets, settings, ACLs and schemas, and releases the sealed partitions for writes if the source has no new records.
 /// Returns the problems that prevent this.
 #[env::boxed]
-pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<String> {
+pub(super) async fn release(round: &Round<'_>, cache: &mut groups::GroupCache) -> Vec<String> {
     let sealed = sealed(&round.image(), round.name);
-    let followed = groups::follow(round, sent, true).await;
+    let followed = groups::follow(round, cache, true).await;
     if !followed.is_whole {
         return followed.problems;
     }
@@ -53,9 +53,13 @@ pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<S
         if unseal_moved(round, &sealed).await? {
             return Ok(());
         }
-        let tails = all(Vec::from_iter(sealed.iter().map(|it| check_tail(round, &it.0, it.2))));
+        let tails = all(Vec::from_iter(
+            sealed.iter().map(|(place, _, seal)| check_tail(round, place, *seal)),
+        ));
         tails.await.into_iter().collect::<Result<(), String>>()?;
-        round.change(MirrorChange::Release(Vec::from_iter(sealed.iter().map(|it| it.1)))).await
+        round
+            .change(MirrorChange::Release(Vec::from_iter(sealed.iter().map(|(_, led, _)| *led))))
+            .await
     };
     releasing.await.err().into_iter().collect()
 }
@@ -66,10 +70,13 @@ pub(super) async fn keep_copying(round: &Round<'_>) -> Result<(), String> {
 }
 
 /// Unseals the partitions whose end at the source has changed or is unknown. Returns whether there were any.
-async fn unseal_moved(round: &Round<'_>, sealed: &[Sealed]) -> Result<bool, String> {
+async fn unseal_moved(round: &Round<'_>, sealed: &[SealedPartition]) -> Result<bool, String> {
     let ends = source_ends(round, sealed).await;
-    let is_moved = |it: &&Sealed| ends.get(&it.0).is_none_or(|end| end.0 != it.2.source_end);
-    let moved = Vec::from_iter(sealed.iter().filter(is_moved).map(|it| (it.1, Step::Unseal)));
+    let is_moved = |(place, _, seal): &&SealedPartition| {
+        ends.get(place).is_none_or(|end| end.0 != seal.source_end)
+    };
+    let moved =
+        Vec::from_iter(sealed.iter().filter(is_moved).map(|(_, led, _)| (*led, Step::Unseal)));
     if moved.is_empty() {
         return Ok(false);
     }
@@ -77,8 +84,11 @@ async fn unseal_moved(round: &Round<'_>, sealed: &[Sealed]) -> Result<bool, Stri
 }
 
 /// Asks the source for the high watermark of each sealed partition.
-async fn source_ends(round: &Round<'_>, sealed: &[Sealed]) -> HashMap<TopicPartition, Offset> {
-    let places = Vec::from_iter(sealed.iter().map(|it| it.0.clone()));
+async fn source_ends(
+    round: &Round<'_>,
+    sealed: &[SealedPartition],
+) -> HashMap<TopicPartition, Offset> {
+    let places = Vec::from_iter(sealed.iter().map(|(place, ..)| place.clone()));
     offsets(
         &round.source.cluster,
         places.into_iter(),

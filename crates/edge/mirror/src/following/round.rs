@@ -25,11 +25,11 @@ pub(super) struct Round<'a> {
 }
 
 /// Turns an error into a problem for operators.
-pub(super) trait Text<T> {
+pub(super) trait ErrorAsText<T> {
     fn text(self) -> Result<T, String>;
 }
 
-impl<T, E: Display> Text<T> for Result<T, E> {
+impl<T, E: Display> ErrorAsText<T> for Result<T, E> {
     fn text(self) -> Result<T, String> {
         self.map_err(|it| it.to_string())
     }

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use broker::access::{Acl, Change, Policy, ResourceKind};
 use metadata::mirrors::MirrorChange;
 
-use super::round::{Round, Text};
+use super::round::{ErrorAsText, Round};
 use crate::copy_sources;
 
 pub(crate) fn is_copied(rule: &Acl) -> bool {

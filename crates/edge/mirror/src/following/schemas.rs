@@ -16,6 +16,9 @@ fn registry_of(cluster: Cluster) -> Server {
     Server::of_cluster(move || std::future::ready(Ok(cluster.clone())))
 }
 
+/// Copies the source's schemas with their ids, and locks their subjects in the mode IMPORT.
+///
+/// Skips the subjects that cannot be copied, and then returns the first problem.
 #[env::boxed]
 pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
     if !round.mirror.choice.schemas {

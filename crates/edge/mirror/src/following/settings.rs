@@ -7,12 +7,12 @@ use broker::config::{is_without_effect, validate_topic_override};
 use client::{Admin, ConfigChange, ConfigResource};
 use metadata::mirrors::MirrorChange;
 
-use super::round::{Round, Text, all};
+use super::round::{ErrorAsText, Round, all};
 
 type Settings = BTreeMap<String, String>;
 
 /// These settings are copied even where the source has its default, because this cluster's default may retain less.
-const KEEPING: [&str; 5] = [
+const RETENTION_KEYS: [&str; 5] = [
     "cleanup.policy",
     "delete.retention.ms",
     "min.compaction.lag.ms",
@@ -20,7 +20,7 @@ const KEEPING: [&str; 5] = [
     "retention.ms",
 ];
 /// The prefixes of the settings for replication, durability and tiers, which each cluster chooses itself.
-const OWN: [&str; 10] = [
+const LOCAL_PREFIXES: [&str; 10] = [
     "durability",
     "flush.",
     "follower.",
@@ -53,8 +53,8 @@ pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Se
             continue;
         };
 
-        if (it.source == DEFAULT && !KEEPING.contains(&&*it.name))
-            || OWN.iter().any(|own| it.name.starts_with(own))
+        if (it.source == DEFAULT && !RETENTION_KEYS.contains(&&*it.name))
+            || LOCAL_PREFIXES.iter().any(|own| it.name.starts_with(own))
         {
             continue;
         }
@@ -70,11 +70,11 @@ pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Se
 }
 
 /// Whether changing the setting `key` from `before` to `after` makes a topic retain fewer records.
-fn keeps_less(key: &str, before: &str, after: &str) -> bool {
+fn retains_less(key: &str, before: &str, after: &str) -> bool {
     let amount = |it: &str| it.parse::<i64>().ok().map(i64::cast_unsigned);
     match key {
         "cleanup.policy" => after.split(',').any(|it| !before.contains(it.trim())),
-        _ => KEEPING.contains(&key) && amount(after) < amount(before),
+        _ => RETENTION_KEYS.contains(&key) && amount(after) < amount(before),
     }
 }
 
@@ -117,8 +117,11 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
 
     let own = Admin::new(&round.own);
     let resource = ConfigResource::topic(name);
-    let ours =
-        own.describe_configs(&resource, Some(&KEEPING), false).await.text().map_err(failed)?;
+    let ours = own
+        .describe_configs(&resource, Some(&RETENTION_KEYS), false)
+        .await
+        .text()
+        .map_err(failed)?;
     let mut changes = Vec::new();
     let mut waiting = BTreeSet::new();
     for (key, value) in theirs.iter().filter(|(key, value)| {
@@ -126,7 +129,7 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
     }) {
         // A value that the topic inherits here stays inherited.
         let present = ours.iter().find(|it| it.name == *key).and_then(|it| it.value.as_deref());
-        if present.is_some_and(|it| keeps_less(key, it, value)) {
+        if present.is_some_and(|it| retains_less(key, it, value)) {
             if !known.waiting.contains(key) {
                 tracing::warn!(
                     topic = name,
@@ -144,7 +147,7 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
     let removed = known
         .settings
         .keys()
-        .filter(|it| !theirs.contains_key(*it) && !KEEPING.contains(&it.as_str()));
+        .filter(|it| !theirs.contains_key(*it) && !RETENTION_KEYS.contains(&it.as_str()));
     changes.extend(removed.map(|it| (it.as_str(), ConfigChange::Delete)));
     if !changes.is_empty() {
         own.alter_configs(&resource, &changes, false).await.text().map_err(failed)?;
@@ -172,7 +175,11 @@ mod tests {
             ("cleanup.policy", "delete", "", false),
             ("segment.ms", "1000", "1", false),
         ] {
-            assert_eq!(keeps_less(key, before, after), expected, "{key} from {before} to {after}");
+            assert_eq!(
+                retains_less(key, before, after),
+                expected,
+                "{key} from {before} to {after}"
+            );
         }
     }
 }

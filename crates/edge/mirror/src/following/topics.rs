@@ -7,7 +7,7 @@ use client::{Isolation, OffsetSpec, Topic, TopicPartition};
 use gateway::admin::{self, AdminRequest};
 use metadata::mirrors::{Adoption, MirrorChange};
 
-use super::round::{Round, Text, all, offsets};
+use super::round::{ErrorAsText, Round, all, offsets};
 use super::settings;
 use crate::limits::SOURCE_WAIT;
 use crate::patterns;

@@ -24,10 +24,10 @@ const DEPTH_MAX: usize = 16;
 const PATTERN_BYTES_MAX: usize = 8 << 10;
 const PATTERNS_MAX: usize = 4;
 
-type Holds = fn(Ordering) -> bool;
+type OrderingTest = fn(Ordering) -> bool;
 
 /// Longer operators come first.
-const COMPARISONS: [(&str, Holds); 6] = [
+const COMPARISONS: [(&str, OrderingTest); 6] = [
     ("==", Ordering::is_eq),
     ("=", Ordering::is_eq),
     ("<=", Ordering::is_le),
@@ -161,7 +161,7 @@ impl<'a> Parser<'a> {
 
     /// Parses the literal after a comparison operator, and builds a test for null, a number, a time or a text. `holds` tells which
     /// orderings satisfy the operator.
-    fn comparison(&mut self, field: Field, holds: Holds) -> Result<Filter> {
+    fn comparison(&mut self, field: Field, holds: OrderingTest) -> Result<Filter> {
         let word = self.peek_word();
         if word == "null" && !holds(Ordering::Less) && !holds(Ordering::Greater) {
             self.take(word);

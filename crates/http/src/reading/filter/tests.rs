@@ -5,7 +5,7 @@ use super::*;
 const VALUE: &str = r#" {"id": 9007199254740993, "user": {"name": "Zoë \"Z\""}, "tags": ["a", 2.5], "paid": true, "note": null,
     "items": [{"qty": 1}, {"qty": 4}], "who": "\u5f20\u4f1f", "at": "2026-01-31T13:00:00+01:00", "epoch": 1769860800.5}"#;
 
-const RECORD: Seen<'_> = Seen {
+const RECORD: RecordView<'_> = RecordView {
     partition: 2,
     offset: 10,
     timestamp: 1000,

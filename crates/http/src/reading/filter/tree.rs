@@ -10,7 +10,7 @@ use regex_lite::Regex;
 use serde_json::value::RawValue;
 
 use crate::reading::decoding::{Decoded, Part};
-use crate::reading::record::Seen;
+use crate::reading::record::RecordView;
 
 /// Larger values are not read as JSON, because the index of their fields takes many times their size.
 const JSON_BYTES_MAX: usize = 4 << 20;
@@ -33,7 +33,7 @@ pub(crate) enum Field {
     Key(Vec<Step>),
     Value(Vec<Step>),
     Header(String),
-    Number(fn(&Seen<'_>) -> i64),
+    Number(fn(&RecordView<'_>) -> i64),
     Timestamp,
 }
 
@@ -71,7 +71,7 @@ impl Filter {
     }
 
     /// Whether a record matches. A test of a key or value passes if its bytes do, or its decoded JSON.
-    pub fn matches(&self, record: &Seen<'_>, decoded: &Decoded) -> bool {
+    pub fn matches(&self, record: &RecordView<'_>, decoded: &Decoded) -> bool {
         match self {
             Filter::All(all) => all.iter().all(|it| it.matches(record, decoded)),
             Filter::Any(any) => any.iter().any(|it| it.matches(record, decoded)),
@@ -128,7 +128,7 @@ impl Field {
     }
 
     /// Whether this field of the raw record passes `test`. A field that is missing or null passes no test.
-    fn passes(&self, record: &Seen<'_>, test: &Test) -> bool {
+    fn passes(&self, record: &RecordView<'_>, test: &Test) -> bool {
         let (bytes, path) = match self {
             Field::Key(path) => (record.key, &path[..]),
             Field::Value(path) => (record.value, &path[..]),

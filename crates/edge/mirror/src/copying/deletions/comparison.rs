@@ -11,7 +11,7 @@ use crate::limits::{SUSPECT_BYTES_MAX, UNPACKED_BYTES_MAX};
 
 /// The copy may lack a deletion, or the comparison cannot tell.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Lacking;
+pub(super) struct MayLackDeletion;
 
 /// One or two passes over both logs.
 #[derive(Default)]
@@ -64,12 +64,12 @@ impl Comparison {
         &mut self,
         end: Offset,
         copied_below: Offset,
-    ) -> Option<Result<(), Lacking>> {
+    ) -> Option<Result<(), MayLackDeletion>> {
         if self.next < end {
             return None;
         }
         if !self.suspects.is_empty() {
-            return (copied_below >= self.replaced_below).then_some(Err(Lacking));
+            return (copied_below >= self.replaced_below).then_some(Err(MayLackDeletion));
         }
         if self.missed.is_empty() || self.is_second_pass {
             return Some(Ok(()));
@@ -89,11 +89,11 @@ impl Comparison {
         theirs: &[u8],
         covered: Offset,
         source_end: Offset,
-    ) -> Result<(), Lacking> {
+    ) -> Result<(), MayLackDeletion> {
         let mut pairs = BTreeMap::<Offset, Pair<'_>>::new();
         let mut reached = covered;
         for batch in batches(ours) {
-            let batch = batch.map_err(|_| Lacking)?;
+            let batch = batch.map_err(|_| MayLackDeletion)?;
             reached = batch.header.next_offset().min(covered);
             pairs.entry(batch.header.base_offset).or_default().ours = Some(batch);
         }
@@ -105,7 +105,7 @@ impl Comparison {
             self.add_pair(*base, pair, source_end)?;
         }
         self.next = reached;
-        if self.key_bytes > SUSPECT_BYTES_MAX { Err(Lacking) } else { Ok(()) }
+        if self.key_bytes > SUSPECT_BYTES_MAX { Err(MayLackDeletion) } else { Ok(()) }
     }
 
     /// Compares the batches of both logs at one base offset. Tracks open transactions, the keys whose value is gone at the source, and
@@ -115,14 +115,14 @@ impl Comparison {
         base: Offset,
         pair: &Pair<'_>,
         source_end: Offset,
-    ) -> Result<(), Lacking> {
+    ) -> Result<(), MayLackDeletion> {
         let Some(header) = pair.ours.as_ref().or(pair.theirs.as_ref()).map(|batch| batch.header)
         else {
             return Ok(());
         };
         if header.attributes.is_control() {
             let was_open = self.open.remove(&header.producer_id);
-            return if was_open && pair.ours.is_none() { Err(Lacking) } else { Ok(()) };
+            return if was_open && pair.ours.is_none() { Err(MayLackDeletion) } else { Ok(()) };
         }
         let is_transactional = header.attributes.is_transactional();
         if is_transactional && pair.ours.is_some_and(|batch| batch.header.record_count > 0) {
@@ -140,7 +140,7 @@ impl Comparison {
             let is_gone = !theirs.contains_key(offset);
             // The record may be aborted. Then it replaces no earlier value, and its marker may be gone too.
             if is_transactional && is_gone {
-                return Err(Lacking);
+                return Err(MayLackDeletion);
             }
             if !is_transactional && self.suspects.remove(key).is_some() {
                 self.key_bytes -= size_in_memory(key);
@@ -171,13 +171,16 @@ impl Comparison {
 }
 
 /// The records of a batch that have a key.
-fn entries(base: Offset, batch: Option<Batch<'_>>) -> Result<BTreeMap<Offset, Entry>, Lacking> {
+fn entries(
+    base: Offset,
+    batch: Option<Batch<'_>>,
+) -> Result<BTreeMap<Offset, Entry>, MayLackDeletion> {
     let mut entries = BTreeMap::new();
     let Some(batch) = batch else { return Ok(entries) };
 
-    let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(|_| Lacking)?;
+    let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(|_| MayLackDeletion)?;
     for record in batch.records(&section) {
-        let record = record.map_err(|_| Lacking)?;
+        let record = record.map_err(|_| MayLackDeletion)?;
         if let Some(key) = record.key {
             let entry = Entry { key: key.to_vec(), is_tombstone: record.value.is_none() };
             entries.insert(base.plus(record.offset_delta.into()), entry);

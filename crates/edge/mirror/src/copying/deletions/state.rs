@@ -17,11 +17,11 @@ pub(crate) struct DeletionCheck {
     /// Whether its last step has failed. A fetch that succeeds then does not end the lane's problem.
     pub(crate) is_failing: bool,
     /// The monotonic time until which the check has used up the mirror's rate.
-    pub(super) paid_until: Duration,
+    pub(super) throttled_until: Duration,
 }
 
 impl DeletionCheck {
     pub(crate) fn is_due(&self, now: Duration) -> bool {
-        self.has_turn && now >= self.paid_until
+        self.has_turn && now >= self.throttled_until
     }
 }
