@@ -11,27 +11,28 @@ use hyper::body::{Frame, SizeHint};
 
 const PIECE_BYTES: usize = 32 << 10;
 
-pub(crate) struct Counted {
+pub(crate) struct CountedBody {
     body: Body,
     rest: Bytes,
     room: Room,
 }
 
-impl Counted {
-    pub fn new(body: Body, budget: &Budget) -> Counted {
-        Counted { body, rest: Bytes::new(), room: budget.deliveries().room() }
+impl CountedBody {
+    pub fn new(body: Body, budget: &Budget) -> CountedBody {
+        CountedBody { body, rest: Bytes::new(), room: budget.deliveries().room() }
     }
 }
 
-impl hyper::body::Body for Counted {
+impl hyper::body::Body for CountedBody {
     type Data = Bytes;
     type Error = axum::Error;
 
+    /// Yields the body's next frame. Splits a large frame into pieces, and counts it against the budget until the last is taken.
     fn poll_frame(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let Counted { body, rest, room } = &mut *self;
+        let CountedBody { body, rest, room } = &mut *self;
         if rest.is_empty() {
             *rest = Bytes::new();
             room.count(0);

@@ -1,4 +1,4 @@
-//! What the driver of a protocol works with: this node, and the way to the others. It acts with a node's rights.
+//! What the driver of a protocol works with: this node, and the router to the others. It acts with a node's rights.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,26 +22,26 @@ use crate::leader;
 use crate::limits::{CATCH_UP_READS_MAX, SPREAD_WAIT};
 use crate::peers::insist;
 use crate::producer::Producer;
-use crate::request::{AwaitMetadata, Position, Pull, Pulled, Request};
-use crate::router::{Patience, Router};
+use crate::request::{AwaitMetadata, Position, Pull, PullResult, Request};
+use crate::router::{RequestDeadlines, Router};
 use crate::rpc::Rpc;
-use crate::stored::{PartitionId, Place, Response};
+use crate::stored::{PartitionId, Response, TopicAndPartition};
 
 /// The cluster as a node may use it. It checks no permission, so the code of a connection never gets it.
 pub struct Remote {
-    /// The way to other nodes.
+    /// Sends requests to other nodes.
     pub router: Arc<Router>,
-    /// Appends batches once.
+    /// Appends batches exactly once.
     pub producer: Arc<Producer>,
     /// Decides what users may do.
     pub guard: Arc<Guard>,
     /// The partitions of this node.
     pub replicas: Arc<Replicas>,
-    /// Its groups, queues and delays.
+    /// The groups, queues and delayed messages of this node.
     pub drivers: Arc<Drivers>,
-    /// The turns of subscribers that are behind: for the disks, and for the bucket.
+    /// The permits for subscribers that are behind: the first semaphore for reads from disk, the second for reads from the bucket.
     pub(crate) reads: [Semaphore; 2],
-    /// Many clients may miss a topic at once.
+    /// Serializes the creation of topics, because many clients may find a topic missing at once.
     creating: tokio::sync::Mutex<()>,
     /// `None` once the gateway has stopped.
     tasks: Mutex<Option<JoinSet<()>>>,
@@ -49,16 +49,16 @@ pub struct Remote {
 
 /// A task that ends when this is dropped. It goes on while its owner waits for a slow client.
 #[derive(Debug)]
-pub struct Spawned<T>(JoinHandle<T>);
+pub struct AbortOnDrop<T>(JoinHandle<T>);
 
-impl<T: Send + 'static> Spawned<T> {
-    /// Starts it.
-    pub fn new(task: impl Future<Output = T> + Send + 'static) -> Spawned<T> {
-        Spawned(env::spawn(task))
+impl<T: Send + 'static> AbortOnDrop<T> {
+    /// Spawns `task`.
+    pub fn new(task: impl Future<Output = T> + Send + 'static) -> AbortOnDrop<T> {
+        AbortOnDrop(env::spawn(task))
     }
 }
 
-impl<T> Future for Spawned<Result<T>> {
+impl<T> Future for AbortOnDrop<Result<T>> {
     type Output = Result<T>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<T>> {
@@ -66,7 +66,7 @@ impl<T> Future for Spawned<Result<T>> {
     }
 }
 
-impl<T> Drop for Spawned<T> {
+impl<T> Drop for AbortOnDrop<T> {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -92,7 +92,7 @@ impl Remote {
         &self.router.here.node
     }
 
-    /// The time for a new message.
+    /// The timestamp for a new message.
     #[must_use]
     pub fn stamp_ms(&self) -> i64 {
         self.node().env.clock.latest_ms()
@@ -134,7 +134,7 @@ impl Remote {
         if find().is_err() {
             let _turn = self.creating.lock().await;
             if find().is_err() {
-                // Another node may be faster.
+                // Ignore the outcome, because another node may create the topic first.
                 drop(Box::pin(create).await);
             }
         }
@@ -147,7 +147,7 @@ impl Remote {
         self.spawn(coordinator.clone().keep_time());
     }
 
-    /// Calls `evict` whenever the cluster has given this node up. Its connections can store nothing any more then.
+    /// Calls `evict` whenever the cluster has fenced this node. The node's existing connections can store nothing after that.
     pub fn when_given_up(&self, evict: impl Fn() + Send + 'static) {
         let here = self.router.here.clone();
         self.spawn(async move { here.tenures.watch(evict).await });
@@ -159,17 +159,17 @@ impl Remote {
     }
 
     /// A partition that this node leads.
-    pub fn led(&self, place: &Place) -> Result<Arc<Partition>> {
+    pub fn led(&self, place: &TopicAndPartition) -> Result<Arc<Partition>> {
         self.router.here.led(place)
     }
 
     /// Reads from a partition that this node leads.
     #[env::boxed]
-    pub async fn read_led(&self, pull: Pull) -> Result<Pulled> {
+    pub async fn read_led(&self, pull: Pull) -> Result<PullResult> {
         self.router.here.read_from(pull).await
     }
 
-    pub(crate) fn place_of(&self, partition: PartitionId) -> Result<Place> {
+    pub(crate) fn place_of(&self, partition: PartitionId) -> Result<TopicAndPartition> {
         let name = self.node().image().topic_by_id(partition.topic_id()).map(|it| it.name.clone());
         Ok((name.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))?, partition.number))
     }
@@ -186,14 +186,24 @@ impl Remote {
 
     /// The offset of a position.
     #[env::boxed]
-    pub async fn offset_at(&self, place: &Place, at: Position, within: Duration) -> Result<i64> {
+    pub async fn offset_at(
+        &self,
+        place: &TopicAndPartition,
+        at: Position,
+        within: Duration,
+    ) -> Result<i64> {
         let request = Request::Locate { place: place.clone(), at };
         Ok(self.router.at_leader(place, &request, self.router.within(within)).await?.offset)
     }
 
     /// The offset that a group has committed. Fails with [`Kind::NoOffset`] if it has none.
     #[env::boxed]
-    pub async fn committed(&self, group: &Arc<str>, place: Place, within: Duration) -> Result<i64> {
+    pub async fn committed(
+        &self,
+        group: &Arc<str>,
+        place: TopicAndPartition,
+        within: Duration,
+    ) -> Result<i64> {
         let request = Request::FetchOffset { group: group.clone(), place };
         Ok(self.router.at_coordinator(group, &request, self.router.within(within)).await?.offset)
     }
@@ -204,12 +214,12 @@ impl Remote {
         &self,
         partition: PartitionId,
         batch: Bytes,
-        patience: Patience,
+        deadlines: RequestDeadlines,
     ) -> Result<Response> {
         let place = self.place_of(partition)?;
         let topic = partition.topic_id();
         let request = Request::Store { place: place.clone(), topic, batch, is_delayed: false };
-        self.router.at_leader(&place, &request, patience).await
+        self.router.at_leader(&place, &request, deadlines).await
     }
 
     /// Waits until all live nodes have the metadata that this one has. Only upgraded nodes understand that.

@@ -43,18 +43,18 @@ const REPORT_WAIT: Duration = Duration::from_secs(5);
 /// How long a request waits for a new survey if the old one will do.
 const SHORT_WAIT: Duration = Duration::from_millis(100);
 
-/// The topics of the queues that get dead letters, each with what its consumers have dealt with, if that is known.
-pub(crate) type ConsumedLetters = Box<
+/// Lists the topics of the queues that get dead letters, each with the offsets that its consumers have settled, if those are known.
+pub(crate) type SettledLetterLookup = Box<
     dyn for<'a> Fn(&'a Survey) -> BoxFuture<'a, Vec<(TopicId, Option<Consumed>)>> + Send + Sync,
 >;
 
-/// Keeps the figures of the whole cluster. They name all topics and groups, so a front end has to filter them.
+/// Caches the statistics of the whole cluster. They name all topics and groups, so a front end has to filter them.
 pub struct Surveyor {
     broker: Arc<Broker>,
     peers: Arc<Peers>,
     remote: Arc<Remote>,
     has_started: Once,
-    pub(crate) letter_queues: OnceLock<ConsumedLetters>,
+    pub(crate) letter_queues: OnceLock<SettledLetterLookup>,
     last: watch::Sender<Arc<Survey>>,
     wanted: Notify,
     times: Mutex<Times>,
@@ -91,14 +91,14 @@ impl Surveyor {
         self.has_started.call_once(|| _ = self.remote.spawn(run(self.clone())));
     }
 
-    /// Makes the next request see a change. In a large cluster, only an urgent one is worth a survey.
+    /// Makes the next request wait for a survey that includes a change just made. A large cluster does so only if it `is_urgent`.
     pub fn note_change(&self, is_urgent: bool) {
         if is_urgent || self.last.borrow().size <= SMALL {
             self.times.lock().changed = self.broker.env().clock.monotonic();
         }
     }
 
-    /// Recent figures of the cluster.
+    /// Returns recent statistics of the cluster. Asks for a new survey, and waits a while for it, if the last one is too old.
     pub async fn survey(self: &Arc<Surveyor>) -> Arc<Survey> {
         self.start();
         let now = self.broker.env().clock.monotonic();
@@ -107,6 +107,7 @@ impl Surveyor {
             times.asked = Some(now);
             times.changed
         };
+
         let last = self.last.borrow().clone();
         let age = now.saturating_sub(last.taken);
         let age_max = age_max(&last);
@@ -123,10 +124,12 @@ impl Surveyor {
     }
 }
 
+/// How long a survey counts as fresh. That grows with the size of the cluster.
 fn age_max(survey: &Survey) -> Duration {
     AGE_MIN.max(AGE_PER_ITEM * u32::try_from(survey.size).unwrap_or(u32::MAX))
 }
 
+/// The surveyor's task. Records changes of the metadata in the history, and makes a new survey when one is requested or due.
 async fn run(surveyor: Arc<Surveyor>) {
     let clock = &surveyor.broker.env().clock;
     let mut seen = surveyor.broker.image();
@@ -158,6 +161,9 @@ async fn run(surveyor: Arc<Surveyor>) {
     }
 }
 
+/// Makes a survey: joins the reports of all live nodes, counts the open dead letters, and publishes the result.
+///
+/// `ledger` carries the tally of settled dead letters from one survey to the next, with the id of the topic it was read from.
 async fn renew(
     surveyor: &Arc<Surveyor>,
     now: Duration,
@@ -171,6 +177,7 @@ async fn renew(
         .map(|it| it.id)
         .collect();
     let reports = join_all(live.iter().map(|node| report(surveyor, *node))).await;
+
     let broker = surveyor.broker.clone();
     let reports = live.into_iter().zip(reports).collect();
     let joining = env::blocking(move || Survey::join(&broker, now, reports, &last));
@@ -188,8 +195,9 @@ async fn renew(
     consumed.keys().for_each(|id| survey.mark_letters(*id));
     survey.count_open_letters(|topic, partition, held| {
         let open = |it: Range<i64>| tally.open(&topic.0.to_string(), partition, it);
-        let own = consumed.get(&topic).into_iter().flatten().filter(|it| it.0 == partition);
-        let done = own.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
+        let in_partition =
+            consumed.get(&topic).into_iter().flatten().filter(|it| it.0 == partition);
+        let done = in_partition.map(|(_, it)| it.start.max(held.start)..it.end.min(held.end));
         open(held.clone()) - done.filter(|it| !it.is_empty()).map(open).sum::<i64>()
     });
 
@@ -215,6 +223,7 @@ async fn read_ledger(
     tally.catch_up(&cluster, Offset(held.start)..Offset(held.end)).await.ok()
 }
 
+/// Gets the statistics of one node. `None` if it does not answer in time.
 async fn report(surveyor: &Surveyor, node: NodeId) -> Option<Report> {
     if node == surveyor.broker.node() {
         return Report::of(&surveyor.broker).await;

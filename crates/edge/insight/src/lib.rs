@@ -35,11 +35,11 @@ pub use self::inspector::{Inspect, Selector};
 pub use self::metrics::{METRICS, scrape};
 pub use self::nodes::Listing;
 pub use self::protocol::{
-    Backlog, Need, Pending, Progress, Question, Reader, Routed, Scanned, Spot, Standing, State,
-    Step, Unsettled,
+    Backlog, DeliveryStatus, MessageLocation, Need, Pending, Progress, Question, Reader, RoutePlan,
+    ScanResult, State, Step, Unsettled,
 };
 
-/// Starts to answer other nodes and the command line. It comes before the protocols.
+/// Starts to answer other nodes and the command line. Call this before attaching the protocols.
 pub fn attach(gateway: &Gateway) {
     let inspector = Arc::new(Inspector::new(gateway));
     gateway.remote().router.serve(&inspector, serving::answer);

@@ -18,9 +18,9 @@ const LIMIT: &str = "a connection was closed: it does not read its messages, and
 
 /// Watches a connection whose socket is full. Allocates nothing while the socket accepts every write.
 #[derive(Default)]
-pub struct Backlog(Option<Box<Stuck>>);
+pub struct Backlog(Option<Box<StalledSocket>>);
 
-struct Stuck {
+struct StalledSocket {
     room: Room,
     timer: Timer,
     /// What the connection had sent at the beginning of the period.
@@ -39,8 +39,8 @@ struct Lag {
 
 /// A connection whose socket is full.
 #[derive(Clone, Copy, Debug)]
-pub struct Unsent {
-    /// The bytes that nothing else counts.
+pub struct UnsentBytes {
+    /// The unsent bytes that are not already counted against the budget.
     pub own: usize,
     /// How many bytes the connection has sent in total.
     pub sent: u64,
@@ -52,13 +52,16 @@ impl Backlog {
         listener.limit_unsent(2 * PROGRESS_BYTES as u32);
     }
 
-    /// Whether the connection has to end, which is logged and counted. Otherwise the task is woken for the next check.
+    /// Whether the connection must close, because its client does not read while memory is short. Such a close is logged and counted.
+    /// Otherwise the task is woken for the next check.
+    ///
+    /// `of` holds the node's budget and the protocol's name. `unsent` is `None` while the socket accepts every write.
     #[inline]
     pub fn is_in_the_way(
         &mut self,
         context: &mut Context<'_>,
         of: (&Budget, &'static str),
-        unsent: Option<Unsent>,
+        unsent: Option<UnsentBytes>,
     ) -> bool {
         let (budget, protocol) = of;
         self.must_close(context, budget, protocol, unsent, false)
@@ -71,17 +74,17 @@ impl Backlog {
         context: &mut Context<'_>,
         budget: &Budget,
         protocol: &'static str,
-        unsent: Option<Unsent>,
+        unsent: Option<UnsentBytes>,
         may_be_busy: bool,
     ) -> bool {
-        let Some(Unsent { own, sent }) = unsent else {
+        let Some(UnsentBytes { own, sent }) = unsent else {
             self.0 = None;
             return false;
         };
 
         let stuck = self.0.get_or_insert_with(|| {
             let timer = Timer::at(Deadline::after(PERIOD));
-            Box::new(Stuck {
+            Box::new(StalledSocket {
                 room: budget.deliveries().room(),
                 timer,
                 sent,

@@ -17,12 +17,12 @@ use security::{Caller, Pool, Portion};
 /// disk with log lines.
 const REFUSALS_PERIOD: Duration = Duration::from_secs(10);
 
-/// The most connections, each with its name for the log.
+/// The limits on connections, each with the name of its setting for the log.
 #[derive(Clone, Copy, Debug)]
 pub struct Limits {
-    /// In all.
+    /// The limit on all connections.
     pub total: (usize, &'static str),
-    /// From the address of a new one.
+    /// The limit on the connections from one IP address.
     pub of_address: (usize, &'static str),
 }
 
@@ -46,7 +46,7 @@ impl Limits {
         Limits { total: own.min(of_files), ..Limits::of(config) }
     }
 
-    /// The limits of the settings.
+    /// The limits from `max.connections` and `max.connections.per.ip`.
     #[must_use]
     pub fn of(config: &BrokerConfig) -> Limits {
         Limits {
@@ -62,11 +62,11 @@ pub struct Counts {
     users: Pool,
     limits: Box<dyn Fn(IpAddr) -> Limits + Send + Sync>,
     gauge: Option<&'static AtomicUsize>,
-    open: Mutex<Open>,
+    open: Mutex<OpenCounts>,
 }
 
 #[derive(Default)]
-struct Open {
+struct OpenCounts {
     total: usize,
     by_address: HashMap<IpAddr, usize>,
     /// The connections refused since the last log line about them.
@@ -74,8 +74,8 @@ struct Open {
     silent_until: Option<Deadline>,
 }
 
-/// Counts a connection until it is dropped.
-pub struct Place {
+/// Counts a connection against the limits until it is dropped.
+pub struct ConnectionPermit {
     counts: Arc<Counts>,
     address: IpAddr,
     share: Option<Box<Portion>>,
@@ -83,7 +83,7 @@ pub struct Place {
 }
 
 impl Counts {
-    /// `limits` is asked for each connection, so that settings can change. `gauge` follows the count, for metrics.
+    /// Creates empty counts. `limits` is called for each connection, so that settings can change. `gauge` follows the count, for metrics.
     pub fn new(
         protocol: &'static str,
         limits: impl Fn(IpAddr) -> Limits + Send + Sync + 'static,
@@ -104,7 +104,8 @@ impl Counts {
         self.open.lock().total
     }
 
-    /// Counts a connection for the user that it has logged in as. `None` if the user has its share, and the connection has to end.
+    /// Counts a connection against the per-user limit of its authenticated caller. `None` if the user has reached that limit, and the
+    /// connection has to end.
     #[must_use]
     pub fn share_of(&self, caller: &Caller) -> Option<Portion> {
         let (max, limit) = (self.limits)(caller.address()).total;
@@ -124,15 +125,15 @@ impl Counts {
         self.share_of(caller).is_none().then(|| format!("the user has its share of {limit}"))
     }
 
-    /// `None` if a limit is reached.
-    pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<Place> {
+    /// Takes a permit for a new connection from `peer`. `None` if a limit is reached, which is counted and logged from time to time.
+    pub(crate) fn take(self: &Arc<Counts>, peer: SocketAddr) -> Option<ConnectionPermit> {
         let address = peer.ip();
         let Limits { total, of_address } = (self.limits)(address);
         let mut open = self.open.lock();
         let here = open.by_address.get(&address).copied().unwrap_or(0);
         let reached = [(open.total, total), (here, of_address)]
             .into_iter()
-            .find(|(count, it)| *count >= it.0);
+            .find(|(count, (max, _))| count >= max);
 
         if let Some((_, (_, limit))) = reached {
             broker::refusals::count(self.protocol, limit);
@@ -147,27 +148,30 @@ impl Counts {
 
         open.by_address.insert(address, here + 1);
         open.total += 1;
-        self.gauge.inspect(|it| _ = it.fetch_add(1, Relaxed));
-        Some(Place { counts: self.clone(), address, share: None, registration: None })
+        if let Some(gauge) = self.gauge {
+            gauge.fetch_add(1, Relaxed);
+        }
+        Some(ConnectionPermit { counts: self.clone(), address, share: None, registration: None })
     }
 }
 
-impl Place {
-    /// Counts the connection among others from now on. Returns false, and changes nothing, if their limit is reached, or
-    /// the owner has its share of them.
+impl ConnectionPermit {
+    /// Moves the connection to another set of `counts`. Returns false, and changes nothing, if their limit or the per-user limit of
+    /// `owner` is reached.
     pub fn move_to(&mut self, counts: &Arc<Counts>, owner: Option<Arc<str>>) -> bool {
-        let Some(mut place) = counts.take(SocketAddr::new(self.address, 0)) else { return false };
+        let Some(mut permit) = counts.take(SocketAddr::new(self.address, 0)) else { return false };
         if owner.is_some() {
             let (max, _) = (counts.limits)(self.address).total;
             let Some(share) = counts.users.take_for(owner, 1, max) else { return false };
-            place.share = Some(Box::new(share));
+            permit.share = Some(Box::new(share));
         }
-        place.registration = self.registration.take();
-        *self = place;
+        permit.registration = self.registration.take();
+        *self = permit;
         true
     }
 
-    /// Takes [`Counts::share_of`] for the first user of the connection. Returns false if the connection has to end.
+    /// Counts the connection against the per-user limit of its first authenticated user. Returns false if that limit is reached, and the
+    /// connection has to end.
     pub fn assign(&mut self, caller: &Caller) -> bool {
         if let Some(user) = caller.user() {
             activity::note_user(user);
@@ -186,11 +190,13 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut open = self.counts.open.lock();
         open.total -= 1;
-        self.counts.gauge.inspect(|it| _ = it.fetch_sub(1, Relaxed));
+        if let Some(gauge) = self.counts.gauge {
+            gauge.fetch_sub(1, Relaxed);
+        }
         if let Some(count @ 2..) = open.by_address.remove(&self.address) {
             open.by_address.insert(self.address, count - 1);
         }

@@ -27,11 +27,12 @@ pub fn behind(listener: Listener, config: &SecurityConfig) -> Listener {
     }
 }
 
+/// Whether `peer` is a listed load balancer of this listener, and so has to send a PROXY header.
 pub(crate) fn is_expected(listener: &Listener, peer: IpAddr) -> bool {
     matches!(listener, Listener::Proxied(_, all) if all.iter().any(|it| is_in_network(it, peer) == Some(true)))
 }
 
-/// Reads the header and no byte more, because TLS may follow. Returns the client's address.
+/// Reads the PROXY header and no byte more, because TLS may follow. Returns the client's address, if the header has one.
 pub(crate) async fn read(stream: &mut Stream) -> io::Result<Option<SocketAddr>> {
     let mut bytes = Vec::new();
     loop {

@@ -10,10 +10,10 @@ use env::Supervisor;
 use env::net::{Listener, Stream};
 
 use crate::accept::accept;
-use crate::counts::{Counts, Place};
+use crate::counts::{ConnectionPermit, Counts};
 use crate::tasks::Tasks;
 
-/// What serves a connection after its handshake, and who has logged in.
+/// The result of a handshake: the future that serves the connection, and the caller if one has authenticated.
 pub type Serving = (Pin<Box<dyn Future<Output = ()> + Send>>, Option<security::Caller>);
 
 /// Accepts connections until it is closed, and ends them when it stops.
@@ -50,7 +50,8 @@ impl Service {
         self.counts.clone()
     }
 
-    /// Serves the connections of a listener. `open` makes the handshake, whose memory a connection does not keep.
+    /// Accepts the connections of a listener in a supervised task. `open` performs the handshake. Its future is boxed, so that an
+    /// established connection does not keep that memory.
     pub fn listen<F>(
         &self,
         mut listener: Listener,
@@ -60,17 +61,17 @@ impl Service {
     {
         let counts = self.counts.clone();
         let is_closed = self.is_closed.clone();
-        let serve = move |stream, peer, mut place: Place| {
+        let serve = move |stream, peer, mut permit: ConnectionPermit| {
             let is_open = !is_closed.load(Ordering::Acquire);
             let opening = is_open.then(|| Box::pin(open(stream, peer)));
             async move {
                 let Some(opening) = opening else { return };
                 let Some((serving, caller)) = opening.await else { return };
-                let is_within_limit = caller.is_none_or(|caller| place.assign(&caller));
+                let is_within_limit = caller.is_none_or(|caller| permit.assign(&caller));
                 if is_within_limit {
                     serving.await;
                 }
-                drop(place);
+                drop(permit);
             }
         };
 

@@ -1,6 +1,6 @@
 //! Answers each [`MirrorRequest`].
 //!
-//! A mirror writes topics, offsets and rules with a node's rights, and logs in with the operator's file. So only a super user changes one.
+//! A mirror writes topics, offsets and ACLs with a node's rights, and logs in with the operator's file. So only a super user changes one.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::mirrors::Mirrors;
 use crate::patterns;
 use crate::planted::is_off;
 use crate::request::{MirrorRequest, PromotedTopic, Promotion};
-use crate::returning::{COPY_BACK_GROUP, Claim, Keeper};
+use crate::returning::{COPY_BACK_GROUP, Claim, LeaseService};
 use crate::source::{Source, check_name, level_of};
 use crate::status::{Status, restore_advice};
 
@@ -27,46 +27,48 @@ impl AdminRequest for MirrorRequest {
     const NAME: &'static str = "mirror";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        let it = Operator::new(agent);
+        let mirrors = MirrorAdmin::new(agent);
         match self {
-            MirrorRequest::Status(name) => json(&it.list(name.as_deref()).await),
-            MirrorRequest::Promoted(cluster_id) => json(&it.promoted(&cluster_id)),
-            MirrorRequest::QueueTopics => json(&Ok(it.queue_topics())),
-            MirrorRequest::Of(topic) => json(&Ok(it.mirror_of(&topic))),
-            MirrorRequest::Checklist(name) => json(&it.checklist(&name).await),
-            MirrorRequest::Promotion(name) => json(&it.promotion(&name)),
-            MirrorRequest::Claim(claim) => json(&it.claim(&claim).await),
-            MirrorRequest::Create(name, source, choice) => {
-                json(&it.change("CreateMirror", &name, it.create(&name, source, choice)).await)
-            }
+            MirrorRequest::Status(name) => json(&mirrors.list(name.as_deref()).await),
+            MirrorRequest::Promoted(cluster_id) => json(&mirrors.promoted(&cluster_id)),
+            MirrorRequest::QueueTopics => json(&Ok(mirrors.queue_topics())),
+            MirrorRequest::Of(topic) => json(&Ok(mirrors.mirror_of(&topic))),
+            MirrorRequest::Checklist(name) => json(&mirrors.checklist(&name).await),
+            MirrorRequest::Promotion(name) => json(&mirrors.promotion(&name)),
+            MirrorRequest::Claim(claim) => json(&mirrors.claim(&claim).await),
+            MirrorRequest::Create(name, source, choice) => json(
+                &mirrors.change("CreateMirror", &name, mirrors.create(&name, source, choice)).await,
+            ),
             MirrorRequest::Choose(name, choice) => {
                 let choosing = async { checked(choice).map(MirrorChange::Choose) };
-                json(&it.change("ChangeMirror", &name, choosing).await)
+                json(&mirrors.change("ChangeMirror", &name, choosing).await)
             }
-            MirrorRequest::Pause(name) => json(&it.pause(&name).await),
+            MirrorRequest::Pause(name) => json(&mirrors.pause(&name).await),
             MirrorRequest::Resume(name, accepts_gaps) => {
-                json(&it.resume(&name, accepts_gaps).await)
+                json(&mirrors.resume(&name, accepts_gaps).await)
             }
             MirrorRequest::Promote(name, true) => json(
-                &it.change("ForcePromotion", &name, async {
-                    Ok(MirrorChange::Enter(Stage::Opening))
-                })
-                .await,
+                &mirrors
+                    .change("ForcePromotion", &name, async {
+                        Ok(MirrorChange::Enter(Stage::Opening))
+                    })
+                    .await,
             ),
             MirrorRequest::Promote(name, false) => {
-                json(&it.change("PromoteMirror", &name, it.promote(&name)).await)
+                json(&mirrors.change("PromoteMirror", &name, mirrors.promote(&name)).await)
             }
             MirrorRequest::Delete(name) => {
-                json(&it.change("DeleteMirror", &name, async { it.delete(&name) }).await)
+                json(&mirrors.change("DeleteMirror", &name, async { mirrors.delete(&name) }).await)
             }
             MirrorRequest::Reverse(name, source, is_meant) => {
-                json(&it.reverse(&name, source, is_meant).await)
+                json(&mirrors.reverse(&name, source, is_meant).await)
             }
         }
     }
 }
 
-pub(crate) struct Operator {
+/// Performs the requests about mirrors for one caller, and checks its permissions.
+pub(crate) struct MirrorAdmin {
     agent: Agent,
     mirrors: Arc<Mirrors>,
 }
@@ -83,9 +85,9 @@ fn refuse_restore(mirror: &Mirror) -> Result<()> {
     restore_advice(mirror).map_or(Ok(()), |advice| Err(Kind::Conflict.because(advice)))
 }
 
-impl Operator {
-    pub(crate) fn new(agent: Agent) -> Operator {
-        Operator { mirrors: agent.gateway().part(), agent }
+impl MirrorAdmin {
+    pub(crate) fn new(agent: Agent) -> MirrorAdmin {
+        MirrorAdmin { mirrors: agent.gateway().part(), agent }
     }
 
     fn require_rights(&self) -> Result<()> {
@@ -103,7 +105,9 @@ impl Operator {
         self.mirrors.node().image().mirror(name).cloned().ok_or_else(|| no_such("mirror", name))
     }
 
-    /// Problems and reasons name topics, groups and files, so only those who may read the settings see them.
+    /// The status of one mirror, or of all, without the topics that the caller may not describe.
+    ///
+    /// Problems and reasons name topics, groups and files, so only callers who may read the cluster's settings see them.
     pub(crate) async fn list(&self, name: Option<&str>) -> Result<Vec<Status>> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         name.map(|it| self.find(it)).transpose()?;
@@ -125,7 +129,8 @@ impl Operator {
         Ok(all)
     }
 
-    /// Checks the rights, works the change out, and makes it.
+    /// Checks the caller's permissions, awaits `change` and submits it, and writes the outcome to the audit log as `what`. Returns the
+    /// mirror's new status. If the mirror stops following schemas, makes their subjects writable again.
     async fn change(
         &self,
         what: &str,
@@ -152,6 +157,7 @@ impl Operator {
         Ok(self.mirrors.status(&self.mirrors.node().image(), name).await)
     }
 
+    /// Connects to the source with this name within `SOURCE_WAIT`. Refuses a Walser that is too old, and this cluster itself.
     #[env::boxed]
     async fn connect(&self, source: &str) -> Result<Source> {
         let connecting = async {
@@ -170,6 +176,7 @@ impl Operator {
         Ok(source)
     }
 
+    /// Checks the names, the patterns and the source of a new mirror, and returns the change that creates it.
     async fn create(&self, name: &str, source: String, choice: Choice) -> Result<MirrorChange> {
         check_name(name).and(check_name(&source)).map_err(|it| Kind::Invalid.because(it))?;
         let choice = checked(choice)?;
@@ -190,13 +197,14 @@ impl Operator {
         self.change("ResumeMirror", name, self.resumption(name, accepts_gaps)).await
     }
 
-    /// A source that is away keeps its id.
+    /// Builds the change that resumes a mirror. It adopts the source's current cluster id, or keeps the known one if the source does not
+    /// answer.
     async fn resumption(&self, name: &str, accepts_gaps: bool) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
         refuse_restore(&mirror)?;
         let found = self.connect(&mirror.source).await.map(|source| source.id());
         let cluster_id = found.ok().filter(|id| !id.is_empty()).unwrap_or(mirror.cluster_id);
-        // Only a partition that has stopped may skip, and `status` names a gap before that.
+        // Only a stopped partition may skip a gap, and `status` shows the gap before the partition stops. So wait for the stop.
         let until = Deadline::after(if accepts_gaps { 2 * DOUBT } else { Duration::ZERO });
         while !until.has_passed() && self.has_waiting_partition(name).await {
             sleep(RETRY_PAUSE).await;
@@ -209,7 +217,7 @@ impl Operator {
         status.is_some_and(|it| it.partitions.iter().any(|it| it.state == "waiting"))
     }
 
-    /// It names what only the source has, so it needs the rights of a change.
+    /// Lists what a promotion would leave behind. The list names what only the source has, so it needs the permissions of a change.
     async fn checklist(&self, name: &str) -> Result<Vec<Check>> {
         self.require_rights()?;
         let mirror = self.find(name)?;
@@ -219,6 +227,7 @@ impl Operator {
         Ok(checklist::make(&self.mirrors, name, &mirror).await)
     }
 
+    /// Describes where a promoted mirror stopped copying in each partition. Fails if the mirror is not promoted.
     fn promotion(&self, name: &str) -> Result<Promotion> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         let mirror = self.find(name)?;
@@ -246,14 +255,15 @@ impl Operator {
         Ok(Promotion { cluster_id: mirror.cluster_id, choice: mirror.choice, topics })
     }
 
-    /// The lease needs the same permission as a commit of the run's offsets.
+    /// Takes, renews or ends the lease of a `copy-back` run. That needs the same permission as a commit of the run's offsets.
     async fn claim(&self, claim: &Claim) -> Result<bool> {
         self.promotion(&claim.name)?;
         self.agent
             .require(Action::Read, Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)))?;
-        self.agent.gateway().part::<Keeper>().claim(claim).await
+        self.agent.gateway().part::<LeaseService>().claim(claim).await
     }
 
+    /// Builds the change that begins a promotion. Fails if a partition has stopped, or if the expected source cannot be reached.
     async fn promote(&self, name: &str) -> Result<MirrorChange> {
         let mirror = self.find(name)?;
         refuse_restore(&mirror)?;
@@ -291,6 +301,7 @@ impl Operator {
         Some(topic.mirror.as_ref()?.mirror.clone())
     }
 
+    /// The topics that belong to AMQP queues and that the caller may describe.
     fn queue_topics(&self) -> Vec<String> {
         let image = self.mirrors.node().image();
         let topics = image
@@ -301,7 +312,8 @@ impl Operator {
         topics.filter(|it| self.sees(&it.name)).map(|it| it.name.to_string()).collect()
     }
 
-    /// The choice of the promoted mirrors of a cluster, the rules that they have copied, and their topics.
+    /// Collects what the former source `cluster_id` needs in order to reverse its promoted mirrors: their merged patterns, the ACLs that
+    /// they have copied, and their topics.
     fn promoted(&self, cluster_id: &str) -> Result<(Choice, BTreeSet<Acl>, Vec<Reversal>)> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
         let image = self.mirrors.node().image();
@@ -313,7 +325,8 @@ impl Operator {
             .filter(|it| it.1.cluster_id == cluster_id && it.1.stage == Stage::Promoted)
         {
             choice.topics.extend_from_slice(&mirror.choice.topics);
-            // What one mirror has left to another follows back too, and so does a group that has moved early.
+            // Keep only the exclusions that all mirrors share. So a topic that one mirror left to another is mirrored back too, and so is
+            // a group that moved early.
             match topics.is_empty() {
                 true => choice.excluded.clone_from(&mirror.choice.excluded),
                 false => choice.excluded.retain(|it| mirror.choice.excluded.contains(it)),
@@ -331,7 +344,7 @@ impl Operator {
             choice.schemas = choice.schemas || mirror.choice.schemas;
             topics.extend(
                 image.topics_of_mirror(name).filter(|it| self.sees(&it.name)).filter_map(|topic| {
-                    // A mark is about this copy, and not about the log of the former source.
+                    // A negative `synced_ms` is a mark about this copy, and not about the log of the former source.
                     let unmarked = |it: &MirroredPartition| MirroredPartition {
                         synced_ms: it.synced_ms.max(0),
                         ..it.clone()
@@ -356,6 +369,9 @@ impl Operator {
         Ok((choice, acls, topics))
     }
 
+    /// Makes this cluster, the former source, a mirror of the promoted cluster `source`. Without `is_meant`, this is a dry run.
+    ///
+    /// Returns each topic and partition with the offset from which its records here are quarantined.
     #[env::boxed]
     async fn reverse(
         &self,
@@ -382,7 +398,7 @@ impl Operator {
         let (choice, mut acls, mut reversals): (Choice, BTreeSet<Acl>, Vec<Reversal>) =
             admin::read(&connection.ask_node(request.encode(), SOURCE_WAIT).await?)?;
 
-        // The rules that the other cluster has copied go here if they have gone there.
+        // Track the ACLs that the other cluster has copied, so that they are removed here once they are removed there.
         acls.retain(|it| choice.acls && rules::is_copied(it));
         // A topic that is gone here is copied anew.
         reversals.retain(|it| image.topic_by_id(it.topic).is_some() && !is_off("reversal"));

@@ -1,4 +1,4 @@
-//! What the controller's node does for a mirror: it follows the source's topics, groups, rules and schemas, and ends a promotion.
+//! What the controller's node does for a mirror: it follows the source's topics, groups, ACLs and schemas, and ends a promotion.
 
 pub(crate) mod checklist;
 pub(crate) mod groups;
@@ -16,7 +16,7 @@ use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
 use metadata::mirrors::{Mirror, Stage};
 
-use self::round::{Round, Text};
+use self::round::{ErrorAsText, Round};
 use crate::limits::{ROUND_PAUSE, SLOW_ROUND_PAUSE};
 use crate::mirrors::{Mirrors, Part};
 use crate::patterns;
@@ -29,9 +29,11 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
     join_all([Part::Quick, Part::Rules, Part::Slow].map(|it| repeat(&mirrors, &name, it))).await;
 }
 
+/// Runs one part of the controller's work for a mirror in a loop, and publishes its problems. Idles unless this node is the controller,
+/// and ends when the mirror is deleted.
 async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
     let mut source = None;
-    let mut sent = groups::Sent::default();
+    let mut cache = groups::GroupCache::default();
     let mut reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
     loop {
         let image = mirrors.node().image();
@@ -52,16 +54,16 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
                 }
                 (true, Stage::Copying | Stage::Promoting, _)
                 | (true, Stage::Promoted, Part::Slow) => {
-                    work(mirrors, name, mirror, part, &mut source, &mut sent).await
+                    work(mirrors, name, mirror, part, &mut source, &mut cache).await
                 }
                 _ => {
                     source = None;
-                    sent = groups::Sent::default();
+                    cache = groups::GroupCache::default();
                     Vec::new()
                 }
             };
 
-            // A person may have corrected the source's file.
+            // An operator may have corrected the source's file.
             if !problems.is_empty() && reconnects_at.has_passed() {
                 source = None;
                 reconnects_at = Deadline::after(SLOW_ROUND_PAUSE);
@@ -87,7 +89,7 @@ async fn repeat(mirrors: &Mirrors, name: &str, part: Part) {
     }
 }
 
-/// Returns when a person has changed the mirror, or the controller is another.
+/// Waits until the mirror's stage, patterns or source id differ from `known`, or until this node becomes or stops being the controller.
 async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: bool) {
     let node = mirrors.node();
     let mut applied = mirrors.node().applied.subscribe();
@@ -104,7 +106,7 @@ async fn changed(mirrors: &Mirrors, name: &str, known: &Mirror, was_controller: 
     }
 }
 
-/// One round. Returns its problems.
+/// Runs one round of a part of the controller's work, and returns its problems. `kept` caches the client of the source between rounds.
 #[env::boxed]
 async fn work(
     mirrors: &Mirrors,
@@ -112,7 +114,7 @@ async fn work(
     mirror: &Mirror,
     part: Part,
     kept: &mut Option<Source>,
-    sent: &mut groups::Sent,
+    cache: &mut groups::GroupCache,
 ) -> Vec<String> {
     let connecting = async {
         let source = match kept.take() {
@@ -125,17 +127,18 @@ async fn work(
     };
     let round = match connecting.await {
         Ok((source, own)) => Round { mirrors, name, mirror, source: kept.insert(source), own },
-        // After a promotion, the source may go.
+        // After a promotion, the source may be shut down.
         Err(_) if mirror.stage == Stage::Promoted => return Vec::new(),
         Err(problem) => {
             // A forced promotion would keep these offsets.
             let moved = match mirrors.own.connect().await {
-                Ok(own) => groups::moved(&own, sent).await,
+                Ok(own) => groups::moved(&own, cache).await,
                 Err(_) => Vec::new(),
             };
             return std::iter::once(problem).chain(moved).collect();
         }
     };
+
     match (mirror.stage, part) {
         (Stage::Promoted, _) => promotion::late_records(&round).await,
         (_, Part::Quick) => {
@@ -145,9 +148,9 @@ async fn work(
             }
             let is_whole = problems.is_empty();
             if mirror.stage == Stage::Promoting && is_whole && promotion::is_sealed(&round) {
-                return promotion::release(&round, sent).await;
+                return promotion::release(&round, cache).await;
             }
-            problems.extend(groups::follow(&round, sent, false).await.problems);
+            problems.extend(groups::follow(&round, cache, false).await.problems);
             problems
         }
         (_, Part::Rules) => rules::follow(&round).await.unwrap_or_else(|it| vec![it]),

@@ -30,7 +30,7 @@ pub struct Status {
     pub name: String,
     /// The name of the file with the source's address.
     pub source: String,
-    /// How far it is.
+    /// The stage of the mirror.
     pub stage: Stage,
     /// What it copies.
     pub choice: Choice,
@@ -67,34 +67,38 @@ pub struct PartitionStatus {
 
 /// Asks a node what it knows of a mirror.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct Report(String);
+pub(crate) struct ReportRequest(String);
 
 #[derive(Default, Serialize, Deserialize)]
-pub(crate) struct Reported {
-    partitions: Vec<((TopicId, i32), Led)>,
+pub(crate) struct NodeReport {
+    partitions: Vec<((TopicId, i32), LeaderReport)>,
     problems: Vec<String>,
 }
 
 /// A partition at its leader.
 #[derive(Serialize, Deserialize)]
-struct Led {
+struct LeaderReport {
     end: i64,
     progress: Progress,
 }
 
-impl Rpc for Report {
+impl Rpc for ReportRequest {
     const ID: &'static [u8] = &[28];
     const LEVEL: Level = Level::MIRRORS;
-    type Reply = Reported;
+    type Reply = NodeReport;
 }
 
-impl Reply for Reported {
+impl Reply for NodeReport {
     const ID: &'static [u8] = &[14];
 }
 
-pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Result<Reported> {
+/// Answers a [`ReportRequest`]: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
+pub(crate) async fn report(
+    mirrors: Arc<Mirrors>,
+    ReportRequest(name): ReportRequest,
+) -> Result<NodeReport> {
     let image = mirrors.node().image();
-    let mut reported = Reported::default();
+    let mut reported = NodeReport::default();
     for topic in image.topics_of_mirror(&name) {
         reported
             .partitions
@@ -109,13 +113,13 @@ pub(crate) async fn report(mirrors: Arc<Mirrors>, Report(name): Report) -> Resul
 }
 
 impl Mirrors {
-    /// Whether health names a failure that has begun at this time.
+    /// Whether a failure that began at `since_ms` has lasted long enough for the health check to report it.
     fn has_lasted(&self, since_ms: Option<i64>) -> bool {
         since_ms.is_some_and(|since_ms| self.remote.now_ms() - since_ms >= STALLED_MS)
     }
 
     /// The read-only partitions of a topic that this node leads.
-    fn led(&self, topic: &TopicImage) -> Vec<(i32, Led)> {
+    fn led(&self, topic: &TopicImage) -> Vec<(i32, LeaderReport)> {
         let Ok(here) = self.remote.replicas.topic(TopicRef::Id(topic.id)) else {
             return Vec::new();
         };
@@ -126,7 +130,7 @@ impl Mirrors {
             let end = it.high_watermark();
             let mut progress = self.progress_of(name, topic.id, number);
             progress.has_open_transaction |= it.last_stable() < end;
-            (number, Led { end: end.0, progress })
+            (number, LeaderReport { end: end.0, progress })
         });
         led.collect()
     }
@@ -148,8 +152,8 @@ impl Mirrors {
         &self,
         image: &Image,
         name: &str,
-    ) -> (HashMap<(TopicId, i32), Led>, Vec<String>) {
-        let request = Report(name.to_owned());
+    ) -> (HashMap<(TopicId, i32), LeaderReport>, Vec<String>) {
+        let request = ReportRequest(name.to_owned());
         let asking = image
             .brokers()
             .filter(|it| !it.fenced)
@@ -166,7 +170,7 @@ impl Mirrors {
         (led, problems)
     }
 
-    /// `None` if there is no such mirror.
+    /// Builds the status of a mirror from the metadata and the reports of all nodes. `None` if there is no such mirror.
     pub(crate) async fn status(&self, image: &Image, name: &str) -> Option<Status> {
         let mirror = image.mirror(name)?;
         let (mut led, mut problems) = self.reports(image, name).await;
@@ -209,16 +213,17 @@ pub(crate) fn restore_advice(mirror: &Mirror) -> Option<String> {
     })
 }
 
+/// Builds the status of one partition from its metadata and its leader's report, which is `None` if the leader did not answer.
 fn describe(
     topic: &str,
     partition: i32,
     stage: Stage,
     known: &MirroredPartition,
-    led: Option<Led>,
+    led: Option<LeaderReport>,
     now_ms: i64,
 ) -> PartitionStatus {
     let (end, progress) = match led {
-        Some(Led { end, progress }) => (Some(end), progress),
+        Some(LeaderReport { end, progress }) => (Some(end), progress),
         None => (
             None,
             Progress {
@@ -282,16 +287,20 @@ impl Inspect for Mirrors {
         let mut readers = Vec::new();
         for (name, mirror) in image.mirrors() {
             for topic in image.topics_of_mirror(name) {
-                readers.extend(self.led(topic).into_iter().map(|(_, Led { end, progress })| {
-                    let mut reader = Reader::new("mirror", name, Some(&topic.name), Need::Cluster);
-                    let is_current = progress.problem.is_none()
-                        && mirror.stage != Stage::Paused
-                        && progress.lag(end) == Some(0);
-                    reader.backlog.waiting = progress.lag(end).filter(|it| *it > 0 || is_current);
-                    reader.backlog.oldest = progress.complete_until().filter(|_| !is_current);
-                    reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
-                    reader
-                }));
+                readers.extend(self.led(topic).into_iter().map(
+                    |(_, LeaderReport { end, progress })| {
+                        let mut reader =
+                            Reader::new("mirror", name, Some(&topic.name), Need::Cluster);
+                        let is_current = progress.problem.is_none()
+                            && mirror.stage != Stage::Paused
+                            && progress.lag(end) == Some(0);
+                        reader.backlog.waiting =
+                            progress.lag(end).filter(|it| *it > 0 || is_current);
+                        reader.backlog.oldest = progress.complete_until().filter(|_| !is_current);
+                        reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
+                        reader
+                    },
+                ));
             }
         }
         Box::pin(async { readers })

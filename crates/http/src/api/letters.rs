@@ -12,7 +12,7 @@ use broker::access::{Action, QuotaKind, Resource};
 use client::TopicPartition;
 use dead_letters::{Extent, LEDGER};
 use env::clock::Deadline;
-use gateway::OpenLetters;
+use gateway::DeadLetterCursor;
 use records::Offset;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -115,11 +115,11 @@ pub(crate) struct Settled {
     cursor: Option<String>,
 }
 
-/// One request's walk over the open letters.
-struct Walk<'a> {
+/// One request's scan of the open dead letters of a topic.
+struct LetterScan<'a> {
     call: &'a Call,
     wanted: Wanted,
-    letters: OpenLetters<'a>,
+    letters: DeadLetterCursor<'a>,
     /// Set by the first letter, so that every request makes progress.
     until: Option<Deadline>,
     /// The size of the selected letters and their records.
@@ -127,8 +127,9 @@ struct Walk<'a> {
     place: Option<Slot>,
 }
 
-impl<'a> Walk<'a> {
-    async fn open(call: &'a Call, topic: &'a TopicImage, wanted: Wanted) -> Result<Walk<'a>> {
+impl<'a> LetterScan<'a> {
+    /// Opens the dead-letter topic, limited to the offsets that the query's cursor has left. Waits for a search slot first.
+    async fn open(call: &'a Call, topic: &'a TopicImage, wanted: Wanted) -> Result<LetterScan<'a>> {
         cursor::check_count(topic.partitions.len())?;
         let rest = match wanted.cursor.as_deref().map(|it| it.split_once('~').unwrap_or_default()) {
             Some((starts, ends)) => Some((cursor::parse(starts)?, cursor::parse(ends)?)),
@@ -142,10 +143,10 @@ impl<'a> Walk<'a> {
         };
         let place = Some(call.app.searches.take(call.user(), 1).await);
         let letters = call.agent.letters(topic, narrow).await?;
-        Ok(Walk { call, wanted, letters, until: None, bytes: 0, place })
+        Ok(LetterScan { call, wanted, letters, until: None, bytes: 0, place })
     }
 
-    /// `None` at the end of the letters or of the budget.
+    /// The next open dead letter that matches the query. `None` at the end of the topic, or of the budget of time and bytes.
     async fn next(&mut self) -> gateway::Result<Option<dead_letters::DeadLetter>> {
         let Wanted { reason, group, source, .. } = &self.wanted;
         while self.bytes < FOUND_BYTES_MAX && !self.until.is_some_and(Deadline::has_passed) {
@@ -170,7 +171,7 @@ impl<'a> Walk<'a> {
         Ok(None)
     }
 
-    /// Returns the cursor.
+    /// Frees the search slot, and charges the fetch quota. Returns the cursor for the next request, or `None` if nothing is left.
     async fn finish(self) -> Option<String> {
         drop(self.place);
         self.call.agent.pay(QuotaKind::Fetch, self.bytes).await;
@@ -183,13 +184,14 @@ impl<'a> Walk<'a> {
     }
 }
 
+/// Counts the open dead letters by reason, group and source topic, the most frequent first.
 pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterErrors>> {
     let limit = page::limit(wanted.limit, PAGE_MAX)?;
     let mut counts = BTreeMap::new();
     let topic = call.topic()?;
-    let mut walk = Walk::open(&call, &topic, wanted).await?;
+    let mut scan = LetterScan::open(&call, &topic, wanted).await?;
     while counts.len() < limit
-        && let Some(letter) = walk.next().await?
+        && let Some(letter) = scan.next().await?
     {
         let at = letter.record.timestamp.0;
         let count =
@@ -207,7 +209,7 @@ pub(crate) async fn errors(call: Call, Query(wanted): Query<Wanted>) -> Result<J
     };
     let mut errors: Vec<_> = counts.into_iter().map(error).collect();
     errors.sort_by_key(|it| std::cmp::Reverse(it.letters));
-    Ok(Json(LetterErrors { errors, cursor: walk.finish().await }))
+    Ok(Json(LetterErrors { errors, cursor: scan.finish().await }))
 }
 
 /// A group's open letters by the partition that they come from, and whether the budget was enough for all.
@@ -217,24 +219,25 @@ pub(super) async fn count_by_source(
     group: &str,
 ) -> Result<(BTreeMap<TopicPartition, u64>, bool)> {
     let wanted = Wanted { group: Some(group.to_owned()), ..Wanted::default() };
-    let mut walk = Walk::open(call, topic, wanted).await?;
+    let mut scan = LetterScan::open(call, topic, wanted).await?;
     let mut counts = BTreeMap::new();
-    while let Some(letter) = walk.next().await? {
+    while let Some(letter) = scan.next().await? {
         *counts.entry(letter.source).or_default() += 1;
     }
-    Ok((counts, walk.finish().await.is_none()))
+    Ok((counts, scan.finish().await.is_none()))
 }
 
+/// Lists one page of open dead letters, each with its original record.
 pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Json<LetterPage>> {
     let limit = page::limit(wanted.limit, 50)?;
     let mut items = Vec::new();
     let topic = call.topic()?;
-    let mut walk = Walk::open(&call, &topic, wanted).await?;
+    let mut scan = LetterScan::open(&call, &topic, wanted).await?;
     while items.len() < limit
-        && let Some(letter) = walk.next().await?
+        && let Some(letter) = scan.next().await?
     {
-        let record = walk.letters.original(&letter).await?.as_ref().map(Record::of);
-        walk.bytes += record.as_ref().map_or(0, Record::cost);
+        let record = scan.letters.original(&letter).await?.as_ref().map(Record::of);
+        scan.bytes += record.as_ref().map_or(0, Record::cost);
         items.push(DeadLetterView {
             partition: letter.record.partition,
             offset: letter.record.offset.0,
@@ -248,9 +251,10 @@ pub(crate) async fn list(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
             record,
         });
     }
-    Ok(Json(LetterPage { items, cursor: walk.finish().await }))
+    Ok(Json(LetterPage { items, cursor: scan.finish().await }))
 }
 
+/// Sends the records of the selected dead letters to their source topics again, or to the topic `to`.
 pub(crate) async fn redrive(
     call: Call,
     Json(mut selection): Json<Selection>,
@@ -270,6 +274,7 @@ pub(crate) async fn discard(call: Call, Json(selection): Json<Selection>) -> Res
     Box::pin(settle(&call, selection, dead_letters::Action::Discard)).await
 }
 
+/// Redrives or discards the selected dead letters, as many as one request's budget allows.
 async fn settle(
     call: &Call,
     selection: Selection,
@@ -278,23 +283,24 @@ async fn settle(
     call.require(Action::Write, Resource::topic(LEDGER))?;
     let Selection { reason, group, source, letters, dry_run, cursor, .. } = selection;
     let topic = call.topic()?;
-    let mut walk =
-        Walk::open(call, &topic, Wanted { reason, group, source, limit: None, cursor }).await?;
-    walk.letters.begin(action, dry_run).await?;
+    let mut scan =
+        LetterScan::open(call, &topic, Wanted { reason, group, source, limit: None, cursor })
+            .await?;
+    scan.letters.begin(action, dry_run).await?;
 
     let taking = async {
-        while let Some(letter) = walk.next().await? {
+        while let Some(letter) = scan.next().await? {
             let id =
                 LetterId { partition: letter.record.partition, offset: letter.record.offset.0 };
             if letters.as_ref().is_none_or(|chosen| chosen.contains(&id)) {
-                walk.letters.take(letter).await?;
+                scan.letters.take(letter).await?;
             }
         }
         Ok(())
     };
 
     let taken: gateway::Result<()> = taking.await;
-    let (settled, skipped) = walk.letters.save(taken.err()).await?;
-    let remaining = walk.letters.rest().1;
-    Ok(Json(Settled { settled, skipped, remaining, cursor: walk.finish().await }))
+    let (settled, skipped) = scan.letters.save(taken.err()).await?;
+    let remaining = scan.letters.rest().1;
+    Ok(Json(Settled { settled, skipped, remaining, cursor: scan.finish().await }))
 }

@@ -15,7 +15,7 @@ use crate::error::{Code, Result, invalid};
 use crate::exchange::Json;
 use crate::reading::cursor;
 use crate::reading::record::Time;
-use gateway::{Committed, Kind};
+use gateway::{CommittedOffsets, Kind};
 use gateway::{END, Offsets, START};
 
 #[derive(Deserialize, JsonSchema)]
@@ -59,12 +59,13 @@ struct OffsetChange {
     lag_after: i64,
 }
 
+/// Works out a group's new offsets, and commits them unless the request is a dry run. The group must have no members for that.
 pub(crate) async fn reset(call: Call, Json(reset): Json<Reset>) -> Result<Json<OffsetChanges>> {
     let name = call.name("group");
     let (kind, members, committed) = match call.agent.describe_group(name).await {
         Ok((group, committed, _)) => (group.kind, group.members_with_positions(), committed),
         Err(error) if error.is(Kind::NotFound) && reset.topic.is_some() => {
-            (GroupKind::Classic, 0, Committed::new())
+            (GroupKind::Classic, 0, CommittedOffsets::new())
         }
         Err(error) => return Err(error.into()),
     };
@@ -94,7 +95,7 @@ impl Reset {
     fn select<'a>(
         &'a self,
         call: &Call,
-        committed: &'a Committed,
+        committed: &'a CommittedOffsets,
     ) -> Result<BTreeMap<&'a str, Vec<i32>>> {
         let mut selected = BTreeMap::<_, Vec<_>>::new();
         if let Some(topic) = self.topic.as_deref() {
@@ -115,12 +116,13 @@ impl Reset {
         }
     }
 
+    /// Works out the new offset in each of these partitions, within the bounds of its log. A shift skips partitions without an offset.
     async fn plan(
         &self,
         call: &Call,
         topic: &str,
         partitions: &[i32],
-        committed: &Committed,
+        committed: &CommittedOffsets,
     ) -> Result<Vec<OffsetChange>> {
         let value = || match &self.value {
             Some(time) if self.to == ResetTarget::Time => time.ms(),

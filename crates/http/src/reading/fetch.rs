@@ -11,14 +11,15 @@ use env::clock::Deadline;
 use wire::messages::fetch::AbortedTransaction;
 
 use super::cursor::Origin;
-use super::record::Seen;
+use super::record::RecordView;
 use crate::call::Call;
 use crate::error::{Code, Result};
 use crate::limits::BATCH_BYTES_MAX;
-use gateway::finding::{Page, Sought, Stretch, Term};
-use gateway::{Agent, END, Fetched, Offsets, START};
+use gateway::finding::{Page, SearchQuery, SearchRange, Term};
+use gateway::{Agent, END, FetchedBatches, Offsets, START};
 
-/// A header takes two bytes in a batch and a hundred here, so a compressed batch could fill the memory.
+/// The most headers that are read of a record. A header takes two bytes in a batch and a hundred here, so a compressed batch could fill
+/// the memory.
 pub(super) const HEADERS_MAX: usize = 100_000;
 
 /// A topic that is being read.
@@ -45,7 +46,7 @@ impl Source {
         Ok(Source { agent: call.agent.clone(), topic: call.topic()?, isolation })
     }
 
-    /// The offset of each partition. One beyond the end stands for the end.
+    /// Resolves `origin` to an offset in each partition. An offset beyond the end becomes the end.
     pub async fn locate(&self, partitions: &[i32], origin: Origin) -> Result<Offsets> {
         let (at, most) = match origin {
             Origin::Lookup(at) => (at, i64::MAX),
@@ -87,7 +88,8 @@ impl Source {
         self.agent.has_key_index(&self.topic)
     }
 
-    /// Some records with a key or an id, from the beginning of `offsets` or from their end. The caller has paid for them.
+    /// Finds up to `count` records with a key or an id, from the beginning of `offsets` or from their end. The gateway charges the fetch
+    /// quota for them.
     pub async fn look_up(
         &self,
         term: &Term,
@@ -97,8 +99,11 @@ impl Source {
         is_backward: bool,
     ) -> Result<Page> {
         let is_uncommitted = self.isolation == Isolation::ReadUncommitted;
-        let stretches = vec![Stretch { partition, offsets, is_backward, is_uncommitted }];
-        Ok(self.agent.find_page(&self.topic, &Sought::ever(term.clone(), count), stretches).await?)
+        let stretches = vec![SearchRange { partition, offsets, is_backward, is_uncommitted }];
+        Ok(self
+            .agent
+            .find_page(&self.topic, &SearchQuery::ever(term.clone(), count), stretches)
+            .await?)
     }
 
     /// The start and the end of each partition.
@@ -110,8 +115,8 @@ impl Source {
     }
 }
 
-impl From<Fetched> for Chunk {
-    fn from(Fetched { partition, next, bytes, aborted, .. }: Fetched) -> Chunk {
+impl From<FetchedBatches> for Chunk {
+    fn from(FetchedBatches { partition, next, bytes, aborted, .. }: FetchedBatches) -> Chunk {
         Chunk { partition, next, bytes, aborted }
     }
 }
@@ -123,7 +128,7 @@ impl Chunk {
         &mut self,
         end: i64,
         until: Deadline,
-        visitor: &mut dyn FnMut(&Seen<'_>) -> ControlFlow<()>,
+        visitor: &mut dyn FnMut(&RecordView<'_>) -> ControlFlow<()>,
     ) -> Result<bool> {
         let partition = self.partition;
         let from = self.next;
@@ -157,7 +162,7 @@ impl Chunk {
                     let value = record.value;
                     self.next = offset + 1;
 
-                    if visitor(&Seen {
+                    if visitor(&RecordView {
                         partition,
                         offset,
                         timestamp,

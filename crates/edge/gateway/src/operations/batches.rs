@@ -20,7 +20,7 @@ use crate::limits::NODE_WAIT;
 use crate::peers::{Offsets, insist};
 
 /// Batches of one partition.
-pub struct Fetched {
+pub struct FetchedBatches {
     /// The partition.
     pub partition: i32,
     /// The offset that was asked for, or the start of the log if that is later.
@@ -47,13 +47,13 @@ impl Agent {
         self.gateway.peers.offsets(topic, partitions, at, isolation).await
     }
 
-    /// The last leader epoch in which a partition may have lost its end; 0 if there was none.
+    /// The last leader epoch in which a partition may have been truncated; 0 if there was none.
     #[must_use]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> i32 {
         self.gateway.broker.drivers().last_recovery(topic, partition).0
     }
 
-    /// Where an earlier leader epoch ended. A position from that epoch is right only up to this offset.
+    /// Where an earlier leader epoch ended. A position from that epoch is valid only up to this offset.
     #[env::boxed]
     pub async fn end_of_epoch(
         &self,
@@ -69,9 +69,10 @@ impl Agent {
         })
     }
 
-    /// One fetch from partitions that a node leads. Each partition succeeds or fails by itself.
+    /// Sends one Fetch request for partitions that `leader` leads. `from` has each partition with its offset. Each partition succeeds or
+    /// fails by itself.
     ///
-    /// A search reads more than it returns, so the caller pays for what it uses: [`Agent::pay`].
+    /// This charges no quota. A search reads more than it returns, so the caller charges what it uses with [`Agent::pay`].
     #[env::boxed]
     pub async fn fetch(
         &self,
@@ -80,11 +81,11 @@ impl Agent {
         from: &[(i32, i64)],
         max_bytes: i32,
         mut max_wait_ms: i32,
-    ) -> Result<Vec<Result<Fetched>>> {
+    ) -> Result<Vec<Result<FetchedBatches>>> {
         let (topic, isolation) = source;
         self.require(Action::Read, Resource::topic(&topic.name))?;
 
-        // Fetches that wait would all get their batches at once. So a task waits, and then the fetches take turns.
+        // Long polls would all get their batches at once. So a separate request waits for records, and then the fetch takes a permit.
         let mut turn = None;
         if max_wait_ms > 0 && self.gateway.image().knows(Level::CONTRACT) {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
@@ -97,7 +98,7 @@ impl Agent {
                 .map_err(|error| unavailable(error.message))?;
             let has_records = reply.offset > 0;
 
-            // A fetch that finds nothing in spite of that must not spin.
+            // If the fetch finds nothing although records were reported, the caller must not spin.
             max_wait_ms = if has_records { 10 } else { 0 };
             turn = self.gateway.peers.fetch_turn(leader).await;
         }
@@ -131,7 +132,7 @@ impl Agent {
         Ok(all.flat_map(|it| it.partitions).map(|data| fetched(data, &from, isolation)).collect())
     }
 
-    /// Fetches from an offset below the end. The answer has batches, or has moved on past a gap.
+    /// Fetches one partition from an offset below its end, with retries. The result has batches, or its `next` has skipped a gap.
     #[env::boxed]
     pub async fn read(
         &self,
@@ -139,7 +140,7 @@ impl Agent {
         partition: i32,
         offset: i64,
         max_bytes: i32,
-    ) -> Result<Fetched> {
+    ) -> Result<FetchedBatches> {
         let attempt = || async move {
             let leader = self.gateway.peers.leader(source.0.id, partition)?;
             let mut all = self.fetch(source, leader, &[(partition, offset)], max_bytes, 0).await?;
@@ -158,7 +159,8 @@ impl Agent {
     }
 }
 
-fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<Fetched> {
+/// Converts one partition of a Fetch response. `from` has the requested offsets. An offset below the log start moves up to it.
+fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<FetchedBatches> {
     let partition = data.partition_index;
     let mut next = *from.get(&partition).ok_or_else(incomplete)?;
     match ErrorCode::from_wire(data.error_code) {
@@ -178,7 +180,7 @@ fn fetched(data: PartitionData, from: &Offsets, isolation: Isolation) -> Result<
         Isolation::ReadUncommitted => data.high_watermark,
     };
     let bytes = data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default();
-    Ok(Fetched {
+    Ok(FetchedBatches {
         partition,
         next,
         end,

@@ -18,7 +18,7 @@ use metadata::mirrors::Step;
 use records::{BatchHeader, Offset, batches};
 use wire::ErrorCode;
 
-use self::comparison::{Comparison, Lacking};
+use self::comparison::{Comparison, MayLackDeletion};
 use self::state::DeletionCheck;
 use super::compare::Tail;
 use super::lane::Lane;
@@ -28,7 +28,9 @@ use crate::marks::Marks;
 
 const MAY_LACK: &str = "the copy was behind for longer than the source's delete.retention.ms, so it may lack deletions";
 
-/// Prepares an append past a gap that may have held a tombstone. The outer error may pass, and the inner one will not.
+/// Prepares an append past a gap that may have held a tombstone, and marks the partition as unchecked.
+///
+/// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
 pub(super) async fn pass_gap(lane: &mut Lane) -> Result<Result<(), String>, String> {
     // The check reads no records from a bucket.
     let can_check =
@@ -96,14 +98,14 @@ pub(super) async fn advance(
         Ok(bytes) => {
             let cost = rate
                 .map(|rate| Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1)));
-            lane.deletions.paid_until = lane.now() + cost.unwrap_or_default();
+            lane.deletions.throttled_until = lane.now() + cost.unwrap_or_default();
             lane.deletions.comparison.verdict(end, copied_below)
         }
-        Err(Lacking) => Some(Err(Lacking)),
+        Err(MayLackDeletion) => Some(Err(MayLackDeletion)),
     };
     Ok(verdict.map(|verdict| match verdict {
         Ok(()) => Step::Synced(lane.synced_ms()),
-        Err(Lacking) => Step::Stop(MAY_LACK.to_owned()),
+        Err(MayLackDeletion) => Step::Stop(MAY_LACK.to_owned()),
     }))
 }
 
@@ -125,7 +127,7 @@ async fn trim_expired(lane: &Lane) -> Result<(), String> {
     trimming.await.map_err(|error| error.to_string())?.map_err(|error| error.to_string())
 }
 
-/// At least one batch, if the copy has one between these offsets.
+/// Reads batches of the local copy from `from` to `end`, up to `bytes_max`. Returns at least one batch if there is any.
 async fn read_copy(
     lane: &Lane,
     from: Offset,
@@ -153,7 +155,7 @@ async fn step(
     connection: &Connection,
     comparison: &mut Comparison,
     end: Offset,
-) -> Result<Result<u64, Lacking>, String> {
+) -> Result<Result<u64, MayLackDeletion>, String> {
     let epoch = lane.route.as_ref().ok_or("the source's leader has changed")?.epoch;
     let from = comparison.next();
     let asked = from.max(lane.source_start);

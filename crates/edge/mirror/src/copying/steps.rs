@@ -12,7 +12,8 @@ use crate::limits::{RETRY_PAUSE, SOURCE_WAIT};
 use crate::mirrors::Mirrors;
 use crate::planted::is_off;
 
-/// Finds the lane's route, or its next step.
+/// Does the slow work that a lane needs: a comparison with the source, a step of the deletion check, or the end of a promotion. Stores
+/// the resulting route, metadata step or failure in the lane.
 pub(super) async fn prepare(
     lane: &mut Lane,
     need: Need,
@@ -41,16 +42,17 @@ pub(super) async fn prepare(
         (Need::Comparison, Some(link)) => {
             let began_ms = lane.mirrors.remote.now_ms();
             let routing = timeout(SOURCE_WAIT, compare::route(lane, link, cluster_id)).await;
-            let routed = routing
-                .unwrap_or_else(|| Err(Obstacle::Passing("the source does not answer".to_owned())));
+            let routed = routing.unwrap_or_else(|| {
+                Err(Obstacle::Temporary("the source does not answer".to_owned()))
+            });
             if routed.is_err() {
                 link.source.cluster.forget_topic(&lane.partition.id().topic);
             }
 
             match routed {
                 Ok(route) => lane.route = Some(route),
-                Err(Obstacle::Passing(problem)) => lane.fail_since(began_ms, problem),
-                Err(Obstacle::Misfit(reason)) => lane.doubt(reason),
+                Err(Obstacle::Temporary(problem)) => lane.fail_since(began_ms, problem),
+                Err(Obstacle::Mismatch(reason)) => lane.doubt(reason),
                 Err(Obstacle::Step(step)) => lane.step = Some(step),
             }
         }
@@ -58,7 +60,7 @@ pub(super) async fn prepare(
     }
 }
 
-/// Takes the steps of many lanes in one operation.
+/// Submits the metadata steps of many lanes in one operation, and returns the lanes.
 pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<Lane> {
     let mut lanes = Vec::new();
     let mut steps = Vec::new();
@@ -75,15 +77,16 @@ pub(super) async fn take(mirrors: &Mirrors, wanted: Vec<(Lane, Step)>) -> Vec<La
     for lane in &mut lanes {
         lane.step = None;
         match &outcome {
-            // In case the controller has left the step out.
-            Ok(()) => lane.rests_until = lane.now() + RETRY_PAUSE / 20,
+            // Pause briefly, in case the controller has left the step out.
+            Ok(()) => lane.paused_until = lane.now() + RETRY_PAUSE / 20,
             Err(error) => lane.fail(&error.message),
         }
     }
     lanes
 }
 
-/// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the replicas have all.
+/// Seals the copy where it ends, or aborts the open transactions of a sealed one. Returns the step once the in-sync replicas have the
+/// whole log.
 async fn end(lane: &Lane) -> Result<Step, String> {
     let partition = lane.partition.clone();
     let epoch = lane.epoch;

@@ -11,7 +11,7 @@ use crate::limits::{SUSPECT_BYTES_MAX, UNPACKED_BYTES_MAX};
 
 /// The copy may lack a deletion, or the comparison cannot tell.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Lacking;
+pub(super) struct MayLackDeletion;
 
 /// One or two passes over both logs.
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(super) struct Comparison {
     replaced_below: Offset,
     /// The keys and offsets of the tombstones that only the source has.
     missed: HashMap<Vec<u8>, Offset>,
-    /// The size of the keys in both.
+    /// The memory of the keys in `suspects` and `missed`.
     key_bytes: usize,
     is_second_pass: bool,
     /// The producers with a transaction that is open in the copy at `next`.
@@ -38,7 +38,7 @@ struct Pair<'a> {
     theirs: Option<Batch<'a>>,
 }
 
-/// What matters of a record.
+/// The parts of a record that the comparison needs.
 struct Entry {
     key: Vec<u8>,
     is_tombstone: bool,
@@ -57,17 +57,19 @@ impl Comparison {
         }
     }
 
-    /// `None` while it cannot tell. The copy ends at `end`, and has all that the source has below `copied_below`.
+    /// The result of the comparison, or `None` while it cannot tell. Begins the second pass if one is needed.
+    ///
+    /// The copy ends at `end`, and has all that the source has below `copied_below`.
     pub(super) fn verdict(
         &mut self,
         end: Offset,
         copied_below: Offset,
-    ) -> Option<Result<(), Lacking>> {
+    ) -> Option<Result<(), MayLackDeletion>> {
         if self.next < end {
             return None;
         }
         if !self.suspects.is_empty() {
-            return (copied_below >= self.replaced_below).then_some(Err(Lacking));
+            return (copied_below >= self.replaced_below).then_some(Err(MayLackDeletion));
         }
         if self.missed.is_empty() || self.is_second_pass {
             return Some(Ok(()));
@@ -79,18 +81,19 @@ impl Comparison {
         None
     }
 
-    /// Takes the next batches of the copy. `theirs` has all batches of the source from the same offset up to `covered`.
+    /// Compares the next batches of the copy (`ours`) with the source's. `theirs` has all batches of the source from the same offset up
+    /// to `covered`.
     pub(super) fn add(
         &mut self,
         ours: &[u8],
         theirs: &[u8],
         covered: Offset,
         source_end: Offset,
-    ) -> Result<(), Lacking> {
+    ) -> Result<(), MayLackDeletion> {
         let mut pairs = BTreeMap::<Offset, Pair<'_>>::new();
         let mut reached = covered;
         for batch in batches(ours) {
-            let batch = batch.map_err(|_| Lacking)?;
+            let batch = batch.map_err(|_| MayLackDeletion)?;
             reached = batch.header.next_offset().min(covered);
             pairs.entry(batch.header.base_offset).or_default().ours = Some(batch);
         }
@@ -102,22 +105,24 @@ impl Comparison {
             self.add_pair(*base, pair, source_end)?;
         }
         self.next = reached;
-        if self.key_bytes > SUSPECT_BYTES_MAX { Err(Lacking) } else { Ok(()) }
+        if self.key_bytes > SUSPECT_BYTES_MAX { Err(MayLackDeletion) } else { Ok(()) }
     }
 
+    /// Compares the batches of both logs at one base offset. Tracks open transactions, the keys whose value is gone at the source, and
+    /// the tombstones that only the source has. Fails if the outcome of a transaction may be lost.
     fn add_pair(
         &mut self,
         base: Offset,
         pair: &Pair<'_>,
         source_end: Offset,
-    ) -> Result<(), Lacking> {
+    ) -> Result<(), MayLackDeletion> {
         let Some(header) = pair.ours.as_ref().or(pair.theirs.as_ref()).map(|batch| batch.header)
         else {
             return Ok(());
         };
         if header.attributes.is_control() {
             let was_open = self.open.remove(&header.producer_id);
-            return if was_open && pair.ours.is_none() { Err(Lacking) } else { Ok(()) };
+            return if was_open && pair.ours.is_none() { Err(MayLackDeletion) } else { Ok(()) };
         }
         let is_transactional = header.attributes.is_transactional();
         if is_transactional && pair.ours.is_some_and(|batch| batch.header.record_count > 0) {
@@ -133,9 +138,9 @@ impl Comparison {
         let theirs = entries(base, pair.theirs)?;
         for (offset, Entry { key, is_tombstone }) in &ours {
             let is_gone = !theirs.contains_key(offset);
-            // It may be aborted. Then it replaces nothing, and its marker may be gone too.
+            // The record may be aborted. Then it replaces no earlier value, and its marker may be gone too.
             if is_transactional && is_gone {
-                return Err(Lacking);
+                return Err(MayLackDeletion);
             }
             if !is_transactional && self.suspects.remove(key).is_some() {
                 self.key_bytes -= size_in_memory(key);
@@ -166,13 +171,16 @@ impl Comparison {
 }
 
 /// The records of a batch that have a key.
-fn entries(base: Offset, batch: Option<Batch<'_>>) -> Result<BTreeMap<Offset, Entry>, Lacking> {
+fn entries(
+    base: Offset,
+    batch: Option<Batch<'_>>,
+) -> Result<BTreeMap<Offset, Entry>, MayLackDeletion> {
     let mut entries = BTreeMap::new();
     let Some(batch) = batch else { return Ok(entries) };
 
-    let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(|_| Lacking)?;
+    let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(|_| MayLackDeletion)?;
     for record in batch.records(&section) {
-        let record = record.map_err(|_| Lacking)?;
+        let record = record.map_err(|_| MayLackDeletion)?;
         if let Some(key) = record.key {
             let entry = Entry { key: key.to_vec(), is_tombstone: record.value.is_none() };
             entries.insert(base.plus(record.offset_delta.into()), entry);
