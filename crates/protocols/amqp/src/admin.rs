@@ -33,7 +33,7 @@ use crate::driver::rpc::{Ask, Depth};
 use crate::naming::{exchange_resource, topic_of};
 use crate::session::connection::HostConnection;
 
-/// The most queues in one answer, and how many are counted at a time.
+/// The most queues in one answer. It also bounds how many queues are counted concurrently.
 pub const LISTED_MAX: usize = 500;
 /// How long a list waits for the leader of a queue.
 const COUNT_WAIT: Duration = Duration::from_secs(3);
@@ -57,6 +57,7 @@ pub struct QueueView {
     pub depth: Option<Depth>,
 }
 
+/// Parses a virtual host's default queue type, and returns whether it is `quorum`.
 pub(crate) fn is_quorum(default_type: &str) -> Result<bool> {
     let is_known = ["classic", "quorum", "undefined"].contains(&default_type);
     gateway::Kind::Invalid.unless(is_known, "the default type of queues is classic or quorum")?;
@@ -67,8 +68,9 @@ pub(crate) fn type_name(is_quorum: bool) -> &'static str {
     if is_quorum { "quorum" } else { "classic" }
 }
 
-/// Lists leave out what the caller may not describe.
+/// The lists leave out the virtual hosts, exchanges, bindings and queues that the caller may not describe.
 impl AmqpAgent {
+    /// Opens a connection to a virtual host for an operator's request.
     pub(crate) fn operate(&self, host: &str) -> Result<HostConnection> {
         self.clone().connect_as(host, true)
     }
@@ -171,7 +173,8 @@ impl AmqpAgent {
         Ok(shown.map(|it| (&**it).into()).collect())
     }
 
-    /// So many queues whose names begin with a prefix. They follow a virtual host and a name.
+    /// Lists up to `count` queues whose names begin with `prefix`. `after` is the cursor: a virtual host and a queue name, which are
+    /// exclusive.
     pub async fn queues(
         &self,
         host: Option<&str>,
@@ -203,6 +206,7 @@ impl AmqpAgent {
         Ok(self.view(queue).await)
     }
 
+    /// Describes a queue. Its depth is `None` if its leaders do not answer within `COUNT_WAIT`.
     pub(crate) async fn view(&self, queue: Arc<Queue>) -> QueueView {
         let depth =
             timeout(COUNT_WAIT, self.routing.depth(&queue, Ask::Count { is_use: false })).await;
@@ -236,15 +240,16 @@ impl AmqpAgent {
         connection.delete_exchange(name, false).await
     }
 
-    /// What has left the queue of a topic, if it has one. The gateway has checked the permission.
+    /// Returns the offsets that the queue on `topic` has finished with. They are empty if the topic has no queue. The gateway has already
+    /// checked the caller's permission.
     pub(crate) async fn done_letters(self, topic: Arc<TopicImage>) -> Result<Consumed> {
         let mut consumed = Consumed::new();
         let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
-        // A queue on the dead-letter topic of a group only reads it.
+        // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
         let queue = queue
             .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
 
-        // Without that topic, no queue has stored anything.
+        // Without the internal topic for the state of queues, no queue has stored any progress.
         let Some(queue) = queue.filter(|_| self.gateway().topic(SHARE_STATE_TOPIC).is_ok()) else {
             return Ok(consumed);
         };
@@ -263,8 +268,10 @@ impl AmqpAgent {
         self.targets_of_letters(false)
     }
 
-    /// Applications delay and retry messages in queues that have a lifetime and a dead-letter exchange. `are_final` leaves those
-    /// out, and where they lead.
+    /// Returns the topics of the queues that dead-letter exchanges route to directly, as far as the caller may describe them.
+    ///
+    /// Applications delay and retry messages in queues that have both a TTL and a dead-letter exchange. With `are_final`, such a queue
+    /// counts neither as a source of dead letters nor as a target.
     pub(crate) fn targets_of_letters(&self, are_final: bool) -> BTreeSet<String> {
         let is_step = |Queue { rules, .. }: &Queue| {
             are_final && rules.message_ttl_ms.is_some() && rules.dead_letter_exchange.is_some()

@@ -1,4 +1,4 @@
-//! One caller's operations on exchanges and queues begin here.
+//! The entry point for one caller's operations on exchanges and queues.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::driver::routing::Routing;
 use gateway::Agent;
 
-/// An [`Agent`] with these operations too.
+/// An [`Agent`] that also has the operations on exchanges and queues.
 #[derive(Clone)]
 pub struct AmqpAgent {
     agent: Agent,
@@ -22,7 +22,7 @@ impl Deref for AmqpAgent {
 }
 
 impl AmqpAgent {
-    /// [`crate::attach`] has to come first.
+    /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> AmqpAgent {
         AmqpAgent { routing: agent.gateway().part(), agent }

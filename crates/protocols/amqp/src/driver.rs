@@ -1,7 +1,8 @@
-//! What every node runs for its queues, with a node's rights, also if it has no listener.
+//! What every node runs for its queues, even if it has no AMQP listener. All of it acts with the node's permissions, not a client's.
 //!
-//! At the leader of each partition, a dispatcher dispatches the records. A round appends the copies of some messages to their queues.
-//! Each node also lists its `clients` and counts their `traffic`. The `census` adds those up for limits and monitors.
+//! At the leader of each partition, a `dispatcher` delivers the records to consumers. A `round` is a batch of published messages, and
+//! appends a copy of each to its queues. Each node also lists its `clients` and counts their `traffic`. The `census` adds those up over
+//! all nodes, for limits and monitoring.
 
 pub(crate) mod census;
 pub(crate) mod clients;

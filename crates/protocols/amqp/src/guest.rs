@@ -1,4 +1,4 @@
-//! A connection that has not logged in, in either version.
+//! A connection of AMQP 0-9-1 or 1.0 before its authentication.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,11 +17,12 @@ pub(crate) struct Guest {
     /// The address of its listener.
     pub listener: Option<SocketAddr>,
     pub has_tls: bool,
-    /// Its login, if its certificate is one.
+    /// The identity from its TLS client certificate, if that authenticates it.
     pub certified: Option<Caller>,
 }
 
 impl Guest {
+    /// Reads the eight bytes of a protocol header.
     pub(crate) async fn header(&mut self) -> io::Result<[u8; 8]> {
         loop {
             if let Some(header) = self.duplex.input.bytes().first_chunk().copied() {
@@ -32,7 +33,7 @@ impl Guest {
         }
     }
 
-    /// `None` if the login fails.
+    /// Authenticates the client by its credentials or its certificate. `None` if that fails.
     pub(crate) async fn log_in(&mut self, user: Option<&str>, password: &[u8]) -> Option<Caller> {
         listeners::log_in(
             self.gateway.guard(),

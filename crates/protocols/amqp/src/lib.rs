@@ -55,7 +55,7 @@ pub fn attach(gateway: &Gateway) {
     gateway.attach(&routing);
     insight::add(gateway, Arc::new(driver::inspect::Queues(routing.clone())));
 
-    // It tells the connections at once, and then only waits.
+    // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
     remote.when_given_up(move || _ = routing.evict(Eviction::Lost).now_or_never());
     gateway.attach(&Arc::new(LetterQueues {
         topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
@@ -77,7 +77,7 @@ pub fn note_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls
 /// The node stops. Tells all connections to end. Returns once they have, or after some seconds.
 pub async fn end_connections(gateway: &Gateway) {
     let routing = gateway.part::<Routing>();
-    // Without its cluster, the node can only say goodbye.
+    // A node without its cluster cannot store anything, so its connections get only the time to send a close frame.
     let patience = gateway.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
     timeout(patience, routing.evict(Eviction::Stopping)).await;
     timeout(LAST_READS_WAIT, routing.until_sockets_close()).await;

@@ -46,6 +46,7 @@ fn routes() -> Vec<Route> {
     ["GET", "PUT", "POST", "DELETE"].map(route).into()
 }
 
+/// Converts an error to the status and the JSON that RabbitMQ would answer with.
 fn failure(Error { code, message, .. }: Error) -> Response {
     let (status, error) = match code {
         Code::LoginRequired | Code::LoginFailed | Code::Denied => {
@@ -61,6 +62,7 @@ fn failure(Error { code, message, .. }: Error) -> Response {
     json(status, &json!({ "error": error, "reason": message }))
 }
 
+/// Checks that the caller may use the management API, parses the path and the body, and serves the request.
 async fn answer(call: Call, body: Bytes) -> Result<Response> {
     if ![Action::Describe, Action::Alter].into_iter().any(|it| call.may(it, Resource::CLUSTER)) {
         call.require(Action::Describe, Resource::topic(MANAGEMENT))?;

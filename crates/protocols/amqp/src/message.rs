@@ -52,7 +52,7 @@ pub struct Message<'a> {
     pub body: &'a [u8],
     /// What else a publisher of AMQP 1.0 has sent. Only that protocol reads it.
     pub sections: Option<&'a [u8]>,
-    /// Consumers get it only then, in milliseconds since 1970.
+    /// When a delayed message becomes visible to consumers, in milliseconds since 1970.
     pub due_ms: Option<i64>,
     /// What JMS has beyond the properties.
     pub jms: Jms<'a>,
@@ -60,7 +60,7 @@ pub struct Message<'a> {
     pub deaths: usize,
     /// Encoded [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
     pub blind_keys: Option<&'a [u8]>,
-    /// Its `message-id` is the broker's, so the sections lack it.
+    /// The broker has derived the `message-id`, so `sections` lack it.
     pub has_derived_id: bool,
 }
 
@@ -69,7 +69,7 @@ pub struct Message<'a> {
 pub struct Jms<'a> {
     /// The messages of a group go to one consumer.
     pub group: Option<&'a str>,
-    /// The place in the group.
+    /// The message's sequence number in its group.
     pub sequence: Option<u32>,
     /// Milliseconds since 1970.
     pub created_ms: Option<u64>,
@@ -131,7 +131,7 @@ impl<'a> Message<'a> {
         Properties::parse(&self.properties).unwrap_or_default()
     }
 
-    /// Gives it an id, unless its publisher has.
+    /// Sets the `message-id` to the result of `id`, unless the publisher has set one.
     pub(crate) fn named<'i>(self, id: impl FnOnce() -> Cow<'i, str>) -> Message<'a> {
         let properties = self.parsed();
         if properties.message_id.is_some_and(|it| !it.is_empty()) {
@@ -144,7 +144,7 @@ impl<'a> Message<'a> {
         Message { properties: properties.into(), has_derived_id: true, ..self }
     }
 
-    /// Adds it to a batch. `properties` are its own.
+    /// Appends the message to a batch as a record. `properties` are its parsed properties, and `more` has extra headers for the record.
     pub(crate) fn push(
         &self,
         batch: &mut BatchBuilder,
@@ -152,7 +152,7 @@ impl<'a> Message<'a> {
         properties: &Properties<'_>,
         more: &[(&str, String)],
     ) {
-        // RabbitMQ counts the lifetime from the end of a delay. JMS counts it from the sending.
+        // RabbitMQ counts the TTL from the end of a delay. JMS counts it from the time of sending.
         let born =
             self.due_ms.filter(|_| properties.header("x-delay").is_some()).map_or(now, Timestamp);
         let expires =
@@ -249,7 +249,10 @@ impl<'a> Message<'a> {
     }
 }
 
-/// What does not fit a property becomes a header. A frame has to hold them all, so the last may be left out.
+/// Derives encoded AMQP properties from a record that another protocol has written. `odd_key` is a record key that cannot be a routing
+/// key.
+///
+/// A record header that fits no property becomes an AMQP header. One frame has to hold them all, so the last ones may be left out.
 fn foreign_properties(
     record: &Record<'_>,
     timestamp: Timestamp,
@@ -321,7 +324,7 @@ impl Source for Selected<'_> {
     }
 }
 
-/// The names of JMS, and those that Qpid JMS turns them into.
+/// The value of a property or a header in a selector. It knows the names of JMS, and the names that Qpid JMS translates them to.
 fn property<'a>(properties: &Properties<'a>, name: &str) -> Option<Operand<'a>> {
     let bytes = match name {
         "JMSCorrelationID" | "amqp.correlation_id" => properties.correlation_id?,

@@ -22,7 +22,7 @@ pub(crate) static DEAD_LETTERS: AtomicU64 = AtomicU64::new(0);
 
 static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
 
-/// What a drop says when a queue refuses a new message.
+/// The detail that is recorded for a drop when a full queue refuses a new message.
 pub(crate) const FULL: &str = "a full queue has refused it";
 
 /// Why a message is gone without an acknowledgement or a dead letter.
@@ -50,7 +50,7 @@ impl Dropped {
         (Dropped::DeliveryLimit, "delivery_limit"),
     ];
 
-    /// Counts so many.
+    /// Counts a number of messages as dropped for this reason.
     pub(crate) fn count(self, messages: usize, about: About<'_>) {
         if messages > 0 {
             drops::note("amqp", Dropped::ALL[self as usize].1, messages as u64, about);
@@ -58,7 +58,7 @@ impl Dropped {
         }
     }
 
-    /// Counts so many that a full queue has refused.
+    /// Counts a number of messages that the full queue with this name has refused.
     pub(crate) fn count_refused(messages: usize, Name { host, local }: &Name) {
         if messages > 0 {
             let topic = topic_of(host, local);

@@ -41,6 +41,8 @@ pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls:
     });
 }
 
+/// Makes the TLS handshake, reads the protocol header, and runs the handshake of that version. An unknown header is answered with that of
+/// AMQP 0-9-1.
 async fn open(
     gateway: Arc<Gateway>,
     counts: Arc<Counts>,

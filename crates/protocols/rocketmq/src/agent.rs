@@ -1,4 +1,4 @@
-//! One caller's operations of RocketMQ begin here. Those for classic consumers are in `pulling`.
+//! The entry point for one caller's RocketMQ operations. Those for classic consumers are in `pulling`.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::driver::serving::Driver;
 use crate::driver::trace::Event;
 use gateway::Agent;
 
-/// An [`Agent`] with these operations too.
+/// An [`Agent`] that also has the operations of RocketMQ.
 #[derive(Clone)]
 pub struct RocketAgent {
     agent: Agent,
@@ -23,7 +23,7 @@ impl Deref for RocketAgent {
 }
 
 impl RocketAgent {
-    /// [`crate::attach`] has to come first.
+    /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> RocketAgent {
         RocketAgent { driver: agent.gateway().part(), agent }

@@ -1,6 +1,6 @@
-//! One call: who makes it, until when, and which topics and groups it may use.
+//! One call: who makes it, its deadline, and which topics and groups it may use.
 //!
-//! A handler gets the name of a topic or a group only from here. A caller without the right learns nothing else about it.
+//! A handler gets the name of a topic or a group only from here. A caller without the permission learns nothing else about it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -71,8 +71,8 @@ impl Call {
         matches!(header(&self.headers, "x-mq-language"), "JAVA" | "PYTHON")
     }
 
-    /// Node's client, which calls itself HTTP, ignores a retry policy with a list of delays. Its lite consumer would
-    /// then give a message up after one failure.
+    /// Whether the client understands a retry policy with a list of delays. The Node.js client, which calls itself HTTP, ignores one, and
+    /// its lite consumer would then dead-letter a message after one failure.
     pub(crate) fn reads_listed_delays(&self) -> bool {
         header(&self.headers, "x-mq-language") != "HTTP"
     }
@@ -89,7 +89,7 @@ impl Call {
         self.agent.require(action, resource).map_err(refusal)
     }
 
-    /// Walser's name of a topic, which need not exist.
+    /// Translates a client's name of a topic to Walser's, and checks the caller's permission for `action`. The topic need not exist.
     pub(crate) fn topic_name(&self, asked: &Name, action: Action) -> Result<String> {
         let name = match asked.name.strip_prefix(DEAD_LETTER_PREFIX) {
             Some(group) => {
@@ -107,7 +107,7 @@ impl Call {
         self.shared.topic(&self.topic_name(asked, action)?)
     }
 
-    /// Walser's name of a group that the caller may read as.
+    /// Translates a client's name of a group to Walser's, and checks that the caller may consume as that group.
     pub(crate) fn group(&self, asked: &Name) -> Result<Arc<str>> {
         let name = self.translate(asked, &asked.name, Code::BadGroup)?;
         Code::BadGroup.unless(!name.starts_with(UNRESOLVED), "this name belongs to the broker")?;

@@ -25,13 +25,14 @@ impl Checker for Shared {
 }
 
 impl Shared {
-    /// Sends a half message to one of this node's producers. It answers with EndTransaction, at any node.
+    /// Asks one of this node's producers how the transaction of a half message has ended. `None` if no producer could be asked. The
+    /// producer answers with EndTransaction, at any node.
     async fn ask_producer(&self, topic: &str, half: &Stored, only_proven: bool) -> Option<()> {
         let guard = self.gateway.guard();
         let now = self.now();
         let entry = half.entry();
 
-        // That is the transaction of a classic client.
+        // This transaction belongs to a classic client, which the Remoting front end asks.
         if text(&entry.record(), PRODUCER_GROUP_HEADER).is_some() {
             return None;
         }

@@ -1,4 +1,4 @@
-//! What every node runs for RocketMQ, with a node's rights, also if it has no listener.
+//! What every node runs for RocketMQ, even if it has no listener. It acts with the node's permissions, not a client's.
 
 pub(crate) mod halves;
 pub(crate) mod rpc;

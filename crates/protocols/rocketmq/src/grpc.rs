@@ -24,7 +24,7 @@ const CALL_BYTES: usize = 4 << 10;
 
 pub(crate) type Response = hyper::Response<tonic::body::Body>;
 
-/// The messages of a request. Its memory counts until it is dropped, or asked for the next message.
+/// Reads the messages of a request. A message counts in the memory budget until this is dropped, or asked for the next message.
 pub(crate) struct Input {
     body: Incoming,
     buffer: BytesMut,
@@ -36,7 +36,7 @@ impl Input {
         Input { body, buffer: BytesMut::new(), grant }
     }
 
-    /// The next message. May be cancelled.
+    /// Reads the next message of the request. `None` at its end, or if it breaks off. This is cancel-safe.
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         self.grant.shrink(self.buffer.len());
         loop {
@@ -71,7 +71,7 @@ impl Input {
                 return Ok(None);
             };
 
-            // Waiting would stall the other calls of the connection, which hold the memory.
+            // This fails and does not wait, because waiting would stall the other calls of the connection, which hold the memory.
             if !self.grant.try_hold_request(CALL_BYTES + self.buffer.len() + data.len()) {
                 let limit = "queued.max.request.bytes is used up, or the user has its share of it";
                 broker::refusals::note("rocketmq", &limit);

@@ -1,4 +1,5 @@
-//! Shows the consumers of this node as members of their groups. Only tools see that: leases need no membership.
+//! Shows the gRPC consumers of this node as members of their groups. The coordinator calls such members *guests*. Only tools see them,
+//! because leases need no membership.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,7 +94,7 @@ pub(crate) fn groups(shared: &Shared, session: &Session) -> Vec<Guest> {
     guests.into_values().collect()
 }
 
-/// Removes a consumer that stops.
+/// Removes a consumer that stops from the member lists of its groups.
 pub(crate) async fn leave(groups: Vec<Guest>) {
     let leave = |guest: Guest| async move {
         let call = Call::Leave(guest.agent.client().clone(), CONNECTION);

@@ -1,6 +1,6 @@
-//! The texts with which a client names a message later. Each has the message's place in the log.
+//! The strings with which a client refers to a message later. Each contains the message's partition and offset.
 //!
-//! The leader checks a handle against its queue or against the stored record, so a made-up one changes nothing.
+//! The leader checks a handle against its queue or against the stored record, so a forged one changes nothing.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::status::{Code, Result};
 pub(crate) struct Receipt {
     pub partition: i32,
     pub offset: i64,
-    /// The holder of the lease: a random number for each answer.
+    /// Identifies the owner of the lease. It is a new random number for each answer.
     pub token: i64,
     /// The delivery count if a push consumer has the message, else 0.
     pub pushes: i16,
@@ -75,6 +75,7 @@ impl fmt::Display for HiddenHandle<'_> {
     }
 }
 
+/// Splits a handle into its partition, its offset and two more parts. The last may contain dashes.
 fn split(text: &str) -> Option<(i32, i64, &str, &str)> {
     let mut parts = text.splitn(4, '-');
     Some((parts.next()?.parse().ok()?, parts.next()?.parse().ok()?, parts.next()?, parts.next()?))

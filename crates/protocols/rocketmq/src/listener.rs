@@ -34,7 +34,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a connection is pinged and examined. An answer that stays unread for so long closes it.
 const PATROL_PERIOD: Duration = Duration::from_secs(30);
 
-/// A client tries its next address only when a connection fails.
+/// The reason for closing a connection on an isolated node. Closing matters, because a client tries its next address only when a
+/// connection fails.
 const ISOLATED: &str = "the node cannot reach a majority of the cluster";
 
 /// The RocketMQ front end of a node.

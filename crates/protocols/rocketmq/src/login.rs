@@ -53,7 +53,7 @@ impl Peer {
         })?;
 
         self.logout.lock().watch(guard, &caller);
-        // If the user has too many connections, this one loses its place and is closed.
+        // If the user has too many connections, this one loses its slot and is closed.
         self.place.lock().take_if(|place| !place.assign(&caller));
         *self.last_login.lock() = Some(Login {
             authorization: authorization.to_owned(),

@@ -15,7 +15,7 @@ pub(crate) struct Peer {
     pub shared: Arc<Shared>,
     pub entrance: Entrance,
     pub last_login: Mutex<Option<Login>>,
-    /// Counts the connection until its first valid call.
+    /// Counts the connection as unauthenticated until its first valid call.
     pub stranger: Mutex<Option<Stranger>>,
     /// A call has logged in since the last patrol.
     pub is_active: AtomicBool,
@@ -23,7 +23,7 @@ pub(crate) struct Peer {
     pub period: Mutex<Arc<()>>,
     pub progress: Progress,
     pub logout: Mutex<Logout>,
-    /// `None` once its user has too many connections.
+    /// The connection's slot among those that the limits allow. `None` once its user has too many connections.
     pub place: Mutex<Option<Place>>,
 }
 

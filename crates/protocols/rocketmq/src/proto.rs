@@ -33,7 +33,7 @@ impl Time {
         self.seconds.saturating_mul(1000).saturating_add(i64::from(self.nanos / 1_000_000))
     }
 
-    /// Zero if it is negative.
+    /// Converts it to a duration, which is zero if the value is negative.
     pub(crate) fn duration(&self) -> Duration {
         Duration::from_millis(self.ms().try_into().unwrap_or(0))
     }

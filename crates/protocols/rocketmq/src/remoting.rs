@@ -1,7 +1,7 @@
 //! The Remoting protocol of RocketMQ's classic clients. One port is their name server and their broker.
 //!
-//! A connection cuts frames, checks their signatures, and runs each request in one of three ways: sends wait in the
-//! lane of their queue, requests about groups take turns, and all others run side by side.
+//! A connection splits its input into frames, checks their signatures, and runs each request in one of three ways: sends wait in the
+//! *lane* of their queue, which keeps their order, requests about groups run one at a time, and all others run concurrently.
 //!
 //! Invariant: nothing here is durable. docs/design/rocketmq-remoting.md has the reasons.
 

@@ -1,4 +1,4 @@
-//! RabbitMQ's tags and permissions as rules, and back.
+//! Translates RabbitMQ's user tags and permissions to ACLs, and back.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::parameters::Limited;
 use crate::agent::AmqpAgent;
 use crate::naming::escaped_host;
 
-/// The tags that Walser turns into rules.
+/// The user tags that Walser translates to ACLs.
 pub(crate) const TAGS: [&str; 4] = ["administrator", "monitoring", "policymaker", "management"];
 
 /// What a user may do in a virtual host: a regular expression for each action.
@@ -35,7 +35,7 @@ pub(crate) fn check_user(name: &str) -> Result<()> {
     Accounts::check_name(name).map_err(|it| Kind::Invalid.because(it))
 }
 
-/// The rules of a tag.
+/// The ACLs that give `user` the permissions of a RabbitMQ tag. An unknown tag has none.
 pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
     let api = Resource::topic(MANAGEMENT);
     let all = Resource::topic(WILDCARD);
@@ -58,6 +58,7 @@ pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
 }
 
 impl Permission {
+    /// The three ACLs that stand for this permission. Fails for an invalid user name or regular expression.
     pub(crate) fn rules(&self) -> Result<Vec<Acl>> {
         check_user(&self.user)?;
         let rule = |(action, pattern): (Action, &String)| {
@@ -76,7 +77,7 @@ impl Permission {
     }
 }
 
-/// The rules with patterns that a user has in a virtual host.
+/// The ACLs of `user` that stand for its RabbitMQ permission in a virtual host. Each has a regular expression for names.
 pub(crate) fn rules_in(policy: &Policy, user: &str, host: &str) -> Vec<Acl> {
     let host = escaped_host(host);
     policy
@@ -88,6 +89,7 @@ pub(crate) fn rules_in(policy: &Policy, user: &str, host: &str) -> Vec<Acl> {
 }
 
 impl AmqpAgent {
+    /// The RabbitMQ tags whose ACLs a user has in full. `monitoring` is left out for an administrator, because it is implied.
     pub(crate) fn tags_of(&self, user: &str) -> Vec<&'static str> {
         let policy = self.gateway().guard().policy();
         if self.is_super_user(user) {
@@ -99,12 +101,12 @@ impl AmqpAgent {
         tags
     }
 
-    /// The rules that its present tags stand for.
+    /// The ACLs that stand for the tags which `user` has now.
     pub(crate) fn rules_of_tags(&self, user: &str) -> Vec<Acl> {
         self.tags_of(user).into_iter().flat_map(|it| rules_of_tag(user, it)).collect()
     }
 
-    /// The users. Only a hash that came from RabbitMQ can go back there.
+    /// Lists the users in RabbitMQ's JSON. A password hash is included only if it was imported from RabbitMQ, which can read no other.
     pub(crate) fn users(&self) -> Result<Vec<Json>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();
@@ -117,7 +119,8 @@ impl AmqpAgent {
         Ok(users.collect())
     }
 
-    /// The permissions of all users. Rules for one address are left out, because a permission would be wider.
+    /// Derives the RabbitMQ permissions of all users from their ACLs. ACLs that apply to only one client address are left out, because a
+    /// permission would apply to all addresses.
     pub(crate) fn permissions(&self) -> Result<Vec<Permission>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();

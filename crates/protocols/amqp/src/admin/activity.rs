@@ -81,7 +81,7 @@ impl AmqpAgent {
 
             sum.delivered_per_second += delivered;
             sum.settled_per_second += settled;
-            // A consumer is a member at each partition.
+            // A consumer is a member at the dispatcher of each partition, so its entries are merged here.
             for (who, origin, held) in members {
                 let names = [&who.tag, &who.user, &who.address].map(String::clone);
                 let key = (origin.connection.clone(), origin.number, names);

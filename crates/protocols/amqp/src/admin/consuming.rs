@@ -34,6 +34,7 @@ impl AmqpAgent {
         subscriptions::open(self, self.consumer(host, exchange, name)).await
     }
 
+    /// Subscribes to the queue `name`, or with an `exchange` to a new exclusive queue that is bound with the key `name`.
     async fn consumer(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<Consumer> {
         let connection = self.clone().connect(host)?;
         let mut queue = name.to_owned();
@@ -96,7 +97,7 @@ impl Subscriber for Consumer {
 
     fn close(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            // Nobody has seen these, so they must not count against a delivery limit.
+            // The operator has not seen the unsettled messages, so their deliveries must not count against a delivery limit.
             self.receiver.settle(0..=u64::MAX, Outcome::Release, None);
             let closed = self.receiver.close().await;
             self.connection.close().await;
@@ -105,6 +106,7 @@ impl Subscriber for Consumer {
     }
 }
 
+/// Converts a delivery for the command line. All header values become strings.
 fn received(delivery: &Delivery) -> Received {
     let message = delivery.message();
     let headers = message.parsed().headers.into_iter().flatten().map(|(name, value)| {

@@ -87,6 +87,7 @@ pub struct BindingDefinition {
     pub arguments: Arguments,
 }
 
+/// Appends a JSON value to `out`: as a field of a table if it has a `name`, and otherwise as an item of an array.
 fn put_json(name: Option<&str>, json: &Json, out: &mut TableBuilder) {
     let mut inner = TableBuilder::default();
     let value = match json {
@@ -130,6 +131,7 @@ pub(crate) fn json_of(value: Value<'_>) -> Json {
     }
 }
 
+/// Converts an encoded field table to JSON, without the fields that the broker has added for itself.
 pub(crate) fn arguments_of(table: &[u8]) -> Arguments {
     topology::table(table)
         .filter(|it| topology::MARKS.iter().all(|mark| it.0 != mark.as_bytes()))
@@ -192,7 +194,7 @@ impl BindingDefinition {
     }
 }
 
-/// RabbitMQ writes tags as a list, and before version 3.9 as one text.
+/// Reads the field `tags` of an entry. RabbitMQ writes it as a list, and before version 3.9 as one comma-separated string.
 pub(crate) fn tags_in(entry: &Json) -> Vec<&str> {
     let listed = entry["tags"].as_array().into_iter().flatten().filter_map(Json::as_str);
     let all = listed.chain(entry["tags"].as_str()).flat_map(|it| it.split(','));
@@ -207,7 +209,7 @@ pub(crate) fn read<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T>
     serde_json::from_value(entry).map_err(|it| Kind::Invalid.because(it))
 }
 
-/// Each returns whether anything has changed.
+/// Each of these methods returns whether it has changed the topology.
 impl AmqpAgent {
     /// Declares an exchange.
     pub async fn declare_exchange(&self, it: &ExchangeDefinition) -> Result<bool> {

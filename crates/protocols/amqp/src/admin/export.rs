@@ -39,7 +39,7 @@ impl AmqpAgent {
             .filter(|it| is_wanted(&it.name.host) && it.owner.is_none());
         let bindings = all.bindings().filter(|it| is_wanted(&it.source.host) && is_lasting(it));
         let typed = |mut it: QueueDefinition| {
-            // Without it, the default of the virtual host would count.
+            // Without an explicit type, an import would give the queue the default type of its virtual host.
             it.arguments.entry("x-queue-type").or_insert_with(|| json!(type_name(false)));
             it
         };
@@ -85,7 +85,10 @@ impl AmqpAgent {
         Ok(policies.chain(limits).collect())
     }
 
-    /// Adds to the topic permissions one that no key passes for each denial on a topic exchange. RabbitMQ has nothing for others, so they get notes.
+    /// Exports the ACLs that deny access. Returns the topic permissions, including those in `known`, and notes for the operator.
+    ///
+    /// A denial on a topic exchange becomes a topic permission that no routing key matches. RabbitMQ cannot express other denials, so each
+    /// of those becomes a note.
     fn denials(&self, known: &[TopicPermissionDefinition]) -> (Json, Json) {
         let image = self.gateway().image();
         let policy = self.gateway().guard().policy();

@@ -22,10 +22,11 @@ use super::policies::PolicyDefinition;
 use crate::agent::AmqpAgent;
 use crate::naming::{exchange_resource, topic_of};
 
-/// Declarations that are under way at a time. The quorum commits them together.
+/// The most declarations in flight at a time. The metadata quorum commits them together.
 const PARALLEL_MAX: usize = 64;
-/// The steps after the users, each with its section. A queue without a type gets the default. Limits come last, because a
-/// virtual host can have more queues than its limit allows now.
+/// The steps of an import that follow the users, in order, each with the section of the file that it reads. Default types precede the
+/// queues, because a queue without a type gets the default. Limits come last, because a virtual host can have more queues than its limit
+/// allows now.
 const STEPS: [(Step, &str); 8] = [
     (Step::Host, "vhosts"),
     (Step::DefaultType, "vhosts"),
@@ -99,6 +100,7 @@ impl Imported {
         *(if is_new { &mut self.added } else { &mut self.unchanged }) += 1;
     }
 
+    /// Records why the entry at `index` of a section was refused.
     fn refuse(&mut self, section: &str, index: usize, entry: &Json, why: &str) {
         let name = ["name", "source", "user"]
             .into_iter()
@@ -107,6 +109,7 @@ impl Imported {
         self.refused.push(format!("entry {} of {section} ({name:.100}): {why}", index + 1));
     }
 
+    /// Records that a section of the file is not imported, unless it is empty.
     fn leave_out(&mut self, file: &Json, section: &str) {
         self.left_out
             .extend(Some((section.to_owned(), entries(file, section).len())).filter(|it| it.1 > 0));
@@ -114,7 +117,8 @@ impl Imported {
 }
 
 impl Entry {
-    /// `None` if it asks for nothing. An entry without a virtual host goes into `host`.
+    /// Parses an entry of the file for one step of the import. Returns `None` if the step has nothing to do for it. An entry that names no
+    /// virtual host goes into `host`.
     fn read(step: Step, entry: &Json, host: &str) -> Result<Option<Entry>> {
         let mut entry = Json::Object(read(entry.clone())?);
         if entry["vhost"].is_null() {
@@ -168,7 +172,7 @@ impl Entry {
         }))
     }
 
-    /// RabbitMQ's own exchanges for logs and traces are in its files.
+    /// Whether this is an exchange that every virtual host has. RabbitMQ exports some of those, such as the ones for logs and traces.
     fn is_predeclared(&self) -> bool {
         matches!(self, Entry::Exchange(it) if it.name.is_empty() || it.name.starts_with("amq."))
     }
@@ -207,7 +211,7 @@ impl AmqpAgent {
                 .for_each(|it| done.leave_out(file, it));
         }
 
-        // A rehearsal would tell anybody what exists.
+        // Without this check, a dry run would tell any user which queues and exchanges exist.
         Kind::Denied.unless(
             may_alter || !is_dry_run,
             "A dry run needs the permission 'alter' on the cluster.",
@@ -252,6 +256,7 @@ impl AmqpAgent {
         Ok(done)
     }
 
+    /// Applies one parsed entry. Returns whether it is a change, or `None` if there was no entry.
     async fn declare(&self, entry: Result<Option<Entry>>) -> Result<Option<bool>> {
         Ok(Some(match entry? {
             None => return Ok(None),
@@ -267,7 +272,7 @@ impl AmqpAgent {
         }))
     }
 
-    /// Returns whether any is a change.
+    /// Sets the parameters, or only validates them in a dry run. Returns whether any of them is a change.
     async fn set_parameters(&self, all: Vec<Parameter>, is_dry_run: bool) -> Result<bool> {
         if is_dry_run {
             let mut copy = self.gateway().image().topology().clone();
@@ -281,6 +286,7 @@ impl AmqpAgent {
         Ok(is_changed)
     }
 
+    /// Applies an entry to a copy of the topology, for a dry run. Returns whether it is a change.
     fn rehearse(&self, copy: &mut Topology, entry: &Entry) -> Result<bool> {
         let request = match entry {
             _ if entry.is_predeclared() => return Ok(false),
@@ -366,7 +372,7 @@ impl AmqpAgent {
             match self.set_parameters(vec![permission.parameter()], is_dry_run).await {
                 Ok(is_changed) => {
                     done.count(is_changed);
-                    // An export writes a denial like this.
+                    // An export writes a denial as this pattern, which allows no routing key.
                     let is_closed = |pattern: &str| pattern == "^$";
                     accounts.rules.extend(denials_for(
                         &permission,
@@ -402,6 +408,7 @@ impl AmqpAgent {
         Ok(())
     }
 
+    /// Imports the users with their passwords, tags and permissions, and adds the results to `done`. It skips `guest` and super users.
     async fn import_users(
         &self,
         file: &Json,
@@ -488,6 +495,7 @@ impl AmqpAgent {
     }
 }
 
+/// Adds a user's password hash and the ACLs for its tags to `accounts`, with notes on what is not carried over.
 fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> Result<()> {
     let name = text(entry, "name");
     match text(entry, "password_hash") {
@@ -514,7 +522,7 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
     Ok(())
 }
 
-/// Denies the whole exchange for each action whose pattern `is_denied` selects.
+/// Returns ACLs that deny the whole exchange, one for each action whose pattern `is_denied` selects. Adds a note with `why` for each.
 fn denials_for(
     permission: &TopicPermissionDefinition,
     is_denied: fn(&str) -> bool,
@@ -537,6 +545,7 @@ fn denials_for(
     limited.map(deny).collect()
 }
 
+/// Reports what an import has not carried over: policy keys without effect, unsupported parameters, and unknown sections.
 fn note_the_rest(file: &Json, topology: &Topology, done: &mut Imported) {
     for entry in entries(file, "policies") {
         let Ok(policy) = read::<PolicyDefinition>(entry.clone()).and_then(|it| it.policy()) else {

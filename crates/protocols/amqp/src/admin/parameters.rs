@@ -14,7 +14,7 @@ use super::definitions::tags_in;
 use super::type_name;
 use crate::agent::AmqpAgent;
 
-/// Stands for a negative limit. Tools expect to read that back.
+/// The stored value of a negative limit, which means no limit. It is stored because tools expect to read it back.
 const UNLIMITED: u64 = u64::MAX;
 
 /// The routing keys that a user may use at a topic exchange.
@@ -80,7 +80,7 @@ impl Limited {
     }
 }
 
-/// RabbitMQ writes some objects as lists of pairs.
+/// Reads a JSON object. Also accepts a list of name-value pairs, which is how RabbitMQ writes some objects.
 pub(crate) fn object_of(value: &Json) -> Map<String, Json> {
     let pairs = value.as_array().into_iter().flatten();
     let listed = pairs.filter_map(|pair| Some((pair[0].as_str()?.to_owned(), pair[1].clone())));
@@ -112,7 +112,7 @@ impl AmqpAgent {
         }
     }
 
-    /// The parameter that describes a virtual host as an entry does. `None` if it is described so already.
+    /// Returns the parameter that gives a virtual host the description in `entry`. `None` if it has that description already.
     #[cfg(all(feature = "amqp", feature = "http"))]
     pub(crate) fn new_description(&self, host: &str, entry: &Json) -> Option<Parameter> {
         let image = self.gateway().image();

@@ -50,12 +50,12 @@ impl From<&Policy> for PolicyDefinition {
 }
 
 impl PolicyDefinition {
-    /// For the audit log.
+    /// Describes the policy for the audit log.
     fn subject(&self, policy: &Policy) -> String {
         format!("{}: {}", policy.name, serde_json::json!([self.pattern, self.definition]))
     }
 
-    /// The policy that it describes.
+    /// Converts the definition to a policy. Fails if `apply-to` is unknown.
     pub fn policy(&self) -> Result<Policy> {
         let unknown = || {
             Kind::Invalid.because(
@@ -73,7 +73,8 @@ impl PolicyDefinition {
 }
 
 impl AmqpAgent {
-    /// A policy can redirect the messages of all queues in its virtual host.
+    /// Fails unless the caller is an administrator, or a policymaker with a permission in the virtual host. The check is strict because a
+    /// policy can redirect the messages of all queues there.
     fn require_policymaker(&self, host: &str) -> Result<()> {
         let is_member =
             self.may_by_pattern(Action::Describe, host, "", &exchange_resource(host, ""));
@@ -96,6 +97,7 @@ impl AmqpAgent {
         self.shown(host, self.gateway().image().topology().operator_policies())
     }
 
+    /// Converts those of the policies that are in `host`, or in any virtual host that the caller sees.
     fn shown<'a>(
         &self,
         host: Option<&str>,

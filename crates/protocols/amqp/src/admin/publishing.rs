@@ -30,7 +30,7 @@ pub struct AmqpMessage {
 }
 
 impl AmqpAgent {
-    /// Returns once its queues have it. Fails if no queue is bound for it.
+    /// Publishes a persistent message, and returns once its queues have stored it. Fails if no queue is bound for it.
     #[env::boxed]
     pub async fn publish(&self, message: &AmqpMessage) -> Result<()> {
         let AmqpMessage { vhost, exchange, key, headers, body } = message;
@@ -51,7 +51,7 @@ impl AmqpAgent {
             .unless(is_routed, "No queue is bound for this message; 'walser route' says why.")
     }
 
-    /// Returns whether a queue has got it.
+    /// Publishes a message to a virtual host, and waits until it is stored. Returns whether it was routed to any queue.
     pub(crate) async fn send(&self, host: &str, message: &Message<'_>) -> Result<bool> {
         let mut publisher = Publisher::new(self.operate(host)?);
         let is_routed = publisher.publish(message)?;

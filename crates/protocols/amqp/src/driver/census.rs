@@ -1,6 +1,7 @@
-//! Asks all nodes about their clients, their counts and their process. It travels by position, so new variants go to the end.
+//! Asks all nodes about their clients, their message counts and their process. The encoding identifies variants by position, so new
+//! variants go to the end.
 //!
-//! All of it acts with a node's rights.
+//! All of it acts with the node's permissions, not a client's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,14 +19,14 @@ use super::clients::{Client, ClientView};
 use super::routing::{OpenPort, Routing};
 use super::traffic::{Subject, Totals};
 
-/// How long a node may take. A new connection waits for this if it has a limit.
+/// How long a node may take to answer. A new connection waits for the answers if a connection limit applies to it.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 const SUBJECTS_PER_QUESTION: usize = 4_096;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
     Usage(Limit),
-    /// Those with these ids, or all.
+    /// Lists the connections with these ids, or all connections.
     Clients(Option<BTreeSet<String>>),
     Totals(Vec<Subject>),
     Process,
@@ -48,9 +49,9 @@ pub(crate) struct Process {
     pub memory_bytes_max: Option<u64>,
     pub open_files: Option<usize>,
     pub open_files_max: Option<usize>,
-    /// Requests wait for memory.
+    /// Some requests are waiting for room in the memory budget.
     pub lacks_memory: bool,
-    /// A disk takes no records once it has less room.
+    /// A disk accepts no records once its free space is below this.
     pub disk_reserve_bytes: Option<u64>,
     pub ports: Vec<OpenPort>,
 }
@@ -65,6 +66,7 @@ impl Reply for Figures {
     const ID: &'static [u8] = &[15];
 }
 
+/// Answers a census request about this node.
 pub(super) async fn answer(routing: Arc<Routing>, question: Question) -> Result<Figures> {
     let clients = || Vec::from_iter(routing.connections.lock().values().cloned());
     Ok(match question {
@@ -83,6 +85,7 @@ pub(super) async fn answer(routing: Arc<Routing>, question: Question) -> Result<
     })
 }
 
+/// Describes a connection. `None` if it has not finished its handshake, or its id is not among `ids`.
 fn view(routing: &Routing, client: &Client, ids: Option<&BTreeSet<String>>) -> Option<ClientView> {
     let number = client.number?;
     let id = format!("{}-{number}", routing.node().id);
@@ -99,7 +102,7 @@ fn view(routing: &Routing, client: &Client, ids: Option<&BTreeSet<String>>) -> O
     })
 }
 
-/// This blocks.
+/// Reads the figures of this process. It blocks, so it must not run on an async thread.
 fn process(routing: &Routing) -> Process {
     let env = &routing.node().env;
     let replicas = &routing.remote.replicas;
@@ -117,7 +120,8 @@ fn process(routing: &Routing) -> Process {
 }
 
 impl Routing {
-    /// The answer of each live node. It is `None` if the node is late, or is not upgraded yet.
+    /// Sends a request to every live node, and returns each node's answer. An answer is `None` if the node is late, or is not upgraded
+    /// yet.
     async fn ask_all(&self, question: &Question) -> Vec<(NodeId, Option<Figures>)> {
         let image = self.node().image();
         let live = image.brokers().filter(|it| !it.fenced || it.id == self.node().id);
@@ -128,8 +132,10 @@ impl Routing {
         join_all(Vec::from_iter(asking)).await
     }
 
-    /// Returns the value of a limit that is exceeded. The caller is counted already, so callers at the same moment cannot all pass.
-    /// The highest value stands for no limit, and needs no count.
+    /// Counts the usage of a limit over all nodes. Returns the limit's value if the usage exceeds it.
+    ///
+    /// The caller's own connection or channel is counted already, so concurrent callers cannot all pass. `u64::MAX` stands for no limit,
+    /// and needs no count.
     pub(crate) async fn exceeded(&self, limit: Limit) -> Option<u64> {
         let most = self
             .node()
@@ -150,7 +156,7 @@ impl Routing {
 
 #[cfg_attr(not(all(feature = "amqp", feature = "http")), expect(dead_code))]
 impl Routing {
-    /// The connections with these ids, or all.
+    /// Lists the connections with these ids, or all connections, over all nodes. They are sorted by id.
     pub(crate) async fn clients(&self, ids: Option<BTreeSet<String>>) -> Vec<ClientView> {
         if ids.as_ref().is_some_and(BTreeSet::is_empty) {
             return Vec::new();
@@ -166,7 +172,8 @@ impl Routing {
         all
     }
 
-    /// The sums of all nodes. `None` if a live node does not answer, because a monitor takes a lower sum for a restart.
+    /// Sums the message counts of each subject over all nodes. Returns `None` if a live node does not answer, because monitoring would
+    /// take a lower sum for a restart.
     pub(crate) async fn totals(&self, subjects: &[Subject]) -> Option<Vec<Totals>> {
         let mut sums = vec![Totals::default(); subjects.len()];
         let parts =

@@ -12,7 +12,7 @@ pub(crate) struct Client {
     pub host: Arc<str>,
     /// Its number among the connections of its node.
     pub number: Option<u64>,
-    /// The requests of operators have none, and are neither listed nor limited.
+    /// Set after the handshake. An operator's request has no handshake, so it is neither listed nor counted against limits.
     pub greeting: OnceLock<Greeting>,
     channels: Mutex<Vec<Weak<dyn ChannelProbe>>>,
 }
@@ -24,13 +24,13 @@ pub(crate) struct Greeting {
     pub protocol: String,
     /// On a broker without logins, the name that the client has given.
     pub user: Arc<str>,
-    /// A table.
+    /// The client properties, as an encoded field table.
     pub properties: Vec<u8>,
     /// Only AMQP 0-9-1 has this.
     pub tuning: Option<Tuning>,
 }
 
-/// What the handshake has settled.
+/// The connection parameters that an AMQP 0-9-1 handshake has negotiated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Tuning {
     /// The address of its listener.
@@ -42,7 +42,7 @@ pub(crate) struct Tuning {
     pub heartbeat_seconds: u16,
 }
 
-/// Looks into a channel, for as long as that is open.
+/// Reads the state of a channel for monitoring, for as long as the channel is open.
 pub(crate) trait ChannelProbe: Send + Sync {
     fn view(&self) -> ChannelView;
 }
@@ -50,7 +50,7 @@ pub(crate) trait ChannelProbe: Send + Sync {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ChannelView {
     pub number: u16,
-    /// For new consumers.
+    /// The prefetch count for new consumers.
     pub prefetch: u16,
     pub shared_prefetch: u32,
     pub confirms: bool,
@@ -97,7 +97,7 @@ impl Client {
         open.iter().map(|probe| probe.view()).collect()
     }
 
-    /// How much it takes of what a limit counts.
+    /// How much this connection counts against a limit: 1 for a connection limit that applies to it, or the number of its open channels.
     pub(crate) fn usage(&self, limit: &Limit) -> usize {
         let Some(Greeting { user, .. }) = self.greeting.get() else { return 0 };
         match limit {

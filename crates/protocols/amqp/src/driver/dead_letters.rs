@@ -1,6 +1,6 @@
 //! Publishes the messages that a queue discards to its dead-letter exchange, with RabbitMQ's headers.
 //!
-//! A record is done only after its letter is in all its queues. So a failover can repeat a letter, and loses none.
+//! A record is finished only after all target queues have its dead letter. So a failover can repeat a dead letter, but loses none.
 
 use std::sync::Arc;
 
@@ -39,9 +39,9 @@ pub(crate) struct DeadLetter {
     pub level: usize,
     pub cause: Cause,
     pub deliveries: i16,
-    /// The ids of the queues that still lack its letter. Empty before the first attempt.
+    /// The ids of the queues that still lack the dead letter. Empty before the first attempt.
     pub owed: Vec<u64>,
-    /// A topic has refused its letter before.
+    /// An earlier attempt was refused by a topic, an ACL or a policy.
     pub was_refused: bool,
 }
 
@@ -50,7 +50,7 @@ impl Cause {
         ["rejected", "expired", "maxlen", "delivery_limit"][self as usize]
     }
 
-    /// Counts a message that is gone without a letter.
+    /// Counts the message at `offset` as dropped for this cause, without a dead letter.
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
         let about = About { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
@@ -59,20 +59,20 @@ impl Cause {
     }
 }
 
-/// What [`add`] has made of a letter.
+/// What [`add`] has done with a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
-    /// It has this number in the round.
+    /// The dead letter has this number in the round.
     Added(i32),
-    /// Its exchange is missing, or leads to no queue.
+    /// The dead-letter exchange is missing, or routes it to no queue.
     Unroutable,
-    /// An ACL stops it on its way.
+    /// An ACL denies a hop of its route.
     Denied,
-    /// It would go in a cycle, or its record is gone.
+    /// The dead letter would loop in a cycle, or its record is deleted.
     Dropped,
 }
 
-/// What an attempt has made of some records.
+/// The result of one attempt to publish dead letters.
 #[derive(Default)]
 pub(crate) struct Attempt {
     pub done: Vec<DeadLetter>,
@@ -80,16 +80,18 @@ pub(crate) struct Attempt {
     pub left: Vec<DeadLetter>,
     /// The dead letters that pass only after a change of a setting, an ACL or a policy.
     pub refused: Vec<DeadLetter>,
-    /// The dead letters for which no queue is bound. Only a last attempt tells them from those that are left.
+    /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills this. Others put them in `left`.
     pub unroutable: Vec<DeadLetter>,
-    /// Some of the refused ones are denied, or kept after the end of a policy.
+    /// Some of `refused` are denied by an ACL, or are retained for an at-least-once policy that has ended.
     pub has_protected: bool,
     pub has_failed: bool,
     pub is_last: bool,
 }
 
-/// Publishes the letters for the first of these records. A letter waits for a queue that is full, unless the attempt `is_last`
-/// before the deletion of its own queue.
+/// Makes one attempt to publish the dead letters of the records in `dead`, as many from the front as fit in one batch.
+///
+/// A dead letter normally waits for a target queue that is full. If the attempt `is_last` before the deletion of the source queue, it
+/// exceeds the target's limit instead.
 pub(crate) async fn write(
     routing: Arc<Routing>,
     queue: Arc<Queue>,
@@ -205,7 +207,7 @@ fn misses_of(missed: &[MissedCopy], number: i32) -> &[MissedCopy] {
     &missed[start..end]
 }
 
-/// Applies the read denials of a queue to the queues that get its letters.
+/// Extends the ACLs that deny reading `source` to the queues that get its dead letters in this round.
 async fn protect_copies(routing: &Routing, source: &Queue, round: &Round) -> gateway::Result<()> {
     let topic = |queue: &Queue| topic_of(&queue.declared.name.host, &queue.declared.name.local);
     for target in round.first_visits.values() {
@@ -214,7 +216,8 @@ async fn protect_copies(routing: &Routing, source: &Queue, round: &Round) -> gat
     Ok(())
 }
 
-/// Publishes letters for messages that full queues have refused. Their publisher learns of the refusal in any case.
+/// Dead-letters the new messages that full queues have refused. A failure is not retried, because the publisher learns of the refusal in
+/// any case.
 pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>, Bytes)>) {
     let timestamp = Timestamp(routing.remote.stamp_ms());
     let mut round = Round::default();
@@ -242,7 +245,8 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     }
 }
 
-/// Routes the dead letter of a record, and adds it to a round. `owed` names the queues that an earlier attempt has missed.
+/// Routes the dead letter of a record, and adds it to a round. `owed` has the ids of the queues that an earlier attempt has missed, and
+/// `origin` has extra headers for the record.
 fn add(
     routing: &Routing,
     round: &mut Round,
@@ -273,7 +277,7 @@ fn add(
     let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
     let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
 
-    // A Kafka producer can put any keys into a record.
+    // A Kafka producer can put any routing keys into a record. If they are invalid, only the main key is used.
     let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
         .filter(|it| check_keys(it).is_ok())
         .unwrap_or_else(|| vec![key]);
@@ -301,7 +305,8 @@ fn add(
 
     let history = DeathHistory { headers: headers.table(), added_by_broker: own_deaths };
     targets.retain(|target| !history.forms_cycle_with(&target.declared.name.local));
-    // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
+    // A retry goes only to the queues that were missed. If those are gone, it goes to all that are bound now, and some may get a
+    // duplicate.
     if targets.iter().any(|it| owed.contains(&it.id)) {
         targets.retain(|it| owed.contains(&it.id));
     }
@@ -318,7 +323,7 @@ fn add(
         ..old.clone()
     };
 
-    // A letter has one number. So it is delayed only if that holds for all its queues.
+    // A dead letter is one record of the round. So it is delayed only if the delay applies to all its queues.
     let mut prompt = targets.clone();
     let number =
         match Delay::split(image.topology(), exchange, &keys, &letter, &properties, &mut prompt) {
@@ -335,8 +340,9 @@ fn add(
     Outcome::Added(number)
 }
 
-/// Whether a letter returns to a queue that it has left, and so shows nobody anything new. That does not hold if the queue
-/// was declared anew, and has lost the denials of the queues that the letter had passed before.
+/// Whether a dead letter returns to a queue that it has been in before, and so reveals nothing new to that queue's readers.
+///
+/// That does not hold if `target` was declared anew, and has lost the read denials of the queues that the message had passed earlier.
 fn is_return<'a>(
     image: &broker::Image,
     deaths: impl Iterator<Item = Table<'a>>,

@@ -13,15 +13,15 @@ use crate::message::Message;
 
 const HEADER: &str = "x-delay";
 
-/// A delay, with the queues that it holds for.
+/// The delay of a message, with the queues that it applies to.
 pub(crate) struct Delay<'a> {
     ms: i64,
     pub queues: Vec<&'a Arc<Queue>>,
 }
 
 impl<'a> Delay<'a> {
-    /// Removes from `queues` those that the message reaches only through a delaying exchange. As in the plugin, a delay of more than
-    /// 32 bits is none.
+    /// Moves the queues that a message reaches only through a delaying exchange out of `queues`, and returns them with the delay. Returns
+    /// `None` if there are none. As in RabbitMQ's plugin, a delay that does not fit in 32 bits is ignored.
     pub(crate) fn split(
         topology: &'a Topology,
         exchange: &'a Exchange,
@@ -53,7 +53,8 @@ impl<'a> Delay<'a> {
             .filter(|it| !it.queues.is_empty())
     }
 
-    /// Adds the delayed form of a message to a round. Its header is negative, so that nothing delays it again.
+    /// Adds the delayed form of a message to a round, and returns its number there. Its `x-delay` is negated, so that nothing delays it
+    /// again.
     pub(crate) fn add(
         &self,
         round: &mut Round,

@@ -1,6 +1,6 @@
-//! Finds the ACLs that stop a message on its way through exchanges and dead-letter routes.
+//! Finds the ACLs that deny a message a hop through exchanges and dead-letter routes.
 //!
-//! A publisher who is stopped gets a refusal. A dead letter that is stopped waits in its queue.
+//! A denied publisher gets a refusal. A denied dead letter waits in its queue.
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -28,7 +28,9 @@ pub(crate) struct RouteCheck<'a> {
 }
 
 impl<'a> RouteCheck<'a> {
-    /// Checks the route of a new message. The route goes on through queues whose dead letters keep the publisher's keys.
+    /// Checks the route of a new message for a publisher's principal and address. Returns the first ACL that denies it.
+    ///
+    /// The check continues through the dead-letter exchanges of queues whose dead letters keep the publisher's routing keys.
     pub(crate) fn check_publisher(&self, publisher: (&str, IpAddr)) -> Result<(), Acl> {
         let guard = &self.routing.remote.guard;
         let (principal, _) = publisher;
@@ -54,7 +56,8 @@ impl<'a> RouteCheck<'a> {
         Ok(())
     }
 
-    /// Checks the route of a dead letter of `queue`, for those who have set that route up or may have chosen its keys.
+    /// Checks the route of a dead letter of `queue`, and returns the first ACL that denies it. The ACLs that count are those of the users
+    /// who have set the route up, or who may have chosen the routing keys.
     pub(crate) fn check_letter(&self, queue: &Queue) -> Result<(), Acl> {
         let guard = &self.routing.remote.guard;
         if guard.is_open() {
@@ -99,7 +102,7 @@ impl<'a> RouteCheck<'a> {
         Ok(())
     }
 
-    /// The queues behind an exchange, or the first denial on the way.
+    /// Routes the message from `exchange` on. Returns the queues that it reaches, or the first ACL that `denial_of` finds for a hop.
     fn walk(
         &self,
         exchange: &'a Exchange,

@@ -1,8 +1,10 @@
-//! Dispatches the records of one partition of a queue, at its leader. One task owns all of that state.
+//! Dispatches the records of one partition of a queue, at the partition's leader. One task owns all of that state.
 //!
-//! Progress is stored by the queue engine, once for each priority. Members and what they hold are not stored: after a
-//! failover they attach again, and claim it. A dispatcher without work ends, and leaves an `IdleSummary` of a few bytes.
-//! A stream queue has no progress: each member has its own position (`streaming`).
+//! A *member* is a consumer's registration at one dispatcher, and a *level* is one message priority. The queue engine stores the progress
+//! of each level. Members and the records that they hold are not stored: after a failover they attach again, and claim those records.
+//!
+//! A dispatcher without work ends, and leaves an `IdleSummary` of a few bytes. A stream queue has no progress: each member has its own
+//! position (`streaming`).
 
 mod backlog;
 mod counting;
@@ -37,15 +39,15 @@ use super::rpc::{Answer, Ask};
 use super::slots::{IdleSummary, Key, Reply, Request, is_eager};
 use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 
-/// How often a dispatcher with members looks for silent ones and trims its log. One without any ends after two such periods.
+/// How often a dispatcher looks for silent members and trims its log. A dispatcher without members ends after two such periods.
 const TICK: Duration = Duration::from_secs(5);
-/// How long a count waits for records in the bucket.
+/// How long a request for a count waits while records have to be fetched from tiered storage.
 const STALL_WAIT: Duration = Duration::from_secs(1);
 /// How often a new dispatcher checks whether it may begin to dispatch.
 const OPENING_PAUSE: Duration = Duration::from_millis(10);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Requests that are taken before records are dispatched.
+/// The most requests that are handled between two dispatch passes.
 const REQUESTS_MAX: usize = 256;
 
 struct Dispatcher {
@@ -55,33 +57,33 @@ struct Dispatcher {
     epoch: LeaderEpoch,
     /// Earlier leaders have appended the records below this offset.
     inherited_end: Offset,
-    /// The epochs of earlier leaders, each with its end. An idle log is closed, and cannot tell them.
+    /// The epochs of earlier leaders, each with its end offset. They are cached because an idle log is closed, and cannot be asked.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
-    /// By priority. A stream queue has none.
+    /// The state of each priority, the lowest first. A stream queue has none.
     levels: Vec<Level>,
-    /// Only where offsets do not tell how many messages wait.
+    /// Counts the waiting messages. `None` where the offsets alone tell their number.
     backlog: Option<Backlog>,
-    /// The end of the log at the last look for delays and transactions.
+    /// The end of the log when it was last checked for delayed messages and transactions.
     plain_until: Offset,
     members: Members,
-    /// The end of the log at the last complete dispatch pass, or a record with a TTL of zero that waits for a member since.
+    /// The end of the log at the last complete dispatch pass. It stays at a record with a TTL of zero while that waits for a member.
     dispatched_end: Offset,
     /// Nothing is dispatched before this time, so that members of the last leader can claim their records.
     opens_at: Duration,
     /// Requests that are answered after the next complete dispatch pass.
     later: Vec<(Ask, Reply)>,
-    /// Holds the records that wait for their dead letters.
+    /// The name under which the queue engine holds the records that wait for their dead letters.
     letter_holder: Holder,
     letters: PendingDeadLetters,
-    /// The queue goes once its partitions have stored their dead letters.
+    /// The queue will be deleted once all its partitions have stored their dead letters.
     is_ending: bool,
-    /// The ticks since `is_ending` was set. The second shows that a queue for those letters is unavailable.
+    /// The ticks since `is_ending` was set. A second tick shows that a target queue of the dead letters is unavailable.
     ending_ticks: u8,
-    /// A client has declared the queue while it was ending. So it stays like a new one, until its next last consumer.
+    /// A client has declared the queue while it was ending. So it is treated as new, and stays until its next last consumer leaves.
     is_revived: bool,
     /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
     deferred: Vec<(Reply, Answer)>,
-    /// When the dispatcher began, when the queue was last used for `x-expires`, and when it last had any request.
+    /// When the dispatcher began. The next two fields say when the queue was last used for `x-expires`, and when it last had any request.
     began_at: Duration,
     used_at: Duration,
     asked_at: Duration,
@@ -90,8 +92,8 @@ struct Dispatcher {
     limits_kept_at: Duration,
     /// The log start that the last trim has asked for, or a later one that the last dispatch pass has seen.
     trimmed_to: Offset,
-    /// Set if the last dispatch pass has stopped at records in the bucket. The dispatcher must not end for that, which would count as
-    /// a failed delivery of all that its members hold.
+    /// Set if the last dispatch pass has stopped at records that are only in tiered storage. The dispatcher must not end because of that:
+    /// its end would count as a failed delivery of every record that its members hold.
     stall: Option<ReadRefusal>,
     /// A member of a stream queue can take the records of another read at once.
     has_more_to_stream: bool,
@@ -101,7 +103,7 @@ struct Dispatcher {
 struct Level {
     progress: DirectQueue,
     window: Window,
-    /// Counts the window in the read-ahead of the node.
+    /// Counts the window against the node's read-ahead budget.
     permit: Option<tokio::sync::OwnedSemaphorePermit>,
     head: Option<WaitingHead>,
 }
@@ -115,7 +117,7 @@ struct WaitingHead {
     expires_ms: Option<i64>,
 }
 
-/// Reads the records of a queue, and notes in `stall` if they wait in the bucket.
+/// Reads committed records from an offset on. If they are not available from tiered storage yet, fails and sets `stall`.
 async fn read(
     routing: &Routing,
     partition: &Arc<Partition>,
@@ -133,7 +135,7 @@ async fn read(
     }
 }
 
-/// The task of a dispatcher. `summary` is what the last dispatcher in this leader epoch has left.
+/// Runs a dispatcher until it is idle or fails. `summary` is what the previous dispatcher in this leader epoch has left.
 pub(crate) async fn run(
     routing: Arc<Routing>,
     key: Key,
@@ -280,7 +282,7 @@ impl Dispatcher {
                 self.answer_deferred();
             }
 
-            // Publishers wait for some of these answers, and must not wait for a bucket that fails or hangs.
+            // Publishers wait for some of these answers, and must not wait for tiered storage that fails or hangs.
             stalled_at = if self.stall.is_some() { stalled_at.or(Some(now)) } else { None };
             if is_complete || stalled_at.is_some_and(|since| now >= since + STALL_WAIT) {
                 self.answer_later();
@@ -310,7 +312,7 @@ impl Dispatcher {
             } else if is_complete && !self.has_more_to_stream {
                 self.pause(now)
             } else {
-                // More records can be dispatched at once, so only other tasks and new requests come first.
+                // More records can be dispatched at once, so this yields only to other tasks and to new requests.
                 tokio::task::yield_now().await;
                 taken.extend(std::iter::from_fn(|| requests.try_recv().ok()).take(REQUESTS_MAX));
                 continue;
@@ -383,7 +385,8 @@ impl Dispatcher {
         Kind::Unavailable.unless(leads, "the queue has a new leader")
     }
 
-    /// Limits the promise of an ended at-least-once policy to the messages that the queue has now.
+    /// Bounds the guarantee of an at-least-once dead-letter policy that has ended. It records the high watermark in the metadata, so that
+    /// only the messages below it are still retained until their dead letters are stored.
     fn limit_kept_letters(&mut self, now: Duration) {
         let topic = self.queue.topic;
         let index = self.partition.id().index;
@@ -400,14 +403,15 @@ impl Dispatcher {
         }
     }
 
-    /// Whether dead letters wait although a policy has just taken their exchange away.
+    /// Whether dead letters are pending although a policy has just removed the dead-letter exchange. `before` are the queue's earlier
+    /// settings.
     fn has_orphaned_letters(&self, before: &Rules) -> bool {
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
     }
 
-    /// Forgets the counts and the expiries, which may be wrong after a policy has changed the rules.
+    /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.
     fn follow_policy(&mut self, before: &Rules) {
         let rules = &self.queue.rules;
         self.backlog = (self.backlog.is_some() || rules.is_limited()).then(Backlog::default);
@@ -422,7 +426,8 @@ impl Dispatcher {
         self.levels.iter().filter_map(|it| it.head?.expires_ms).min()
     }
 
-    /// The time until something is due. An idle queue with timers of its own has no ticks.
+    /// How long the dispatcher may sleep: until the next tick, the next expiry of a message, or the deletion of the queue. An idle queue
+    /// that has timers of its own needs no ticks.
     fn pause(&self, now: Duration) -> Duration {
         let until_expiry = match self.next_expiry() {
             Some(expires_ms) => {
@@ -446,7 +451,8 @@ impl Dispatcher {
         due.saturating_sub(now).min(until_expiry).min(Duration::from_secs(3_600))
     }
 
-    /// When the queue is deleted, unless it is used before. The first partition decides that.
+    /// When the queue is deleted because of `x-expires` or auto-delete, unless it is used before. `Duration::MAX` means never. Only the
+    /// dispatcher of partition 0 decides that.
     fn ends_at(&self) -> Duration {
         if self.partition.id().index > 0
             || self.letters.has_protected()
@@ -478,7 +484,8 @@ impl Dispatcher {
         async move { routing.store_letters(&queue).await }.boxed()
     }
 
-    /// Keeps an ending queue that a client declares. The declaration waits for the deletion only while that is near.
+    /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending for two ticks. Until then, the
+    /// declaration waits for the deletion.
     fn revive_if_declared(&mut self) {
         let is_declared =
             || self.later.iter().any(|(ask, _)| matches!(ask, Ask::Count { is_use: true }));
@@ -488,7 +495,8 @@ impl Dispatcher {
         }
     }
 
-    /// Answers the last consumers, because the queue stays, or its dead letters take long.
+    /// Sends the answers that were waiting for the deletion of the queue. That happens if the queue stays after all, or if storing its
+    /// dead letters takes long.
     fn answer_deferred(&mut self) {
         for (reply, answer) in std::mem::take(&mut self.deferred) {
             self.reply(reply, answer, true);
@@ -578,7 +586,7 @@ impl Dispatcher {
         }
     }
 
-    /// Makes all records of a holder ready again. With `counts`, that counts as a failed delivery of each.
+    /// Makes all records that `holder` holds ready again. With `counts`, each of them counts as a failed delivery.
     fn put_back(&mut self, holder: &Holder, counts: bool) {
         for level in &self.levels {
             level.progress.with(|it| it.put_back(holder, Offset::ZERO..Offset::MAX, counts));

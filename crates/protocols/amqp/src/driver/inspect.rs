@@ -34,7 +34,7 @@ use crate::naming::{exchange_resource, topic_of};
 /// How long a view waits for the dispatchers.
 const COUNT_WAIT: Duration = Duration::from_secs(3);
 const COUNTS_AT_ONCE: usize = 256;
-/// The queues of a dead-letter exchange that count for a queue, and the bindings that a route explains.
+/// The most dead-letter target queues that are reported for a queue, and the most bindings that the explanation of a route lists.
 const LETTER_QUEUES_MAX: usize = 8;
 const BINDINGS_MAX: usize = 200;
 
@@ -48,7 +48,7 @@ impl Inspect for Queues {
             let image = node.image();
             let mut counting = Vec::new();
 
-            // Somebody has to report a partition without a leader.
+            // The first live node reports the partitions that have no leader.
             let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
             // A stream queue has no backlog, because its consumers remove no message.
             let queues = image.topology().queues().filter(|it| !it.rules.is_stream());
@@ -120,6 +120,7 @@ impl Queues {
         }
     }
 
+    /// Reports the backlog of one partition of a queue. The counts are missing without an answer by `until`, or if that is `None`.
     async fn count(
         &self,
         image: &Image,
@@ -145,7 +146,7 @@ impl Queues {
         reader
     }
 
-    /// The first offset that is not done.
+    /// The first offset of a partition that the queue has not finished with.
     fn start(&self, queue: &Queue, partition: i32) -> Offset {
         if let Some(Slot::Idle(rest)) =
             self.0.dispatchers.lock().get(&(queue.topic, queue.id, partition))
@@ -159,6 +160,8 @@ impl Queues {
         levels.map(|it| it.start()).min().unwrap_or_default()
     }
 
+    /// Finds the state of one message in the queue of its topic, and the consumer that holds it. `None` if the topic has no queue, or this
+    /// node does not lead the partition.
     async fn standing(&self, here: &Inspector, spot: &Spot) -> Option<Standing> {
         let image = self.0.node().image();
         let number = spot.partition.number;
@@ -212,11 +215,12 @@ impl Queues {
     }
 }
 
+/// A queue's name for operators: with its virtual host in front, unless that is the default one.
 fn shown(Name { host, local }: &Name) -> String {
     if **host == *DEFAULT_HOST { local.to_string() } else { format!("{host}/{local}") }
 }
 
-/// The topics of the queues that get its dead letters directly.
+/// The topics of the queues that a queue's dead-letter exchange routes to directly.
 fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> Vec<String> {
     let host = &declared.name.host;
     let Some(exchange) =
@@ -242,6 +246,8 @@ fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> 
     names.into_iter().map(|it| topic_of(host, it)).collect()
 }
 
+/// Explains how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the
+/// caller may not describe their exchange or queue.
 fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     let host = question.vhost.as_deref().unwrap_or(DEFAULT_HOST);
     let image = agent.gateway().image();
@@ -257,7 +263,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
 
     let connection = AmqpAgent::new(agent.clone()).operate(host)?;
     let first = match image.topology().exchange(host, name).filter(|_| name.is_empty()) {
-        // As for a publisher, the right to the queue counts.
+        // The default exchange needs the permission on the queue that the key names, as it does for a publisher.
         Some(default) => {
             connection.require_on_queue(Action::Describe, key).map(|()| default.clone())?
         }
@@ -396,6 +402,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
     Ok(Routed { steps, topics: topics.chain(named).collect() })
 }
 
+/// Says why a binding of an exchange matches a message, or why it does not.
 fn reason(exchange: &Exchange, binding: &Binding, is_hit: bool) -> String {
     let name = &exchange.name.local;
     match (exchange.routing(), is_hit) {

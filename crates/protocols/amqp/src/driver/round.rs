@@ -1,6 +1,7 @@
-//! Messages that are stored together, each in its queues.
+//! A *round* is a batch of published messages that are stored together, each in all the queues that it is routed to.
 //!
-//! A round has each record once. Queues that get all of them share one batch, so a fan-out takes little memory.
+//! A round has each record once, under a *number*, which is its index. Queues that get all records share one encoded batch, so a fan-out
+//! takes little memory.
 
 use super::rpc::DirectReplies;
 use crate::message::Selected;
@@ -25,13 +26,13 @@ use crate::naming::REPLY_QUEUE;
 
 pub(crate) struct Round {
     pub batch: BatchBuilder,
-    /// The numbers of the records for each partition of each queue.
+    /// The numbers of the records for each partition, by queue id and partition.
     pub parts: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
     pub replies: BTreeMap<ReplyAddress, Vec<i32>>,
     pub copies: usize,
-    /// The records with a delay, in order.
+    /// The numbers of the delayed records, in ascending order.
     pub delayed: Vec<i32>,
-    /// A queue with a rejecting limit takes the records although it is full.
+    /// If set, a queue that rejects messages at its limit accepts the records although it is full.
     pub exceeds_limits: bool,
     /// The queues that get a dead letter whose message they have not had before, by id.
     pub first_visits: BTreeMap<u64, Arc<Queue>>,
@@ -39,7 +40,7 @@ pub(crate) struct Round {
     flow: Option<Flow>,
 }
 
-/// The copies that are missing. All others are stored.
+/// The result of storing a round. Every copy that is not in `missed` is stored.
 #[derive(Default)]
 pub(crate) struct Report {
     pub missed: Vec<MissedCopy>,
@@ -47,7 +48,7 @@ pub(crate) struct Report {
     pub overflow: Vec<(Arc<Queue>, Bytes)>,
     /// The full queues, each with the number of messages that it has refused.
     pub full: Vec<(Arc<Queue>, usize)>,
-    /// The cause of the worst miss.
+    /// The most serious error. One with an unknown outcome takes precedence over a refusal.
     pub error: Option<Error>,
     pub parts: Vec<Part>,
 }
@@ -72,9 +73,9 @@ pub(crate) struct Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Miss {
     Full,
-    /// Its topic will never take it.
+    /// The queue's topic will never accept the message.
     Refused,
-    /// It may be stored or not.
+    /// The message may or may not be stored.
     Unknown,
 }
 
@@ -84,13 +85,14 @@ impl Miss {
         if Miss::is_refusal(error) { Miss::Refused } else { Miss::Unknown }
     }
 
+    /// Whether an error means that the message is certainly not stored, and that a retry would fail too.
     pub(crate) fn is_refusal(error: &Error) -> bool {
         matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict)
     }
 }
 
 impl Report {
-    /// Counts the copies as missing that a recovery may have discarded since their append.
+    /// Checks each append again, and adds the copies to `missed` that a recovery of their partition may have discarded since.
     pub(crate) fn confirm(mut self, routing: &Routing) -> Report {
         for Part { queue, numbers, appended } in std::mem::take(&mut self.parts) {
             if let Err(error) = appended.confirm(routing.node()) {
@@ -117,6 +119,7 @@ pub(crate) fn keys_of<'a>(key: &'a str, properties: &Properties<'a>) -> Vec<&'a 
     [key].into_iter().chain(more.filter_map(Value::as_text)).collect()
 }
 
+/// Fails if a routing key is too long, or if all keys together have too many words.
 pub(crate) fn check_keys(keys: &[&str]) -> Result<()> {
     Kind::Invalid.unless(
         keys.iter().all(|it| it.len() <= u8::MAX.into()),
@@ -140,7 +143,7 @@ pub(crate) fn route<'a>(
     route_over(topology, exchange, keys, properties, jms, &|_| true)
 }
 
-/// The queues that get a message over the wanted steps.
+/// The queues that a message reaches over the hops that `is_wanted` accepts. A binding with a JMS selector also has to match the message.
 pub(crate) fn route_over<'a>(
     topology: &'a Topology,
     exchange: &'a Exchange,
@@ -159,7 +162,7 @@ pub(crate) fn route_over<'a>(
     topology.route(exchange, Envelope { keys, properties }, &admits)
 }
 
-/// Whether a target of a round still exists. One without a name stands for the topic of an MQTT rule.
+/// Whether a target of a round still exists. A queue without a name stands for the Kafka topic of an MQTT topic mapping.
 pub(crate) fn exists(image: &Image, queue: &Queue) -> bool {
     if queue.declared.name.local.is_empty() {
         image.topic_by_id(queue.topic).is_some()
@@ -212,7 +215,7 @@ impl Round {
         self.batch.is_empty() || self.bytes() + message.body.len() <= PACKED_BYTES_MAX
     }
 
-    /// Adds a message that goes nowhere yet. Returns its number.
+    /// Adds a message without addressing it to any queue yet. Returns its number. `more` has extra headers for the record.
     pub(crate) fn add(
         &mut self,
         message: &Message<'_>,
@@ -253,7 +256,8 @@ impl Round {
         self.replies.entry(replier).or_default().push(number);
     }
 
-    /// Waits until all in-sync replicas of all queues have their messages.
+    /// Appends the messages to their queues, waits for all in-sync replicas, and then sends the direct replies. Reports the copies that
+    /// are missing.
     pub(crate) async fn store(self, routing: Arc<Routing>) -> Report {
         let Round { batch, parts, replies, delayed, exceeds_limits, flow, .. } = self;
         let mut report = Report::default();
@@ -293,7 +297,7 @@ impl Round {
         while let Some((failures, refused, part)) = outcomes.next().await {
             let queue = part.queue.clone();
             report.parts.push(part);
-            // A queue that is deleted meanwhile takes its messages with it.
+            // A failure does not count if the queue was deleted meanwhile, because its messages are gone in any case.
             for (numbers, error) in failures {
                 if exists(&routing.node().image(), &queue) {
                     report.note(queue.id, &numbers, error);
@@ -323,7 +327,8 @@ impl Round {
     }
 }
 
-/// Returns the direct replies for which their consumer has no room. `None` if its node does not answer.
+/// Sends the records with these numbers as direct replies. Returns the numbers for which the consumer has no room. `None` if its node does
+/// not answer.
 pub(crate) async fn reply(
     routing: &Routing,
     to: ReplyAddress,
@@ -377,7 +382,7 @@ impl<'a> Records<'a> {
         self.batch.slice_ref(self.get(number).bytes)
     }
 
-    /// A batch of the first of these records that fit, and how many those are.
+    /// Builds a batch of as many of these records as fit in `bytes_max`, but at least one. Returns it with the number of its records.
     pub(crate) fn pack(&self, numbers: &[i32], bytes_max: usize) -> Result<(Bytes, usize)> {
         if numbers.len() == self.each.len() && self.batch.len() <= bytes_max {
             return Ok((self.batch.clone(), numbers.len()));
@@ -398,7 +403,8 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Counts the messages of a queue that refuses more at its limit. Publishers that ask at the same moment can each fill it.
+/// Tracks the room in a queue that rejects messages at its limit. It starts from a snapshot, so concurrent publishers can each fill the
+/// queue.
 pub(crate) struct FreeCapacity<'a> {
     rules: &'a Rules,
     ready: i64,
@@ -406,7 +412,7 @@ pub(crate) struct FreeCapacity<'a> {
 }
 
 impl<'a> FreeCapacity<'a> {
-    /// `None` if the queue refuses nothing.
+    /// Counts the messages in a queue. `None` if the queue has no limit at which it rejects messages.
     pub(crate) async fn of(
         routing: &Routing,
         queue: &'a Queue,
@@ -425,7 +431,7 @@ impl<'a> FreeCapacity<'a> {
             || self.rules.bytes_max.is_some_and(|it| self.bytes >= it)
     }
 
-    /// Counts a record. Returns false if it does not fit.
+    /// Reserves room for the record with this number. Returns false if it does not fit.
     pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
         let ready = self.ready + 1;
         let bytes = self.bytes + Facts::of(&all.get(number).record).bytes;
@@ -439,7 +445,7 @@ impl<'a> FreeCapacity<'a> {
     }
 }
 
-/// Takes out the records that a queue has no room for.
+/// Removes the records that a queue has no room for from `numbers`, and returns them.
 async fn refuse_overflow(
     routing: &Routing,
     queue: &Queue,
@@ -450,7 +456,8 @@ async fn refuse_overflow(
     Ok(numbers.extract_if(.., |it| !capacity.take(all, *it)).collect())
 }
 
-/// Returns the records that are not stored, with the reasons. None follows one whose outcome is unknown.
+/// Appends the records with these numbers to one partition of a queue, in order. Returns those that are not stored, with the errors. It
+/// stops after a batch whose outcome is unknown, so that the order holds.
 async fn append(
     routing: &Routing,
     flow: Option<&Flow>,
@@ -468,7 +475,8 @@ async fn append(
 
     let bytes_max = routing.batch_bytes_max(&topic);
     let is_delayed = |number: &i32| delayed.binary_search(number).is_ok();
-    // So many records of a refused batch go one by one, because the fault may be that of a few.
+    // How many records are still to be appended one by one. That follows a refused batch, because only a few of its records may be at
+    // fault.
     let mut alone = 0_usize;
     while let Some(has_delay) = numbers.first().map(is_delayed) {
         let most = if alone > 0 { 1 } else { numbers.len() };
@@ -508,6 +516,7 @@ async fn append(
 }
 
 impl Routing {
+    /// The size of the largest batch that a topic accepts.
     pub(crate) fn batch_bytes_max(&self, topic: &TopicImage) -> usize {
         let known = self.remote.replicas.topic(broker::TopicRef::Id(topic.id));
         known.map(|it| it.config()).map_or(PACKED_BYTES_MAX, |it| {
@@ -515,7 +524,8 @@ impl Routing {
         })
     }
 
-    /// The topic of a queue gets `delivery.delay` with its first delayed message. That cannot be undone, so other topics do not.
+    /// Turns `delivery.delay` on for the topic of a queue, before its first delayed message. That cannot be undone, so it fails for a
+    /// topic that the queue does not own.
     pub(crate) async fn allow_delays(&self, queue: &Queue, topic: &TopicImage) -> Result<()> {
         let replicas = &self.remote.replicas;
         if replicas.topic(broker::TopicRef::Id(topic.id)).is_ok_and(|it| it.config().delivery_delay)

@@ -1,6 +1,6 @@
-//! What one node keeps for routed messages, and how it reaches the dispatchers and the topology of its cluster.
+//! A node's state for AMQP and STOMP, and how the node reaches the dispatchers and the topology of its cluster.
 //!
-//! All of it acts with a node's rights.
+//! All of it acts with the node's permissions, not a client's.
 
 use super::rpc::AskDispatcher;
 use env::clock::timeout;
@@ -45,16 +45,16 @@ pub(crate) struct Routing {
     pub(crate) transactor: Transactor,
     /// The open connections, by their tokens.
     pub(crate) connections: Mutex<HashMap<u64, Arc<Client>>>,
-    /// Those of all protocols.
+    /// The connections of all protocols.
     pub(crate) all_connections: Arc<Connections>,
     pub(crate) traffic: Traffic,
     pub(crate) ports: Mutex<Vec<OpenPort>>,
     pub(crate) began_at: Duration,
     /// The consumers of direct replies.
     pub(crate) repliers: Mutex<HashMap<u128, Weak<dyn Replier>>>,
-    /// Each change ends all connections.
+    /// Every value that is sent here closes all connections.
     pub(crate) evictions: watch::Sender<Eviction>,
-    /// Each socket that has got messages without acknowledgements keeps a clone. It may be their only holder.
+    /// Each socket that was given messages which need no acknowledgement keeps a clone. Its buffer may have their only copy.
     pub(crate) sockets: Arc<()>,
 }
 
@@ -68,9 +68,9 @@ pub(crate) struct OpenPort {
 
 /// A consumer of direct replies.
 pub(crate) trait Replier: Send + Sync {
-    /// Returns false if it has no room.
+    /// Delivers a reply to the subscription with this token. Returns false if that has no room.
     fn take_reply(&self, token: u128, record: Bytes) -> bool;
-    /// Replies for it are dropped. It learns that after those that it has.
+    /// Notes that replies for the subscription with this token were dropped. Its client learns that after the replies that have arrived.
     fn note_missed(&self, token: u128);
 }
 
@@ -99,7 +99,7 @@ impl Routing {
         self.remote.router.now()
     }
 
-    /// Asks the dispatcher of a partition, through a failover.
+    /// Sends a request to the dispatcher of a partition. Retries during a failover, for up to `CALL_TIME_MAX`.
     pub(crate) async fn ask(&self, queue: &Queue, partition: i32, ask: Ask) -> Result<Answer> {
         let task = AskDispatcher((queue.topic, queue.id, partition), ask);
         let patience =
@@ -159,8 +159,10 @@ impl Routing {
         self.grant_to(None, &self.node().image(), request).await
     }
 
-    /// Grants the request of a client. On a broker with logins, the client becomes the author of a new route, and a super user takes
-    /// an existing one over.
+    /// Changes the topology for a client, or for the node if `client` is `None`. Returns whether the request is a change to `image`.
+    ///
+    /// On a broker with authentication, the client is recorded as the author of a new route, so that its ACLs apply to the messages on
+    /// that route. A super user takes an existing route over.
     pub(crate) async fn grant_to(
         &self,
         client: Option<&gateway::Agent>,
@@ -219,6 +221,7 @@ impl Routing {
         Ok(TopologyRequest::DeclareQueue { declared, id, topic, may_adopt })
     }
 
+    /// Fails unless all nodes of the cluster are new enough to understand the request.
     pub(crate) fn require_level(&self, request: &TopologyRequest) -> Result<()> {
         Kind::Invalid.unless(
             self.node().image().knows(request.level()),
@@ -232,7 +235,7 @@ impl Routing {
         for (partition, name) in Vec::from_iter(self.partitions_of(queue).flat_map(of_partition)) {
             let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
             if self.remote.drivers.queues.delete_anchored(&name, id).await.is_err() {
-                // What is left takes a few bytes, and goes with the topic.
+                // The remaining progress takes a few bytes, and is deleted with the topic.
                 return;
             }
         }
@@ -250,14 +253,15 @@ impl Routing {
         }
     }
 
-    /// Waits until no socket is left that may hold messages which are done.
+    /// Waits until no socket is left whose buffer may hold messages that their queues have already finished with.
     pub(crate) async fn until_sockets_close(&self) {
         while Arc::strong_count(&self.sockets) > 1 {
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Deletes queues whose owner has gone. One whose dead letters still wait is left to a later patrol.
+    /// Deletes exclusive queues whose owner has gone. A queue whose dead letters cannot be stored yet is left to a later
+    /// [`Routing::patrol`].
     pub(crate) async fn delete_all(&self, queues: Vec<Arc<Queue>>) {
         let delete = |queue: Arc<Queue>| async move {
             if timeout(LETTERS_WAIT, self.store_letters(&queue)).await.is_some_and(|it| it.is_ok())
@@ -273,6 +277,7 @@ impl Routing {
         self.store_letters_of(queue, self.partitions_of(queue).collect()).await
     }
 
+    /// Asks these partitions of a queue to store their pending dead letters. A queue that is already deleted is no error.
     pub(crate) async fn store_letters_of(&self, queue: &Queue, partitions: Vec<i32>) -> Result<()> {
         if queue.rules.dead_letter_exchange.is_none()
             || !self.node().image().knows(broker::Level::FRAMES)
@@ -284,7 +289,7 @@ impl Routing {
         errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(()), Err)
     }
 
-    /// A partition that this node leads.
+    /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.
     pub(crate) fn led(&self, topic: TopicId, number: i32) -> Result<Arc<broker::Partition>> {
         Kind::Unavailable
             .unless(!self.node().is_cut_off(), "the leader has lost contact to its cluster")?;

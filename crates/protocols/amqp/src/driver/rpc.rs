@@ -1,7 +1,7 @@
-//! What nodes ask of each other about routed messages. It travels by position, so new variants go to the end.
+//! The requests between nodes about queues. The encoding identifies variants by position, so new variants go to the end.
 //!
 //! A consumer is a *member* at the dispatcher of each partition of its queue. A member has at most one [`Ask::Take`] and one
-//! [`Ask::Update`] under way, and may repeat both.
+//! [`Ask::Update`] in flight, and may repeat both.
 
 use gateway::rpc::{Effect, Reply, Rpc};
 use std::ops::Range;
@@ -11,7 +11,7 @@ use broker::{NodeId, TopicId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// For the dispatcher of a partition of the queue with this topic and id.
+/// A request for the dispatcher with this topic id, queue id and partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AskDispatcher(pub (TopicId, u64, i32), pub Ask);
 
@@ -19,7 +19,7 @@ impl Rpc for AskDispatcher {
     const ID: &'static [u8] = &[19, 0];
     type Reply = Answer;
 
-    /// A late purge would drop messages that came after its client had given up.
+    /// A purge counts as a write, because a late one would drop messages that arrived after its client had timed out.
     fn effect(&self) -> Effect {
         if matches!(self.1, Ask::Purge) { Effect::Write(None) } else { Effect::Other }
     }
@@ -46,7 +46,7 @@ impl Reply for Answer {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Ask {
-    /// Makes a member. It may still have records from an earlier dispatcher.
+    /// Adds a member. `claims` are the records that it still holds from an earlier dispatcher.
     Attach {
         member: u64,
         node: (NodeId, i64),
@@ -55,7 +55,8 @@ pub(crate) enum Ask {
         was_active: bool,
         claims: Vec<Tickets>,
     },
-    /// Confirms so many deliveries of the member, and waits for further ones. Without `wants`, it is only a sign of life.
+    /// Confirms that the member has `received` so many deliveries in all, and waits for further ones. Without `wants`, it is only a
+    /// heartbeat.
     Take {
         member: u64,
         received: u64,
@@ -65,21 +66,22 @@ pub(crate) enum Ask {
         member: u64,
         update: Arc<Update>,
     },
-    /// With `is_use`, the time of `x-expires` begins again.
+    /// Counts the messages and lists the consumers. With `is_use`, it also restarts the time of `x-expires`.
     Count {
         is_use: bool,
     },
     Purge,
-    /// Also counts as ready what waits for its dead letter, or behind an open transaction. It needs `Level::FRAMES`.
+    /// Like `Count`, but also counts as ready the records that wait for their dead letters or behind an open transaction. It needs
+    /// `Level::FRAMES`.
     CountAll,
-    /// The queue is about to go. Answers once the dead letters that wait now are stored, beyond the limits of their queues if
-    /// need be. It does not wait for those that have no place to go. It needs `Level::FRAMES`.
+    /// Prepares the deletion of the queue. Answers once the pending dead letters are stored, beyond the limits of their target queues if
+    /// need be. It does not wait for dead letters that are unroutable or refused. It needs `Level::FRAMES`.
     StoreLetters,
-    /// Counts nothing, and names only this member as a consumer. It is asked at the leader itself.
+    /// Describes the member with this id, as the only consumer of an otherwise empty count. Only the leader's own node sends it.
     Describe(u64),
-    /// An [`Ask::Attach`], with more for operators. It needs `Level::FRAMES`.
+    /// An [`Ask::Attach`], with the consumer's origin for operators. It needs `Level::FRAMES`.
     AttachFrom(Box<Ask>, Origin),
-    /// It needs `Level::FRAMES`.
+    /// Asks for the rates of the queue, and for what each consumer holds. It needs `Level::FRAMES`.
     Activity,
     /// An [`Ask::AttachFrom`] for a stream queue, with what the member reads. It needs `Level::STREAMS`.
     AttachToStream(Box<Ask>, Origin, Box<StreamReading>),
@@ -106,22 +108,22 @@ pub struct StreamFilter {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Update {
-    /// Grows with each update of a member.
+    /// The sequence number of the update among those of its member.
     pub turn: u64,
     /// The member gets no more than so many deliveries in all.
     pub limit: u64,
     pub settlements: Vec<(Tickets, Outcome)>,
-    /// It takes what is there, and gives up the rest of its limit.
+    /// The member takes the records that are ready now, and forfeits the rest of its limit.
     pub drains: bool,
-    /// It is no consumer from now on, and keeps what it holds.
+    /// The member stops being a consumer, but keeps the records that it holds.
     pub cancels: bool,
-    /// It ends. The answer waits until its settlements are stored.
+    /// The member ends. The answer waits until its settlements are stored.
     pub leaves: bool,
     /// The answer waits until its settlements are stored.
     pub syncs: bool,
 }
 
-/// Delivered records that follow each other.
+/// A range of delivered records with consecutive offsets, as a settlement or a claim names them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Tickets {
     pub offsets: Range<i64>,
@@ -135,7 +137,7 @@ impl Tickets {
         self.offsets.end - self.offsets.start
     }
 
-    /// Grows by the records that follow. Returns false for any others.
+    /// Extends the range by `next` if that follows directly, with the same priority and epoch. Returns whether it did.
     pub(crate) fn absorb(&mut self, next: &Tickets) -> bool {
         let follows = (self.offsets.end, self.level, self.epoch)
             == (next.offsets.start, next.level, next.epoch);
@@ -146,8 +148,9 @@ impl Tickets {
     }
 }
 
-/// Whether a consumer keeps its turn after a delivery, given the messages that it holds and the deliveries so far. Consecutive
-/// records share their entries, so consumers that hold very many take turns in runs.
+/// Whether a consumer also gets the next record in a round robin, given the messages that it holds and the deliveries so far.
+///
+/// Consecutive records share one bookkeeping entry. So consumers that hold very many get their records in runs, which saves memory.
 pub(crate) fn keeps_turn(held: i64, deliveries: u64) -> bool {
     const MANY: i64 = 4_096;
     const RUN: u64 = 32;
@@ -159,9 +162,9 @@ pub(crate) fn keeps_turn(held: i64, deliveries: u64) -> bool {
 pub enum Outcome {
     /// The message is done.
     Accept,
-    /// The message comes again, in its old place.
+    /// The message is delivered again, from its old position in the queue.
     Requeue,
-    /// The message comes again in its old place, and this delivery does not count.
+    /// The message is delivered again from its old position, and this delivery does not count as a failure.
     Release,
     /// The message becomes a dead letter, if its queue has a dead-letter exchange.
     Reject,
@@ -183,11 +186,11 @@ pub struct Terms {
     pub priority: i64,
     /// No other consumer may read the queue.
     pub is_exclusive: bool,
-    /// A message is done once the socket has it.
+    /// The consumer sends no acknowledgements: a message is finished once it is written to the socket.
     pub is_settled: bool,
     /// The consumer gets copies, and the messages stay.
     pub is_browser: bool,
-    /// The subscription does not count as a consumer of the queue.
+    /// The subscription does not count as a consumer of the queue. That holds for `basic.get`, browsers and cancelled consumers.
     pub is_passing: bool,
     /// The consumer gets only the messages that pass this JMS selector.
     pub selector: Option<String>,
@@ -245,7 +248,7 @@ pub enum Answer {
         sent: u64,
         ready: i64,
     },
-    /// Also the answer to a purge, with what was there before.
+    /// The counts of the queue. After a purge, they are those from before it.
     Counted(Depth),
     /// To [`Ask::StoreLetters`].
     Stored,
@@ -303,7 +306,7 @@ pub struct Origin {
     pub connection: Option<String>,
     /// A random number that it has at all partitions.
     pub number: u64,
-    /// `None` if it gives credit.
+    /// Its prefetch count. `None` if it grants credit instead.
     pub prefetch: Option<u32>,
     /// See [`Terms::is_settled`].
     pub is_settled: bool,

@@ -32,6 +32,7 @@ impl Routing {
         self.remote.router.serve(self, |it, replies| async move { Ok(it.take_replies(replies)) });
     }
 
+    /// Passes direct replies to their consumer on this node, and answers how many it has accepted. An empty list cancels the consumer.
     fn take_replies(&self, DirectReplies(token, records): DirectReplies) -> Answer {
         let receiver = self.repliers.lock().get(&token).and_then(Weak::upgrade);
         let Some(receiver) = receiver else { return Answer::Unknown };
@@ -43,6 +44,7 @@ impl Routing {
         Answer::Updated { sent: taken.count() as u64, ready: 0 }
     }
 
+    /// Passes a request to a dispatcher on this node, and waits for its answer. Counts and purges also cover the delayed messages.
     async fn answer(self: Arc<Routing>, request: AskDispatcher) -> Result<Answer> {
         let AskDispatcher((topic, id, number), ask) = request;
         let is_take = matches!(ask, Ask::Take { .. });
@@ -76,8 +78,10 @@ impl Routing {
         Ok(answer)
     }
 
-    /// Counts or purges the messages that are not due yet, and returns their number and bytes. The dispatcher is asked afterwards,
-    /// so that none is missed when it becomes due. On a topic that existed before its queue, they belong to other readers too.
+    /// Counts the delayed messages of a partition that are not due yet, and with `purges` discards them. Returns their number and bytes.
+    ///
+    /// The dispatcher has to be asked afterwards, so that no message is missed when it becomes due. A topic that existed before its queue
+    /// is left alone, because its delayed messages belong to other consumers too.
     async fn delayed(&self, (topic, id, number): Key, purges: bool) -> Result<(i64, i64)> {
         let queue = self.node().image().topology().queue_of(topic).cloned();
         let Some(queue) = queue.filter(|it| it.id == id && it.owns_topic) else {
@@ -115,7 +119,7 @@ impl Routing {
                 served_at = self.now();
             }
 
-            // The others have taken this node's exclusive queues and deliveries away, or soon will.
+            // The other nodes have taken this node's exclusive queues and deliveries away, or soon will.
             if before.iter().any(|it| it.0 == node.id && !known.contains(it))
                 || self.now() > served_at + OBSTACLE_TIME_MAX
             {
@@ -147,7 +151,8 @@ impl Routing {
         }
     }
 
-    /// Whether it is this node's task to delete the queues of an owner.
+    /// Whether `owner` is a connection that has ended, and this node has to delete its exclusive queues. That is the task of the owner's
+    /// node, or of the controller if that node is gone.
     fn has_lost(&self, image: &Image, owner: Owner) -> bool {
         let is_registered =
             image.broker(owner.node).is_some_and(|it| it.epoch == owner.epoch && !it.fenced);
@@ -167,7 +172,8 @@ async fn until_stable(partition: &Partition) {
     }
 }
 
-/// Passes a request on, and starts the dispatcher if necessary.
+/// Passes a request to the dispatcher of a partition, and starts the dispatcher if necessary. Answers counts for an idle queue without
+/// starting one, where it can.
 fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request) -> Result<()> {
     let mut slots = routing.dispatchers.lock();
     let summary = match slots.get(&key) {

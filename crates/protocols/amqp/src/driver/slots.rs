@@ -10,11 +10,11 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::rpc::{Answer, Ask};
 
-/// `None` asks the dispatcher to look at the metadata again.
+/// A request with the channel for its answer. `None` asks the dispatcher to look at the metadata again.
 pub(crate) type Request = Option<(Ask, Reply)>;
 pub(crate) type Reply = oneshot::Sender<Answer>;
 
-/// The topic and the id of a queue, and a partition.
+/// Identifies a dispatcher: the topic id, the queue id and the partition.
 pub(crate) type Key = (TopicId, u64, i32);
 
 #[derive(Default)]
@@ -40,7 +40,7 @@ pub(crate) struct IdleSummary {
     pub tally: Option<Box<Tally>>,
 }
 
-/// The counts of a backlog. They hold while the progress ends where it did.
+/// The counts of a backlog. They stay valid as long as the progress of each priority ends at `ends`.
 #[derive(Clone)]
 pub(crate) struct Tally {
     /// The end of each priority's progress.
@@ -60,7 +60,8 @@ impl Dispatchers {
         self.0.lock().remove(&key);
     }
 
-    /// Replaces a running dispatcher with its summary. Returns false if a request has come.
+    /// Replaces a running dispatcher with its summary, unless a request has arrived. Returns whether it did. `has_no_request` is called
+    /// under the lock, so that no request is lost.
     pub(crate) fn mark_idle(
         &self,
         key: Key,
@@ -72,7 +73,7 @@ impl Dispatchers {
     }
 }
 
-/// Whether the queue has work that no request brings.
+/// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead letters or auto-delete.
 pub(crate) fn is_eager(queue: &Queue) -> bool {
     let rules = &queue.rules;
     rules.message_ttl_ms.or(rules.expires_ms).is_some()

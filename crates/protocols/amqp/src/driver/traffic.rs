@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 const RATE_PERIOD: Duration = Duration::from_secs(5);
 const EVENTS: usize = Event::Acknowledged as usize + 1;
 
-/// What is counted. [`Totals`] travel by position, so a new event needs a new request.
+/// What is counted. [`Totals`] are encoded by position, so a new event needs a new request between nodes.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Event {
     Published,
@@ -35,7 +35,7 @@ pub(crate) enum Event {
     Acknowledged,
 }
 
-/// What has counts.
+/// A virtual host, a queue or an exchange whose events are counted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Subject {
     Host(Arc<str>),
@@ -111,6 +111,7 @@ impl Counters {
     }
 }
 
+/// Adds to a counter of `key`. It takes the write lock only for a key that has no counters yet.
 fn add_to<K: Ord + Clone>(
     all: &RwLock<BTreeMap<K, Box<Counters>>>,
     key: &K,
@@ -147,7 +148,8 @@ impl HostTraffic {
         }
     }
 
-    /// Works out the rates, and forgets what is deleted. The metadata is read under each lock, so it has all that was counted.
+    /// Computes the rates over the last `seconds`, and forgets deleted queues and exchanges. The metadata is read after taking each lock,
+    /// so it includes every queue and exchange that was counted.
     fn sample(&self, node: &Node, host: &str, seconds: f32) {
         self.all.sample(seconds);
 
@@ -175,7 +177,7 @@ impl Traffic {
         self.hosts.lock().entry(host.clone()).or_default().clone()
     }
 
-    /// `None` if nothing was counted.
+    /// This node's counts and rates for a subject. `None` if nothing was counted for it.
     pub(crate) fn totals(&self, subject: &Subject) -> Option<Totals> {
         let (Subject::Host(host) | Subject::Queue(host, _) | Subject::Exchange(Name { host, .. })) =
             subject;

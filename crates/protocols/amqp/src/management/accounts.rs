@@ -11,6 +11,7 @@ use crate::admin::accounts::{Permission, TAGS, check_user, rules_in, rules_of_ta
 use crate::admin::definitions::{read, tags_in};
 
 impl Request {
+    /// Serves the paths that begin with `whoami`, `users` or `permissions`.
     pub(super) async fn serve_accounts(&self, method: &str, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let permission = |host: &str, user: &str| -> Result<_> {
@@ -46,7 +47,8 @@ impl Request {
         }
     }
 
-    /// A broker without security lets `guest` log in, and test fixtures give it permissions.
+    /// Whether a user exists. On a broker without security `guest` counts too, because it can log in and test fixtures give it
+    /// permissions.
     pub(super) fn knows_user(&self, name: &str) -> bool {
         let guard = self.agent.gateway().guard();
         guard.policy().users().contains_key(name) || (name == "guest" && guard.is_open())
@@ -59,13 +61,14 @@ impl Request {
         }
     }
 
-    /// `kind` is `users` or `vhosts`.
+    /// Lists the permissions of the user or the virtual host `name`. `kind` says which: it is `users` or `vhosts`.
     pub(super) fn permissions_of(&self, kind: &str, name: &str) -> Result<Response> {
         let mut all = self.agent.permissions()?;
         all.retain(|it| name == if kind == "users" { &it.user } else { &it.vhost });
         Ok(ok(all))
     }
 
+    /// Replaces the ACLs in `replaced` with those in `rules`.
     async fn replace_rules(&self, replaced: Vec<Acl>, rules: Vec<Acl>) -> Result<()> {
         Ok(self
             .agent
@@ -87,6 +90,7 @@ impl Request {
             .await
     }
 
+    /// Creates or updates a user: sets its password if the body has one, and replaces its tags.
     async fn put_user(&self, name: &str) -> Result<Response> {
         let agent = &self.agent;
         let text = |field: &str| self.body[field].as_str().filter(|it| !it.is_empty());
@@ -126,7 +130,7 @@ impl Request {
             .map(|()| done(is_new))
     }
 
-    /// Its tags, permissions and limits go with it.
+    /// Deletes a user with its tags, permissions and limits.
     async fn delete_user(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.agent.gateway().guard().policy();

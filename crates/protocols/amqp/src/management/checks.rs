@@ -26,7 +26,7 @@ impl From<Vec<String>> for Verdict {
     }
 }
 
-/// RabbitMQ takes several names for each protocol.
+/// Normalizes the name of a protocol, because RabbitMQ accepts several names for each.
 fn protocol_named(name: &str) -> String {
     let name = name.trim().to_lowercase();
     let usual = match &*name {
@@ -41,6 +41,7 @@ fn protocol_named(name: &str) -> String {
 }
 
 impl Request {
+    /// Runs the health check that `path` names. A failure is answered with status 503 and its reasons.
     pub(super) async fn check(&self, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let Verdict { mut reasons, mut fields } = match path {
@@ -125,6 +126,7 @@ impl Request {
         }
     }
 
+    /// Returns a reason if a certificate expires within `count` days, weeks, months or years.
     fn check_certificates(&self, count: &str, unit: &str) -> Result<Vec<String>> {
         let count: u16 = count.parse().map_err(|_| invalid("Invalid number"))?;
         let days = match &*unit.to_lowercase() {

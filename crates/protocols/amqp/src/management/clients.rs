@@ -28,7 +28,7 @@ fn name_of(client: &ClientView) -> String {
     format!("{}{ARROW}{}", client.peer, client.id)
 }
 
-/// `client` is missing during a handshake, and while the cluster is upgraded.
+/// Describes a connection in RabbitMQ's JSON. `client` is missing during a handshake, and while the cluster is being upgraded.
 fn connection(open: &OpenConnection, client: Option<&ClientView>) -> Json {
     let (host, port) = open.address.rsplit_once(':').unwrap_or_default();
     let mut json = json!({
@@ -70,7 +70,7 @@ fn channel(client: &ClientView, channel: &ChannelView) -> Json {
     })
 }
 
-/// Tells a consumer's entry about its connection and its channel. Only AMQP 0-9-1 has channels.
+/// Adds `channel_details` to the JSON of a consumer: its connection, and in AMQP 0-9-1 its channel.
 pub(super) fn add_channel(consumer: &mut Json, client: &ClientView) {
     let connection = name_of(client);
     let mut details = json!({
@@ -116,7 +116,7 @@ impl Request {
         Ok(open.iter().map(|it| connection(it, by_id.get(&it.id).copied())).collect())
     }
 
-    /// Those whose field has a value, or all.
+    /// Lists the connections. `wanted` is an optional filter: the name of a JSON field, and the value that it must have.
     pub(super) async fn connections(&self, wanted: Option<(&str, &str)>) -> Result<Response> {
         self.agent
             .require_host(wanted.filter(|(field, _)| *field == "vhost").map(|(_, host)| host))?;

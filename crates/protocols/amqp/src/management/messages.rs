@@ -29,7 +29,7 @@ struct Publish {
     properties: Json,
 }
 
-/// The properties that are texts.
+/// The string properties of a message, each with its name in the management API.
 fn texts<'a, 'b>(it: &'b mut Properties<'a>) -> [(&'static str, &'b mut Option<&'a [u8]>); 10] {
     [
         ("content_type", &mut it.content_type),
@@ -45,11 +45,12 @@ fn texts<'a, 'b>(it: &'b mut Properties<'a>) -> [(&'static str, &'b mut Option<&
     ]
 }
 
-/// Older tools write numbers as texts.
+/// Reads a number. Also accepts a string, which is how older tools write numbers.
 fn number(json: &Json) -> Option<u64> {
     json.as_u64().or_else(|| json.as_str()?.parse().ok())
 }
 
+/// Describes a delivery in RabbitMQ's JSON. `left` is the number of messages behind it, and the body is truncated to `bytes_max`.
 fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> Json {
     let message = delivery.message();
     let mut parsed = message.parsed();
@@ -74,6 +75,7 @@ fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> J
 }
 
 impl Request {
+    /// Publishes the message in the request's body to an exchange, and answers whether it was routed.
     pub(super) async fn publish(&self, host: &str, exchange: &str) -> Result<Response> {
         let Publish { routing_key: key, payload, payload_encoding, properties: given } =
             read(self.body.clone())?;
@@ -120,7 +122,7 @@ impl Request {
         Ok(ok(json!({ "routed": self.agent.send(host, &message).await? })))
     }
 
-    /// Messages that go back do not count against a delivery limit.
+    /// Takes messages from a queue, and settles them as `ackmode` says. Requeued messages do not count against a delivery limit.
     pub(super) async fn get(&self, host: &str, queue: &str) -> Result<Response> {
         let outcome = match self.body["ackmode"].as_str().unwrap_or_default() {
             "ack_requeue_true" | "reject_requeue_true" => Outcome::Release,
@@ -152,7 +154,7 @@ impl Request {
         }
 
         receiver.settle(0..=u64::MAX, outcome, None);
-        // The settlements may count although this fails, so the caller gets the messages in any case.
+        // The settlements may have taken effect even if closing fails, so the caller gets the messages in any case.
         drop(receiver.close().await);
         Ok(ok(all))
     }

@@ -38,14 +38,14 @@ fn add_process(node: &mut Json, process: &Process) {
     node["disk_free_limit"] = json!(process.disk_reserve_bytes);
 }
 
-/// The fullest disk stands for all.
+/// Adds the disk figures to the JSON of a node. RabbitMQ reports one disk, so the fullest one stands for all.
 fn add_disks(node: &mut Json, disks: &[Disk]) {
     node["disk_free"] = json!(disks.iter().filter_map(|disk| disk.free_bytes).min());
     node["disk_free_alarm"] = json!(disks.iter().any(|disk| disk.is_full));
 }
 
 impl Request {
-    /// A node that does not answer has no figures.
+    /// Describes all nodes in RabbitMQ's JSON. A node that does not answer is listed without its figures.
     pub(super) async fn described_nodes(&self) -> Vec<Json> {
         let gateway = self.agent.gateway();
         let (survey, processes) =
@@ -81,7 +81,7 @@ impl Request {
         }
     }
 
-    /// Only the total: the parts are those of Erlang.
+    /// Answers with the memory of a node. It has only the total, because RabbitMQ's breakdown is specific to Erlang.
     pub(super) async fn memory(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Describe, Resource::CLUSTER)?;
         let all = self.described_nodes().await;

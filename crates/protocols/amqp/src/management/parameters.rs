@@ -12,7 +12,7 @@ use crate::admin::definitions::read;
 use crate::admin::parameters::{Limited, TopicPermissionDefinition};
 
 impl Request {
-    /// `path` is what follows `vhost-limits` or `user-limits`.
+    /// Lists, sets or deletes the limits of virtual hosts or of users. `path` is what follows `vhost-limits` or `user-limits`.
     pub(super) async fn serve_limits(
         &self,
         method: &str,
@@ -58,7 +58,7 @@ impl Request {
         Ok(done(false))
     }
 
-    /// `path` is what follows `operator-policies`.
+    /// Lists, sets or deletes operator policies. `path` is what follows `operator-policies`.
     pub(super) async fn serve_operator_policies(
         &self,
         method: &str,
@@ -82,7 +82,7 @@ impl Request {
         }
     }
 
-    /// `path` is what follows `topic-permissions`: a virtual host, a user and an exchange.
+    /// Lists, sets or deletes topic permissions. `path` is what follows `topic-permissions`: a virtual host, a user and an exchange.
     pub(super) async fn serve_topic_permissions(
         &self,
         method: &str,
@@ -117,7 +117,7 @@ impl Request {
         }
     }
 
-    /// `kind` is `users` or `vhosts`.
+    /// The topic permissions of the user or the virtual host `name`. `kind` says which: it is `users` or `vhosts`.
     pub(super) fn topic_permissions_of(
         &self,
         kind: &str,
@@ -148,7 +148,8 @@ impl Request {
         Ok(())
     }
 
-    /// Removes those of a deleted user or virtual host, unless they still restrict a rule that would apply to a new one of its name.
+    /// Removes topic permissions of a deleted user or virtual host. A topic permission stays if it restricts an ACL that would apply to a
+    /// new user or virtual host of the same name.
     pub(super) async fn remove_needless(
         &self,
         mut all: Vec<TopicPermissionDefinition>,

@@ -18,7 +18,7 @@ use crate::admin::activity::{ActiveConsumer, Activity};
 use crate::admin::definitions::arguments_of;
 use crate::driver::traffic::Subject;
 
-/// Holds the id of a consumer's connection, until that is looked up.
+/// A temporary JSON field with the id of a consumer's connection. It is removed when the connection is looked up.
 const CONNECTION: &str = "connection";
 
 fn consumer(queue: &Queue, it: &ActiveConsumer) -> Json {
@@ -35,9 +35,10 @@ fn consumer(queue: &Queue, it: &ActiveConsumer) -> Json {
 }
 
 impl Request {
+    /// The queues that the caller may describe, in one virtual host or in all.
     pub(super) fn shown_queues(&self, host: Option<&str>) -> Result<Vec<Arc<Queue>>> {
         self.agent.require_host(host)?;
-        // An autoscaler would take an empty list as zero.
+        // This is an error and not an empty list, which an autoscaler would take as zero messages.
         if host.is_some_and(|host| {
             !self.agent.may_enter(host) || self.agent.hosts().iter().all(|it| **it != *host)
         }) {
@@ -53,7 +54,7 @@ impl Request {
         Ok(shown.cloned().collect())
     }
 
-    /// All that is known of some queues.
+    /// Describes queues in RabbitMQ's JSON, with their counts, message statistics and the channels of their consumers.
     async fn describe(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
         let subjects = queues.iter().map(|it| Subject::Queue(it.declared.name.host.clone(), it.id));
         let subjects = Vec::from_iter(subjects);
@@ -86,7 +87,7 @@ impl Request {
         }
     }
 
-    /// What the leaders of some queues know of them.
+    /// Describes queues in RabbitMQ's JSON, with the counts and the consumers that their leaders report.
     pub(super) async fn count(&self, queues: Vec<Arc<Queue>>) -> Vec<Json> {
         let survey = self.agent.gateway().surveyor().survey().await;
         let describing = queues
@@ -104,7 +105,7 @@ impl Request {
         all.filter(|(queue, _)| image.topology().has_queue(queue)).map(|(_, json)| json).collect()
     }
 
-    /// As in RabbitMQ, a queue that is down has no counts.
+    /// Describes one queue, whose rate of new messages is `published`. As in RabbitMQ, a queue that is down has no counts.
     async fn describe_one(&self, published: f64, queue: Arc<Queue>) -> Json {
         let (view, activity) =
             tokio::join!(self.agent.view(queue.clone()), self.agent.activity_of_consumers(&queue));
@@ -153,7 +154,7 @@ impl Request {
         Ok(answer(self.describe(some).await))
     }
 
-    /// An autoscaler would take a missing count as zero, so a queue that is down is an error here.
+    /// Answers with one queue. An autoscaler would take a missing count as zero, so a queue that is down is an error here.
     pub(super) async fn queue(&self, host: &str, name: &str) -> Result<Response> {
         let queue = self.agent.operate(host)?.queue(name, Action::Describe)?;
         let running = self.describe(vec![queue]).await.pop().filter(|it| it["state"] == "running");

@@ -49,6 +49,7 @@ pub(super) fn ok(value: impl serde::Serialize) -> Response {
     json(StatusCode::OK, &value)
 }
 
+/// An empty response: 201 if something was created, and otherwise 204.
 pub(super) fn done(is_new: bool) -> Response {
     if is_new { StatusCode::CREATED } else { StatusCode::NO_CONTENT }.into_response()
 }
@@ -58,12 +59,12 @@ pub(super) fn missing() -> Error {
 }
 
 impl Request {
-    /// An entry or a list, with the columns that the caller wants.
+    /// Answers with an entry or a list, reduced to the columns that the caller has asked for.
     pub(super) fn show(&self, value: Json) -> Response {
         ok(shaping::select(value, &self.query.columns))
     }
 
-    /// A list that RabbitMQ sorts, but does not cut into pages.
+    /// Answers with a list of the kind that RabbitMQ sorts, but does not paginate.
     pub(super) fn whole_list(&self, mut all: Vec<Json>) -> Response {
         if let Some(field) = &self.query.sort {
             shaping::sort(&mut all, field);
@@ -74,11 +75,12 @@ impl Request {
         self.show(all.into())
     }
 
+    /// Answers with a value, or with 404 if there is none.
     pub(super) fn found(&self, value: Option<impl serde::Serialize>) -> Result<Response> {
         Ok(self.show(json!(value.ok_or_else(missing)?)))
     }
 
-    /// The body, with the names from the path.
+    /// Parses the body as a definition, with the virtual host and the name from the path.
     pub(super) fn definition<T: DeserializeOwned>(&self, host: &str, name: &str) -> Result<T> {
         let mut body = self.body.clone();
         body["vhost"] = json!(host);
@@ -143,6 +145,7 @@ impl Request {
         }))
     }
 
+    /// Answers with a list, which is sorted, filtered and paginated as the query asks.
     pub(super) fn list(&self, mut all: Vec<Json>) -> Result<Response> {
         if let Some(field) = &self.query.sort {
             shaping::sort(&mut all, field);

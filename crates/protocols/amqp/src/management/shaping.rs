@@ -27,7 +27,7 @@ pub(super) fn select(value: Json, columns: &str) -> Json {
     }
 }
 
-/// Entries without the field come first.
+/// Sorts entries by the field at a dotted path. Entries without the field come first.
 pub(super) fn sort(entries: &mut [Json], path: &str) {
     entries.sort_by(|one, other| compare(field(one, path), field(other, path)));
 }

@@ -65,7 +65,8 @@ impl Request {
     }
 }
 
-/// The rates that the leaders of queues have measured stay, because they include what other protocols write.
+/// Copies the fields of `more` that `stats` lacks. So the rates that the leaders of queues have measured stay, which include what other
+/// protocols write.
 pub(super) fn add_missing(stats: &mut Json, more: Json) {
     let Json::Object(more) = more else { return };
     for (name, value) in more {

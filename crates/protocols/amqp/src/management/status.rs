@@ -18,13 +18,13 @@ const RABBITMQ_VERSION: &str = "4.2.0";
 const EXCHANGE_TYPES: [Kind; 6] =
     [Kind::Direct, Kind::Fanout, Kind::Headers, Kind::Topic, Kind::Delayed, Kind::ConsistentHash];
 
-/// NServiceBus takes `stream_queue` as the sign of a release with quorum queues that expire messages.
+/// Answers with the feature flags. NServiceBus takes `stream_queue` as the sign of a release whose quorum queues can expire messages.
 pub(super) fn feature_flags() -> Response {
     let flag = |name| json!({ "name": name, "state": "enabled", "stability": "required", "provided_by": "walser", "desc": "", "doc_url": "" });
     ok(["quorum_queue", "stream_queue"].map(flag))
 }
 
-/// The sums of some fields over all queues. A field that one queue lacks, because it has no leader, has no sum.
+/// Sums each of these fields over all queues. A field is left out if any queue lacks it, as a queue without a leader does.
 fn sums(queues: &[&Json], fields: &[&str]) -> Json {
     let sum = |field: &&str| {
         let total: Option<i64> = queues.iter().map(|queue| queue[*field].as_i64()).sum();

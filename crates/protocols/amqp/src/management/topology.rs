@@ -45,6 +45,7 @@ fn binding(it: &BindingDefinition) -> Json {
 }
 
 impl Request {
+    /// Serves the paths about virtual hosts, exchanges, bindings, policies and definitions.
     pub(super) async fn serve_topology(&self, method: &str, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let host = path.get(1).copied();
@@ -142,7 +143,7 @@ impl Request {
         json
     }
 
-    /// The default exchange has a binding to each queue.
+    /// The bindings of a virtual host, or of all. They include the implicit binding from the default exchange to each queue.
     fn bindings(&self, host: Option<&str>) -> Result<Vec<BindingDefinition>> {
         let implied = self.shown_queues(host)?.into_iter().map(|it| BindingDefinition {
             vhost: it.declared.name.host.to_string(),
@@ -155,6 +156,8 @@ impl Request {
         Ok(implied.chain(self.agent.bindings(host)?).collect())
     }
 
+    /// Lists, shows, adds or deletes the bindings between the source and the destination of `given`. `key` is the `properties_key` of one
+    /// of them.
     async fn serve_binding(
         &self,
         method: &str,
@@ -194,7 +197,7 @@ impl Request {
         }
     }
 
-    /// As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
+    /// Creates or updates a virtual host. As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
     async fn put_host(&self, host: &str) -> Result<Response> {
         let agent = &self.agent;
         let kind = self.body["default_queue_type"].as_str();
@@ -218,7 +221,7 @@ impl Request {
         Ok(done(is_new))
     }
 
-    /// Its queues and permissions go with it.
+    /// Deletes a virtual host with its queues and permissions.
     async fn delete_host(&self, host: &str) -> Result<Response> {
         let permissions = self.agent.permissions()?;
         if host == broker::topology::DEFAULT_HOST {
@@ -238,7 +241,8 @@ impl Request {
         Ok(done(false))
     }
 
-    /// The caller cannot be asked, so a refusal that a dry run finds stops the whole import.
+    /// Imports the definitions in the body. The API cannot ask the caller how to go on, so a dry run comes first, and any refusal in it
+    /// stops the whole import.
     async fn import(&self, host: Option<&str>) -> Result<Response> {
         self.agent.require_host(host)?;
         let mut file = self.body.clone();

@@ -208,7 +208,8 @@ impl Commit {
     }
 }
 
-/// Direct replies are not stored, so they follow the outcome and cannot change it. A requester that may miss one is cancelled.
+/// Sends the direct replies of a committed transaction, and retries while the requester makes room. Direct replies are not stored, so they
+/// follow the outcome and cannot change it. A requester that may have missed one is cancelled.
 async fn reply_or_cancel(
     routing: &Arc<Routing>,
     to: ReplyAddress,
@@ -252,7 +253,7 @@ impl RoundRecords<'_> {
 }
 
 impl<'a> Target<'a> {
-    /// `None` if the queue is deleted. It takes its messages with it.
+    /// A target without records yet. `None` if the queue is deleted, in which case its messages are dropped.
     fn of(routing: &Routing, queue: Arc<Queue>, partition: i32) -> Option<Target<'a>> {
         let topic = routing.node().image().topic_by_id(queue.topic)?.clone();
         let batch_bytes_max = routing.batch_bytes_max(&topic);
@@ -299,7 +300,7 @@ impl<'a> Plan<'a> {
         exists(&self.routing.node().image(), queue)
     }
 
-    /// The failure of a queue that is deleted meanwhile does not count.
+    /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile.
     fn unless_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
         outcome.or_else(|error| if self.exists(queue) { Err(error) } else { Ok(()) })
     }
@@ -309,7 +310,7 @@ impl<'a> Plan<'a> {
         stream::iter(work).buffer_unordered(self.parallel).try_collect().await
     }
 
-    /// Finds the refusals that need no write.
+    /// Checks the limits of all target queues, so that a commit that they refuse writes nothing.
     async fn admit(&self) -> Result<()> {
         let queues = self.targets.chunk_by(|one, other| one.queue.id == other.queue.id);
         let mut work = Vec::new();
@@ -348,7 +349,8 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Notes the appends to all targets. The coordinators follow, because a transaction whose outcome is lost gets aborted.
+    /// Snapshots the recovery state of all target partitions, so that a later loss of their records can be detected. The partitions of the
+    /// transaction coordinators are included, because a transaction whose outcome is lost gets aborted.
     fn appends(&self) -> Vec<Appended> {
         let node = self.routing.node();
         let targets = self.targets.iter();

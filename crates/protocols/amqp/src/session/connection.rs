@@ -39,7 +39,8 @@ struct Inner {
     has_queues: AtomicBool,
     /// The checksum of the name that the client has last published to.
     last_target: AtomicU32,
-    /// An operator may look at the exclusive queues of others. With permission to alter the cluster, it may change them.
+    /// The connection serves an operator's request. An operator may look at the exclusive queues of others, and with permission to alter
+    /// the cluster may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
     flow: Flow,
@@ -333,7 +334,7 @@ impl HostConnection {
 
         self.require_on_queue(Action::Create, &name)?;
         let found = gateway.image().topology().queue(self.host(), &name).cloned();
-        // Such a queue may be about to go, and the answer waits for that.
+        // An auto-delete queue with dead letters may be about to be deleted. Counting it waits for that deletion.
         if let Some(queue) =
             found.filter(|it| it.declared.is_auto_delete && it.rules.dead_letter_exchange.is_some())
         {
@@ -416,7 +417,7 @@ impl HostConnection {
         };
         let mut depth = self.check_deletion(&queue, if_unused, if_empty).await?;
         if queue.rules.dead_letter_exchange.is_some() {
-            // A person can delete a queue although its dead letters cannot be stored, for example to free a disk.
+            // An operator can delete a queue although its dead letters cannot be stored, for example to free a disk.
             let led =
                 self.routing().partitions_of(&queue).filter(|it| self.has_leader(&queue, *it));
             let _ = Box::pin(self.routing().store_letters_of(&queue, led.collect())).await;

@@ -1,6 +1,7 @@
 //! Routes the messages of one channel, and stores them in their order.
 //!
-//! One round is under way at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
+//! One [`Round`], a batch of messages, is in flight at a time, and the next collects what arrives meanwhile. So the order holds through a
+//! failover.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -195,8 +196,8 @@ impl Publisher {
     }
 }
 
-/// Adds a message to a round, with its queues. Returns false if it has none, and asks for no round then.
-/// `round` learns how many records the message takes.
+/// Routes a message, and adds it to a round with its queues. `round` supplies that round, given the number of records that the message
+/// takes. Returns false if the message is unroutable, and does not call `round` then.
 pub(crate) fn route_into<'a>(
     connection: &HostConnection,
     flow: &Flow,
@@ -231,7 +232,7 @@ pub(crate) fn route_into<'a>(
 
     let for_mqtt = mqtt_copy(connection, &image, message);
     connection.traffic().count_message(exchange, &queues);
-    // The address of a direct reply is a secret.
+    // The address of a direct reply is a secret, so it must not show up in the activity of the connection.
     if reply.is_none() {
         connection.note_target(message.exchange, message.key);
         if queues.is_empty() && for_mqtt.is_none() {
@@ -340,7 +341,7 @@ fn admit<'a, 'b>(
     )?;
 
     match message.exchange {
-        // The address of a direct reply is a secret.
+        // The address of a direct reply is a secret, so knowing it is permission enough.
         "" => keys
             .iter()
             .filter(|it| replier(it).is_none())

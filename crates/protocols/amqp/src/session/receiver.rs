@@ -277,7 +277,7 @@ impl Receiver {
         self.shared.lock().drop_unfinished();
     }
 
-    /// Whether a browser keeps messages that its client does not take.
+    /// Whether a browsing subscription has messages that its client is not taking.
     #[must_use]
     pub fn has_copies(&self) -> bool {
         self.shared.lock().has_copies
@@ -334,7 +334,7 @@ impl Receiver {
         self.shared.lock().settle(tags, outcome, only);
     }
 
-    /// Fails if a settlement could not be stored, because its subscription has lost its queue's leader for good.
+    /// Fails if one of these settlements can no longer be stored, because its subscription has lost the queue's leader for good.
     pub(crate) fn check(&self, settlements: &[Settlement]) -> Result<()> {
         let state = self.shared.lock();
         let is_lost =

@@ -1,7 +1,7 @@
 //! What a client may do with queues and exchanges.
 //!
-//! A rule about the topic of a queue, or about the resource of an exchange, decides first. Without one, a rule with a pattern can
-//! allow it, as a permission of RabbitMQ does. Such a rule never reaches a topic that has other users than its queue.
+//! An ACL on the topic of a queue, or on the resource of an exchange, decides first. Without one, an ACL with a pattern can allow the
+//! action, as a permission of RabbitMQ does. A pattern never applies to a topic that is used by anything but its queue.
 
 use broker::access::{Acl, Action, PURGES, Resource};
 use broker::security::Decision;
@@ -14,7 +14,7 @@ use crate::agent::AmqpAgent;
 use crate::naming::{DEFAULT_EXCHANGE, escaped_host, exchange_resource, topic_of};
 
 impl AmqpAgent {
-    /// Whether a rule about a resource denies the action.
+    /// Whether an ACL on a resource explicitly denies the caller the action.
     fn is_denied(&self, action: Action, resource: &str) -> bool {
         let principal = self.caller().principal();
         let address = self.caller().address();
@@ -31,7 +31,8 @@ impl AmqpAgent {
             || self.gateway().config().mqtt.rules().any(|it| *it.topic == *topic)
     }
 
-    /// Whether a rule with a pattern allows an action on a name, whose resource is given too.
+    /// Whether an ACL with a pattern allows an action on the queue or the exchange `name`. `resource` is its name in ordinary ACLs: the
+    /// pattern does not apply if that is denied, or belongs to another protocol.
     pub(crate) fn may_by_pattern(
         &self,
         action: Action,
@@ -48,7 +49,8 @@ impl AmqpAgent {
             && !self.is_foreign(resource)
     }
 
-    /// A user who has only patterns is kept out of other virtual hosts, as in RabbitMQ. Other rules need no such permission.
+    /// Whether the caller may connect to a virtual host. As in RabbitMQ, a user who has only ACLs with patterns needs one for that virtual
+    /// host. Users with other ACLs may enter any.
     pub(crate) fn may_enter(&self, host: &str) -> bool {
         let policy = self.gateway().guard().policy();
         let principal = self.caller().principal();
@@ -121,7 +123,8 @@ impl AmqpAgent {
 }
 
 impl HostConnection {
-    /// `matched` is the name that patterns are tried on.
+    /// Fails unless the client may perform an action on the queue or the exchange `name`. `what` says which of the two it is, `matched` is
+    /// the name that patterns are tried on, and `resource` gives its name in ACLs.
     fn require(
         &self,
         action: Action,
@@ -166,7 +169,8 @@ impl HostConnection {
         )
     }
 
-    /// Without this, users would need a rule for all queues that the broker names, and could read those of others as topics.
+    /// Whether `name` is an exclusive queue of this connection with a name that the broker has generated. Such a queue needs no ACL.
+    /// Otherwise users would need an ACL for all generated names, and could read the queues of others as topics.
     fn has_generated(&self, name: &str) -> bool {
         name.starts_with(GENERATED) && {
             let image = self.agent().gateway().image();
@@ -177,7 +181,7 @@ impl HostConnection {
         }
     }
 
-    /// Whether a queue has got dead letters of one that the client may not read.
+    /// Whether a queue has received dead letters from a queue that the client may not read.
     fn has_denied_letters(&self, queue: &str) -> bool {
         let guard = self.agent().gateway().guard();
         let (principal, address) = self.agent().caller().who();
@@ -213,8 +217,8 @@ impl HostConnection {
         self.require(action, "exchange", name, matched, exchange_resource)
     }
 
-    /// Fails unless the client may have the broker pass messages on to an exchange. The default exchange leads to every queue, so
-    /// a wide rule must not open it to a user who may not write one of them.
+    /// Fails unless the client may have the broker pass messages on to an exchange, as dead letters or as to an alternate exchange. The
+    /// default exchange leads to every queue, so a wide ACL must not open it to a user who may not write one of them.
     pub(super) fn require_detour(&self, exchange: &str) -> Result<()> {
         self.require_on_exchange(Action::Write, exchange)?;
         let agent = self.agent();
@@ -240,7 +244,7 @@ impl HostConnection {
         Ok(())
     }
 
-    /// Reading includes purging, as in RabbitMQ, unless a rule about purging denies it.
+    /// Fails if an ACL about purging denies the client the purge of a queue. Otherwise reading includes purging, as in RabbitMQ.
     pub(super) fn require_purging(&self, name: &str) -> Result<()> {
         let guard = self.agent().gateway().guard();
         let caller = self.agent().caller();

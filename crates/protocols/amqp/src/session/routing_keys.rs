@@ -1,4 +1,4 @@
-//! Topic permissions: the routing keys that a user may use at a topic exchange. They only restrict what other rules allow.
+//! Topic permissions: the routing keys that a user may use at a topic exchange. They only restrict what ACLs allow.
 
 use broker::topology::{Exchange, Kind as ExchangeKind, Name, Topology};
 use gateway::{Error, Kind, Result};

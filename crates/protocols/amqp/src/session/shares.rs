@@ -1,6 +1,6 @@
-//! A user's share of the queues, exchanges and bindings of the cluster.
+//! The per-user limits on the queues, exchanges and bindings of the cluster.
 //!
-//! The metadata names no owner. So all that a user's rules would let it make counts as its own.
+//! The metadata names no owner. So everything that a user's ACLs would let it create counts as its own.
 
 use crate::agent::AmqpAgent;
 use broker::access::{Action, Resource, share};
@@ -10,7 +10,7 @@ use gateway::{Kind, Result};
 use crate::naming::{exchange_resource, topic_of};
 
 impl AmqpAgent {
-    /// Fails if a request adds something beyond the caller's share.
+    /// Fails if a request would add a queue, an exchange or a binding beyond the caller's per-user limit.
     pub(crate) fn require_share(&self, request: &TopologyRequest) -> Result<()> {
         if !self.caller().is_user() {
             return Ok(());

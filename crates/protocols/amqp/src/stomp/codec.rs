@@ -34,7 +34,7 @@ pub struct Frame<'a> {
 /// Finds the ends of frames, and looks at no byte twice.
 #[derive(Debug, Default)]
 pub struct FrameSplitter {
-    /// The bytes that hold no end of the head, or of the body.
+    /// How many bytes have been searched already without finding the end of the head, or of the body.
     searched: usize,
     /// The length of the head, and that of the body if a header gives it.
     head: Option<(usize, Option<usize>)>,
@@ -50,7 +50,7 @@ impl Version {
     }
 }
 
-/// The length of a head with its empty line. No line feed before `from` begins that.
+/// The length of a frame's head, including its empty line. `None` if that has not arrived. The search for the empty line starts at `from`.
 fn head_len(bytes: &[u8], from: usize) -> Option<usize> {
     memchr::memchr_iter(b'\n', bytes.get(from..)?).find_map(|at| {
         match bytes.get(from + at + 1..)? {
@@ -130,7 +130,7 @@ impl FrameSplitter {
         Ok(Some(end + 1))
     }
 
-    /// At most how long the frame is that has begun.
+    /// An upper bound for the length of the frame that has begun to arrive.
     pub(crate) fn expected(&self, body_bytes_max: usize) -> usize {
         self.head
             .map_or(HEAD_BYTES_MAX, |(head, stated)| head + stated.unwrap_or(body_bytes_max) + 1)
@@ -191,13 +191,13 @@ impl<'a> Frame<'a> {
         Ok(frame)
     }
 
-    /// A header.
+    /// The value of the header with this name.
     #[must_use]
     pub fn get(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|it| it.0 == name).map(|it| &*it.1)
     }
 
-    /// A header that is `true` or `false`.
+    /// The value of a boolean header. `None` if it is missing, or neither `true` nor `false`.
     pub(crate) fn flag(&self, name: &str) -> Option<bool> {
         self.get(name).and_then(|it| it.to_ascii_lowercase().parse().ok())
     }
@@ -218,7 +218,7 @@ impl<'a> Writer<'a> {
         Writer(output, version)
     }
 
-    /// Leaves out a header that the version cannot carry.
+    /// Writes a header with the escapes of the version. A header that the version cannot represent is left out.
     pub(crate) fn header(&mut self, name: &str, value: &str) -> &mut Writer<'a> {
         let unfit: &[char] = [&['\0', '\n', '\r'][..], &['\0', '\r'], &['\0']][self.1 as usize];
         if name.is_empty()
@@ -251,7 +251,7 @@ impl<'a> Writer<'a> {
         self.0.tail().extend(b"\n\0\n");
     }
 
-    /// `body` lies in `owner`.
+    /// Ends the frame with `content-length` and a body. `body` must be a slice of `owner`, so that it need not be copied.
     pub(crate) fn body(&mut self, body: &[u8], owner: &Bytes) {
         self.header("content-length", &body.len().to_string()).0.tail().push(b'\n');
         self.0.put_part(body, owner);

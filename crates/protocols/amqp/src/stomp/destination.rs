@@ -8,7 +8,7 @@ pub(crate) const TEMPORARY: &str = "/temp-queue/";
 pub(crate) const REPLY: &str = "/reply-queue/";
 
 pub(crate) enum Destination {
-    /// It is declared on demand.
+    /// A queue that is declared on demand.
     Queue(String),
     /// A queue that somebody else declares.
     Existing(String),

@@ -50,6 +50,7 @@ pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls:
     });
 }
 
+/// Makes the TLS and WebSocket handshakes where needed, and handles the first frame. A refused client gets an ERROR frame.
 async fn open(
     gateway: Arc<Gateway>,
     counts: Arc<Counts>,
@@ -102,6 +103,8 @@ async fn open(
     })
 }
 
+/// Handles CONNECT: negotiates the version and the heartbeats, authenticates the client, and writes CONNECTED. `proof` says where the
+/// client comes from, and what its certificate has proved.
 async fn connect(
     gateway: &Arc<Gateway>,
     counts: &Counts,

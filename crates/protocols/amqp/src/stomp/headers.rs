@@ -6,7 +6,7 @@ use super::codec::{Frame, Writer};
 use super::destination::REPLY;
 use super::error::{Error, require};
 
-/// They are about a frame, and do not travel with a message.
+/// The headers that concern only their frame, and do not travel with a message.
 const OF_FRAMES: [&str; 8] = [
     "ack",
     "content-length",
@@ -31,7 +31,7 @@ const OF_PROPERTIES: [&str; 12] = [
     "type",
     "user-id",
 ];
-/// Stands before the name of a message's header if a frame needs that name itself.
+/// The prefix for the name of a message's header that would collide with a header of STOMP itself.
 const ESCAPE: &str = "x-header-";
 const NUMBER_ARGUMENTS: [&str; 8] = [
     "x-consumer-timeout",
@@ -56,7 +56,7 @@ fn is_own(name: &str) -> bool {
     OF_FRAMES.contains(&name) || OF_PROPERTIES.contains(&name)
 }
 
-/// The encoded properties for a SEND. `reply_queue` stands for a temporary destination.
+/// Encodes the headers of a SEND as message properties. `reply_queue` replaces a `reply-to` that names a temporary destination.
 pub(crate) fn properties_of(
     frame: &Frame<'_>,
     reply_queue: Option<&str>,
@@ -98,7 +98,7 @@ pub(crate) fn properties_of(
     Ok(properties.encode())
 }
 
-/// Leaves out what is no text.
+/// Writes the properties and the headers of a message as headers of a frame. Values that are not text are left out.
 pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>) {
     let mut put = |name: &str, value: Option<&[u8]>| {
         value

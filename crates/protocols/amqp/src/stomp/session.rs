@@ -89,6 +89,7 @@ impl Session {
         }
     }
 
+    /// Carries out the frames in the mailbox until DISCONNECT, an error or the end of the connection. Then closes the session.
     pub(crate) async fn run(mut self, mailbox: Mailbox<Option<Bytes>>) -> Result<(), Error> {
         let end = loop {
             let bytes = match poll_fn(|context| self.poll(context, &mailbox)).await {

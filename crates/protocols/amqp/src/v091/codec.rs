@@ -160,6 +160,7 @@ pub enum Method<'a> {
     Rollback,
 }
 
+/// Reads one byte of flags, the lowest bit first.
 fn bits(reader: &mut Reader<'_>) -> Result<[bool; 5], Exception> {
     let byte = reader.u8()?;
     Ok([1, 2, 4, 8, 16].map(|bit| byte & bit != 0))
@@ -168,7 +169,7 @@ fn bits(reader: &mut Reader<'_>) -> Result<[bool; 5], Exception> {
 /// Reads a method. Also returns whether the client wants no answer.
 pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception> {
     let it = &mut Reader(arguments);
-    // These begin with an unused number, and then name a queue or an exchange.
+    // These methods begin with an unused number, and then name a queue or an exchange.
     let name = match id {
         (40 | 50, _) | (60, 20 | 40 | 70) => it.u16().and_then(|_| it.text())?,
         _ => "",
@@ -303,6 +304,7 @@ impl Field<'_> {
     }
 }
 
+/// Writes the header of a frame whose payload has `size` bytes.
 fn begin(out: &mut Vec<u8>, kind: u8, channel: u16, size: usize) {
     let [high, low] = channel.to_be_bytes();
     let [a, b, c, d] = u32::try_from(size).unwrap_or(u32::MAX).to_be_bytes();
@@ -332,6 +334,7 @@ pub(super) fn put_method(output: &mut Output, channel: u16, id: Id, fields: &[Fi
     out[start + 3..start + 7].copy_from_slice(&size.to_be_bytes());
 }
 
+/// Writes `connection.close` on channel 0, and `channel.close` on any other.
 pub(super) fn put_close(
     output: &mut Output,
     channel: u16,
@@ -351,7 +354,8 @@ pub(super) fn header_frame_bytes(properties: &[u8]) -> usize {
     OVERHEAD + 12 + properties.len()
 }
 
-/// `body` lies in `owner`.
+/// Writes the content header and the body frames of a message. If `owner` is given, `body` must be a slice of it, so that it need not be
+/// copied.
 pub(super) fn put_content(
     output: &mut Output,
     channel: u16,

@@ -133,7 +133,7 @@ impl ClientConnection {
             connection.close().await;
         };
 
-        // Without its cluster, the node can only say goodbye.
+        // A node without its cluster cannot store anything, so the channels get only a moment to finish.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
         let is_done = duplex.finish(connection.finish(patience, finishing)).await.is_some();
@@ -157,7 +157,8 @@ impl ClientConnection {
         duplex.close().await;
     }
 
-    /// A new token of the same user prolongs the login. Other logins do not expire, and RabbitMQ does not check their new secrets.
+    /// Handles `connection.update-secret`. A new token of the same user prolongs the login. Other logins do not expire, and RabbitMQ does
+    /// not check their new secrets.
     fn update_secret(&mut self, secret: &[u8]) {
         let Some(entrance) = self.terms.bearer else {
             return self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));

@@ -42,6 +42,7 @@ impl<T: Into<Exception>> From<T> for Failure {
     }
 }
 
+/// Runs the handshake, and returns the future that serves the connection. A refused client gets `connection.close`.
 pub(crate) async fn open(mut guest: Guest) -> io::Result<Serving> {
     match negotiate(&mut guest).await {
         Ok(terms) => {
@@ -57,7 +58,7 @@ pub(crate) async fn open(mut guest: Guest) -> io::Result<Serving> {
     }
 }
 
-/// The arguments of the next method, which has to be this one.
+/// Waits for the next method, and returns its arguments. Fails unless it is the `expected` one.
 async fn expect(guest: &mut Guest, expected: Id) -> Result<Bytes, Failure> {
     loop {
         let input = &mut guest.duplex.input;
@@ -76,6 +77,7 @@ async fn expect(guest: &mut Guest, expected: Id) -> Result<Bytes, Failure> {
     }
 }
 
+/// Sends `connection.start`, with the broker's capabilities and SASL mechanisms.
 fn start(guest: &Guest) {
     let capabilities: TableBuilder =
         CAPABILITIES.into_iter().map(|it| (it.as_bytes(), Value::Bool(true))).collect();
@@ -114,7 +116,7 @@ fn shortened(name: &str) -> &str {
     &name[..name.floor_char_boundary(gateway::limits::ID_BYTES_MAX)]
 }
 
-/// The first properties of a client that fit, for operators.
+/// Encodes as many client properties as fit in 1 KiB. They are retained for operators to see.
 fn kept_properties(client: Table<'_>) -> Vec<u8> {
     const BYTES_MAX: usize = 1_024;
 
@@ -129,6 +131,7 @@ fn kept_properties(client: Table<'_>) -> Vec<u8> {
     kept
 }
 
+/// Exchanges `start`, `tune` and `open` with the client: authenticates it, agrees on the limits, and enters its virtual host.
 async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
     start(guest);
     let outlet = guest.duplex.outlet().clone();

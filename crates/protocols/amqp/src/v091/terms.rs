@@ -2,18 +2,18 @@
 
 use listeners::Outlet;
 
-/// What the handshake has settled.
+/// What the handshake has set up and negotiated. All channels of the connection share it.
 pub(super) struct Terms {
     pub connection: crate::session::connection::HostConnection,
     pub outlet: Outlet,
     /// The name that the client has given to a broker without a login.
     pub user: Option<Box<str>>,
-    /// Where it comes from, if it has logged in with a bearer token.
+    /// Where the client has connected from, if it has authenticated with a bearer token. A new token is checked against it.
     pub bearer: Option<broker::security::Entrance>,
     pub channels_max: u16,
     pub frame_bytes_max: usize,
     pub knows_blocked: bool,
     pub knows_cancel: bool,
-    /// Celery raises the prefetch of a running consumer for each task with a countdown.
+    /// `basic.qos` also applies to running consumers. Celery relies on that: it raises the prefetch for each task with a countdown.
     pub changes_prefetch: bool,
 }

@@ -20,6 +20,7 @@ pub(super) enum Address {
     Topic(String),
 }
 
+/// Percent-decodes a part of an address. `None` if it is malformed, or not UTF-8.
 fn decoded(text: &str) -> Option<String> {
     let mut pieces = text.split('%');
     let mut bytes = pieces.next()?.as_bytes().to_vec();
@@ -30,7 +31,7 @@ fn decoded(text: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
-/// Writes all bytes as `%XX` but letters, digits and those in `plain`.
+/// Percent-encodes all bytes except ASCII letters, digits and those in `plain`.
 pub(super) fn encoded(text: &str, plain: &[u8]) -> String {
     text.bytes().fold(String::new(), |mut text, byte| {
         if byte.is_ascii_alphanumeric() || plain.contains(&byte) {

@@ -72,7 +72,7 @@ impl ClientConnection {
             connection.close().await;
         };
 
-        // Without its cluster, the node can only say goodbye.
+        // A node without its cluster cannot store anything, so the sessions get only a moment to finish.
         let patience =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
         if duplex.finish(connection.finish(patience, finishing)).await.is_none() {

@@ -38,7 +38,7 @@ pub(super) fn require(
 }
 
 impl Failure {
-    /// The smallest frame has room for it.
+    /// The error as an AMQP value. Its text is truncated, so that it fits in the smallest frame size.
     pub(super) fn value(&self) -> Value<'_> {
         Value::composite(
             ERROR,
@@ -49,7 +49,7 @@ impl Failure {
         )
     }
 
-    /// Passes on an error that has to end the connection.
+    /// Returns `Err` for a failure that has to end the connection, and `Ok` for one that ends only a link or rejects a message.
     pub(super) fn unless_forced(self) -> Result<Failure, Failure> {
         if self.condition == FORCED { Err(self) } else { Ok(self) }
     }

@@ -38,7 +38,7 @@ pub fn frame_len(bytes: &[u8]) -> Option<usize> {
     Reader(bytes).u32().ok()?.try_into().ok()
 }
 
-/// The channel of a whole frame, and its body. That of a heartbeat is empty.
+/// Splits a whole frame into its channel and its body. The body of a heartbeat is empty.
 pub fn frame(bytes: &[u8]) -> Result<(u16, &[u8]), Malformed> {
     let mut reader = Reader(bytes);
     let _size = reader.u32()?;

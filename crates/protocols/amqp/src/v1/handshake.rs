@@ -58,7 +58,8 @@ fn read(body: &[u8], code: u64) -> io::Result<Value<'_>> {
         .ok_or_else(|| io::Error::other("an unexpected frame"))
 }
 
-/// `None` if the client is refused.
+/// Runs the SASL exchange, and reads the protocol header that follows it. Returns the authenticated caller, or `None` if the client is
+/// refused.
 async fn sasl(guest: &mut Guest) -> io::Result<Option<Caller>> {
     let offered = [
         ("EXTERNAL", guest.certified.is_some()),
@@ -83,6 +84,8 @@ async fn sasl(guest: &mut Guest) -> io::Result<Option<Caller>> {
     Ok(if caller.is_some() && guest.header().await? == HEADER { caller } else { None })
 }
 
+/// Authenticates the client, exchanges `open` frames, and returns the future that serves the connection. `header` is the protocol header
+/// that the client has sent.
 pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Serving> {
     let caller =
         if header == SASL_HEADER { sasl(&mut guest).await? } else { guest.log_in(None, &[]).await };
@@ -168,6 +171,8 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
     }
 }
 
+/// Enters the virtual host that the client's `open` names, within the connection limits. Locks the container id if the client asks for
+/// that.
 async fn connect(
     guest: &Guest,
     caller: Caller,

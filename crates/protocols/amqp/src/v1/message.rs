@@ -103,7 +103,7 @@ impl<'a> Received<'a> {
         Ok(Value::read(&mut Reader(small))?.inner().clone())
     }
 
-    /// The message for an exchange and a key. `origin` is for [`ORIGIN`].
+    /// Converts it to the message that is published to `exchange` with `key`. `origin` becomes the header [`ORIGIN`].
     #[must_use]
     pub fn routed<'b>(
         &'b self,
@@ -182,6 +182,7 @@ impl<'a> Received<'a> {
     }
 }
 
+/// A message id or a correlation id as a string. `None` if it has no such form.
 fn id_of<'a>(id: &Value<'a>) -> Option<Cow<'a, str>> {
     match *id {
         Value::Text(text) => Some(text.into()),
@@ -205,6 +206,7 @@ fn id_of<'a>(id: &Value<'a>) -> Option<Cow<'a, str>> {
     }
 }
 
+/// Converts a value of AMQP 1.0 to a field of AMQP 0-9-1. `None` if there is no equivalent.
 fn field_of<'a>(value: &Value<'a>) -> Option<fields::Value<'a>> {
     Some(match *value {
         Value::Null => fields::Value::Void,
@@ -225,6 +227,7 @@ fn field_of<'a>(value: &Value<'a>) -> Option<fields::Value<'a>> {
     })
 }
 
+/// Converts a field of AMQP 0-9-1 to a value of AMQP 1.0. `None` if there is no equivalent.
 fn value_of(field: fields::Value<'_>) -> Option<Value<'_>> {
     Some(match field {
         fields::Value::Void => Value::Null,
@@ -244,7 +247,7 @@ fn value_of(field: fields::Value<'_>) -> Option<Value<'_>> {
     })
 }
 
-/// The payload of a delivery up to the bytes of its body. `failures` are its earlier deliveries.
+/// Encodes the payload of a delivery up to where the bytes of its body begin. `failures` is the number of its earlier deliveries.
 #[must_use]
 pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> {
     let properties = message.parsed();
@@ -288,7 +291,8 @@ fn is_annotation(name: &str) -> bool {
     name.starts_with("x-") && name.is_ascii()
 }
 
-/// Writes the annotations of the broker, and the others among the sections. Returns the sections after those.
+/// Writes the message annotations: the broker's own, merged with those in the publisher's `sections`. Returns the sections that follow the
+/// annotations.
 fn put_annotations<'a>(
     message: &Message<'_>,
     properties: &Properties<'_>,
@@ -349,6 +353,7 @@ fn put_annotations<'a>(
     rest
 }
 
+/// Writes the properties and the application properties for a message that did not come through AMQP 1.0.
 fn derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
     fn text<'a>(bytes: Option<&'a [u8]>, kind: fn(&'a str) -> Value<'a>) -> Value<'a> {
         bytes.and_then(|it| str::from_utf8(it).ok()).map_or(Value::Null, kind)

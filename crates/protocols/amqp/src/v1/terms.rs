@@ -2,11 +2,12 @@
 
 use listeners::Outlet;
 
-/// What the handshake has settled.
+/// What the handshake has set up and negotiated. All sessions of the connection share it.
 pub(super) struct Terms {
     pub connection: crate::session::connection::HostConnection,
     pub outlet: Outlet,
     pub frame_bytes_max: usize,
-    /// Qpid JMS settles all that its program has seen before it closes anything. What is left then was only prefetched.
+    /// The client is Qpid JMS. It settles all that its program has seen before it closes anything, so any other message was only
+    /// prefetched.
     pub is_jms: bool,
 }

@@ -1,8 +1,8 @@
-//! The type system. Strings and bytes are views over their frame, and a list takes no more places than its frame has bytes.
+//! The type system of AMQP 1.0. Strings and bytes are views over their frame, and a list has no more items than its frame has bytes.
 
 use fields::{Malformed, Reader};
 
-/// Reading a value recurses.
+/// The deepest nesting of values. It is limited because reading a value recurses.
 const DEPTH_MAX: usize = 24;
 /// Descriptors that are sent by name, with their numbers.
 const DESCRIPTORS: &str = "open:list=10 begin:list=11 attach:list=12 flow:list=13 transfer:list=14 disposition:list=15 detach:list=16 \
@@ -85,7 +85,7 @@ pub(super) fn descriptor(reader: &mut Reader<'_>) -> Result<u64, Malformed> {
     })
 }
 
-/// Passes over a value without a look into it. Returns its type and its content.
+/// Skips a value without parsing it. Returns its type code, which is 0 for a described value, and its content.
 pub(super) fn skip<'a>(reader: &mut Reader<'a>) -> Result<(u8, &'a [u8]), Malformed> {
     let mut is_described = false;
     while reader.0.first() == Some(&0) {
@@ -112,6 +112,7 @@ impl<'a> Value<'a> {
         }
     }
 
+    /// Reads a value whose type `code` has been read already. `depth` is the nesting that is still allowed.
     fn read_as(reader: &mut Reader<'a>, code: u8, depth: usize) -> Result<Value<'a>, Malformed> {
         let bytes = content(reader, code)?;
         let unsigned = || bytes.iter().fold(0_u64, |number, byte| (number << 8) | u64::from(*byte));
@@ -143,6 +144,7 @@ impl<'a> Value<'a> {
         })
     }
 
+    /// Reads the items of a list, a map or an array from its content.
     fn items(bytes: &'a [u8], code: u8, depth: usize) -> Result<Vec<Value<'a>>, Malformed> {
         let reader = &mut Reader(bytes);
         let depth = depth.checked_sub(1).ok_or(Malformed("a value is nested too deeply"))?;
@@ -249,7 +251,7 @@ impl<'a> Value<'a> {
         if let Value::Described(_, value) = self { value } else { self }
     }
 
-    /// A field of a list, which may end early.
+    /// The field of a list at this index. It is null if the list ends earlier.
     pub(super) fn at(&self, place: usize) -> &Value<'a> {
         if let Value::List(items) = self.inner() {
             items.get(place).unwrap_or(&NULL)

@@ -4,7 +4,7 @@ pub(super) const PREFACE_LEN: usize = 24;
 pub(super) const FRAME_HEAD_LEN: usize = 9;
 pub(super) const HEADERS: u8 = 1;
 
-/// The name with its length. That is a line feed, which no value may contain.
+/// The header's name, preceded by its length. That length is the byte of a line feed, which no header value may contain.
 pub(super) const NAME: &[u8] = b"\x0a:authority";
 
 /// Follows the frames of HTTP/2.
@@ -18,11 +18,11 @@ pub(crate) struct Scanner {
 
 #[derive(Clone, Copy)]
 enum Place {
-    /// After so many bytes of [`NAME`].
+    /// So many bytes of [`NAME`] have matched.
     Name(usize),
     /// In a length of several bytes: the sum so far, and the weight of the next byte.
     Length(usize, usize),
-    /// Before so many bytes of the value.
+    /// So many bytes of the value are still to be overwritten.
     Value(usize),
 }
 
@@ -31,6 +31,7 @@ impl Scanner {
         Scanner { head: Vec::new(), left: PREFACE_LEN, place: None }
     }
 
+    /// Scans the next bytes of the connection, and overwrites the value of every `:authority` in them.
     pub(crate) fn scan(&mut self, mut bytes: &mut [u8]) {
         while let Some(payload) = bytes.split_off_mut(..self.left.min(bytes.len())) {
             self.left -= payload.len();
@@ -48,6 +49,7 @@ impl Scanner {
 }
 
 impl Place {
+    /// Advances by one byte of a header block, and overwrites that byte if it belongs to the authority.
     fn pass(self, byte: &mut u8) -> Place {
         let low = usize::from(*byte & 0x7f);
         let is_high = *byte > 0x7f;

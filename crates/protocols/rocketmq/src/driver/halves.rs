@@ -1,7 +1,7 @@
 //! Asks producers about transactions that have not ended.
 //!
-//! The leader of a partition looks on all nodes for a producer of the topic that has the sender's login. A check
-//! counts only if it reached one, so an outage of the producers sets nothing aside for a day.
+//! The leader of a partition looks on all nodes for a producer of the topic that is authenticated as the sender. A check counts only if it
+//! has reached one. So during an outage of the producers, no message is moved to a dead-letter topic for a day.
 
 use super::rpc::Check;
 use super::serving::Driver;
@@ -39,6 +39,7 @@ pub(crate) struct Checks {
     pub driver: Arc<Driver>,
 }
 
+/// Periodically starts a task for each partition whose transactions are due for a check. A partition has at most one such task.
 pub(crate) async fn run(checks: Arc<Checks>) {
     let mut tasks = JoinSet::new();
     let mut busy = HashMap::<_, AbortHandle>::new();
@@ -63,7 +64,7 @@ pub(crate) async fn run(checks: Arc<Checks>) {
 }
 
 impl Checks {
-    /// After a failure, the transactions are due again one interval later.
+    /// Checks all transactions of a partition that are due. After a failure, they are due again one interval later.
     async fn check_all(self: Arc<Checks>, partition: Arc<Partition>) -> Result<()> {
         loop {
             let next = Timestamp(self.node.env.clock.wall_ms())
@@ -83,7 +84,8 @@ impl Checks {
         }
     }
 
-    /// Returns whether a check counts.
+    /// Asks a producer about a half message that has had `checks` checks, or moves it to a dead-letter topic after `CHECKS_MAX`. Returns
+    /// whether this counts as a check: a producer was reached, or the message is older than `UNATTENDED_MS_MAX`.
     async fn check(&self, partition: &Arc<Partition>, half: &Entry, checks: i16) -> bool {
         let topic = &partition.id().topic;
         let number = partition.id().index;
@@ -109,7 +111,8 @@ impl Checks {
         let first = self.node.env.random.next_u64() as usize % nodes.len().max(1);
         nodes.rotate_left(first);
 
-        // Producers without a checker ignore the question, and those with one may be stuck. So both get turns.
+        // Producers without a transaction checker ignore the question, and those with one may be stuck. So every second check prefers
+        // producers that are known to have one, and the others go to any producer.
         for only_proven in [checks % 2 == 0, false] {
             for &node in &nodes {
                 let task = Check {

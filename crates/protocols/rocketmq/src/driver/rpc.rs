@@ -1,4 +1,4 @@
-//! What nodes ask of each other for RocketMQ. It travels by position, so new variants go to the end.
+//! The requests between nodes for RocketMQ. The encoding identifies variants by position, so new variants go to the end.
 
 use futures_util::future::BoxFuture;
 use gateway::rpc::{Effect, Reply, Rpc};
@@ -23,7 +23,7 @@ impl Rpc for Check {
     type Reply = Response;
 }
 
-/// For consumers that pull. It is sent only after all nodes are upgraded.
+/// A request on behalf of consumers that pull. It is sent only after all nodes are upgraded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
     MemberList(Arc<str>, member_list::Call),

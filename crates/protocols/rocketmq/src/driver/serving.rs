@@ -37,6 +37,7 @@ impl Driver {
         })
     }
 
+    /// Passes a half message to a producer on this node, through any front end. Fails if there is none.
     pub(crate) async fn ask_producer(
         self: Arc<Driver>,
         Check { topic, half, only_proven }: Check,

@@ -33,7 +33,7 @@ pub(crate) struct Trace {
 /// What has happened to a message.
 #[derive(Serialize)]
 pub struct Event<'a> {
-    /// A word for it.
+    /// The name of the event, such as `delivered`.
     pub event: &'static str,
     /// The id of the message.
     pub id: &'a str,

@@ -26,6 +26,7 @@ const CLEAR: i32 = 3;
 const FIRST: i32 = 1;
 const END: i32 = 2;
 
+/// Changes the set of lite topics that the caller reads in a group. For added ones, it first moves the group to the requested start.
 pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     let group = call.group(&request.group)?;
     let topic = call.topic(&request.topic, Action::Read)?;
@@ -70,10 +71,10 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
     Ok(())
 }
 
-/// The caller's lite topics; `None` for an ordinary consumer.
+/// Returns a watch on the caller's lite topics, or `None` for an ordinary consumer.
 ///
-/// A receive does not say which kind it is, and after a failover it can come before the client's settings. Then the
-/// stored mark of the group decides, so that a lite consumer never gets the messages of others.
+/// A receive does not say which kind of consumer sends it, and after a failover it can arrive before the client's settings. Then the
+/// stored mark of the group decides, so that a lite consumer never gets the messages of other lite topics.
 pub(super) async fn subscribed(
     call: &Call,
     group: &Arc<str>,
@@ -96,7 +97,7 @@ fn check_count(count: usize) -> Result<()> {
     )
 }
 
-/// `None` if the group goes on where it was.
+/// Where a new lite subscription begins. `None` if the group continues from its stored position.
 fn start(asked: &LiteStart) -> Result<Option<Start>> {
     Ok(Some(match *asked {
         LiteStart { offset: Some(offset), .. } => Start::Offset(offset),

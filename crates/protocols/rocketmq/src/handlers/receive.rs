@@ -48,6 +48,7 @@ struct Receiving<'a> {
 
 type Found = Option<(Attempt, Vec<Stored>)>;
 
+/// Answers a receive: with the earlier messages if it repeats an attempt, and otherwise with newly leased ones.
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
     let receiving = Receiving::new(call, &request).await?;
     call.agent.throttle(QuotaKind::Fetch, call.time_left()).await?;
@@ -59,7 +60,7 @@ pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<R
     receiving.answer(attempt, &messages)
 }
 
-/// How many messages an answer may have.
+/// Validates the batch size that a client asks for, and caps it at `BATCH_MAX`.
 pub(super) fn batch_size(asked: i32) -> Result<usize> {
     Code::BadRequest.unless(asked > 0, "the batch size must be positive")?;
     Ok(usize::try_from(asked).unwrap_or(1).min(BATCH_MAX))
@@ -186,7 +187,7 @@ impl<'a> Receiving<'a> {
         }
     }
 
-    /// The partitions by their leaders, in the order in which they are read.
+    /// Groups the topic's partitions by their leaders, in the order in which they are read.
     fn sources(&self, lite_topics: Option<&LiteTopics>) -> Result<Vec<(NodeId, Source)>> {
         let topic = self.call.shared.topic(&self.topic)?;
         let by_priority = self.order == ConsumeOrder::Priority;
@@ -223,7 +224,7 @@ impl<'a> Receiving<'a> {
         let shared = &self.call.shared;
         let mut outcome = Ok(None);
         for (node, source) in sources {
-            // Positive, and with room to grow.
+            // The token is positive, and leaves room for the increment at each extension of the lease.
             let token = 1 + (shared.gateway.env().random.next_u64() >> 2).cast_signed();
             // Go's lite push consumer asks for no renewal either.
             let is_simple = !self.request.auto_renew && self.lite_topics.is_none();
@@ -278,7 +279,7 @@ impl<'a> Receiving<'a> {
                 pushes: if request.auto_renew { count } else { 0 },
             };
 
-            // Without room, the consumer has only the time of the first lease.
+            // If the session has no room to track the renewal, the consumer has only the time of the first lease.
             if request.auto_renew
                 && let Ok(_item) = call.items(1)
             {

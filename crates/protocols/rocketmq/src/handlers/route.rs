@@ -21,6 +21,7 @@ const READ_WRITE: i32 = 4;
 /// Every queue of a route repeats the addresses.
 const ENDPOINTS_BYTES_MAX: usize = 1_024;
 
+/// Answers QueryRoute with one queue for each partition. Creates a missing topic if automatic creation is on.
 pub(crate) async fn query(call: &Call, request: RouteRequest) -> Result<RouteResponse> {
     let name = call.topic_name(&request.topic, Action::Describe)?;
     let queue = queue(&request.topic, request.endpoints)?;
@@ -36,7 +37,7 @@ pub(crate) async fn query(call: &Call, request: RouteRequest) -> Result<RouteRes
     Ok(RouteResponse { queues: ids.map(|id| MessageQueue { id, ..queue.clone() }).collect() })
 }
 
-/// Every consumer gets the one queue that stands for all partitions.
+/// Answers QueryAssignment. Every consumer gets the same single queue, which stands for all partitions.
 pub(crate) async fn assign(call: &Call, request: AssignmentRequest) -> Result<AssignmentResponse> {
     call.group(&request.group)?;
     call.topic(&request.topic, Action::Read)?;
@@ -45,6 +46,7 @@ pub(crate) async fn assign(call: &Call, request: AssignmentRequest) -> Result<As
     })
 }
 
+/// A queue of a topic at the client's own endpoints. Its id is -1, which stands for all partitions.
 fn queue(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
     Code::BadAccessPoint.unless(
         (1..=ENDPOINTS_BYTES_MAX).contains(&endpoints.len()),

@@ -33,6 +33,7 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
     Ok((Status::of_all(entries.iter().map(|entry| &entry.status)), SendResponse { entries }))
 }
 
+/// Stores one message. Returns its offset, and the handle for ending its transaction or recalling it.
 async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let topic = call.topic(&message.topic, Action::Write)?;
     let now_ms = call.shared.gateway.env().clock.latest_ms();
@@ -62,6 +63,7 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
     })
 }
 
+/// Chooses the partition for a message: by its key or priority, or else one with a leader by the current time.
 fn choose(topic: &TopicImage, kind: Kind<'_>, now_ms: i64) -> i32 {
     let count = topic.partitions.len().max(1);
     let number = |index| i32::try_from(index).unwrap_or(0);

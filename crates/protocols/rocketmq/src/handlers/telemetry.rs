@@ -134,6 +134,7 @@ fn for_producer(call: &Call, publishing: Publishing) -> Result<Settings> {
     })
 }
 
+/// The settings for a consumer, which follow from those of its group.
 fn for_consumer(call: &Call, subscription: Subscription) -> Result<Settings> {
     let settings = call.shared.gateway.group_settings(&call.group(&subscription.group)?);
     let attempts = settings.leases.delivery_count_limit;

@@ -39,6 +39,7 @@ impl Kind<'_> {
         }
     }
 
+    /// The type of a message, apart from its lite topic. Fails if its properties ask for more than one type.
     fn classic(system: &SystemProperties, now: i64) -> Result<Kind<'_>> {
         let group = system.message_group.as_deref().filter(|group| !group.is_empty());
         let is_half = system.message_type == message_type::TRANSACTION;
@@ -68,7 +69,8 @@ impl Kind<'_> {
     }
 }
 
-/// `sender` is `None` on a broker without a login.
+/// Validates a producer's message, and encodes it as a batch of one record. Also returns its type. `sender` is `None` on a broker without
+/// authentication.
 pub(crate) fn to_batch<'a>(
     message: &'a Message,
     sender: Option<&Caller>,
@@ -126,6 +128,7 @@ pub(crate) fn check_lite_topic(name: &str) -> Result<()> {
     )
 }
 
+/// Fails if the body, the id, the tag or the properties of a message are invalid or too large.
 fn check(Message { system, properties, body, .. }: &Message) -> Result<()> {
     Code::BodyEmpty.unless(!body.is_empty(), "the body is empty")?;
     Code::BodyTooLarge.unless(body.len() <= BODY_BYTES_MAX, "a body can have at most 4 MiB")?;

@@ -18,7 +18,7 @@ use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Ti
 /// Clients disagree on the text of a CRC-32, and log an error for each message without a digest.
 const MD5: i32 = 2;
 
-/// `asked` is the client's name of `topic`. See [`message_group`] for `all_keys`.
+/// Converts a stored record to a message for a consumer. `asked` is the client's name of `topic`. See [`message_group`] for `all_keys`.
 pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: bool) -> Message {
     let entry = stored.entry();
     let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();

@@ -105,7 +105,7 @@ pub(crate) struct ReceiveResponse {
     pub delivered_at: Option<Time>,
 }
 
-/// In a response.
+/// The result for one message of an [`AckRequest`].
 #[derive(Clone, prost::Message)]
 pub(crate) struct AckEntry {
     #[prost(string, tag = "1")]

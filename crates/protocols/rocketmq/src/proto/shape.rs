@@ -10,7 +10,8 @@ pub(crate) fn count_messages(request: &[u8], mut fields_max: usize) -> Option<us
     count_fields(request, &[MESSAGES, SYSTEM_PROPERTIES], &mut fields_max)
 }
 
-/// The number of fields. These and the nested ones along `path` are taken from `left`.
+/// Counts the top-level fields of an encoded message. These, and the nested fields along the tags in `path`, are subtracted from the
+/// budget `left`. `None` if the bytes are malformed or exceed the budget.
 fn count_fields(mut bytes: &[u8], path: &[u32], left: &mut usize) -> Option<usize> {
     let mut count = 0;
     while !bytes.is_empty() {

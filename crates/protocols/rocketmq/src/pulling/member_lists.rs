@@ -1,4 +1,4 @@
-//! An agent's requests to the member list of a group, and the news that follow from them.
+//! An agent's requests to the member list of a group, and the notifications that follow from them.
 
 use crate::agent::RocketAgent;
 use std::sync::Arc;
@@ -99,7 +99,7 @@ impl RocketAgent {
         }
     }
 
-    /// Sets offsets of a group, and sends its running members there.
+    /// Sets the committed offsets of a group, and makes its running members continue from there.
     pub async fn move_group(
         &self,
         group: &Arc<str>,
@@ -114,7 +114,8 @@ impl RocketAgent {
         Ok(())
     }
 
-    /// Passes a reply to a connection. Its random number is the permission: only readers of its requests know it.
+    /// Passes a reply to a requester's connection. Knowing the connection's random number is the permission, because only the consumers of
+    /// its requests know it.
     pub async fn reply_to(&self, node: NodeId, connection: u64, bytes: Bytes) -> Result<()> {
         self.require_upgrade()?;
         self.pay(broker::access::QuotaKind::Produce, bytes.len()).await;

@@ -11,7 +11,7 @@ use super::retries::{RETRY_PREFIX, Retry};
 use crate::driver::rpc::{Bounds, NodeReply, NodeRequest};
 
 impl RocketAgent {
-    /// Reads messages, and changes nothing. `within` is the time beside the pull's own wait.
+    /// Reads messages without changing any offset. `within` is the time allowed in addition to the pull's own wait.
     pub async fn pull_queue(&self, pull: Pull, within: Duration) -> Result<Pulled> {
         let place = pull.place.clone();
         let wait = pull.wait;
@@ -31,7 +31,7 @@ impl RocketAgent {
             gateway::stored::within(self.room(&place.0), |it: &mut Pulled| &mut it.messages, read)
                 .await?;
 
-        // The rules may have changed during the wait.
+        // The ACLs may have changed during the wait.
         self.require(Action::Read, resource)?;
         if place.0.starts_with(RETRY_PREFIX) {
             self.require_not_denied(Action::Read, &place.0)?;
@@ -42,7 +42,10 @@ impl RocketAgent {
         Ok(pulled)
     }
 
-    /// The right to a group must not reveal the topics that its other members read. Skipping their retries would lose them.
+    /// Truncates the messages of a retry topic before the first one whose original topic the caller may not read. Fails if that is the
+    /// very first.
+    ///
+    /// The permission on a group must not reveal the topics that its other members read. Skipping their retries would lose them.
     fn stop_at_forbidden(&self, pulled: &mut Pulled) -> Result<()> {
         let forbidden = pulled.messages.iter().enumerate().find_map(|(index, stored)| {
             let retry = text(&stored.entry().record(), RETRY_HEADER).and_then(Retry::parse)?;

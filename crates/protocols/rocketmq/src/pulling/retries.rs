@@ -34,7 +34,7 @@ pub struct Retry {
     pub place: Place,
     /// Its offset there, or -1 if that is not known.
     pub offset: i64,
-    /// The consumer's name of that topic.
+    /// The name of that first topic, as the consumer spells it.
     pub asked: String,
 }
 
@@ -177,6 +177,7 @@ impl RocketAgent {
         }
     }
 
+    /// Looks up a topic that was just created, and retries while this node does not know it yet.
     async fn await_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         insist(|| {
             std::future::ready(self.gateway().topic(name).map_err(|it| unavailable(it.message)))
@@ -184,6 +185,7 @@ impl RocketAgent {
         .await
     }
 
+    /// Appends a batch to a partition of a group's retry or dead-letter topic, within the caller's produce quota. Returns its offset.
     async fn store_for_group(
         &self,
         to: (&TopicImage, i32),

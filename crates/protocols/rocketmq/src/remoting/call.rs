@@ -1,6 +1,6 @@
-//! One request: who makes it, until when, its fields, and which topics and groups it may use.
+//! One request: who makes it, its deadline, its fields, and which topics and groups it may use.
 //!
-//! A handler gets the name of a topic or a group only from here. A caller without the right learns nothing else about it.
+//! A handler gets the name of a topic or a group only from here. A caller without the permission learns nothing else about it.
 
 use crate::agent::RocketAgent;
 use std::str::FromStr;
@@ -55,6 +55,7 @@ impl Topic {
         }
     }
 
+    /// The topic's name with the partition for a queue id. Fails if the topic has no such queue.
     pub(crate) fn place(&self, queue: i32) -> Result<Place> {
         let count = self.queues()?;
         Code::Failed.unless(
@@ -90,7 +91,7 @@ impl Call {
             .ok_or_else(|| Code::Illegal.because(format_args!("the field {name} is missing")))
     }
 
-    /// `None` if the field is missing or empty.
+    /// Parses a field of the request. `None` if it is missing or empty.
     pub(crate) fn optional<T: FromStr>(&self, name: &str) -> Result<Option<T>> {
         let value =
             self.request.fields.get(name).filter(|it| !it.is_empty()).map(str::parse).transpose();
@@ -112,14 +113,15 @@ impl Call {
             .map_err(|error| Code::Illegal.because(format_args!("the body is malformed: {error}")))
     }
 
-    /// Walser's name of a group, if the caller has the right on it.
+    /// Translates a client's name of a group to Walser's, and checks the caller's permission for `action`.
     pub(crate) fn group(&self, asked: &str, action: Action) -> Result<Arc<str>> {
         let name = group_name(asked)?;
         self.require(action, Resource::group(&name))?;
         Ok(name.into())
     }
 
-    /// A topic that the caller has the right on. For a retry topic, that is the right on its group.
+    /// Looks up a topic by a client's name, and checks the caller's permission for `action`. For a retry topic, the permission on its
+    /// group counts.
     pub(crate) fn topic(&self, asked: &str, action: Action) -> Result<Topic> {
         let name = topic_name(self.gateway(), asked)?;
         let group = name.strip_prefix(crate::pulling::retries::RETRY_PREFIX);
@@ -152,7 +154,7 @@ impl Call {
     }
 }
 
-/// Walser's name of a group. It checks no right.
+/// Translates a client's name of a group to Walser's. It checks no permission.
 pub(crate) fn group_name(asked: &str) -> Result<String> {
     Code::Illegal.limit(
         asked.len() <= GROUP_BYTES_MAX,
@@ -163,7 +165,7 @@ pub(crate) fn group_name(asked: &str) -> Result<String> {
     Ok(name)
 }
 
-/// Walser's name of a topic. It checks no right.
+/// Translates a client's name of a topic to Walser's. It checks no permission.
 pub(crate) fn topic_name(gateway: &Gateway, asked: &str) -> Result<String> {
     Code::Illegal.limit(
         asked.len() <= TOPIC_BYTES_MAX,

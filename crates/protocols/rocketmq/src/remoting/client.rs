@@ -117,13 +117,13 @@ pub(crate) struct Producing {
     _listing: Listing,
 }
 
-/// Where a client stands in one queue, for one group.
+/// A client's position in one queue, for one group.
 pub(crate) struct Cursor {
     pub agent: Arc<RocketAgent>,
     /// The last offset that the client has committed.
     pub committed: Option<i64>,
     pub is_stored: bool,
-    /// The group was moved here, and the client has not shown yet that it knows.
+    /// The offset that the group was moved to, until the client shows that it has followed.
     pub moved: Option<i64>,
     /// The offset before a move forwards. A lite pull consumer commits it until it gets a new message.
     skipped: Option<i64>,

@@ -1,7 +1,7 @@
-//! Finds the handler of a request, and the way in which it runs.
+//! Finds the handler of a request, and decides how it is scheduled.
 //!
-//! Requests about groups take turns, in the order of their arrival. A commit is one-way, and the unlock or the leave
-//! behind it must not overtake it.
+//! Requests about groups run one at a time, in the order of their arrival. A commit is one-way, and the unlock or the leave behind it must
+//! not overtake it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -81,7 +81,7 @@ impl Work {
         }
     }
 
-    /// Starts the handler for a request's code: in a lane, in turn, or side by side with others.
+    /// Starts the handler for a request's code: in the lane of a queue, behind the earlier requests about groups, or concurrently.
     fn try_start(&mut self, call: Call, load: Load) -> Result<()> {
         /// Makes a handler a task of the connection, which keeps the memory of its request until it has answered.
         macro_rules! run {

@@ -15,7 +15,7 @@ use super::limits::{FIELDS_MAX, HEADER_BYTES_MAX};
 /// The length before every frame.
 pub(crate) const PREFIX_LEN: usize = 4;
 
-/// That of RocketMQ 5.0.0. Java refuses SQL filters with brokers that are much older.
+/// The version that the broker reports, which is that of RocketMQ 5.0.0. Java's client refuses SQL filters with much older brokers.
 const VERSION: i16 = 413;
 
 const RESPONSE: i32 = 1;
@@ -82,7 +82,7 @@ impl Fields {
         self.spans.iter().find(is_it).and_then(|&[_, value, end]| self.text.get(value..end))
     }
 
-    /// Ends the field that begins at `name`.
+    /// Ends the field that was just appended to `text`, given where its name and its value begin. `None` if there are too many fields.
     fn close(&mut self, name: usize, value: usize) -> Option<()> {
         (self.spans.len() < FIELDS_MAX).then(|| self.spans.push([name, value, self.text.len()]))
     }
@@ -257,7 +257,7 @@ impl Frame {
         Frame { body: body.to_string().into_bytes(), ..Frame::default() }
     }
 
-    /// Writes it as the answer to a request, in the encoding of that.
+    /// Writes the frame as the answer to a request, in the request's encoding.
     pub(crate) fn answer(&self, to: Head, out: &mut Vec<u8>) {
         self.write(Head { flag: RESPONSE, ..to }, out);
     }
@@ -272,12 +272,13 @@ impl Frame {
         out.into()
     }
 
+    /// Appends the frame to `out`: the two lengths, the header in the encoding of `head`, and the body.
     fn write(&self, head: Head, out: &mut Vec<u8>) {
         let start = out.len();
         out.put_u64(0);
         match head.is_binary {
             true => self.write_binary(head, out),
-            // A vector takes every write.
+            // Writing to a vector cannot fail.
             false => drop(self.write_json(head, out)),
         }
 

@@ -36,7 +36,7 @@ fn offset_table(call: &Call, rows: impl IntoIterator<Item = (Place, Value)>) -> 
     format!(r#"{{"offsetTable":{{{}}}}}"#, rows.join(","))
 }
 
-/// Runs some of the futures at a time, until one fails.
+/// Runs the futures, up to `PARALLEL_MAX` at a time, and returns their results in order. Stops at the first failure.
 async fn each<T>(all: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
     stream::iter(all).buffered(PARALLEL_MAX).try_collect().await
 }

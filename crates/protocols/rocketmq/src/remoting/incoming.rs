@@ -89,7 +89,7 @@ impl Field {
         if matches!(call.request.code, 10 | 324) { self.0 } else { self.1 }
     }
 
-    /// Empty if it is missing.
+    /// The value of the field in a request, or an empty string if it is missing.
     pub(crate) fn text(self, call: &Call) -> &str {
         call.request.fields.get(self.name(call)).unwrap_or_default()
     }
@@ -121,7 +121,7 @@ pub(crate) struct Incoming {
 }
 
 impl Incoming {
-    /// The topic and the partition. The first send creates the topic.
+    /// Returns the topic and the partition for the messages. Creates the topic if it is missing and automatic creation is on.
     pub(crate) async fn destination(&self, call: &Call) -> Result<(Arc<TopicImage>, i32)> {
         let topic = match call.gateway().image().topic(&self.topic.name) {
             Some(topic) => topic.clone(),
@@ -153,6 +153,7 @@ impl Incoming {
     }
 }
 
+/// Validates a send, decompresses its body, and converts its message or its batch of messages to a record batch.
 pub(crate) fn read(call: &Call) -> Result<Incoming> {
     let topic = call.topic(Field::TOPIC.text(call), Action::Write)?;
     let system_flag = Field::SYSTEM_FLAG.number(call)?.unwrap_or(0);
@@ -195,16 +196,18 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
     Ok(Incoming { topic, queue: Field::QUEUE.number(call)?.unwrap_or(0), batch, count, kind })
 }
 
+/// The value of a property in an encoded list of properties. If a name occurs several times, the last one counts.
 pub(crate) fn property<'a>(properties: &'a str, name: &str) -> Option<&'a str> {
     wire::properties(properties).filter(|it| it.0 == name).last().map(|it| it.1)
 }
 
-/// The delay of a level. One above the last counts as the last.
+/// The delay of a delay level, in milliseconds. A level beyond the last counts as the last.
 pub(crate) fn level_ms(level: i64) -> i64 {
     let index = usize::try_from(level.saturating_sub(1)).unwrap_or(0);
     1_000 * LEVEL_SECONDS.get(index).or(LEVEL_SECONDS.last()).unwrap_or(&0)
 }
 
+/// Derives from a message's properties whether it is normal, delayed or a half message.
 fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
     /// In the order of their precedence, then the time until the first check.
     const NUMBERS: [&str; 5] = [
@@ -251,6 +254,8 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
     Ok(Kind::Half { check_after_ms: own.unwrap_or(usual).min(FIRST_CHECK_MS_MAX) })
 }
 
+/// Validates one message, and appends it to `batch` with its properties as headers. For a half message, it also registers the client as a
+/// producer that can be asked about the transaction.
 fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) -> Result<()> {
     Code::Illegal.unless(!draft.body.is_empty(), "the body is empty")?;
     let mut headers = Vec::<(&str, Cow<'_, str>)>::with_capacity(12);
@@ -331,7 +336,8 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
     Ok(())
 }
 
-/// Names the connection, instead of the client id. So no other client can ask for the reply.
+/// Lists the client as a requester, and returns the address for its replies. The address names the connection and not the client id, so no
+/// other client can ask for the reply.
 fn reply_address(call: &Call) -> String {
     let client = &call.client;
     client

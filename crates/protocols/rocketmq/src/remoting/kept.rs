@@ -18,6 +18,7 @@ const ORIGINS: [(&str, &str); 3] = [
     ("__transactionId__", "rocketmq.origin.transaction"),
 ];
 
+/// The header that stores a system property, if it is stored. The properties in `ORIGINS` are stored only for a retry.
 pub(crate) fn header_of(property: &str, is_retry: bool) -> Option<&'static str> {
     let origins: &[_] = if is_retry { &ORIGINS } else { &[] };
     DELAYS.iter().chain(origins).find(|it| it.0 == property).map(|it| it.1)

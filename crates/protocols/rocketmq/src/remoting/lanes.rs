@@ -152,7 +152,7 @@ fn collect(lane: &mut VecDeque<Sending>) -> Vec<Sending> {
     };
 
     while let Some(next) = lane.pop_front_if(|next| fits(&group, bytes, next)) {
-        // Its client has given up, and may have sent it elsewhere.
+        // The send's client has timed out, and may have sent the message elsewhere.
         if next.call.time_left().is_zero() {
             next.call.client.answer(
                 next.call.request.head,

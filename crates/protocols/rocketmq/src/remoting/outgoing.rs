@@ -35,7 +35,7 @@ pub(crate) struct Source<'a> {
     /// The client's name of it.
     pub asked: &'a str,
     pub host: SocketAddrV4,
-    /// It is a dead-letter topic. A letter that a client has sent elsewhere is a new message there.
+    /// The topic is a dead-letter topic. A dead letter that a client has sent to another topic is a new message there.
     pub has_letters: bool,
 }
 
@@ -58,7 +58,7 @@ impl Source<'_> {
         (out, None)
     }
 
-    /// A half message has the id of its transaction.
+    /// Encodes one record as a message, and appends it to `out`. `transaction` is the transaction id if the record is a half message.
     fn write(self, stored: &Stored, transaction: Option<&str>, out: &mut Vec<u8>) {
         let is_half = transaction.is_some();
         let entry = stored.entry();
@@ -262,7 +262,7 @@ pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) 
     frame
 }
 
-/// The client takes a handle apart, so it has Apache's form. Our handle stands where Apache has the id.
+/// Encodes a recall handle. The client parses it, so it has Apache RocketMQ's form, with Walser's handle in place of the message id.
 fn recall_handle(topic: &str, hidden: &HiddenHandle<'_>) -> String {
     BASE64_URL_SAFE.encode(format!("v1 {topic} {BROKER} {} {hidden}", hidden.due))
 }

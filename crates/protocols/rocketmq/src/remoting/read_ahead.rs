@@ -30,14 +30,14 @@ impl Origin {
     }
 }
 
-/// The most messages of a pull, and their most bytes unless the first has more.
+/// The limits of one pull. The first message may exceed `bytes`.
 #[derive(Clone, Copy)]
 pub(crate) struct PullLimit {
     pub count: usize,
     pub bytes: usize,
 }
 
-/// What follows the last pull of a queue. It may have no messages.
+/// The messages that follow the last pull of a queue. There may be none.
 pub(crate) struct ReadAhead {
     origin: Origin,
     /// All that matches from the end of that pull up to `next`.
@@ -56,7 +56,7 @@ impl ReadAhead {
         now < self.read_at + READ_AHEAD_TIME
     }
 
-    /// Whether it is what a pull at this offset would read.
+    /// Whether these are the messages that a pull at `offset` would read now.
     pub(crate) fn serves(&self, origin: Origin, offset: i64, now: Duration) -> bool {
         self.is_fresh(now) && self.origin == origin && self.first() == offset
     }
@@ -71,6 +71,7 @@ impl ReadAhead {
         fitting == limit.count || fitting < self.pulled.messages.len()
     }
 
+    /// How many of the first messages fit in a pull. The first one fits whatever its size.
     fn fitting(&self, limit: PullLimit) -> usize {
         let PullLimit { count, bytes } = limit;
         let mut taken = 0;
@@ -97,9 +98,9 @@ impl ReadAhead {
         Pulled { messages, next: self.first(), ..self.pulled }
     }
 
-    /// Makes it fit to keep. `None` if the node has no room for it.
+    /// Prepares the read-ahead to be retained until the next pull, and reserves its memory from `room`. `None` if there is not enough.
     ///
-    /// The messages get a buffer of their own, because a few could keep a large batch alive.
+    /// The messages are copied to a buffer of their own, because a few of them could keep a large batch alive.
     pub(crate) fn kept(mut self, room: &Arc<Semaphore>) -> Option<ReadAhead> {
         let messages = &mut self.pulled.messages;
         if messages.is_empty() {

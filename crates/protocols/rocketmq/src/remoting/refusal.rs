@@ -48,7 +48,7 @@ impl Code {
         self.because(remark)
     }
 
-    /// Fails like that unless a condition holds.
+    /// Fails with [`Code::at_limit`] unless a condition holds.
     pub(crate) fn limit(self, holds: bool, remark: impl Display) -> Result<()> {
         if holds { Ok(()) } else { Err(self.at_limit(remark)) }
     }
@@ -95,9 +95,9 @@ impl From<gateway::Error> for Refusal {
 /// Whether the client would take a refusal for an answer. A timeout makes it try again.
 pub(crate) fn misreads_refusals(request: &Request) -> bool {
     match (request.language, request.code) {
-        // Before 5.0 it reads "no committed offset", and skips its backlog.
+        // Before 5.0, Java's client takes a refused offset query for "no committed offset", and skips its backlog.
         ("JAVA", 14) => request.version < 413,
-        // It commits past the message that it has sent back, or drops its queues.
+        // After a refusal, Go's client commits past the message that it has sent back, or drops its queues.
         ("GO", 36 | 38) => true,
         _ => false,
     }

@@ -14,6 +14,7 @@ const SIGNATURE: &str = "Signature";
 /// Java's client adds this field after it has signed, up to this version, which is 4.9.3.
 const UNSIGNED: (&str, i32) = ("_UNIQUE_KEY_QUERY", 399);
 
+/// Authenticates a request by its signature, which covers its field values, sorted by name, and its body.
 pub(crate) async fn identify(
     guard: &Guard,
     entrance: Entrance,

@@ -37,7 +37,8 @@ impl Default for Properties {
 }
 
 impl Properties {
-    /// Leaves out what would corrupt the message, or the rest of its pull.
+    /// Appends a property. One with a separator byte, or beyond the size limit, is left out, because it would corrupt the message or the
+    /// rest of its pull.
     pub(crate) fn add(&mut self, name: &str, value: &str) {
         let is_clean = |text: &str| !text.bytes().any(|it| matches!(it, 1 | 2));
         if is_clean(name)
@@ -87,7 +88,7 @@ pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<
     Some(plain).filter(|it| it.len() <= bytes_max)
 }
 
-/// The place of a message, which clients know as `commitLogOffset`. The topic does not fit in.
+/// The partition and the offset of a message, which clients know as one number, `commitLogOffset`. The topic does not fit in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     pub is_retry: bool,
@@ -111,7 +112,7 @@ impl Position {
             | self.offset & ((1 << OFFSET_BITS) - 1)
     }
 
-    /// The id that names a message by its place. Tools connect to the address in it.
+    /// The message id that encodes this position and a broker's address. Tools connect to that address.
     pub(crate) fn id(self, host: SocketAddrV4) -> String {
         let address = u128::from(host.ip().to_bits()) << 32 | u128::from(host.port());
         let bits = address << 64 | u128::from(self.number().cast_unsigned());

@@ -1,4 +1,4 @@
-//! Counts the records that wait, where offsets alone do not tell that: with priorities, limits, delays or transactions.
+//! Counts the waiting records of a queue whose offsets do not tell that number, because of priorities, limits, delays or transactions.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,7 +9,7 @@ use records::Offset;
 
 use crate::message::Facts;
 
-/// Counts each record from the end of its priority's progress up to `end`.
+/// The counts of the records that were never delivered: those from the end of each priority's progress up to `end`.
 #[derive(Default)]
 pub(super) struct Backlog {
     pub end: Offset,
@@ -19,7 +19,7 @@ pub(super) struct Backlog {
     returned: Option<Returned>,
 }
 
-/// The ready records below the ends of the priorities: they were put back, or a selector has passed over them.
+/// The sizes of the ready records below the end of their priority's progress. They were requeued, or a selector has skipped them.
 #[derive(Default)]
 struct Returned {
     sizes: BTreeMap<Offset, i64>,
@@ -29,6 +29,7 @@ struct Returned {
 }
 
 impl Backlog {
+    /// An empty backlog that counts from the lowest of `ends`, which has the end of each priority's progress.
     pub(super) fn begin(ends: &[Offset], rules: &Rules) -> Backlog {
         let mut backlog = Backlog {
             end: ends.iter().copied().min().unwrap_or_default(),
@@ -39,7 +40,7 @@ impl Backlog {
         backlog
     }
 
-    /// `ends` are those of the priorities.
+    /// Counts the records of a window, and moves `end` past it. `ends` has the end of each priority's progress.
     pub(super) fn extend(&mut self, window: &Window, ends: &[Offset], rules: &Rules) {
         for entry in &window.entries {
             let facts = Facts::of(&entry.record());
@@ -51,7 +52,7 @@ impl Backlog {
         self.end = window.offsets.end;
     }
 
-    /// The progress of a priority has passed a record.
+    /// Subtracts a record that the progress of its priority has just passed.
     pub(super) fn remove(&mut self, level: usize, facts: Facts) {
         if let Some((count, bytes)) = self.sums.get_mut(level) {
             *count -= 1;
@@ -59,19 +60,19 @@ impl Backlog {
         }
     }
 
-    /// Some of these records may be ready again.
+    /// Notes that some records in this range may be ready again, so that their sizes are read later.
     pub(super) fn note_returned(&mut self, offsets: Range<Offset>) {
         self.returned.iter_mut().for_each(|it| it.unread.push(offsets.clone()));
     }
 
-    /// A record below the end of its priority is ready.
+    /// Counts the bytes of a ready record that lies below the end of its priority's progress.
     pub(super) fn add_returned(&mut self, offset: Offset, facts: Facts) {
         if let Some(Returned { sizes, bytes, .. }) = &mut self.returned {
             *bytes += facts.bytes - sizes.insert(offset, facts.bytes).unwrap_or(0);
         }
     }
 
-    /// None of these records is ready any more.
+    /// Subtracts the bytes of the returned records in this range, which are no longer ready.
     pub(super) fn remove_returned(&mut self, offsets: Range<Offset>) {
         if let Some(Returned { sizes, bytes, .. }) =
             self.returned.as_mut().filter(|_| !offsets.is_empty())
@@ -84,7 +85,7 @@ impl Backlog {
         self.sums.get(level).map_or(0, |it| it.0)
     }
 
-    /// The records that were never delivered, and the bytes of all ready ones.
+    /// Returns the number of records that were never delivered, and the bytes of all ready records.
     pub(super) fn total(&self) -> (i64, i64) {
         let returned = self.returned.as_ref().map_or(0, |it| it.bytes);
         self.sums.iter().fold((0, returned), |sum, it| (sum.0 + it.0, sum.1 + it.1))

@@ -10,7 +10,7 @@ use super::backlog::Backlog;
 use crate::driver::slots::Tally;
 use crate::message::Facts;
 
-/// Reads of the log, after which requests and other tasks get their turn.
+/// The most reads of the log in one pass. After them, the dispatcher yields to requests and other tasks.
 pub(super) const READS_MAX: usize = 32;
 
 impl Dispatcher {
@@ -18,7 +18,8 @@ impl Dispatcher {
         self.levels.iter().map(|it| it.progress.with(|it| it.end())).collect()
     }
 
-    /// Brings the backlog up to `end`, if there is one. Returns false if it has to be called again.
+    /// Counts the backlog up to the offset `end`, if the dispatcher keeps one. Returns false if it has stopped early, and has to be called
+    /// again.
     pub(super) async fn count_backlog(&mut self, end: Offset) -> Result<bool> {
         let ends = if self.backlog.is_some() { self.ends() } else { Vec::new() };
         let Some(backlog) = &mut self.backlog else { return Ok(true) };
@@ -46,7 +47,8 @@ impl Dispatcher {
         Ok(true)
     }
 
-    /// Reads the sizes of the first records among some offsets that have come back.
+    /// Adds the sizes of returned records to the backlog, with one read from the first ready record in `offsets`. The part of the range
+    /// beyond that read is noted for a later call.
     async fn weigh(&mut self, offsets: Range<Offset>) -> Result<()> {
         let heads = self.levels.iter().filter_map(|level| {
             level.progress.with(|it| Some(it.head(offsets.start).0).filter(|at| *at < it.end()))
@@ -71,7 +73,8 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Begins a backlog if a count may be asked for, and offsets without a message would spoil it. Returns whether it did.
+    /// Starts a backlog if a count may be requested, and the log has offsets without a visible message, which delays and transactions
+    /// leave. Returns whether it has started one.
     pub(super) fn begin_backlog_for_gaps(&mut self, end: Offset) -> bool {
         if self.backlog.is_some()
             || (self.later.is_empty() && !self.members.is_empty())
@@ -93,7 +96,7 @@ impl Dispatcher {
         Some(Box::new(Tally { ends: self.ends(), sums: sums.clone(), end: *end }))
     }
 
-    /// Goes on with the counts of the last dispatcher, if they still hold.
+    /// Reuses the backlog counts of the previous dispatcher, if the progress and the log start have not invalidated them.
     pub(super) fn resume(&mut self, Tally { ends, sums, end }: Tally) {
         let is_whole = ends.iter().all(|it| *it >= self.partition.log_start());
         if is_whole && ends == self.ends() && !self.queue.rules.is_limited() {

@@ -1,4 +1,4 @@
-//! Decides about the records at the head of a queue: to whom each goes, and which is discarded or dead-lettered.
+//! Decides what happens to the records at the head of a queue: which member gets each, and which are dropped or dead-lettered.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::message::Facts;
 
 /// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long backlog must not stop its consumers.
 const CLASSES_WAIT: Duration = Duration::from_secs(2);
-/// A larger read is kept only while members take record after record from it.
+/// A read window above this size is retained only while members are consuming from it.
 const KEPT_BYTES_MAX: usize = 128 << 10;
 /// How long a record with a TTL of zero waits for a consumer that is held up only by deliveries in transit, and how often that is checked.
 const PASSING_MS: i64 = 2_000;
@@ -51,15 +51,16 @@ struct LevelPass<'a> {
     now_ms: i64,
 }
 
-/// What the log has at a ready offset.
+/// What the read window has at a ready offset.
 enum Found<'a> {
     Record(&'a Entry, Facts),
-    /// Nothing for this priority. The progress has moved on.
+    /// The offset has no record of this priority. The progress has been moved past it.
     Gap,
     Unread,
 }
 
-/// The bytes of a record for a member. The budget counts only those, so they must not keep a large batch alive.
+/// Returns the bytes of a record for delivery. They are copied out of a large window: the memory budget counts only the record, so it must
+/// not keep a whole batch alive.
 pub(super) fn record_of(window: &Window, entry: &Entry) -> Bytes {
     if window.bytes > KEPT_BYTES_MAX.max(2 * entry.bytes.len()) {
         Bytes::copy_from_slice(&entry.bytes)
@@ -243,7 +244,7 @@ impl<'a> LevelPass<'a> {
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
             let exceeds_delivery_limit = self.exceeds_delivery_limit(failures);
 
-            // A time to live of zero lets a message pass if a consumer waits for it.
+            // A message with a TTL of zero is still delivered if a consumer is waiting for it.
             let may_go = !exceeds_delivery_limit
                 && (!is_expired || (is_new && at >= self.fresh_from))
                 && progress.reaches(at);
@@ -383,7 +384,7 @@ impl<'a> LevelPass<'a> {
             next => next.map_or(self.window.offsets.end, |it| it.offset),
         };
 
-        // Every priority comes by a gap, and only one counts it.
+        // Every priority passes the same gap, so only the lowest one counts it.
         if self.level == 0 && self.window.since(at).is_none_or(|it| it.offset > at) {
             self.queue.pass(progress, at..gap_end);
         } else {
@@ -421,7 +422,7 @@ impl<'a> LevelPass<'a> {
         }
     }
 
-    /// Whether the queue has to drop its head to keep its limits.
+    /// Whether the queue exceeds a length or byte limit, and so has to drop the record at its head.
     fn is_overflowing(&self, progress: &Progress) -> bool {
         let backlog = self
             .backlog

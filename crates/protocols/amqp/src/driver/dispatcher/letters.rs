@@ -12,7 +12,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(4);
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// Records that are looked at for one attempt.
 const ATTEMPT_RECORDS_MAX: usize = 1_024;
-/// Refused letters that are tried again at a time. They are mostly large.
+/// The most refused dead letters that are retried at a time. They are mostly large.
 const REFUSED_RETRIES_MAX: usize = 16;
 
 #[derive(Default)]
@@ -20,14 +20,14 @@ pub(super) struct PendingDeadLetters {
     pub waiting: VecDeque<DeadLetter>,
     /// The dead letters that a topic has refused. They wait apart, so that they hold up no others.
     refused: VecDeque<DeadLetter>,
-    /// The dead letters that have to be stored before the queue is deleted.
+    /// The dead letters that get a last attempt, because the queue is about to be deleted.
     last: VecDeque<DeadLetter>,
     /// How many dead letters the current attempt has.
     under_way: usize,
-    /// Requests to store all letters: the new ones, and those that wait for `last`.
+    /// The new requests to store all dead letters. They move to `answering`, where they wait until `last` is empty.
     asking: Vec<Reply>,
     answering: Vec<Reply>,
-    /// The attempts that have failed since a letter got through.
+    /// The attempts that have failed since a dead letter was last stored.
     failures: u32,
     is_hindered: bool,
     has_protected: bool,
@@ -42,7 +42,7 @@ impl PendingDeadLetters {
         !self.refused.is_empty()
     }
 
-    /// Whether a letter waits because of a denial or an ended policy. The queue then neither expires nor deletes itself.
+    /// Whether a dead letter waits because an ACL denies it or its policy has ended. The queue then neither expires nor auto-deletes.
     pub(super) fn has_protected(&self) -> bool {
         self.has_protected && self.len() > 0
     }
@@ -57,13 +57,15 @@ impl PendingDeadLetters {
         self.waiting.extend(self.refused.drain(..self.refused.len().min(REFUSED_RETRIES_MAX)));
     }
 
-    /// Answers once each record that waits now has had its last attempt. Later ones do not delay that.
+    /// Registers a request to store all pending dead letters. `reply` is answered once each of them has had its last attempt. Dead letters
+    /// that are added later do not delay the answer.
     pub(super) fn store_all(&mut self, reply: Reply) {
         self.answering.retain(|it| !it.is_closed());
         self.asking.push(reply);
     }
 
-    /// The records for the next attempt, and whether it is their last. `None` while one is under way.
+    /// Starts an attempt. Returns its dead letters, and whether it is their last attempt. `None` if an attempt is in progress, or nothing
+    /// waits.
     pub(super) fn begin(&mut self) -> Option<(Vec<DeadLetter>, bool)> {
         if self.under_way > 0 {
             return None;
@@ -85,7 +87,7 @@ impl PendingDeadLetters {
         (self.under_way > 0).then(|| (source.drain(..self.under_way).collect(), is_last))
     }
 
-    /// Forgets all records, also those of the current attempt. The requests to store them get their answers.
+    /// Forgets all dead letters, including those of the current attempt. Requests to store them stay, and are still answered.
     pub(super) fn clear(&mut self) {
         let asking = std::mem::take(&mut self.asking);
         let answering = std::mem::take(&mut self.answering);
@@ -97,14 +99,15 @@ impl PendingDeadLetters {
         env::doubled(PAUSE_MIN, PAUSE_MAX, self.failures.min(8))
     }
 
-    /// Returns the records that are done, and whether letters have just begun to wait.
+    /// Ends the current attempt, and queues its unfinished dead letters again. Returns the finished ones, and whether this attempt has
+    /// failed after one that had not.
     pub(super) fn finish(&mut self, attempt: Attempt) -> (Vec<DeadLetter>, bool) {
         let Attempt { done, left, refused, unroutable, has_failed, is_last, has_protected } =
             attempt;
         self.under_way = 0;
         self.has_protected = has_protected || (self.has_protected && self.len() > 0);
 
-        // What has held one letter up is over, so the others need not wait for their turns.
+        // A dead letter that was refused before has passed. The cause is probably gone, so all refused ones are retried at once.
         if done.iter().any(|it| it.was_refused) {
             self.waiting.append(&mut self.refused);
         }

@@ -1,4 +1,4 @@
-//! The members of a dispatcher: whose turn it is, and what each has not confirmed yet.
+//! The members of a dispatcher, which are its consumers: which one gets the next record, and which deliveries each has not confirmed.
 
 use crate::message::Selected;
 use std::cmp::Reverse;
@@ -25,7 +25,7 @@ use crate::message::Message;
 pub(super) struct Member {
     pub id: u64,
     pub holder: Holder,
-    /// Its node, with the epoch of that node's registration.
+    /// The node that its client is connected to, with the epoch of that node's registration.
     pub node: (NodeId, i64),
     pub terms: Terms,
     pub who: ConsumerView,
@@ -33,25 +33,25 @@ pub(super) struct Member {
     pub filter: Option<Selector>,
     /// For each priority, a member with a filter or a browser has looked at all ready records below this offset.
     pub cursors: Vec<Offset>,
-    /// In a stream queue, where it stands, and the read that has its next record.
+    /// In a stream queue, the member's position. `read` is the cached read that contains its next record.
     pub stream: StreamReading,
     pub read: Option<Arc<KeptRead>>,
-    /// It has room for records that are not read yet.
+    /// In a stream queue, the member has room for records that have not been read from the log yet.
     pub awaits_read: bool,
-    /// The last update that was applied.
+    /// The sequence number of the last update that was applied.
     pub turn: u64,
     pub limit: u64,
     pub sent: u64,
-    /// How many of those it has settled. It is negative while the member holds records of an earlier dispatcher.
+    /// How many of the `sent` deliveries it has settled. This is negative while the member holds records of an earlier dispatcher.
     pub settled: i64,
     /// The last deliveries, until the member confirms them.
     pub outbox: VecDeque<DispatchedRecord>,
     pub outbox_bytes: usize,
-    /// Counts the outbox among those of the node.
+    /// The outbox's reservation in the node's memory budget for outboxes, and that budget.
     pub room: (Room, Deliveries),
-    /// Its last update asks for what is there now.
+    /// Its last update has asked for a drain: only the records that are ready now.
     pub is_draining: bool,
-    /// A take that waits.
+    /// The reply to an [`Ask::Take`](crate::driver::rpc::Ask::Take) that waits for records.
     pub parked: Option<Reply>,
     pub heard_at: Duration,
 }
@@ -63,7 +63,7 @@ pub(super) struct KeptRead {
     pub permit: Option<tokio::sync::OwnedSemaphorePermit>,
 }
 
-/// In the order of their arrival.
+/// The members of a dispatcher, in the order of their arrival.
 #[derive(Default)]
 pub(super) struct Members {
     all: Vec<Member>,
@@ -78,9 +78,9 @@ pub(super) struct Members {
     /// The member that has got the last message of each group.
     groups: HashMap<u16, u64>,
     pub had_consumer: bool,
-    /// The id of the single active consumer, if the queue has such a rule.
+    /// The id of the single active consumer, if the queue has `x-single-active-consumer`.
     active: Option<u64>,
-    /// That consumer gets nothing more, because one with a higher priority waits.
+    /// The active consumer gets nothing more, because a consumer with a higher priority waits to take over.
     is_handing_over: bool,
     /// The deliveries and settlements of the members that are gone.
     gone: [i64; 2],
@@ -97,7 +97,8 @@ impl Member {
             && !self.room.0.is_refused()
     }
 
-    /// Whether the node has memory for a record in its outbox. While that is scarce, only a member that waits for messages gets any.
+    /// Reserves memory for one more record in the outbox, and returns whether that has worked. While the node's memory is scarce, only a
+    /// member that is waiting for messages gets any.
     pub(super) fn makes_room(&mut self, entry: &Entry) -> bool {
         let bytes = self.outbox_bytes + entry.bytes.len();
         let (room, all) = &mut self.room;
@@ -106,7 +107,8 @@ impl Member {
         }
 
         let bytes = bytes.next_multiple_of(FREE_BYTES);
-        // `basic.get` and a drain would call the queue empty. One that has had its turn must not lose it to a larger record.
+        // A refusal would make `basic.get` or a drain report an empty queue. And a member that was granted memory after a wait must not
+        // lose it because the next record is larger.
         if self.outbox.is_empty()
             && ((self.terms.is_passing && !self.terms.is_browser)
                 || (self.is_draining && !all.is_overrun())
@@ -123,7 +125,8 @@ impl Member {
         fits
     }
 
-    /// For a record that is given up unless somebody takes it now. It does not wait in line.
+    /// Reserves outbox memory without waiting behind other members, for a record that is discarded unless it is delivered now. Returns
+    /// false if the member is at its limit, or the budget is overrun.
     fn forces_room(&mut self, entry: &Entry) -> bool {
         let (room, all) = &mut self.room;
         let fits = self.sent < self.limit
@@ -136,6 +139,7 @@ impl Member {
         fits
     }
 
+    /// Whether a record passes the member's selector, if it has one.
     pub(super) fn wants(&self, entry: &Entry) -> bool {
         self.filter.as_ref().is_none_or(|it| {
             let message = Message::of(&entry.record(), entry.timestamp, "");
@@ -143,7 +147,7 @@ impl Member {
         })
     }
 
-    /// Whether its client would take another message, and only the way there is full.
+    /// Whether the client would accept another message, and only the deliveries in transit to it hold the member back.
     fn is_behind(&self) -> bool {
         let allowed = self.limit.saturating_add_signed(-self.settled);
         !self.terms.is_passing && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
@@ -154,6 +158,7 @@ impl Member {
         self.sent.cast_signed() - self.settled
     }
 
+    /// Adds this member's deliveries and settlements to a pair of sums.
     fn added_to(&self, [sent, settled]: [i64; 2]) -> [i64; 2] {
         [sent + self.sent.cast_signed(), settled + self.settled.max(0)]
     }
@@ -164,6 +169,7 @@ impl Member {
         self.sent += 1;
     }
 
+    /// Drops the deliveries from the outbox that the member has confirmed. `received` counts all its deliveries so far.
     pub(super) fn confirm(&mut self, received: u64) {
         let kept = usize::try_from(self.sent.saturating_sub(received)).unwrap_or(usize::MAX);
         self.outbox_bytes -= self
@@ -192,8 +198,10 @@ impl Members {
         self.all.iter_mut()
     }
 
-    /// Keeps the single active consumer first. The one with the highest priority follows one that has left. With `displaces`, it also
-    /// follows a lower one that stays, once that has settled its records.
+    /// Chooses the single active consumer, and moves it to the front.
+    ///
+    /// When the active consumer has left, the one with the highest priority takes over. With `displaces`, it also takes over from a
+    /// consumer with a lower priority, once that has settled its records.
     pub(super) fn promote(&mut self, displaces: bool) {
         let consumers = self.all.iter().enumerate().filter(|it| !it.1.terms.is_passing);
         let active = self.consumers().find(|it| Some(it.id) == self.active);
@@ -211,25 +219,25 @@ impl Members {
         self.is_handing_over = is_handing_over;
     }
 
-    /// A member, for its own request. Records go to it only through [`Members::find_receiver`].
+    /// Finds a member to handle one of its requests. To send it records, use [`Members::find_receiver`].
     pub(super) fn find(&mut self, id: u64) -> Option<&mut Member> {
         self.all.get_mut(*self.indexes.get(&id)?)
     }
 
-    /// A member that may get records now.
+    /// Finds a member that may be sent records, and notes that an outbox may need a flush.
     pub(super) fn find_receiver(&mut self, id: u64) -> Option<&mut Member> {
         self.may_have_output = true;
         self.find(id)
     }
 
-    /// Recomputes what follows from the members and their order.
+    /// Recomputes the index by id, the highest priority and `has_cursors`, after the members or their order have changed.
     fn reindex(&mut self) {
         self.indexes = self.all.iter().enumerate().map(|(index, it)| (it.id, index)).collect();
         self.priority_max = self.all.iter().map(|it| it.terms.priority).max().unwrap_or(0);
         self.has_cursors = self.all.iter().any(|it| !it.cursors.is_empty());
     }
 
-    /// The single active consumer of the last leader stays the first.
+    /// Adds a member. If it `was_active` at the previous leader, it goes to the front, so that it stays the single active consumer.
     pub(super) fn add(&mut self, member: Member, was_active: bool) {
         self.had_consumer |= !member.terms.is_passing;
 
@@ -250,7 +258,7 @@ impl Members {
         self.all.push(member);
     }
 
-    /// Returns the holders of those that are removed.
+    /// Removes the members that `which` selects, and cancels their waiting requests. Returns the names under which they hold records.
     pub(super) fn remove_where(&mut self, which: impl Fn(&Member) -> bool) -> Vec<Holder> {
         let gone = &mut self.gone;
         let cancelled = |it: Member| {
@@ -276,19 +284,21 @@ impl Members {
         self.rates = [0, 1].map(|it| (sums[it] - before[it]) as f64 / seconds);
     }
 
-    /// The rates, if they were measured after this time. An idle dispatcher measures nothing.
+    /// The deliveries and settlements per second, or zeros if the last measurement is not after `time`. An idle dispatcher measures
+    /// nothing.
     pub(super) fn rates_since(&self, time: Duration) -> [f64; 2] {
         if self.measured.1 > time { self.rates } else { [0.0; 2] }
     }
 
-    /// A record below the cursors may be ready again.
+    /// Moves the cursors of all members but browsers back to `offset`, because a record there may be ready again.
     pub(super) fn rewind(&mut self, offset: Offset) {
         let cursors =
             self.all.iter_mut().filter(|it| !it.terms.is_browser).flat_map(|it| &mut it.cursors);
         cursors.for_each(|it| *it = offset.min(*it));
     }
 
-    /// The members that may get records, with their places.
+    /// The members that may get records, with their indexes, in round-robin order. With `has_single_consumer`, consumers other than the
+    /// active one are left out.
     pub(super) fn served(
         &mut self,
         has_single_consumer: bool,
@@ -304,12 +314,13 @@ impl Members {
         })
     }
 
-    /// Whether a member will take a record as soon as the earlier ones have reached it.
+    /// Whether some member will accept this record as soon as its earlier deliveries have reached it.
     pub(super) fn await_room(&mut self, entry: &Entry, has_single_consumer: bool) -> bool {
         self.served(has_single_consumer).any(|(_, it)| it.is_behind() && it.wants(entry))
     }
 
-    /// The only member that may get a record of a group. One that is cancelled, or neither holds nor asks for anything, has let its groups go.
+    /// The id of the member that owns a record's message group, and so is the only one that may get the record. `None` if any member may.
+    /// A member loses its groups when it is cancelled, or when it neither holds nor asks for any record.
     pub(super) fn owner(&self, entry: &Entry, group: Option<u16>) -> Option<u64> {
         let id = *self.groups.get(&group?)?;
         let is_active = |it: &Member| {
@@ -318,11 +329,13 @@ impl Members {
         self.all.iter().any(|it| it.id == id && is_active(it) && it.wants(entry)).then_some(id)
     }
 
+    /// Makes the member with this id the owner of a message group.
     pub(super) fn note_taker(&mut self, group: Option<u16>, id: u64) {
         self.groups.extend(group.map(|it| (it, id)));
     }
 
-    /// The member with the highest priority that has room for a record. Equal ones take turns.
+    /// Chooses the member for a record: the one with the highest priority that has room, round robin among equals. `is_last_chance` says
+    /// that the record is discarded unless it is delivered now.
     pub(super) fn choose(
         &mut self,
         entry: &Entry,
@@ -339,7 +352,7 @@ impl Members {
             if best.is_none_or(|it| priority > it.1)
                 && owner.is_none_or(|it| it == member.id)
                 && !member.terms.is_browser
-                // Only a consumer waits for a record. `basic.get` comes after the queue has given it up.
+                // Only a consumer counts as waiting for a record. `basic.get` comes after the queue has discarded it.
                 && !(is_last_chance && member.terms.is_passing)
                 && (member.has_room() || is_last_chance)
                 && member.wants(entry)
@@ -359,7 +372,7 @@ impl Members {
         self.all.get_mut(best?.0)
     }
 
-    /// Ready once a member has the room that it was refused.
+    /// Ready once a member is granted the outbox memory that it was refused.
     pub(super) fn poll_room(&mut self, context: &Context<'_>) -> Poll<()> {
         if !self.may_have_output {
             return Poll::Pending;
@@ -372,7 +385,8 @@ impl Members {
         }
     }
 
-    /// Answers the takes that have something to get. An answer has records of one epoch, which `epoch_of` gives for an offset.
+    /// Sends each waiting member the records in its outbox. An answer has records of only one leader epoch, which `epoch_of` gives for an
+    /// offset.
     pub(super) fn flush(&mut self, epoch_of: impl Fn(Offset) -> LeaderEpoch) {
         if !std::mem::take(&mut self.may_have_output) {
             return;
@@ -380,7 +394,7 @@ impl Members {
 
         for member in &mut self.all {
             let Some(first) = member.outbox.front() else {
-                // Its turn has come, and the record is gone.
+                // The member may have been granted memory for a record that is gone by now, so that is released.
                 member.room.0.count(0);
                 self.may_have_output |= member.room.0.is_refused();
                 continue;

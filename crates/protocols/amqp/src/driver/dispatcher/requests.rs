@@ -94,7 +94,7 @@ impl Dispatcher {
             && self.members.consumers().next().is_none()
     }
 
-    /// With `waits`, the reply goes once all progress so far is stored.
+    /// Sends an answer. With `waits`, it is sent only once all progress so far is stored, and never if storing fails.
     pub(super) fn reply(&self, reply: Reply, answer: Answer, waits: bool) {
         if !waits {
             return drop(reply.send(answer));
@@ -119,7 +119,8 @@ impl Dispatcher {
     /// Answers the drains, counts and purges that have waited for a complete dispatch pass.
     pub(super) fn answer_later(&mut self) {
         for (ask, reply) in std::mem::take(&mut self.later) {
-            // A declaration must not find a queue that is about to go, nor a drain an empty one while its head is in the bucket.
+            // A declaration must not find a queue that is about to be deleted. A drain must not find a queue empty while its head is still
+            // in tiered storage.
             if (self.is_ending && matches!(ask, Ask::Count { is_use: true }))
                 || matches!(ask, Ask::Update { member, .. } if self.awaits_read(member))
             {
@@ -244,7 +245,7 @@ impl Dispatcher {
         Answer::Attached
     }
 
-    /// The priority and the offsets that tickets name. `None` if an unclean election has given the offsets to other records.
+    /// Returns the priority and the offsets of delivered records. `None` if an unclean election has given those offsets to other records.
     fn place_of(
         &self,
         Tickets { offsets, level, epoch }: &Tickets,
@@ -278,7 +279,8 @@ impl Dispatcher {
 
         member.terms.is_passing |= update.cancels;
         if self.queue.rules.is_stream() {
-            // Its node gives back only records that the client has not seen, and then all later ones too.
+            // The member's node releases only records that the client has not seen, and then all later ones too. So the position can go
+            // back.
             for (tickets, outcome) in &update.settlements {
                 if *outcome == Outcome::Release {
                     member.go_back(tickets.offsets.start);
@@ -294,13 +296,13 @@ impl Dispatcher {
 
         if update.leaves {
             self.members.remove_where(|it| it.id == id);
-            // The member has settled all that its client has seen.
+            // The member has settled all that its client has seen, so the other records do not count as failed deliveries.
             self.put_back(&holder, false);
         }
         Some(sent)
     }
 
-    /// Applies an outcome to records of a holder. An acknowledgement counts even if another member holds the record by now.
+    /// Applies an outcome to records that `holder` was given. An acknowledgement counts even if another member holds the record by now.
     fn settle(&mut self, holder: &Holder, level: usize, offsets: Range<Offset>, outcome: Outcome) {
         let has_letters = self.queue.rules.dead_letter_exchange.is_some();
         let letter_holder = &self.letter_holder;

@@ -15,12 +15,14 @@ use crate::driver::rpc::{DispatchedRecord, StreamFilter, StreamReading};
 use crate::message::Message;
 
 impl Dispatcher {
-    /// After an unclean election, the log can have other records at offsets that a member has had. The member goes back to those.
+    /// Moves a member's position back to where the log may differ from what the member has read. After an unclean election, the log can
+    /// have other records at offsets that the member has passed.
     pub(super) fn after_cut(&self, mut stream: StreamReading) -> StreamReading {
         let Some(known) = stream.epoch.filter(|epoch| *epoch < self.epoch.0) else { return stream };
         let known = LeaderEpoch(known);
 
-        // The bucket does not tell its epochs. After a loss, the member reads it again rather than skip a record.
+        // The epochs of records in tiered storage are not known here. After a data loss, the member rereads those records so that it skips
+        // none.
         let image = self.routing.node().image();
         let topic = image.topic_by_id(self.queue.topic);
         let partition = topic.and_then(|it| it.partition(self.partition.id().index));
@@ -32,14 +34,16 @@ impl Dispatcher {
         stream
     }
 
-    /// Answers the takes of all members. The consumer of a stream queue needs the epoch of each record, to find its place after an unclean election.
+    /// Sends the waiting members their records. In a stream queue, an answer has the epoch in which its records were written, which the
+    /// consumer needs to find its position after an unclean election.
     pub(super) fn answer_takes(&mut self) {
         let earlier = if self.queue.rules.is_stream() { &self.earlier_epochs[..] } else { &[] };
         let current = self.epoch;
         self.members.flush(|offset| epoch_of(earlier, current, offset));
     }
 
-    /// Reads at most once for each member, so that one who replays the log holds up no other.
+    /// Sends each member of a stream queue its next records. It reads at most once for each member, so that one that replays the log
+    /// delays no other.
     pub(super) async fn dispatch_stream(&mut self) -> Result<()> {
         let start = self.partition.log_start();
         let end = self.partition.last_stable();
@@ -116,12 +120,13 @@ impl Member {
         true
     }
 
-    /// The member gets all records from an offset on again, if it is past that.
+    /// Rewinds the member to `offset` if it is past that, so that it gets the records from there on again.
     pub(super) fn go_back(&mut self, offset: i64) {
         self.stream.position = self.stream.position.min(offset);
     }
 }
 
+/// Whether a record's `x-stream-filter-value` matches a consumer's stream filter.
 fn passes(filter: &StreamFilter, entry: &Entry) -> bool {
     let record = entry.record();
     let message = Message::of(&record, entry.timestamp, "");
@@ -131,8 +136,8 @@ fn passes(filter: &StreamFilter, entry: &Entry) -> bool {
     }
 }
 
-/// The offset from which on the log has only records of later epochs. `earlier` has the epochs of the local log, each with its end.
-/// `in_bucket` is the answer if all of those are later.
+/// Returns the offset from which on the log has only records of epochs after `known`. `earlier` has the epochs of the local log, each with
+/// its end. If all of those are after `known`, it returns `in_bucket`.
 fn end_of_epoch(
     earlier: &[(Option<LeaderEpoch>, Offset)],
     known: LeaderEpoch,
@@ -144,7 +149,7 @@ fn end_of_epoch(
     }
 }
 
-/// The epoch in which a record was written. A record in the bucket counts as one of the first local epoch.
+/// The epoch in which the record at `offset` was written. A record in tiered storage counts as one of the first local epoch.
 fn epoch_of(
     earlier: &[(Option<LeaderEpoch>, Offset)],
     current: LeaderEpoch,

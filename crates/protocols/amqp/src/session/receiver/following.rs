@@ -268,7 +268,7 @@ impl Follower<'_> {
                 .transpose()?
                 .is_some();
 
-            // The member keeps its place in the queue for memory, and that queue does not wait for the answer.
+            // The member keeps its position among those that wait for memory, and the others do not have to wait for this answer.
             let answer = tokio::select! {
                 biased;
                 answer = self.ask(Ask::Take { member, received, wants }) => answer?,

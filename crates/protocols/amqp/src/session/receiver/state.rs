@@ -49,7 +49,7 @@ pub(super) struct ChannelState {
     pub has_copies: bool,
     /// The subscriptions that have lost a dispatcher while the client had their messages.
     abandoned: Vec<Subscription>,
-    /// How often a message that the client has settled was bound to come again.
+    /// How many settlements of the client were lost, so that their messages will be delivered again.
     pub lost_settlements: usize,
     /// The client has settled, fetched or cancelled something since the last flush.
     pub has_unflushed: bool,

@@ -17,12 +17,14 @@ use crate::stomp::headers::{arguments_of, properties_of};
 use crate::stomp::limits::DECLARED_MAX;
 
 impl Session {
-    /// A queue that exists is taken as it is, unless the frame has arguments.
+    /// Whether a frame can use the queue `name` without declaring it: the queue exists, and the frame has no arguments or they were
+    /// checked before.
     fn is_declared(&self, name: &str, frame: &Frame<'_>) -> Result<bool, Error> {
         Ok(self.connection.has_queue(name)
             && (self.declared.contains(name) || arguments_of(frame)?.table().encoded().is_empty()))
     }
 
+    /// Declares a queue with the flags and arguments of a frame, unless that is not needed.
     pub(super) async fn declare(&mut self, name: &str, frame: &Frame<'_>) -> Result<(), Error> {
         if self.is_declared(name, frame)? {
             return Ok(());
@@ -50,6 +52,7 @@ impl Session {
         Ok(())
     }
 
+    /// The temporary destination in the frame's `reply-to`, if it has no queue yet.
     fn missing_reply_queue<'a>(&self, frame: &'a Frame<'_>) -> Option<&'a str> {
         frame
             .get("reply-to")
@@ -66,6 +69,7 @@ impl Session {
         Ok(has_queue && self.missing_reply_queue(frame).is_none())
     }
 
+    /// Declares the queues that a SEND needs: its destination, and a subscribed reply queue for a temporary `reply-to`.
     pub(super) async fn prepare(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         if let Destination::Queue(name) = destination_of(frame)? {
             self.declare(&name, frame).await?;

@@ -163,7 +163,7 @@ impl Session {
         Ok(())
     }
 
-    /// What an ACK or a NACK means now. It has no effect on a message that is settled already.
+    /// Translates an ACK or a NACK to a settlement. It has no effect on a message that is settled already.
     pub(super) fn settlement_of(&self, frame: &Frame<'_>) -> Result<Settlement, Error> {
         let (usual, other) =
             if self.version == Version::V12 { ("id", "message-id") } else { ("message-id", "id") };
@@ -201,6 +201,7 @@ impl Session {
         })
     }
 
+    /// Writes MESSAGE frames while the output has room. Fails if a subscription has ended, or an acknowledgement has timed out.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
         while self.outlet.has_room(context)
             && let Poll::Ready(event) = self.receiver.poll(context)

@@ -107,6 +107,7 @@ impl Channel {
         self.receiver.settle(next..=u64::MAX, Outcome::Requeue, None);
     }
 
+    /// Applies `basic.qos`: to the whole channel if `is_global`, and otherwise to each new consumer.
     fn set_prefetch(&mut self, count: u16, is_global: bool) {
         if is_global {
             return self.receiver.share_prefetch(count.into());

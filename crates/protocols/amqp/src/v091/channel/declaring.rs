@@ -12,7 +12,8 @@ use crate::session::connection::{NewExchange, NewQueue};
 use crate::v091::codec::{Field, Id, Method};
 use crate::v091::exception::Exception;
 
-/// RabbitMQ takes line breaks out of the names in these methods. An earlier release has kept them, so such a name may exist.
+/// Removes line breaks from a name, as RabbitMQ does in these methods. An earlier release of Walser has kept them, so the name stays as it
+/// is if something with that name `exists`.
 fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str> {
     if name.contains(['\r', '\n']) && !exists() {
         name.replace(['\r', '\n'], "").into()
@@ -39,6 +40,7 @@ impl Channel {
         })
     }
 
+    /// Performs a method that declares, binds, purges or deletes a queue or an exchange. `answer` is `None` with `no-wait`.
     pub(super) async fn declare(
         &mut self,
         method: Method<'_>,

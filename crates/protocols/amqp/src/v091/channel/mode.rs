@@ -10,7 +10,8 @@ use crate::v091::exception::{Code, Exception};
 
 pub(super) enum Mode {
     Plain,
-    /// The publisher's number before the first confirmed message, and that of the last one.
+    /// Publisher confirms are on. `base` is the publisher's number of the last message before that, and `confirmed` that of the last
+    /// confirmed one.
     Confirms {
         base: u64,
         confirmed: u64,
@@ -18,7 +19,7 @@ pub(super) enum Mode {
     Transactions(Box<Transaction>),
 }
 
-/// What a commit does.
+/// The messages and settlements that the next commit applies.
 pub(super) struct Transaction {
     pub(super) messages: Vec<[Bytes; 3]>,
     pub settlements: Vec<Settlement>,

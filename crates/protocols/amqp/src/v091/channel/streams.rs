@@ -11,6 +11,7 @@ use crate::v091::exception::{Code, Exception};
 const OFFSET: &str = "x-stream-offset";
 const FILTER: &str = "x-stream-filter";
 
+/// Reads `x-stream-offset` from the arguments of a consumer of the queue `name`.
 fn start_in(arguments: Table<'_>, name: &Name) -> Result<Option<StreamStart>, Exception> {
     let start = match arguments.get(OFFSET) {
         None => return Ok(None),
@@ -27,7 +28,7 @@ fn start_in(arguments: Table<'_>, name: &Name) -> Result<Option<StreamStart>, Ex
     Ok(start)
 }
 
-/// One text, or a list of texts.
+/// Reads the stream filter from the arguments of a consumer. `x-stream-filter` is one string, or a list of strings.
 fn filter_in(arguments: Table<'_>) -> Option<StreamFilter> {
     let given = arguments.get(FILTER)?;
     let texts = given.items().chain([given]).filter_map(Value::as_text);
@@ -46,7 +47,8 @@ impl Channel {
         )
     }
 
-    /// Adds to the terms of a new consumer what it reads of a stream queue.
+    /// Adds the start offset and the filter in `arguments` to a new consumer's options. Fails if the consumer breaks a restriction of
+    /// stream queues.
     pub(super) fn stream_terms(
         &self,
         name: &str,

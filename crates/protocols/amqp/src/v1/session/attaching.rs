@@ -15,7 +15,7 @@ use crate::v1::failure::{Failure, INVALID_FIELD, NOT_FOUND, failure, require};
 use crate::v1::frames::{ATTACH, COORDINATOR, DETACH, SOURCE, TARGET};
 use crate::v1::types::{NO_LOCAL, SELECTOR, Value};
 
-/// The places of fields in a source or a target.
+/// The indexes of fields in a source or a target.
 pub(super) const DURABLE: usize = 1;
 const DYNAMIC: usize = 4;
 const TARGET_CAPABILITIES: usize = 6;
@@ -71,6 +71,8 @@ fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<
 }
 
 impl Session {
+    /// Handles `attach`: sets the link up, and answers. A refused link is attached without a terminus and then detached, as the standard
+    /// demands.
     pub(super) async fn attach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         let handle = required(frame, 1)?;
         let receives = frame.at(2).is_true();
@@ -217,6 +219,7 @@ impl Session {
         Ok(())
     }
 
+    /// Sets up a link on which the client sends, and checks its permission. Returns the link's address, if it has one.
     async fn attach_target(
         &mut self,
         frame: &Value<'_>,
@@ -250,6 +253,7 @@ impl Session {
         Ok(text)
     }
 
+    /// Sets up a link on which the client receives, and subscribes to its queue. Returns the link's address.
     async fn attach_source(
         &mut self,
         frame: &Value<'_>,
@@ -305,6 +309,8 @@ impl Session {
         Ok(Some(text))
     }
 
+    /// Handles `detach`: puts back the link's unsettled messages, and deletes its temporary queue, or its durable one if the link is
+    /// closed.
     pub(super) async fn detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         let handle = required(frame, 0)?;
         let is_closed = frame.at(1).is_true();

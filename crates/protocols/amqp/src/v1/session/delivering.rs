@@ -25,7 +25,8 @@ fn id_of(tag: u64) -> u32 {
     u32::try_from(tag.wrapping_sub(1) & u64::from(u32::MAX)).unwrap_or(0)
 }
 
-/// What a limit leaves after a count. Both wrap, so more than half of the range means that the count has passed it.
+/// How much of a window or a credit is left, if the client has `allowed` so many from `base` on and the sender is at `count`. The numbers
+/// wrap, so a `count` that is more than half of the range ahead is really behind `base`.
 fn left(base: u32, allowed: u32, count: u32) -> u32 {
     allowed.saturating_sub(count.wrapping_sub(base).cast_signed().max(0).unsigned_abs())
 }

@@ -16,11 +16,12 @@ use crate::v1::failure::{Failure, INVALID_FIELD, LOCKED, require};
 use crate::v1::message::ORIGIN;
 use crate::v1::types::{NO_LOCAL, Value};
 
-/// The place of the capabilities that an `attach` desires.
+/// The index of the field with the capabilities that an `attach` desires.
 const DESIRED: usize = 12;
 
 impl Session {
-    /// Qpid JMS adds to the name of a subscription after a `|`. A global one belongs to no client id.
+    /// The name of the queue for a `durable` or `shared` JMS subscription. Qpid JMS appends a suffix to the link's name after a `|`, which
+    /// is dropped. A global subscription belongs to no client id.
     fn subscription_queue(&self, frame: &Value<'_>, kind: &str, is_global: bool) -> String {
         let name = frame.at(0).text().unwrap_or_default().split('|').next().unwrap_or_default();
         format!(
@@ -44,7 +45,7 @@ impl Session {
         Ok(connection.bindings_of(&queue).first().map(|it| it.key.to_string()).unwrap_or_default())
     }
 
-    /// Declares and binds the queue of a subscription. The selector moves from `terms` into the binding.
+    /// Declares and binds the queue of a subscription, and returns its name. The selector moves from `options` into the binding.
     pub(super) async fn bind(
         &self,
         frame: &Value<'_>,

@@ -26,6 +26,7 @@ pub(super) fn transaction_of(id: &Value<'_>) -> u64 {
     id.binary().and_then(|it| it.try_into().ok()).map_or(0, u64::from_be_bytes)
 }
 
+/// The address of a message: that of its link, or else its own `to`.
 pub(super) fn address_of(
     arrival: &Arrival,
     message: &Received<'_>,
@@ -164,7 +165,8 @@ impl Session {
         Ok(whole)
     }
 
-    /// Returns false if the message has to wait for something.
+    /// Handles a complete message if that needs no waiting. Returns false for a message to the transaction coordinator, or to a queue that
+    /// has to be declared first.
     pub(super) fn try_take(&mut self, arrival: &Arrival, payload: &[u8]) -> Result<bool, Failure> {
         let read = Received::parse(payload)
             .map_err(Failure::from)
@@ -180,6 +182,8 @@ impl Session {
         Ok(true)
     }
 
+    /// Handles a message that has to wait, after all earlier ones are stored: one for the transaction coordinator, or one whose queue has
+    /// to be declared.
     pub(super) async fn take_slowly(
         &mut self,
         arrival: &Arrival,
@@ -200,6 +204,7 @@ impl Session {
         self.take(arrival, payload, declared.and(read))
     }
 
+    /// Publishes a message, or adds it to its transaction. `read` has its address and its sections, or the reason for rejecting it.
     fn take(
         &mut self,
         arrival: &Arrival,
@@ -228,6 +233,7 @@ impl Session {
         Ok(())
     }
 
+    /// Sends the outcome of a message, unless its sender has settled it already.
     pub(super) fn answer(&self, arrival: &Arrival, outcome: Value<'_>) {
         let id = arrival.transaction.map(u64::to_be_bytes);
         let state = match &id {
@@ -239,7 +245,8 @@ impl Session {
         }
     }
 
-    /// Only the end of its link tells a sender about a message that it has settled.
+    /// Rejects a message, and dooms its transaction. A message that the sender has settled cannot get an outcome, so its link is detached
+    /// instead.
     pub(super) fn reject(&mut self, arrival: &Arrival, why: &Failure) {
         self.doom(arrival.transaction, &why.text);
         if arrival.is_settled {
@@ -249,6 +256,7 @@ impl Session {
         }
     }
 
+    /// Sends a `disposition` that settles the client's deliveries from `first` to `last`.
     fn dispose(&self, first: u32, last: u32, state: Value<'_>) {
         self.send(
             DISPOSITION,

@@ -26,6 +26,7 @@ fn unknown() -> Failure {
 }
 
 impl Session {
+    /// Reserves `bytes` more for the transaction with this id, and returns the transaction.
     fn grown(&mut self, id: u64, bytes: usize) -> Result<&mut Transaction, Failure> {
         let transaction = self.transactions.get_mut(&id).ok_or_else(unknown)?;
         require(
@@ -36,6 +37,7 @@ impl Session {
         Ok(transaction)
     }
 
+    /// Adds a message to a transaction.
     pub(super) fn enlist(
         &mut self,
         id: u64,
@@ -45,6 +47,7 @@ impl Session {
         self.grown(id, payload.len()).map(|it| it.messages.push((address, payload.to_vec())))
     }
 
+    /// Adds a settlement to a transaction.
     pub(super) fn retire(
         &mut self,
         id: u64,
@@ -54,7 +57,8 @@ impl Session {
         self.grown(id, 0).map(|it| it.settlements.push(Settlement { tags, outcome, only: None }))
     }
 
-    /// A message of a transaction is lost. Clients need not wait for its outcome, so the commit has to tell them.
+    /// Marks a transaction as one that can only be rolled back, because one of its messages is lost. Clients need not wait for the outcome
+    /// of each message, so the commit has to tell them.
     pub(super) fn doom(&mut self, id: Option<u64>, why: &str) {
         if let Some(transaction) = id.and_then(|it| self.transactions.get_mut(&it)) {
             transaction.doom.get_or_insert_with(|| why.to_owned());
@@ -95,6 +99,7 @@ impl Session {
         Ok(())
     }
 
+    /// Opens a transaction, and returns its id.
     fn declare(&mut self) -> Result<u64, Failure> {
         require(
             self.transactions.len() < TRANSACTIONS_MAX,
@@ -122,7 +127,8 @@ impl Session {
         }
     }
 
-    /// An unknown outcome ends the connection, because a coordinator can only answer with a commit or a rollback.
+    /// Commits a transaction, or requeues its settled messages and fails with a rollback. An unknown outcome ends the connection, because
+    /// a coordinator can only answer with a commit or a rollback.
     async fn commit(&mut self, id: u64) -> Result<(), Failure> {
         let Transaction { messages, settlements, memory, doom } =
             self.transactions.remove(&id).ok_or_else(unknown)?;

@@ -8,7 +8,7 @@ use listeners::Reservation;
 use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
 
-/// What is left of a message. The client's window can close between two of its frames.
+/// The part of a message that is still to be sent. The client's window can close between two of its frames.
 pub(super) struct Sending {
     pub handle: u32,
     pub(super) tag: u64,
@@ -35,7 +35,7 @@ pub(super) struct PartialMessage {
     pub memory: Reservation,
 }
 
-/// A message that the client has not settled.
+/// A message that the client has sent unsettled, and whose outcome waits for the publisher.
 pub(super) struct Pending {
     pub(super) number: u64,
     pub(super) id: u32,

@@ -17,7 +17,7 @@ use crate::remoting::call::{Call, spelled_topic};
 use crate::remoting::frame::Frame;
 use crate::remoting::refusal::{Code, Result};
 
-/// A group needs no setup, and its clients bring their own settings.
+/// Accepts `updateSubGroup` without storing anything: a group needs no setup, and its clients bring their own settings.
 pub(crate) fn update(call: &Call) -> Result<Frame> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -35,6 +35,7 @@ pub(crate) fn update(call: &Call) -> Result<Frame> {
     Ok(Frame::default())
 }
 
+/// Deletes a group with its retry topic. A group that does not exist counts as deleted.
 pub(crate) async fn delete(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("groupName")?, Action::Delete)?;
     match call.agent.delete_group(&group).await {
@@ -44,6 +45,7 @@ pub(crate) async fn delete(call: &Call) -> Result<Frame> {
     Ok(Frame::default())
 }
 
+/// Answers `consumerProgress`: the end offset and the group's offset for each queue, of one topic or of all that the group reads.
 pub(crate) async fn progress(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let committed = match call.agent.describe_group(&group).await {
@@ -92,6 +94,7 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
     Ok(Frame::of(offset_table(call, rows)))
 }
 
+/// Answers `consumerConnection` with the members of a group and their subscriptions.
 pub(crate) async fn connections(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let members = call
@@ -155,7 +158,7 @@ pub(crate) async fn of_topic(call: &Call) -> Result<Frame> {
     Ok(Frame::of(json!({"groupList": groups.map(|it| spelled(&it.name)).collect::<Vec<_>>()})))
 }
 
-/// Running consumers learn of the new offsets from their next pulls.
+/// Moves a group's offsets in a topic to a time or an offset. Running consumers learn of the new offsets from their next pulls.
 pub(crate) async fn reset(call: &Call) -> Result<Frame> {
     let group = &call.group(call.text("group")?, Action::Read)?;
     let topic = &call.topic(call.text("topic")?, Action::Read)?;

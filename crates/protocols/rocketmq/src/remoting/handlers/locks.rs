@@ -34,7 +34,7 @@ struct Queue {
 struct Locking {
     group: Arc<str>,
     client: Arc<str>,
-    /// Those that exist, and that the caller may read.
+    /// The requested queues that exist and that the caller may read.
     queues: Vec<(Place, Queue)>,
 }
 
@@ -62,6 +62,7 @@ impl Locking {
     }
 }
 
+/// Asks the coordinator for the locks on some queues, and answers with those that were granted. Marks the client as an ordered consumer.
 pub(crate) async fn lock(call: &Call) -> Result<Frame> {
     let locking = Locking::read(call)?;
     call.client
@@ -87,7 +88,7 @@ pub(crate) async fn lock(call: &Call) -> Result<Frame> {
 
 pub(crate) async fn unlock(call: &Call) -> Result<Frame> {
     let locking = Locking::read(call)?;
-    // The next holder has to find the last offset. Without it, the lock stays until it ends.
+    // The next owner of the lock has to find the last offset. If that cannot be stored, the lock stays until it expires.
     offsets::store_for(call, &locking.group).await?;
     let asked = member_list::Call::Unlock(locking.client.clone(), locking.places());
     call.agent.call_member_list(&locking.group, asked, call.time_left()).await?;

@@ -64,7 +64,8 @@ impl Subscription {
     }
 }
 
-/// Notes a heartbeat before any later pull. Returns its groups: one that is refused does not harm the others.
+/// Records a heartbeat in the client's state, before any later pull starts. Returns one result for each consumer group, so that a refused
+/// group does not harm the others.
 pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     let Heartbeat { client_id, producer_data_set, consumer_data_set } = call.json()?;
     let is_plain =

@@ -1,4 +1,4 @@
-//! Finds single messages: by key, by id, or by their place.
+//! Finds single messages: by key, by id, or by their partition and offset.
 
 use std::time::Duration;
 
@@ -32,7 +32,7 @@ pub(crate) async fn read_one(call: &Call, place: &Place, offset: i64) -> Result<
 
 /// The time of the last message before an offset. 0 if there is none, or if the caller may not read it.
 pub(crate) async fn time_before(call: &Call, place: &Place, offset: i64) -> i64 {
-    /// The mark of a delayed message, or the note of a commit, may follow it.
+    /// How far back each read starts. The marker of a delayed message or of a commit may lie between the message and the offset.
     const STEPS: [i64; 2] = [1, 3];
     if call.agent.may(Action::Read, broker::access::Resource::topic(&place.0)) {
         for from in STEPS.map(|step| (offset - step).max(0)) {
@@ -46,6 +46,7 @@ pub(crate) async fn time_before(call: &Call, place: &Place, offset: i64) -> i64 
     0
 }
 
+/// Answers a query for messages by key or by unique id.
 pub(crate) async fn find(call: &Call) -> Result<Frame> {
     let asked = call.text("topic")?;
     let key = call.text("key")?;
@@ -76,6 +77,7 @@ pub(crate) async fn find(call: &Call) -> Result<Frame> {
         .with("indexLastUpdatePhyoffset", 0))
 }
 
+/// Answers with the message at the partition and offset that a message id encodes.
 pub(crate) async fn view(call: &Call) -> Result<Frame> {
     let asked = call.request.fields.get("topic");
     let asked = asked.ok_or_else(|| {
@@ -92,6 +94,7 @@ pub(crate) async fn view(call: &Call) -> Result<Frame> {
     deliver(call, &topic.name, asked, &[found]).await
 }
 
+/// Encodes messages as an answer, and waits until the connection can take it. `asked` is the client's name of `topic`.
 async fn deliver(call: &Call, topic: &str, asked: &str, messages: &[Stored]) -> Result<Frame> {
     let (body, _) = Source {
         topic,

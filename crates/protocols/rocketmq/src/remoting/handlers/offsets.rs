@@ -73,7 +73,8 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
         return Ok(found(offset));
     }
 
-    // Programs rely on this: their producer creates the topic, and their consumer finds it some seconds later.
+    // A new group reads a small queue from its start. Programs rely on this: their producer creates the topic, and their consumer finds it
+    // some seconds later.
     let may_start_early =
         !starts_at_time && call.request.fields.get("setZeroIfNotFound") != Some("false");
     let is_small = |it: Bounds| it.start == 0 && it.bytes < SMALL_QUEUE_BYTES;
@@ -145,8 +146,8 @@ fn mark_unstored(client: &Client, group: &Arc<str>, commits: &[Commit]) {
     state.has_unstored = true;
 }
 
-/// Whether a commit may carry its group past the records after a recovery. A new connection can commit before its first pull,
-/// which sends the client back.
+/// Whether a commit may be from before a recovery of its partition, and would make the group skip the records written since. A new
+/// connection can commit before its first pull, which is what moves the client back.
 async fn is_from_before_recovery(
     client: &Client,
     agent: &RocketAgent,
@@ -173,7 +174,7 @@ async fn is_from_before_recovery(
     stored.is_some_and(|stored| cuts.iter().any(|it| (stored..*offset).contains(it)))
 }
 
-/// Where a partition lost its end for the first time, and for the last.
+/// The offsets at which a partition's log was truncated by its first recovery and by its last.
 pub(super) async fn cuts_of(
     agent: &RocketAgent,
     topic: &broker::TopicImage,

@@ -15,6 +15,7 @@ use crate::remoting::refusal::{Code, Result};
 const COMMIT: i32 = 8;
 const ROLLBACK: i32 = 12;
 
+/// Stores a half message, and answers with its transaction id.
 pub(crate) async fn prepare(call: &Call, message: &Incoming, check_after_ms: i64) -> Result<Frame> {
     let (topic, partition) = message.destination(call).await?;
     let hiding = Hiding::Half { check_after_ms };
@@ -25,7 +26,7 @@ pub(crate) async fn prepare(call: &Call, message: &Incoming, check_after_ms: i64
         .with("transactionId", transaction_id(&topic.name, partition, offset, id)))
 }
 
-/// The request is one-way. If it is lost, the check repairs that.
+/// Commits or rolls back a half message. The request is one-way: if it is lost, the next transaction check repairs that.
 pub(crate) async fn end_transaction(call: &Call) -> Result<Frame> {
     let named = call
         .text("transactionId")?
@@ -53,6 +54,7 @@ pub(crate) async fn recall(call: &Call) -> Result<Frame> {
     Ok(ended.with("msgId", hidden.message_id))
 }
 
+/// Commits, rolls back or recalls a hidden message, and records the trace event `event`.
 async fn end(
     call: &Call,
     topic: &str,

@@ -171,7 +171,7 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
     };
 
     let cuts @ [first, last] = super::offsets::cuts_of(&call.agent, topic, place.1).await?;
-    // The coordinator has taken this back to the first cut after its commit.
+    // The coordinator has already moved the stored offset back to the first truncation after its commit.
     let stored = call.agent.pulled_until(group, place.clone(), CALL_TIME).await?;
     call.client.with_cursor(&call.agent, group, place, |cursor| {
         let right_until = match stored {

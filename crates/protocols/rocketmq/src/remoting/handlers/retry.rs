@@ -1,7 +1,7 @@
-//! A message that has failed: it comes again from the group's retry topic, or becomes a dead letter.
+//! Handles a failed message: it is delivered again from the group's retry topic, or becomes a dead letter.
 //!
-//! A client names the message by its place. If that fails, or an ordered consumer gives up, it sends the whole message.
-//! Both are answered once all in-sync replicas have the copy.
+//! A client names the message by its partition and offset. If that fails, or an ordered consumer has used up its attempts, the client
+//! sends the whole message. Both requests are answered once all in-sync replicas have the copy.
 
 use std::borrow::Cow;
 
@@ -31,6 +31,8 @@ const FAILURES_MAX: i32 = 16;
 /// The delay level of the first retry.
 const FIRST_LEVEL: i64 = 3;
 
+/// Handles a failed message that a consumer names by its position. Copies it to the group's retry topic, or to its dead-letter topic once
+/// the retries are used up.
 pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("group")?, Action::Read)?;
     let position = Position::from_number(call.number("offset")?);
@@ -42,7 +44,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
         position.partition,
     );
 
-    // A message can have megabytes, and its request has none.
+    // The reads are limited, because a message can have megabytes while its request counts for almost no memory.
     let _turn = call.client.send_backs.acquire().await;
     let stored = read_one(call, &place, position.offset).await?;
     let stored =
@@ -84,6 +86,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     Ok(Frame::default())
 }
 
+/// Handles a failed message that a consumer sends in full to its retry topic. It becomes a retry, or a dead letter.
 pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
     let group = message.topic.name.strip_prefix(RETRY_PREFIX).unwrap_or_default();
     let properties = Field::PROPERTIES.text(call);
@@ -112,7 +115,8 @@ pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
     Ok(sent(call, message, 0, offset))
 }
 
-/// An ordered consumer leaves its namespace out of the topic. Its subscriptions have it.
+/// Prefixes the topic name `asked` with the group's namespace, if the client subscribes to the topic only under that longer name. An
+/// ordered consumer leaves the namespace out when it sends a message back.
 fn with_namespace(call: &Call, group: &str, asked: &str) -> String {
     let state = call.client.state.lock();
     let is_read = |name: &String| {
@@ -131,7 +135,8 @@ fn first_record(batch: &Bytes) -> Result<Record<'_>> {
     record.ok_or_else(|| Code::Failed.because("the message cannot be copied"))
 }
 
-/// Stores a copy that keeps the id. Without a level, it is a dead letter.
+/// Stores a copy of a failed message under the same id, and returns its offset. With a delay `level`, the copy goes to the group's retry
+/// topic. Without one, it is a dead letter.
 async fn store(
     call: &Call,
     group: &str,

@@ -27,6 +27,7 @@ fn broker(call: &Call) -> Value {
     json!({"brokerAddrs": {"0": call.client.endpoint.advertised}, "brokerName": BROKER, "cluster": BROKER})
 }
 
+/// Answers a name server's route query: the topic has one broker, with one queue for each partition.
 pub(crate) fn route(call: &Call) -> Result<Frame> {
     let queues = match call.text("topic")? {
         DEFAULT_TOPIC => {
@@ -53,7 +54,7 @@ pub(crate) fn cluster(call: &Call) -> Frame {
     )
 }
 
-/// What `clusterList` reads. It fails on a missing figure.
+/// Answers with the runtime statistics that `clusterList` reads. That tool fails on a missing one, so most are reported as 0.
 pub(crate) fn figures() -> Frame {
     const ZEROS: &str = "putTps getTransferredTps getTransferedTps sendThreadPoolQueueSize pullThreadPoolQueueSize \
         sendThreadPoolQueueHeadWaitTimeMills pullThreadPoolQueueHeadWaitTimeMills pageCacheLockTimeMills commitLogDiskRatio \
@@ -72,7 +73,7 @@ pub(crate) fn figures() -> Frame {
     Frame::of(json!({"table": table.collect::<serde_json::Map<_, _>>()}))
 }
 
-/// `consumerProgress` finds groups by their retry topics, so every group has one here.
+/// Lists the topics that the caller may describe. `consumerProgress` finds groups by their retry topics, so every group has one here.
 pub(crate) async fn list(call: &Call) -> Result<Frame> {
     let gateway = call.gateway();
     let agent = &call.agent;
@@ -96,6 +97,7 @@ pub(crate) async fn list(call: &Call) -> Result<Frame> {
     ))
 }
 
+/// Answers `topicStatus` with the offsets of each queue, and the time of its last message.
 pub(crate) async fn status(call: &Call) -> Result<Frame> {
     let topic = &call.topic(call.text("topic")?, Action::Describe)?;
     let row = |place| async move {
@@ -120,6 +122,7 @@ pub(crate) fn settings(call: &Call) -> Result<Frame> {
     ))
 }
 
+/// Handles `updateTopic`: creates the topic, or adds partitions to it.
 pub(crate) async fn update(call: &Call) -> Result<Frame> {
     let asked = call.text("topic")?;
     let queues = call.number::<i32>("writeQueueNums")?;
@@ -157,7 +160,7 @@ pub(crate) async fn update(call: &Call) -> Result<Frame> {
     Ok(Frame::default())
 }
 
-/// A topic that does not exist counts as deleted.
+/// Deletes a topic. One that does not exist counts as deleted.
 pub(crate) async fn delete(call: &Call) -> Result<Frame> {
     let topic = call.topic(call.text("topic")?, Action::Delete)?;
     match (topic.name.strip_prefix(RETRY_PREFIX), &topic.image) {

@@ -27,7 +27,7 @@ impl ChannelState {
         SharedPrefetch { count: self.shared_prefetch, is_full: self.is_prefetch_full() }
     }
 
-    /// Resets a partition for a new member. Returns the member's terms, and the messages that it claims from the dispatcher.
+    /// Resets a partition for a new member. Returns the consumer's options, and the messages that the member claims from the dispatcher.
     pub fn begin_member(&mut self, source: SubscribedPartition) -> Option<(Terms, Vec<Tickets>)> {
         let SubscribedPartition { subscription: id, partition } = source;
         let subscription = self.subscriptions.get_mut(&id)?;
@@ -40,7 +40,7 @@ impl ChannelState {
         let old = std::mem::take(&mut subscription.partitions[partition]);
         let mut settlements = Vec::from_iter(old.unconfirmed_settlements().cloned());
         if subscription.reads_stream() {
-            // The position is all that a stream needs. An old release would send the new member back.
+            // A stream queue needs only the position. An old `Release` settlement would rewind the new member.
             settlements.clear();
         }
 
