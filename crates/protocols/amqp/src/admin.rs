@@ -29,7 +29,7 @@ use gateway::Result;
 use serde::{Deserialize, Serialize};
 
 use self::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
-use crate::driver::rpc::{Ask, Depth};
+use crate::driver::rpc::{Depth, QueueRequest};
 use crate::naming::{exchange_resource, topic_of};
 use crate::session::connection::HostConnection;
 
@@ -111,7 +111,7 @@ impl AmqpAgent {
         self.audit(
             "AddVirtualHost",
             host,
-            self.routing.grant(TopologyRequest::AddHost(host.into())).await,
+            self.routing.change_topology(TopologyRequest::AddHost(host.into())).await,
         )
     }
 
@@ -125,7 +125,7 @@ impl AmqpAgent {
         self.audit(
             "SetDefaultQueueType",
             &format!("{host}: {kind}"),
-            self.routing.grant(requested).await,
+            self.routing.change_topology(requested).await,
         )
     }
 
@@ -136,7 +136,7 @@ impl AmqpAgent {
         self.audit(
             "DeleteVirtualHost",
             host,
-            self.routing.grant(TopologyRequest::DeleteHost(host.into())).await,
+            self.routing.change_topology(TopologyRequest::DeleteHost(host.into())).await,
         )
     }
 
@@ -209,7 +209,8 @@ impl AmqpAgent {
     /// Describes a queue. Its depth is `None` if its leaders do not answer within `COUNT_WAIT`.
     pub(crate) async fn view(&self, queue: Arc<Queue>) -> QueueView {
         let depth =
-            timeout(COUNT_WAIT, self.routing.depth(&queue, Ask::Count { is_use: false })).await;
+            timeout(COUNT_WAIT, self.routing.depth(&queue, QueueRequest::Count { is_use: false }))
+                .await;
         let declared = &queue.declared;
         QueueView {
             definition: declared.into(),
@@ -242,7 +243,7 @@ impl AmqpAgent {
 
     /// Returns the offsets that the queue on `topic` has finished with. They are empty if the topic has no queue. The gateway has already
     /// checked the caller's permission.
-    pub(crate) async fn done_letters(self, topic: Arc<TopicImage>) -> Result<Consumed> {
+    pub(crate) async fn finished_offsets(self, topic: Arc<TopicImage>) -> Result<Consumed> {
         let mut consumed = Consumed::new();
         let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
         // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
@@ -250,9 +251,10 @@ impl AmqpAgent {
             .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
 
         // Without the internal topic for the state of queues, no queue has stored any progress.
-        let Some(queue) = queue.filter(|_| self.gateway().topic(SHARE_STATE_TOPIC).is_ok()) else {
+        let Some(queue) = queue else { return Ok(consumed) };
+        if self.gateway().topic(SHARE_STATE_TOPIC).is_err() {
             return Ok(consumed);
-        };
+        }
 
         self.routing.open(&queue).await?;
         for partition in (0..).take(topic.partitions.len()) {
@@ -265,14 +267,14 @@ impl AmqpAgent {
     /// The topics of the queues that a dead-letter exchange leads to directly.
     #[must_use]
     pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
-        self.targets_of_letters(false)
+        self.dead_letter_targets(false)
     }
 
     /// Returns the topics of the queues that dead-letter exchanges route to directly, as far as the caller may describe them.
     ///
     /// Applications delay and retry messages in queues that have both a TTL and a dead-letter exchange. With `are_final`, such a queue
     /// counts neither as a source of dead letters nor as a target.
-    pub(crate) fn targets_of_letters(&self, are_final: bool) -> BTreeSet<String> {
+    pub(crate) fn dead_letter_targets(&self, are_final: bool) -> BTreeSet<String> {
         let is_step = |Queue { rules, .. }: &Queue| {
             are_final && rules.message_ttl_ms.is_some() && rules.dead_letter_exchange.is_some()
         };

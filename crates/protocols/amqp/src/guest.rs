@@ -9,7 +9,7 @@ use gateway::Gateway;
 use listeners::{Counts, Duplex, Serving};
 
 /// A connection that has not logged in.
-pub(crate) struct Guest {
+pub(crate) struct UnauthenticatedClient {
     pub gateway: Arc<Gateway>,
     pub counts: Arc<Counts>,
     pub duplex: Duplex,
@@ -21,7 +21,7 @@ pub(crate) struct Guest {
     pub certified: Option<Caller>,
 }
 
-impl Guest {
+impl UnauthenticatedClient {
     /// Reads the eight bytes of a protocol header.
     pub(crate) async fn header(&mut self) -> io::Result<[u8; 8]> {
         loop {

@@ -40,7 +40,9 @@ use listeners::Tls;
 pub use self::admin::routes::routes;
 pub use self::agent::AmqpAgent;
 use self::driver::routing::{OpenPort, Routing};
-pub use self::driver::rpc::{ConsumerView, Depth, Outcome, StreamFilter, StreamStart, Terms};
+pub use self::driver::rpc::{
+    ConsumerView, Depth, Outcome, StreamFilter, StreamStart, SubscriptionOptions,
+};
 use self::limits::LAST_READS_WAIT;
 pub use self::metrics::METRICS;
 #[cfg(feature = "amqp")]
@@ -53,14 +55,14 @@ pub fn attach(gateway: &Gateway) {
     routing.serve();
     remote.spawn(routing.clone().patrol());
     gateway.attach(&routing);
-    insight::add(gateway, Arc::new(driver::inspect::Queues(routing.clone())));
+    insight::add(gateway, Arc::new(driver::inspect::QueueInspector(routing.clone())));
 
     // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
     remote.when_given_up(move || _ = routing.evict(Eviction::Lost).now_or_never());
     gateway.attach(&Arc::new(LetterQueues {
         topics: |agent| AmqpAgent::new(agent).topics_of_dead_letters(),
-        final_topics: |agent| AmqpAgent::new(agent).targets_of_letters(true),
-        consumed: |agent, topic| AmqpAgent::new(agent).done_letters(topic).boxed(),
+        final_topics: |agent| AmqpAgent::new(agent).dead_letter_targets(true),
+        consumed: |agent, topic| AmqpAgent::new(agent).finished_offsets(topic).boxed(),
     }));
     gateway.administer::<admin::request::AmqpRequest>();
     gateway.add_metrics(METRICS);
@@ -78,7 +80,7 @@ pub fn note_listener(gateway: &Gateway, protocol: &str, listener: &Listener, tls
 pub async fn end_connections(gateway: &Gateway) {
     let routing = gateway.part::<Routing>();
     // A node without its cluster cannot store anything, so its connections get only the time to send a close frame.
-    let patience = gateway.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
-    timeout(patience, routing.evict(Eviction::Stopping)).await;
+    let wait_max = gateway.obstacle().map_or(OBSTACLE_TIME_MAX, |_| OBSTACLE_TIME_MAX / 16);
+    timeout(wait_max, routing.evict(Eviction::Stopping)).await;
     timeout(LAST_READS_WAIT, routing.until_sockets_close()).await;
 }

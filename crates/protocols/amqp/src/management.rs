@@ -27,7 +27,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 
 use self::request::{OUT_OF_RANGE, Request, done, ok};
-use crate::admin::parameters::Limited;
+use crate::admin::parameters::LimitScope;
 use crate::agent::AmqpAgent;
 
 /// What a server needs to serve this API alone.
@@ -128,8 +128,8 @@ impl Request {
             ("GET", [kind @ ("vhosts" | "users"), name, "topic-permissions"]) => self.show_topic_permissions(kind, name),
             (_, ["topic-permissions", rest @ ..]) => self.serve_topic_permissions(method, rest).await,
             (_, ["operator-policies", rest @ ..]) => self.serve_operator_policies(method, rest).await,
-            (_, ["vhost-limits", rest @ ..]) => self.serve_limits(method, Limited::Host, rest).await,
-            (_, ["user-limits", rest @ ..]) => self.serve_limits(method, Limited::User, rest).await,
+            (_, ["vhost-limits", rest @ ..]) => self.serve_limits(method, LimitScope::Host, rest).await,
+            (_, ["user-limits", rest @ ..]) => self.serve_limits(method, LimitScope::User, rest).await,
             (_, ["whoami" | "users" | "permissions", ..]) => self.serve_accounts(method, path).await,
             _ => self.serve_topology(method, path).await,
         }

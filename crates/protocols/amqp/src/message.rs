@@ -77,7 +77,7 @@ pub struct Jms<'a> {
 
 /// What a dispatcher needs to know of a record.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct DispatchInfo {
     pub priority: u8,
     pub expires_ms: Option<i64>,
     pub bytes: i64,
@@ -89,25 +89,25 @@ fn number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
     str::from_utf8(bytes?).ok()?.parse().ok()
 }
 
-impl Facts {
-    pub(crate) fn of(record: &Record<'_>) -> Facts {
-        let mut facts = Facts {
+impl DispatchInfo {
+    pub(crate) fn of(record: &Record<'_>) -> DispatchInfo {
+        let mut info = DispatchInfo {
             bytes: record.value.map_or(0, <[u8]>::len).try_into().unwrap_or(0),
-            ..Facts::default()
+            ..DispatchInfo::default()
         };
         for (name, value) in
             record.headers.take(HEADERS_MAX).take_while(|it| it.0 != PROPERTIES.as_bytes())
         {
             if name == EXPIRES.as_bytes() {
-                facts.expires_ms = number(value);
+                info.expires_ms = number(value);
             } else if name == PRIORITY.as_bytes() {
-                facts.priority = number(value).unwrap_or(0);
+                info.priority = number(value).unwrap_or(0);
             } else if name == GROUP.as_bytes() {
                 let hash = value.map(|it| client::partition_for_key(it, 1 << 16));
-                facts.group = hash.and_then(|it| it.try_into().ok());
+                info.group = hash.and_then(|it| it.try_into().ok());
             }
         }
-        facts
+        info
     }
 }
 
@@ -267,8 +267,8 @@ fn foreign_properties(
     let all = record.headers.take(HEADERS_MAX).enumerate();
 
     // A table has each name once. As in Kafka's clients, the last header of a name counts.
-    let last: HashMap<&[u8], usize> = all.clone().map(|(place, it)| (it.0, place)).collect();
-    let headers = all.filter(|(place, it)| last.get(it.0) == Some(place)).map(|it| it.1);
+    let last: HashMap<&[u8], usize> = all.clone().map(|(index, it)| (it.0, index)).collect();
+    let headers = all.filter(|(index, it)| last.get(it.0) == Some(index)).map(|it| it.1);
     for (name, value) in odd_key.map(|it| (&b"x-key"[..], Some(it))).into_iter().chain(headers) {
         let short = value.filter(|it| it.len() <= u8::MAX.into() && str::from_utf8(it).is_ok());
         let fits = table.table().encoded().len() + name.len() + value.map_or(0, <[u8]>::len)
@@ -305,11 +305,11 @@ pub fn check_selector(selector: &str) -> Result<()> {
 }
 
 /// A message, as a selector sees it.
-pub(crate) struct Selected<'a>(pub &'a Properties<'a>, pub Jms<'a>);
+pub(crate) struct SelectorInput<'a>(pub &'a Properties<'a>, pub Jms<'a>);
 
-impl Source for Selected<'_> {
+impl Source for SelectorInput<'_> {
     fn value(&self, name: &str) -> Option<Operand<'_>> {
-        let Selected(properties, jms) = self;
+        let SelectorInput(properties, jms) = self;
         let own = match name {
             "JMSXGroupID" | "amqp.group_id" => jms.group.map(|it| Operand::Text(it.into())),
             "JMSXGroupSeq" | "amqp.group_sequence" => {
@@ -387,7 +387,10 @@ mod tests {
                 let names: Vec<_> =
                     record.headers.map(|it| str::from_utf8(it.0).unwrap()).collect();
                 assert_eq!(names, [EXCHANGE, PRIORITY, PROPERTIES, "n"]);
-                assert_eq!((Facts::of(&record).priority, Facts::of(&record).expires_ms), (3, None));
+                assert_eq!(
+                    (DispatchInfo::of(&record).priority, DispatchInfo::of(&record).expires_ms),
+                    (3, None)
+                );
                 assert_eq!(
                     format!("{:?}", Message::of(&record, Timestamp(1), "q")),
                     format!("{sent:?}")
@@ -456,7 +459,9 @@ mod tests {
             ("n = '7' OR '7' = n OR on = 'true'", false),
         ] {
             assert_eq!(
-                Selector::parse(selector).unwrap().matches(&Selected(&message, Jms::default())),
+                Selector::parse(selector)
+                    .unwrap()
+                    .matches(&SelectorInput(&message, Jms::default())),
                 expected,
                 "{selector}"
             );

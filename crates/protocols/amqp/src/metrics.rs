@@ -20,14 +20,15 @@ pub(crate) static DELIVERED: AtomicU64 = AtomicU64::new(0);
 /// Messages that were sent to a dead-letter exchange.
 pub(crate) static DEAD_LETTERS: AtomicU64 = AtomicU64::new(0);
 
-static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
+static DROPPED: [AtomicU64; DropReason::ALL.len()] =
+    [const { AtomicU64::new(0) }; DropReason::ALL.len()];
 
 /// The detail that is recorded for a drop when a full queue refuses a new message.
 pub(crate) const FULL: &str = "a full queue has refused it";
 
 /// Why a message is gone without an acknowledgement or a dead letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dropped {
+pub(crate) enum DropReason {
     /// No queue is bound for it.
     Unroutable,
     /// A consumer has rejected it.
@@ -40,20 +41,20 @@ pub(crate) enum Dropped {
     DeliveryLimit,
 }
 
-impl Dropped {
+impl DropReason {
     /// All reasons, with their labels.
-    const ALL: [(Dropped, &str); 5] = [
-        (Dropped::Unroutable, "unroutable"),
-        (Dropped::Rejected, "rejected"),
-        (Dropped::Expired, "expired"),
-        (Dropped::Full, "maxlen"),
-        (Dropped::DeliveryLimit, "delivery_limit"),
+    const ALL: [(DropReason, &str); 5] = [
+        (DropReason::Unroutable, "unroutable"),
+        (DropReason::Rejected, "rejected"),
+        (DropReason::Expired, "expired"),
+        (DropReason::Full, "maxlen"),
+        (DropReason::DeliveryLimit, "delivery_limit"),
     ];
 
     /// Counts a number of messages as dropped for this reason.
     pub(crate) fn count(self, messages: usize, about: About<'_>) {
         if messages > 0 {
-            drops::note("amqp", Dropped::ALL[self as usize].1, messages as u64, about);
+            drops::note("amqp", DropReason::ALL[self as usize].1, messages as u64, about);
             DROPPED[self as usize].fetch_add(messages as u64, Relaxed);
         }
     }
@@ -62,7 +63,7 @@ impl Dropped {
     pub(crate) fn count_refused(messages: usize, Name { host, local }: &Name) {
         if messages > 0 {
             let topic = topic_of(host, local);
-            Dropped::Full.count(messages, About { topic: Some(&topic), ..About::detail(FULL) });
+            DropReason::Full.count(messages, About { topic: Some(&topic), ..About::detail(FULL) });
         }
     }
 
@@ -87,7 +88,7 @@ pub static METRICS: &[Metric] = &[
 
 fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {
     scrape.waiting_dropped(out, Reader::Queue);
-    for (reason, label) in Dropped::ALL {
+    for (reason, label) in DropReason::ALL {
         out.add(&[("reason", label)], reason.total());
     }
 }

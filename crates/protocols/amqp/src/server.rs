@@ -11,7 +11,7 @@ use env::net::{Listener, Stream};
 use gateway::Gateway;
 use listeners::{Counts, Duplex, Input, Limits, Service, Serving, Tls};
 
-use crate::guest::Guest;
+use crate::guest::UnauthenticatedClient;
 use crate::limits::HANDSHAKE_TIME;
 use crate::{v1, v091};
 
@@ -54,7 +54,7 @@ async fn open(
     let mut entrance = Entrance::new(FrontEnd::Amqp, peer.ip());
     let (stream, certified) =
         listeners::secure_with_login(gateway.guard(), stream, &mut entrance, tls, &[]).await?;
-    let mut guest = Guest {
+    let mut guest = UnauthenticatedClient {
         gateway,
         counts,
         listener,

@@ -39,10 +39,10 @@ impl AsyncRead for BlankingStream {
     }
 }
 
-type Written = Poll<io::Result<usize>>;
+type WriteResult = Poll<io::Result<usize>>;
 
 impl AsyncWrite for BlankingStream {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Written {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> WriteResult {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }
 
@@ -58,7 +58,7 @@ impl AsyncWrite for BlankingStream {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         parts: &[IoSlice<'_>],
-    ) -> Written {
+    ) -> WriteResult {
         Pin::new(&mut self.0).poll_write_vectored(cx, parts)
     }
 

@@ -63,9 +63,10 @@ impl Input {
             }
 
             let frame = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context));
-            let frame = match self.buffer.is_empty() {
-                true => frame.await,
-                false => env::clock::timeout(CALL_TIME_MAX, frame).await.flatten(),
+            let frame = if self.buffer.is_empty() {
+                frame.await
+            } else {
+                env::clock::timeout(CALL_TIME_MAX, frame).await.flatten()
             };
             let Some(Ok(Ok(data))) = frame.map(|it| it.map(hyper::body::Frame::into_data)) else {
                 return Ok(None);
@@ -97,9 +98,9 @@ impl Input {
 }
 
 /// Writes messages that are encoded already.
-struct Encoded;
+struct PassthroughEncoder;
 
-impl Encoder for Encoded {
+impl Encoder for PassthroughEncoder {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -117,7 +118,7 @@ impl Encoder for Encoded {
 pub(crate) fn respond(
     messages: impl Stream<Item = Result<Vec<u8>, Status>> + Send + 'static,
 ) -> Response {
-    let body = EncodeBody::new_server(Encoded, messages, None, Default::default(), None);
+    let body = EncodeBody::new_server(PassthroughEncoder, messages, None, Default::default(), None);
     let mut response = Response::new(tonic::body::Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response

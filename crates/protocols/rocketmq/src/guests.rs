@@ -35,7 +35,7 @@ pub(crate) struct Guest {
 }
 
 /// Registers the living consumers at their coordinators, and keeps renewing them.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+pub(crate) async fn maintain(shared: Arc<Shared>) {
     loop {
         sleep(PAUSE).await;
         timeout(PERIOD, shared.sessions.registered.notified()).await;

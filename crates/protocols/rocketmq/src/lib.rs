@@ -2,7 +2,7 @@
 //!
 //! Every node answers every call. A handler checks the request, and asks the caller's agent.
 //!
-//! Invariant: nothing here is durable. Handles and transaction ids name places in the log, so a client can go on
+//! Invariant: nothing here is durable. Handles and transaction ids name offsets in the log, so a client can go on
 //! at any other node. docs/design/rocketmq.md has the reasons.
 
 mod agent;
@@ -34,7 +34,7 @@ use std::sync::Arc;
 
 use gateway::Gateway;
 
-use self::driver::halves::{self, Checks};
+use self::driver::halves::{self, TransactionChecks};
 use self::driver::serving::Driver;
 use self::driver::trace::{self, Trace};
 pub use self::listener::Server;
@@ -57,5 +57,5 @@ pub fn attach(gateway: &Gateway) {
     remote.router.serve(&driver, Driver::ask_producer);
     remote.spawn(trace::write(remote.clone(), events));
     gateway.attach(&driver);
-    remote.spawn(halves::run(Arc::new(Checks { node, delays, driver })));
+    remote.spawn(halves::run(Arc::new(TransactionChecks { node, delays, driver })));
 }

@@ -55,8 +55,9 @@ impl Server {
         gateway.part::<Driver>().checkers.lock().push(Arc::<Shared>::downgrade(&shared));
         let tasks = Tasks::default();
         let counts = Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None);
-        tasks.spawn_supervised(&shared.gateway.env().supervisor, sessions::keep(shared.clone()));
-        tasks.spawn_supervised(&shared.gateway.env().supervisor, guests::keep(shared.clone()));
+        tasks
+            .spawn_supervised(&shared.gateway.env().supervisor, sessions::maintain(shared.clone()));
+        tasks.spawn_supervised(&shared.gateway.env().supervisor, guests::maintain(shared.clone()));
         Server { shared, tasks, counts }
     }
 

@@ -16,7 +16,7 @@ use gateway::{Disposition, Kind};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use self::table::{Generation, Published, Registration, Session, SessionKey, Subscription};
+use self::table::{Generation, PublishedTopic, Registration, Session, SessionKey, Subscription};
 use crate::agent::RocketAgent;
 use crate::call::Call;
 use crate::guests;
@@ -105,6 +105,7 @@ impl Call {
         let is_registered = subscription
             .registered
             .is_some_and(|last| last.generation == generation && now <= last.at + REGISTER_EVERY);
+
         if !is_registered {
             let agent = self.agent.clone();
             let group = group.clone();
@@ -122,8 +123,13 @@ impl Call {
     }
 
     /// Notes that the caller can be asked about the transactions of a topic.
-    pub(crate) fn publishes(&self, topic: Arc<str>, name: &Name, is_proven: bool) -> Result<()> {
-        let new = Published { name: name.clone(), is_proven, _item: self.items(1)? };
+    pub(crate) fn note_published_topic(
+        &self,
+        topic: Arc<str>,
+        name: &Name,
+        is_proven: bool,
+    ) -> Result<()> {
+        let new = PublishedTopic { name: name.clone(), is_proven, _item: self.items(1)? };
         self.session()?.lock().published.entry(topic).or_insert(new).is_proven |= is_proven;
         Ok(())
     }
@@ -166,7 +172,7 @@ struct Renewal {
 }
 
 /// Renews the leases of living push consumers, and forgets silent clients.
-pub(crate) async fn keep(shared: Arc<Shared>) {
+pub(crate) async fn maintain(shared: Arc<Shared>) {
     loop {
         env::clock::sleep(RENEWAL_PERIOD).await;
         let now = shared.now();

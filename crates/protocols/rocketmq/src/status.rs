@@ -82,9 +82,10 @@ impl Status {
     /// The status of a call with several entries.
     pub(crate) fn of_all<'a>(mut entries: impl Iterator<Item = &'a Status>) -> Status {
         let Some(first) = entries.next() else { return Status::ok() };
-        match entries.all(|it| it.code == first.code) {
-            true => first.clone(),
-            false => Code::Mixed.because("the entries have different results"),
+        if entries.all(|it| it.code == first.code) {
+            first.clone()
+        } else {
+            Code::Mixed.because("the entries have different results")
         }
     }
 }

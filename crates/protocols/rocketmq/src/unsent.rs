@@ -25,7 +25,7 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(crate) struct Progress(Arc<AtomicU64>);
 
 /// The bytes of an answer, until HTTP/2 has written the last of them.
-struct Written {
+struct AnswerBytes {
     bytes: Vec<u8>,
     /// Counts the answer as unsent.
     _progress: Progress,
@@ -38,7 +38,7 @@ struct Answer {
     progress: Progress,
 }
 
-impl AsRef<[u8]> for Written {
+impl AsRef<[u8]> for AnswerBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -64,7 +64,7 @@ impl Progress {
             bytes.extend_from_slice(&message);
         }
 
-        let written = Written { bytes, _progress: self.clone(), _period: period };
+        let written = AnswerBytes { bytes, _progress: self.clone(), _period: period };
         let rest = Some(budget.deliveries().counted(Bytes::from_owner(written)));
         let mut response =
             Response::new(tonic::body::Body::new(Answer { rest, progress: self.clone() }));

@@ -9,7 +9,7 @@ use gateway::{Accounts, Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::parameters::Limited;
+use super::parameters::LimitScope;
 use crate::agent::AmqpAgent;
 use crate::naming::escaped_host;
 
@@ -36,7 +36,7 @@ pub(crate) fn check_user(name: &str) -> Result<()> {
 }
 
 /// The ACLs that give `user` the permissions of a RabbitMQ tag. An unknown tag has none.
-pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
+pub(crate) fn acls_of_tag(user: &str, tag: &str) -> Vec<Acl> {
     let api = Resource::topic(MANAGEMENT);
     let all = Resource::topic(WILDCARD);
     let sight = [(Action::Describe, Resource::CLUSTER), (Action::Describe, all)];
@@ -78,7 +78,7 @@ impl Permission {
 }
 
 /// The ACLs of `user` that stand for its RabbitMQ permission in a virtual host. Each has a regular expression for names.
-pub(crate) fn rules_in(policy: &Policy, user: &str, host: &str) -> Vec<Acl> {
+pub(crate) fn permission_acls(policy: &Policy, user: &str, host: &str) -> Vec<Acl> {
     let host = escaped_host(host);
     policy
         .acls()
@@ -95,22 +95,22 @@ impl AmqpAgent {
         if self.is_super_user(user) {
             return vec![TAGS[0]];
         }
-        let has = |tag: &&str| rules_of_tag(user, tag).iter().all(|it| policy.acls().contains(it));
+        let has = |tag: &&str| acls_of_tag(user, tag).iter().all(|it| policy.acls().contains(it));
         let mut tags = Vec::from_iter(TAGS.into_iter().filter(has));
         tags.retain(|it| *it != "monitoring" || !has(&TAGS[0]));
         tags
     }
 
     /// The ACLs that stand for the tags which `user` has now.
-    pub(crate) fn rules_of_tags(&self, user: &str) -> Vec<Acl> {
-        self.tags_of(user).into_iter().flat_map(|it| rules_of_tag(user, it)).collect()
+    pub(crate) fn acls_of_tags(&self, user: &str) -> Vec<Acl> {
+        self.tags_of(user).into_iter().flat_map(|it| acls_of_tag(user, it)).collect()
     }
 
     /// Lists the users in RabbitMQ's JSON. A password hash is included only if it was imported from RabbitMQ, which can read no other.
     pub(crate) fn users(&self) -> Result<Vec<Json>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();
-        let limits = self.limits(Limited::User);
+        let limits = self.limits(LimitScope::User);
         let users = policy.users().iter().map(|(name, all)| {
             let (hash, algorithm) =
                 all.values().find_map(|it| it.to_rabbitmq()).unwrap_or((String::new(), "rabbit_password_hashing_sha256"));
@@ -127,9 +127,8 @@ impl AmqpAgent {
         let image = self.gateway().image();
         let hosts = BTreeMap::from_iter(image.topology().hosts().map(|it| (escaped_host(it), it)));
         let mut all = BTreeMap::<_, Permission>::new();
-        for rule in policy.acls().iter().filter(|it| it.host == WILDCARD) {
-            let Some(((host, pattern), user)) =
-                rule.amqp().zip(rule.principal.strip_prefix("User:"))
+        for acl in policy.acls().iter().filter(|it| it.host == WILDCARD) {
+            let Some(((host, pattern), user)) = acl.amqp().zip(acl.principal.strip_prefix("User:"))
             else {
                 continue;
             };
@@ -141,13 +140,13 @@ impl AmqpAgent {
                 ..Permission::default()
             };
             let permission = all.entry((user, *host)).or_insert(new);
-            let known = match rule.action {
+            let patterns = match acl.action {
                 Action::Create => &mut permission.configure,
                 Action::Write => &mut permission.write,
                 _ => &mut permission.read,
             };
-            *known += if known.is_empty() || pattern.is_empty() { "" } else { "|" };
-            *known += pattern;
+            *patterns += if patterns.is_empty() || pattern.is_empty() { "" } else { "|" };
+            *patterns += pattern;
         }
         Ok(all.into_values().collect())
     }

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::COUNT_WAIT;
 use crate::agent::AmqpAgent;
-use crate::driver::rpc::{Answer, Ask};
+use crate::driver::rpc::{QueueReply, QueueRequest};
 
 /// The rates of a queue over the last few seconds, and its consumers.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -66,8 +66,10 @@ impl AmqpAgent {
         let is_upgraded = self.gateway().image().knows(Level::FRAMES);
         Kind::Unavailable
             .unless(is_upgraded, "This works once all nodes of the cluster are upgraded.")?;
-        let asking =
-            self.routing.partitions_of(queue).map(|it| self.routing.ask(queue, it, Ask::Activity));
+        let asking = self
+            .routing
+            .partitions_of(queue)
+            .map(|it| self.routing.ask(queue, it, QueueRequest::Activity));
         let answers = timeout(COUNT_WAIT, join_all(Vec::from_iter(asking))).await;
 
         let mut sum = Activity::default();
@@ -75,7 +77,7 @@ impl AmqpAgent {
         for answer in
             answers.ok_or_else(|| unavailable("A leader of the queue does not answer."))?
         {
-            let Answer::Active([delivered, settled], members) = answer? else {
+            let QueueReply::Active([delivered, settled], members) = answer? else {
                 return Err(incomplete());
             };
 

@@ -15,7 +15,7 @@ use serde_json::Value as Json;
 
 use super::definitions::json_of;
 use crate::agent::AmqpAgent;
-use crate::driver::rpc::{Outcome, Terms};
+use crate::driver::rpc::{Outcome, SubscriptionOptions};
 use crate::session::connection::{HostConnection, NewQueue};
 use crate::session::receiver::{Allowance, Delivery, Event, Receiver, Subscription};
 
@@ -40,8 +40,8 @@ impl AmqpAgent {
         let mut queue = name.to_owned();
         if let Some(exchange) = exchange {
             connection.exchange(exchange, Action::Read)?;
-            let own = NewQueue { is_exclusive: true, ..NewQueue::default() };
-            let target = connection.declare_queue(own).await?.0.declared.name.local.clone();
+            let exclusive = NewQueue { is_exclusive: true, ..NewQueue::default() };
+            let target = connection.declare_queue(exclusive).await?.0.declared.name.local.clone();
             queue = target.to_string();
             connection
                 .set_binding(exchange, name, Target::Queue(target), Table::default(), true)
@@ -54,16 +54,19 @@ impl AmqpAgent {
         )?;
 
         let mut receiver = Receiver::new(connection.clone(), Outlet::default());
-        let terms = Terms { tag: self.client().to_string(), ..Terms::default() };
-        let subscription = receiver.subscribe(&queue, terms, Allowance::Credit(0)).await?;
+        let options = SubscriptionOptions {
+            tag: self.client().to_string(),
+            ..SubscriptionOptions::default()
+        };
+        let subscription = receiver.subscribe(&queue, options, Allowance::Credit(0)).await?;
         let eviction = connection.evicted().boxed();
         Ok(Consumer { connection, receiver, subscription, eviction })
     }
 }
 
 impl Subscriber for Consumer {
-    fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
-        self.receiver.allow(self.subscription, Allowance::Credit(most), false);
+    fn next(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+        self.receiver.allow(self.subscription, Allowance::Credit(max), false);
         Box::pin(poll_fn(|context| {
             if self.eviction.poll_unpin(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));

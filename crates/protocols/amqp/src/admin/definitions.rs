@@ -212,16 +212,16 @@ pub(crate) fn read<T: serde::de::DeserializeOwned>(mut entry: Json) -> Result<T>
 /// Each of these methods returns whether it has changed the topology.
 impl AmqpAgent {
     /// Declares an exchange.
-    pub async fn declare_exchange(&self, it: &ExchangeDefinition) -> Result<bool> {
-        let connection = self.operate(&it.vhost)?;
-        let arguments = table_of(&it.arguments);
-        let is_durable = it.durable;
-        let is_auto_delete = it.auto_delete;
-        let is_internal = it.internal;
+    pub async fn declare_exchange(&self, exchange: &ExchangeDefinition) -> Result<bool> {
+        let connection = self.operate(&exchange.vhost)?;
+        let arguments = table_of(&exchange.arguments);
+        let is_durable = exchange.durable;
+        let is_auto_delete = exchange.auto_delete;
+        let is_internal = exchange.internal;
         connection
             .declare_exchange(NewExchange {
-                name: &it.name,
-                kind: &it.kind,
+                name: &exchange.name,
+                kind: &exchange.kind,
                 is_durable,
                 is_auto_delete,
                 is_internal,
@@ -231,28 +231,29 @@ impl AmqpAgent {
     }
 
     /// Declares a queue.
-    pub async fn declare_queue(&self, it: &QueueDefinition) -> Result<bool> {
-        Kind::Invalid.unless(!it.name.is_empty(), "a queue needs a name")?;
-        let connection = self.operate(&it.vhost)?;
-        let arguments = table_of(&it.arguments);
+    pub async fn declare_queue(&self, queue: &QueueDefinition) -> Result<bool> {
+        Kind::Invalid.unless(!queue.name.is_empty(), "a queue needs a name")?;
+        let connection = self.operate(&queue.vhost)?;
+        let arguments = table_of(&queue.arguments);
         let new = NewQueue {
-            name: &it.name,
-            is_durable: it.durable,
+            name: &queue.name,
+            is_durable: queue.durable,
             is_exclusive: false,
-            is_auto_delete: it.auto_delete,
+            is_auto_delete: queue.auto_delete,
             arguments: arguments.table(),
         };
-        Ok(connection.declare_queue(new).await?.1)
+        let (_, is_new) = connection.declare_queue(new).await?;
+        Ok(is_new)
     }
 
     /// Adds a binding, or removes it.
-    pub async fn set_binding(&self, it: &BindingDefinition, is_wanted: bool) -> Result<bool> {
-        self.operate(&it.vhost)?
+    pub async fn set_binding(&self, binding: &BindingDefinition, is_wanted: bool) -> Result<bool> {
+        self.operate(&binding.vhost)?
             .set_binding(
-                &it.source,
-                &it.routing_key,
-                it.target()?,
-                table_of(&it.arguments).table(),
+                &binding.source,
+                &binding.routing_key,
+                binding.target()?,
+                table_of(&binding.arguments).table(),
                 is_wanted,
             )
             .await

@@ -8,7 +8,7 @@ use gateway::Result;
 use serde_json::{Value as Json, json};
 
 use super::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
-use super::parameters::{Limited, TopicPermissionDefinition};
+use super::parameters::{LimitScope, TopicPermissionDefinition};
 use super::policies::PolicyDefinition;
 use super::type_name;
 use crate::agent::AmqpAgent;
@@ -21,23 +21,25 @@ impl AmqpAgent {
         self.require_host(host)?;
         let image = self.gateway().image();
         let is_wanted = |its: &str| host.is_none_or(|it| it == its);
-        let all = image.topology();
-        let is_lasting = |it: &Binding| match &it.target {
+        let topology = image.topology();
+        let has_lasting_target = |it: &Binding| match &it.target {
             Target::Queue(name) => {
-                all.queue(&it.source.host, name).is_some_and(|it| it.declared.owner.is_none())
+                topology.queue(&it.source.host, name).is_some_and(|it| it.declared.owner.is_none())
             }
             Target::Exchange(_) => true,
         };
 
-        let is_own = |name: &str| name.is_empty() || name.starts_with("amq.");
-        let policies = all.policies().filter(|it| is_wanted(&it.name.host));
-        let exchanges =
-            all.exchanges().filter(|it| is_wanted(&it.name.host) && !is_own(&it.name.local));
-        let queues = all
+        let is_predeclared = |name: &str| name.is_empty() || name.starts_with("amq.");
+        let policies = topology.policies().filter(|it| is_wanted(&it.name.host));
+        let exchanges = topology
+            .exchanges()
+            .filter(|it| is_wanted(&it.name.host) && !is_predeclared(&it.name.local));
+        let queues = topology
             .queues()
             .map(|it| &it.declared)
             .filter(|it| is_wanted(&it.name.host) && it.owner.is_none());
-        let bindings = all.bindings().filter(|it| is_wanted(&it.source.host) && is_lasting(it));
+        let bindings =
+            topology.bindings().filter(|it| is_wanted(&it.source.host) && has_lasting_target(it));
         let typed = |mut it: QueueDefinition| {
             // Without an explicit type, an import would give the queue the default type of its virtual host.
             it.arguments.entry("x-queue-type").or_insert_with(|| json!(type_name(false)));
@@ -60,12 +62,13 @@ impl AmqpAgent {
             let described = self.describe_host(host);
             file["description"] = described["description"].clone();
             file["metadata"] = described["metadata"].clone();
-            file["limits"] = json!(self.limits(Limited::Host).remove(host).unwrap_or_default());
+            file["limits"] = json!(self.limits(LimitScope::Host).remove(host).unwrap_or_default());
             return Ok(file);
         }
 
-        file["vhosts"] = all.hosts().map(|it| self.describe_host(it)).collect();
-        (file["users"], file["permissions"]) = (json!(self.users()?), json!(self.permissions()?));
+        file["vhosts"] = topology.hosts().map(|it| self.describe_host(it)).collect();
+        file["users"] = json!(self.users()?);
+        file["permissions"] = json!(self.permissions()?);
         (file["topic_permissions"], file["walser_notes"]) =
             self.denials(&self.topic_permissions()?);
         file["global_parameters"] = json!([]);
@@ -78,7 +81,7 @@ impl AmqpAgent {
             let value = json!({ "pattern": it.pattern, "apply-to": it.apply_to, "priority": it.priority, "definition": it.definition });
             json!({ "component": "operator_policy", "vhost": it.vhost, "name": it.name, "value": value })
         });
-        let limits = self.limits(Limited::Host).into_iter();
+        let limits = self.limits(LimitScope::Host).into_iter();
         let limits = limits.filter(|(own, _)| host.is_none_or(|host| own == host)).map(|(own, value)| {
             json!({ "component": "vhost-limits", "vhost": own, "name": "limits", "value": value })
         });
@@ -105,19 +108,19 @@ impl AmqpAgent {
         let is_about_queues =
             |it: &&Acl| it.kind == ResourceKind::Topic && it.names().or(it.subjects()).is_none();
 
-        for rule in policy.acls().iter().filter(|it| !it.allows).filter(is_about_queues) {
+        for acl in policy.acls().iter().filter(|it| !it.allows).filter(is_about_queues) {
             let user =
-                rule.principal.strip_prefix("User:").filter(|it| policy.users().contains_key(*it));
+                acl.principal.strip_prefix("User:").filter(|it| policy.users().contains_key(*it));
             match user
-                .zip(exchanges.get(&rule.name))
-                .filter(|_| !rule.is_prefix && matches!(rule.action, Action::Read | Action::Write))
+                .zip(exchanges.get(&acl.name))
+                .filter(|_| !acl.is_prefix && matches!(acl.action, Action::Read | Action::Write))
             {
                 Some((user, name)) => {
                     let open = json!({ "user": user, "vhost": *name.host, "exchange": *name.local, "write": ".*", "read": ".*" });
-                    permissions.entry((user, rule.name.clone())).or_insert(open)
-                        [rule.action.name()] = json!("^$");
+                    permissions.entry((user, acl.name.clone())).or_insert(open)
+                        [acl.action.name()] = json!("^$");
                 }
-                None => notes.push(format!("RabbitMQ has no such denial: {rule}")),
+                None => notes.push(format!("RabbitMQ has no such denial: {acl}")),
             }
         }
 

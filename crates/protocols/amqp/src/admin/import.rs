@@ -12,12 +12,12 @@ use gateway::{Accounts, Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag};
+use super::accounts::{Permission, TAGS, acls_of_tag, check_user, permission_acls};
 use super::definitions::{
     BindingDefinition, ExchangeDefinition, QueueDefinition, read, table_of, tags_in,
 };
 use super::is_quorum;
-use super::parameters::{Limited, TopicPermissionDefinition, description_in, object_of};
+use super::parameters::{LimitScope, TopicPermissionDefinition, description_in, object_of};
 use super::policies::PolicyDefinition;
 use crate::agent::AmqpAgent;
 use crate::naming::{exchange_resource, topic_of};
@@ -69,8 +69,8 @@ enum Entry {
 
 /// What an import has done, or would do.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub struct Imported {
-    /// How many entries and rules are new.
+pub struct ImportReport {
+    /// How many entries and ACLs are new.
     pub added: usize,
     /// How many existed already.
     pub unchanged: usize,
@@ -91,13 +91,17 @@ fn text<'a>(entry: &'a Json, field: &str) -> &'a str {
     entry[field].as_str().unwrap_or_default()
 }
 
-fn limits_in(value: &Json, limited: Limited, name: &str) -> Result<Vec<Parameter>> {
-    object_of(value).iter().map(|(key, value)| limited.parameter(name, key, value)).collect()
+fn limits_in(value: &Json, scope: LimitScope, name: &str) -> Result<Vec<Parameter>> {
+    object_of(value).iter().map(|(key, value)| scope.parameter(name, key, value)).collect()
 }
 
-impl Imported {
+impl ImportReport {
     fn count(&mut self, is_new: bool) {
-        *(if is_new { &mut self.added } else { &mut self.unchanged }) += 1;
+        if is_new {
+            self.added += 1;
+        } else {
+            self.unchanged += 1;
+        }
     }
 
     /// Records why the entry at `index` of a section was refused.
@@ -111,8 +115,10 @@ impl Imported {
 
     /// Records that a section of the file is not imported, unless it is empty.
     fn leave_out(&mut self, file: &Json, section: &str) {
-        self.left_out
-            .extend(Some((section.to_owned(), entries(file, section).len())).filter(|it| it.1 > 0));
+        let count = entries(file, section).len();
+        if count > 0 {
+            self.left_out.push((section.to_owned(), count));
+        }
     }
 }
 
@@ -126,6 +132,7 @@ impl Entry {
         }
 
         let name = text(&entry, "name").to_owned();
+
         Ok(Some(match step {
             Step::Host => Entry::Host(name),
             Step::Policy => Entry::Policy(read(entry)?),
@@ -133,13 +140,14 @@ impl Entry {
             Step::Queue => {
                 let kind = Some(entry["type"].clone()).filter(Json::is_string);
                 let mut queue: QueueDefinition = read(entry)?;
-                kind.into_iter()
-                    .for_each(|it| _ = queue.arguments.entry("x-queue-type").or_insert(it));
+                if let Some(kind) = kind {
+                    queue.arguments.entry("x-queue-type").or_insert(kind);
+                }
                 Entry::Queue(queue)
             }
             Step::Binding => Entry::Binding(read(entry)?),
             Step::Description => {
-                let mut all = limits_in(&entry["limits"], Limited::Host, &name)?;
+                let mut all = limits_in(&entry["limits"], LimitScope::Host, &name)?;
                 let description = description_in(&entry);
                 if !description.text.is_empty() || !description.tags.is_empty() {
                     all.push(Parameter::Description(name.into(), description));
@@ -156,7 +164,7 @@ impl Entry {
                 }
                 HOST_LIMITS => Entry::Parameters(limits_in(
                     &entry["value"],
-                    Limited::Host,
+                    LimitScope::Host,
                     text(&entry, "vhost"),
                 )?),
                 _ => return Ok(None),
@@ -179,18 +187,18 @@ impl Entry {
 }
 
 impl AmqpAgent {
-    /// Imports all that a definitions file has. A dry run finds the same refusals, except those for missing rights.
+    /// Imports all that a definitions file has. A dry run finds the same refusals, except those for missing permissions.
     pub async fn import_definitions(
         &self,
         file: &Json,
         host: &str,
         is_dry_run: bool,
-    ) -> Result<Imported> {
+    ) -> Result<ImportReport> {
         let is_known = STEPS.map(|it| it.1).iter().chain(&ACCOUNTS).any(|it| file[it].is_array());
         Kind::Invalid.unless(is_known, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
         self.require_service()?;
         let may_alter = self.may(Action::Alter, Resource::CLUSTER);
-        let mut done = Imported::default();
+        let mut report = ImportReport::default();
         let mut copy = self.gateway().image().topology().clone();
         let known = BTreeMap::from_iter(copy.policies().map(|it| (it.name.clone(), it.clone())));
         let policies = entries(file, "policies").iter().filter(|_| may_alter);
@@ -203,12 +211,12 @@ impl AmqpAgent {
         );
 
         if may_alter {
-            self.import_users(file, host, is_dry_run, &mut done).await?;
+            self.import_users(file, host, is_dry_run, &mut report).await?;
         } else {
             ACCOUNTS
                 .into_iter()
                 .chain(["policies", "parameters"])
-                .for_each(|it| done.leave_out(file, it));
+                .for_each(|it| report.leave_out(file, it));
         }
 
         // Without this check, a dry run would tell any user which queues and exchanges exist.
@@ -216,25 +224,23 @@ impl AmqpAgent {
             may_alter || !is_dry_run,
             "A dry run needs the permission 'alter' on the cluster.",
         )?;
-        for (step, section) in STEPS.into_iter().filter(|it| {
-            may_alter || matches!(it.0, Step::Host | Step::Exchange | Step::Queue | Step::Binding)
+        for (step, section) in STEPS.into_iter().filter(|(step, _)| {
+            may_alter || matches!(step, Step::Host | Step::Exchange | Step::Queue | Step::Binding)
         }) {
             let all = entries(file, section).iter().map(|it| Entry::read(step, it, host));
-            let outcomes: Vec<_> = match is_dry_run {
-                true => {
-                    all.map(|it| it?.map(|it| self.rehearse(&mut copy, &it)).transpose()).collect()
-                }
-                false => {
-                    let declaring = Vec::from_iter(all.map(|it| self.declare(it)));
-                    stream::iter(declaring).buffered(PARALLEL_MAX).collect().await
-                }
+            let outcomes: Vec<_> = if is_dry_run {
+                all.map(|parsed| parsed?.map(|entry| self.rehearse(&mut copy, &entry)).transpose())
+                    .collect()
+            } else {
+                let declaring = Vec::from_iter(all.map(|parsed| self.declare(parsed)));
+                stream::iter(declaring).buffered(PARALLEL_MAX).collect().await
             };
             for (index, (entry, outcome)) in entries(file, section).iter().zip(outcomes).enumerate()
             {
                 match outcome {
                     Ok(None) => {}
-                    Ok(Some(is_new)) => done.count(is_new),
-                    Err(error) => done.refuse(section, index, entry, &error.message),
+                    Ok(Some(is_new)) => report.count(is_new),
+                    Err(error) => report.refuse(section, index, entry, &error.message),
                 }
             }
         }
@@ -242,18 +248,18 @@ impl AmqpAgent {
         for queue in entries(file, "queues").iter().filter(|_| may_alter) {
             let name = text(queue, "name");
             if self.is_foreign(&topic_of(queue["vhost"].as_str().unwrap_or(host), name)) {
-                done.notes.push(format!("the queue {name} reads a topic of another protocol, so no policy and no imported permission applies to it"));
+                report.notes.push(format!("the queue {name} reads a topic of another protocol, so no policy and no imported permission applies to it"));
             }
         }
 
-        done.notes.extend(
+        report.notes.extend(
             replaced
                 .iter()
                 .map(|it| format!("the policy {} replaces another of that name", it.name.local)),
         );
         let image = self.gateway().image();
-        note_the_rest(file, if is_dry_run { &copy } else { image.topology() }, &mut done);
-        Ok(done)
+        report_unsupported(file, if is_dry_run { &copy } else { image.topology() }, &mut report);
+        Ok(report)
     }
 
     /// Applies one parsed entry. Returns whether it is a change, or `None` if there was no entry.
@@ -347,7 +353,7 @@ impl AmqpAgent {
         file: &Json,
         host: &str,
         accounts: &mut Accounts,
-        done: &mut Imported,
+        report: &mut ImportReport,
     ) -> Result<()> {
         let is_dry_run = accounts.is_dry_run;
         let kept =
@@ -371,14 +377,14 @@ impl AmqpAgent {
             };
             match self.set_parameters(vec![permission.parameter()], is_dry_run).await {
                 Ok(is_changed) => {
-                    done.count(is_changed);
+                    report.count(is_changed);
                     // An export writes a denial as this pattern, which allows no routing key.
                     let is_closed = |pattern: &str| pattern == "^$";
                     accounts.rules.extend(denials_for(
                         &permission,
                         is_closed,
                         "it allows no key",
-                        &mut done.notes,
+                        &mut report.notes,
                     ));
                 }
                 Err(error) => {
@@ -387,7 +393,7 @@ impl AmqpAgent {
                         &permission,
                         is_limited,
                         &error.message,
-                        &mut done.notes,
+                        &mut report.notes,
                     ));
                 }
             }
@@ -395,26 +401,26 @@ impl AmqpAgent {
 
         for (index, entry) in entries(file, "users").iter().enumerate() {
             let user = text(entry, "name");
-            let outcome = match limits_in(&entry["limits"], Limited::User, user) {
+            let outcome = match limits_in(&entry["limits"], LimitScope::User, user) {
                 Ok(limits) if limits.is_empty() || !is_imported(user) => continue,
                 Ok(limits) => self.set_parameters(limits, is_dry_run).await,
                 Err(error) => Err(error),
             };
             match outcome {
-                Ok(is_changed) => done.count(is_changed),
-                Err(error) => done.refuse("users", index, entry, &error.message),
+                Ok(is_changed) => report.count(is_changed),
+                Err(error) => report.refuse("users", index, entry, &error.message),
             }
         }
         Ok(())
     }
 
-    /// Imports the users with their passwords, tags and permissions, and adds the results to `done`. It skips `guest` and super users.
+    /// Imports the users with their passwords, tags and permissions, and adds the results to `report`. It skips `guest` and super users.
     async fn import_users(
         &self,
         file: &Json,
         host: &str,
         is_dry_run: bool,
-        done: &mut Imported,
+        report: &mut ImportReport,
     ) -> Result<()> {
         let mut accounts = Accounts { is_dry_run, ..Accounts::default() };
         let mut passwords = Vec::new();
@@ -425,9 +431,11 @@ impl AmqpAgent {
                 let outcome = check_user(user).and_then(|()| match section {
                     _ if user == GUEST => Ok(()),
                     _ if self.is_super_user(user) => {
-                        done.notes.extend((section == "users").then(|| {
-                            format!("the user {user} is left out, because it is a super user here")
-                        }));
+                        if section == "users" {
+                            report.notes.push(format!(
+                                "the user {user} is left out, because it is a super user here"
+                            ));
+                        }
                         Ok(())
                     }
                     "users" => {
@@ -441,20 +449,21 @@ impl AmqpAgent {
                             Some(_) => accounts.taken.push(user.to_owned()),
                         }
 
-                        accounts.replaced.extend(self.rules_of_tags(user));
-                        read_user(entry, &mut accounts, &mut done.notes)
+                        accounts.replaced.extend(self.acls_of_tags(user));
+                        read_user(entry, &mut accounts, &mut report.notes)
                     }
                     "permissions" => {
                         let mut entry = Json::Object(read(entry.clone())?);
                         entry["vhost"] = json!(entry["vhost"].as_str().unwrap_or(host));
                         let permission: Permission = read(entry)?;
                         accounts.rules.extend(permission.rules()?);
-                        accounts.replaced.extend(rules_in(&policy, user, &permission.vhost));
+                        accounts.replaced.extend(permission_acls(&policy, user, &permission.vhost));
                         Ok(())
                     }
                     _ => Ok(()),
                 });
-                outcome.unwrap_or_else(|error| done.refuse(section, index, entry, &error.message));
+                outcome
+                    .unwrap_or_else(|error| report.refuse(section, index, entry, &error.message));
             }
         }
 
@@ -465,16 +474,16 @@ impl AmqpAgent {
             .difference(&listed)
             .filter(|it| **it != GUEST && !policy.users().contains_key(**it))
         {
-            done.notes.push(format!(
+            report.notes.push(format!(
                 "there is no user {user}, so its permissions wait for one of that name"
             ));
         }
 
         if entries(file, "users").iter().any(|it| it["name"] == GUEST) {
-            done.notes.push("the user guest is left out with its permissions, because RabbitMQ lets it in only on loopback".to_owned());
+            report.notes.push("the user guest is left out with its permissions, because RabbitMQ lets it in only on loopback".to_owned());
         }
 
-        self.restrict_users(file, host, &mut accounts, done).await?;
+        self.restrict_users(file, host, &mut accounts, report).await?;
         let mut imported = self.import_accounts(accounts).await?;
         for (user, password) in passwords {
             imported.added += 1;
@@ -488,9 +497,9 @@ impl AmqpAgent {
             }
         }
 
-        done.added += imported.added;
-        done.unchanged += imported.unchanged;
-        done.notes.extend(imported.notes());
+        report.added += imported.added;
+        report.unchanged += imported.unchanged;
+        report.notes.extend(imported.notes());
         Ok(())
     }
 }
@@ -512,7 +521,7 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
     }
 
     for tag in tags_in(entry) {
-        accounts.rules.extend(rules_of_tag(name, tag));
+        accounts.rules.extend(acls_of_tag(name, tag));
         match tag {
             "administrator" => notes.push(format!("the administrator {name} can change all users and rules, also those of other protocols")),
             _ if TAGS.contains(&tag) => {}
@@ -546,12 +555,12 @@ fn denials_for(
 }
 
 /// Reports what an import has not carried over: policy keys without effect, unsupported parameters, and unknown sections.
-fn note_the_rest(file: &Json, topology: &Topology, done: &mut Imported) {
+fn report_unsupported(file: &Json, topology: &Topology, report: &mut ImportReport) {
     for entry in entries(file, "policies") {
         let Ok(policy) = read::<PolicyDefinition>(entry.clone()).and_then(|it| it.policy()) else {
             continue;
         };
-        done.notes.extend(
+        report.notes.extend(
             policy.unserved().map(|it| {
                 format!("the key {it} of the policy {} has no effect", policy.name.local)
             }),
@@ -560,24 +569,25 @@ fn note_the_rest(file: &Json, topology: &Topology, done: &mut Imported) {
             let Some(key) = policy.lacked_key(kind) else { continue };
             let of_type = topology.queues().filter(|it| it.rules.kind == kind);
             let passed = of_type.map(|it| &it.declared.name).find(|it| policy.matches(it));
-            done.notes.extend(passed.map(|it| {
+            report.notes.extend(passed.map(|it| {
                 format!("as in RabbitMQ, the policy {} applies to no {} queue such as {}, because of its key {key}", policy.name.local, kind.name(), it.local)
             }));
         }
     }
+
     let is_served =
         |entry: &&Json| [OPERATOR_POLICY, HOST_LIMITS].contains(&text(entry, "component"));
     let unserved = Vec::from_iter(entries(file, "parameters").iter().filter(|it| !is_served(it)));
     for entry in &unserved {
-        done.notes.push(format!(
+        report.notes.push(format!(
             "the {} {} is left out",
             text(entry, "component"),
             text(entry, "name")
         ));
     }
-    let is_counted = done.left_out.iter().any(|it| it.0 == "parameters");
+    let is_counted = report.left_out.iter().any(|it| it.0 == "parameters");
     if !unserved.is_empty() && !is_counted {
-        done.left_out.push(("parameters".to_owned(), unserved.len()));
+        report.left_out.push(("parameters".to_owned(), unserved.len()));
     }
 
     let is_read =
@@ -585,5 +595,5 @@ fn note_the_rest(file: &Json, topology: &Topology, done: &mut Imported) {
     let sections = file.as_object().into_iter().flat_map(|it| it.keys());
     sections
         .filter(|it| !is_read(it) && *it != "walser_notes")
-        .for_each(|it| done.leave_out(file, it));
+        .for_each(|it| report.leave_out(file, it));
 }

@@ -29,7 +29,7 @@ pub(crate) struct TopicPermissionDefinition {
 
 /// Whether a limit belongs to a virtual host or to a user.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Limited {
+pub(crate) enum LimitScope {
     Host,
     User,
 }
@@ -53,12 +53,14 @@ impl TopicPermissionDefinition {
     }
 }
 
-impl Limited {
+impl LimitScope {
     /// The limits that a virtual host or a user can have.
     pub(crate) fn limits(self, name: &str) -> [Limit; 2] {
         match self {
-            Limited::Host => [Limit::HostConnections(name.into()), Limit::HostQueues(name.into())],
-            Limited::User => {
+            LimitScope::Host => {
+                [Limit::HostConnections(name.into()), Limit::HostQueues(name.into())]
+            }
+            LimitScope::User => {
                 [Limit::UserConnections(name.into()), Limit::UserChannels(name.into())]
             }
         }
@@ -106,7 +108,7 @@ impl AmqpAgent {
     pub(crate) async fn set_parameter(&self, parameter: Parameter) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let subject = format!("{parameter:?}");
-        match self.routing.grant(TopologyRequest::SetParameter(parameter)).await {
+        match self.routing.change_topology(TopologyRequest::SetParameter(parameter)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetParameter", &subject, outcome),
         }
@@ -132,12 +134,12 @@ impl AmqpAgent {
         json!({ "name": host, "description": text, "tags": tags, "default_queue_type": kind, "metadata": metadata })
     }
 
-    /// The limits of each virtual host or user that has any. The caller checks the rights.
-    pub(crate) fn limits(&self, limited: Limited) -> BTreeMap<String, Map<String, Json>> {
+    /// The limits of each virtual host or user that has any. The caller checks the permissions.
+    pub(crate) fn limits(&self, scope: LimitScope) -> BTreeMap<String, Map<String, Json>> {
         let image = self.gateway().image();
         let mut all = BTreeMap::<_, Map<_, _>>::new();
         for (limit, value) in image.topology().parameters().limits() {
-            let name = if limited == Limited::Host { limit.host() } else { limit.user() };
+            let name = if scope == LimitScope::Host { limit.host() } else { limit.user() };
             if let Some(name) = name {
                 let shown = if value == UNLIMITED { json!(-1) } else { json!(value) };
                 all.entry(name.to_string()).or_default().insert(limit.name().to_owned(), shown);

@@ -116,7 +116,7 @@ impl AmqpAgent {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = definition.policy()?;
         let subject = definition.subject(&policy);
-        match self.routing.grant(TopologyRequest::SetOperatorPolicy(policy)).await {
+        match self.routing.change_topology(TopologyRequest::SetOperatorPolicy(policy)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetOperatorPolicy", &subject, outcome),
         }
@@ -126,7 +126,11 @@ impl AmqpAgent {
     pub async fn delete_operator_policy(&self, host: &str, name: &str) -> Result<()> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let wanted = Name::new(host, name);
-        match self.routing.grant(TopologyRequest::DeleteOperatorPolicy(wanted.clone())).await {
+        match self
+            .routing
+            .change_topology(TopologyRequest::DeleteOperatorPolicy(wanted.clone()))
+            .await
+        {
             Ok(false) => Err(no_such("operator policy", name)),
             outcome => self.audit("DeleteOperatorPolicy", &wanted.to_string(), outcome.map(drop)),
         }
@@ -141,7 +145,11 @@ impl AmqpAgent {
         }
         let subject = definition.subject(&policy);
         let image = self.gateway().image();
-        match self.routing.grant_to(Some(self), &image, TopologyRequest::SetPolicy(policy)).await {
+        match self
+            .routing
+            .change_topology_for(Some(self), &image, TopologyRequest::SetPolicy(policy))
+            .await
+        {
             Ok(false) => Ok(false),
             outcome => self.audit("SetPolicy", &subject, outcome),
         }
@@ -151,7 +159,7 @@ impl AmqpAgent {
     pub async fn delete_policy(&self, host: &str, name: &str) -> Result<()> {
         self.require_policymaker(host)?;
         let wanted = Name::new(host, name);
-        match self.routing.grant(TopologyRequest::DeletePolicy(wanted.clone())).await {
+        match self.routing.change_topology(TopologyRequest::DeletePolicy(wanted.clone())).await {
             Ok(false) => Err(no_such("policy", name)),
             outcome => self.audit("DeletePolicy", &wanted.to_string(), outcome.map(drop)),
         }

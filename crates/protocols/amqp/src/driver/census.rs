@@ -24,7 +24,7 @@ const ANSWER_WAIT: Duration = Duration::from_secs(2);
 const SUBJECTS_PER_QUESTION: usize = 4_096;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum CensusRequest {
     Usage(Limit),
     /// Lists the connections with these ids, or all connections.
     Clients(Option<BTreeSet<String>>),
@@ -33,7 +33,7 @@ pub(crate) enum Question {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Figures {
+pub(crate) enum CensusReply {
     Usage(usize),
     Clients(Vec<ClientView>),
     Totals(Vec<Option<Totals>>),
@@ -56,31 +56,37 @@ pub(crate) struct Process {
     pub ports: Vec<OpenPort>,
 }
 
-impl Rpc for Question {
+impl Rpc for CensusRequest {
     const ID: &'static [u8] = &[19, 3];
     const LEVEL: Level = Level::STREAMS;
-    type Reply = Figures;
+    type Reply = CensusReply;
 }
 
-impl Reply for Figures {
+impl Reply for CensusReply {
     const ID: &'static [u8] = &[15];
 }
 
 /// Answers a census request about this node.
-pub(super) async fn answer(routing: Arc<Routing>, question: Question) -> Result<Figures> {
+pub(super) async fn answer(routing: Arc<Routing>, request: CensusRequest) -> Result<CensusReply> {
     let clients = || Vec::from_iter(routing.connections.lock().values().cloned());
-    Ok(match question {
-        Question::Usage(limit) => Figures::Usage(clients().iter().map(|it| it.usage(&limit)).sum()),
-        Question::Clients(ids) => {
+    Ok(match request {
+        CensusRequest::Usage(limit) => {
+            CensusReply::Usage(clients().iter().map(|it| it.usage(&limit)).sum())
+        }
+        CensusRequest::Clients(ids) => {
             let all = clients();
-            Figures::Clients(all.iter().filter_map(|it| view(&routing, it, ids.as_ref())).collect())
+            CensusReply::Clients(
+                all.iter().filter_map(|it| view(&routing, it, ids.as_ref())).collect(),
+            )
         }
-        Question::Totals(subjects) => {
-            Figures::Totals(subjects.iter().map(|it| routing.traffic.totals(it)).collect())
+        CensusRequest::Totals(subjects) => {
+            CensusReply::Totals(subjects.iter().map(|it| routing.traffic.totals(it)).collect())
         }
-        Question::Process => {
+        CensusRequest::Process => {
             let routing = routing.clone();
-            Figures::Process(env::blocking(move || process(&routing)).await.map_err(unavailable)?)
+            CensusReply::Process(
+                env::blocking(move || process(&routing)).await.map_err(unavailable)?,
+            )
         }
     })
 }
@@ -122,11 +128,11 @@ fn process(routing: &Routing) -> Process {
 impl Routing {
     /// Sends a request to every live node, and returns each node's answer. An answer is `None` if the node is late, or is not upgraded
     /// yet.
-    async fn ask_all(&self, question: &Question) -> Vec<(NodeId, Option<Figures>)> {
+    async fn ask_all(&self, request: &CensusRequest) -> Vec<(NodeId, Option<CensusReply>)> {
         let image = self.node().image();
         let live = image.brokers().filter(|it| !it.fenced || it.id == self.node().id);
         let asking = live.map(|node| async move {
-            let answer = timeout(ANSWER_WAIT, self.remote.router.at_node(node.id, question)).await;
+            let answer = timeout(ANSWER_WAIT, self.remote.router.at_node(node.id, request)).await;
             (node.id, answer.and_then(Result::ok))
         });
         join_all(Vec::from_iter(asking)).await
@@ -137,20 +143,20 @@ impl Routing {
     /// The caller's own connection or channel is counted already, so concurrent callers cannot all pass. `u64::MAX` stands for no limit,
     /// and needs no count.
     pub(crate) async fn exceeded(&self, limit: Limit) -> Option<u64> {
-        let most = self
+        let max = self
             .node()
             .image()
             .topology()
             .parameters()
             .limit(&limit)
-            .filter(|most| *most < u64::MAX)?;
+            .filter(|max| *max < u64::MAX)?;
 
-        let answers = Box::pin(self.ask_all(&Question::Usage(limit))).await;
+        let answers = Box::pin(self.ask_all(&CensusRequest::Usage(limit))).await;
         let counts = answers.into_iter().map(|(_, answer)| match answer {
-            Some(Figures::Usage(count)) => count as u64,
+            Some(CensusReply::Usage(count)) => count as u64,
             _ => 0,
         });
-        (counts.sum::<u64>() > most).then_some(most)
+        (counts.sum::<u64>() > max).then_some(max)
     }
 }
 
@@ -163,8 +169,8 @@ impl Routing {
         }
 
         let mut all = Vec::new();
-        for (_, answer) in self.ask_all(&Question::Clients(ids)).await {
-            if let Some(Figures::Clients(some)) = answer {
+        for (_, answer) in self.ask_all(&CensusRequest::Clients(ids)).await {
+            if let Some(CensusReply::Clients(some)) = answer {
                 all.extend(some);
             }
         }
@@ -179,8 +185,8 @@ impl Routing {
         let parts =
             subjects.chunks(SUBJECTS_PER_QUESTION).zip(sums.chunks_mut(SUBJECTS_PER_QUESTION));
         for (subjects, sums) in parts {
-            for (_, answer) in self.ask_all(&Question::Totals(subjects.to_vec())).await {
-                let Figures::Totals(of_node) = answer? else { return None };
+            for (_, answer) in self.ask_all(&CensusRequest::Totals(subjects.to_vec())).await {
+                let CensusReply::Totals(of_node) = answer? else { return None };
                 for (sum, totals) in sums.iter_mut().zip(of_node) {
                     sum.add(&totals.unwrap_or_default());
                 }
@@ -191,9 +197,9 @@ impl Routing {
 
     /// The processes of the nodes that answer.
     pub(crate) async fn processes(&self) -> BTreeMap<NodeId, Process> {
-        let answers = self.ask_all(&Question::Process).await.into_iter();
+        let answers = self.ask_all(&CensusRequest::Process).await.into_iter();
         let known = answers.filter_map(|(node, answer)| match answer? {
-            Figures::Process(process) => Some((node, process)),
+            CensusReply::Process(process) => Some((node, process)),
             _ => None,
         });
         known.collect()

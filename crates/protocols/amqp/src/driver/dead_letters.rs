@@ -17,10 +17,10 @@ use records::{Offset, Timestamp};
 
 use super::delays::Delay;
 use super::denials::RouteCheck;
-use super::round::{Miss, MissedCopy, Report, Round, check_keys, keys_of, route};
+use super::round::{MissCause, MissedCopy, Report, Round, check_keys, keys_of, route};
 use super::routing::Routing;
 use crate::message::Message;
-use crate::metrics::Dropped;
+use crate::metrics::DropReason;
 use crate::naming::topic_of;
 
 /// Why a queue discards a message.
@@ -40,7 +40,7 @@ pub(crate) struct DeadLetter {
     pub cause: Cause,
     pub deliveries: i16,
     /// The ids of the queues that still lack the dead letter. Empty before the first attempt.
-    pub owed: Vec<u64>,
+    pub missing_queues: Vec<u64>,
     /// An earlier attempt was refused by a topic, an ACL or a policy.
     pub was_refused: bool,
 }
@@ -54,14 +54,15 @@ impl Cause {
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
         let about = About { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
-        [Dropped::Rejected, Dropped::Expired, Dropped::Full, Dropped::DeliveryLimit][self as usize]
+        [DropReason::Rejected, DropReason::Expired, DropReason::Full, DropReason::DeliveryLimit]
+            [self as usize]
             .count(1, about);
     }
 }
 
 /// What [`add`] has done with a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum DeadLetterOutcome {
     /// The dead letter has this number in the round.
     Added(i32),
     /// The dead-letter exchange is missing, or routes it to no queue.
@@ -126,11 +127,11 @@ pub(crate) async fn write(
         ];
 
         let entry = window.since(letter.offset).filter(|entry| entry.offset == letter.offset);
-        outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
+        outcomes.push(entry.map_or(DeadLetterOutcome::Dropped, |entry| {
             let place = (&*partition.id().topic, partition.id().index);
             let id = full_id_of(&entry.record(), place, entry.offset.0, entry.timestamp.0);
             let origin = [&origin[..], &[(FIRST_ID, id.into_owned())]].concat();
-            add(&routing, &mut round, &queue, entry, letter.cause, &letter.owed, &origin)
+            add(&routing, &mut round, &queue, entry, letter.cause, &letter.missing_queues, &origin)
         }));
         if round.bytes() >= PACKED_BYTES_MAX {
             break;
@@ -148,16 +149,19 @@ pub(crate) async fn write(
     let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
     missed.sort_unstable_by_key(|copy| copy.number);
 
-    let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
-    let has_failed = missed.iter().any(|copy| copy.cause != Miss::Refused)
+    let waits = |it: &DeadLetterOutcome| {
+        *it == DeadLetterOutcome::Unroutable && queue.rules.keeps_unroutable_letters
+    };
+    let has_failed = missed.iter().any(|copy| copy.cause != MissCause::Refused)
         || outcomes.is_empty()
         || (!is_last && outcomes.iter().any(waits));
     let mut attempt = Attempt { has_failed, is_last, ..Attempt::default() };
     for (mut letter, outcome) in dead.into_iter().zip(outcomes) {
         let awaits_binding = waits(&outcome);
-        let is_kept =
-            outcome == Outcome::Unroutable && !awaits_binding && letter.offset.0 < kept_end;
-        if is_kept || outcome == Outcome::Denied {
+        let is_retained = outcome == DeadLetterOutcome::Unroutable
+            && !awaits_binding
+            && letter.offset.0 < kept_end;
+        if is_retained || outcome == DeadLetterOutcome::Denied {
             letter.was_refused = true;
             attempt.has_protected = true;
             attempt.refused.push(letter);
@@ -165,16 +169,16 @@ pub(crate) async fn write(
         }
 
         let own_misses = match outcome {
-            Outcome::Added(number) => misses_of(&missed, number),
+            DeadLetterOutcome::Added(number) => misses_of(&missed, number),
             _ if awaits_binding => &[],
             _ => {
                 letter.cause.count_dropped(&partition, letter.offset);
                 &[]
             }
         };
-        letter.owed = own_misses.iter().map(|copy| copy.queue_id).collect();
-        let is_refused =
-            !own_misses.is_empty() && own_misses.iter().all(|copy| copy.cause == Miss::Refused);
+        letter.missing_queues = own_misses.iter().map(|copy| copy.queue_id).collect();
+        let is_refused = !own_misses.is_empty()
+            && own_misses.iter().all(|copy| copy.cause == MissCause::Refused);
 
         if own_misses.is_empty() && !awaits_binding {
             attempt.done.push(letter);
@@ -226,8 +230,8 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     while let Some((queue, bytes)) = refused.next() {
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
         let outcome = add(routing, &mut round, &queue, &entry, Cause::Full, &[], &[]);
-        if !matches!(outcome, Outcome::Added(_)) {
-            Dropped::count_refused(1, &queue.declared.name);
+        if !matches!(outcome, DeadLetterOutcome::Added(_)) {
+            DropReason::count_refused(1, &queue.declared.name);
         }
 
         let is_last_of_queue = refused.peek().is_none_or(|(next, _)| next.id != queue.id);
@@ -236,7 +240,7 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
             if protect_copies(routing, &queue, &full).await.is_ok() {
                 full.store(routing.clone()).await;
             } else {
-                Dropped::count_refused(
+                DropReason::count_refused(
                     full.batch.record_count().unsigned_abs() as usize,
                     &queue.declared.name,
                 );
@@ -245,17 +249,17 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     }
 }
 
-/// Routes the dead letter of a record, and adds it to a round. `owed` has the ids of the queues that an earlier attempt has missed, and
-/// `origin` has extra headers for the record.
+/// Routes the dead letter of a record, and adds it to a round. `missing_queues` has the ids of the queues that an earlier attempt has
+/// missed, and `origin` has extra headers for the record.
 fn add(
     routing: &Routing,
     round: &mut Round,
     queue: &Queue,
     entry: &Entry,
     cause: Cause,
-    owed: &[u64],
+    missing_queues: &[u64],
     origin: &[(&str, String)],
-) -> Outcome {
+) -> DeadLetterOutcome {
     let image = routing.node().image();
     let name = &queue.declared.name;
     let now = Timestamp(routing.remote.stamp_ms());
@@ -265,7 +269,7 @@ fn add(
         .as_ref()
         .and_then(|it| image.topology().exchange(&name.host, it))
     else {
-        return Outcome::Unroutable;
+        return DeadLetterOutcome::Unroutable;
     };
 
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
@@ -283,7 +287,7 @@ fn add(
         .unwrap_or_else(|| vec![key]);
     let mut targets = route(image.topology(), exchange, &keys, &properties, old.jms);
     if targets.is_empty() {
-        return Outcome::Unroutable;
+        return DeadLetterOutcome::Unroutable;
     }
 
     let route_check = RouteCheck {
@@ -295,23 +299,23 @@ fn add(
         jms: old.jms,
     };
 
-    if let Err(denial) = route_check.check_letter(queue) {
+    if let Err(denial) = route_check.check_dead_letter(queue) {
         broker::refusals::note(
             "amqp",
             &format_args!("a dead letter of queue {name} waits, because of the rule '{denial}'"),
         );
-        return Outcome::Denied;
+        return DeadLetterOutcome::Denied;
     }
 
     let history = DeathHistory { headers: headers.table(), added_by_broker: own_deaths };
     targets.retain(|target| !history.forms_cycle_with(&target.declared.name.local));
     // A retry goes only to the queues that were missed. If those are gone, it goes to all that are bound now, and some may get a
     // duplicate.
-    if targets.iter().any(|it| owed.contains(&it.id)) {
-        targets.retain(|it| owed.contains(&it.id));
+    if targets.iter().any(|it| missing_queues.contains(&it.id)) {
+        targets.retain(|it| missing_queues.contains(&it.id));
     }
     if targets.is_empty() {
-        return Outcome::Dropped;
+        return DeadLetterOutcome::Dropped;
     }
 
     let letter = Message {
@@ -336,8 +340,8 @@ fn add(
         targets.iter().filter(|target| !is_return(&image, history.added_by_broker(), target));
     round.first_visits.extend(first_visits.map(|&target| (target.id, target.clone())));
     crate::metrics::DEAD_LETTERS
-        .fetch_add(owed.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
-    Outcome::Added(number)
+        .fetch_add(missing_queues.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
+    DeadLetterOutcome::Added(number)
 }
 
 /// Whether a dead letter returns to a queue that it has been in before, and so reveals nothing new to that queue's readers.

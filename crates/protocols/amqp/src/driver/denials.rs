@@ -58,7 +58,7 @@ impl<'a> RouteCheck<'a> {
 
     /// Checks the route of a dead letter of `queue`, and returns the first ACL that denies it. The ACLs that count are those of the users
     /// who have set the route up, or who may have chosen the routing keys.
-    pub(crate) fn check_letter(&self, queue: &Queue) -> Result<(), Acl> {
+    pub(crate) fn check_dead_letter(&self, queue: &Queue) -> Result<(), Acl> {
         let guard = &self.routing.remote.guard;
         if guard.is_open() {
             return Ok(());
@@ -110,7 +110,8 @@ impl<'a> RouteCheck<'a> {
     ) -> Result<Vec<&'a Arc<Queue>>, Acl> {
         let first = OnceCell::new();
         let admits = |hop: Hop<'_>| {
-            let is_reply = matches!(hop, Hop::Named(key) if super::round::replier(key).is_some());
+            let is_reply =
+                matches!(hop, Hop::Named(key) if super::round::parse_reply_address(key).is_some());
             if !is_reply && let Some(denial) = denial_of(hop) {
                 first.get_or_init(|| denial);
             }

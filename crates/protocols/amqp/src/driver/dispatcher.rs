@@ -35,8 +35,8 @@ use self::letters::PendingDeadLetters;
 use self::members::Members;
 use super::dead_letters::{self, Attempt, DeadLetter};
 use super::routing::Routing;
-use super::rpc::{Answer, Ask};
-use super::slots::{IdleSummary, Key, Reply, Request, is_eager};
+use super::rpc::{QueueReply, QueueRequest};
+use super::slots::{IdleSummary, Key, Reply, Request, needs_running_dispatcher};
 use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 
 /// How often a dispatcher looks for silent members and trims its log. A dispatcher without members ends after two such periods.
@@ -60,7 +60,7 @@ struct Dispatcher {
     /// The epochs of earlier leaders, each with its end offset. They are cached because an idle log is closed, and cannot be asked.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
     /// The state of each priority, the lowest first. A stream queue has none.
-    levels: Vec<Level>,
+    levels: Vec<PriorityLevel>,
     /// Counts the waiting messages. `None` where the offsets alone tell their number.
     backlog: Option<Backlog>,
     /// The end of the log when it was last checked for delayed messages and transactions.
@@ -71,9 +71,9 @@ struct Dispatcher {
     /// Nothing is dispatched before this time, so that members of the last leader can claim their records.
     opens_at: Duration,
     /// Requests that are answered after the next complete dispatch pass.
-    later: Vec<(Ask, Reply)>,
+    postponed: Vec<(QueueRequest, Reply)>,
     /// The name under which the queue engine holds the records that wait for their dead letters.
-    letter_holder: Holder,
+    dead_letter_holder: Holder,
     letters: PendingDeadLetters,
     /// The queue will be deleted once all its partitions have stored their dead letters.
     is_ending: bool,
@@ -82,7 +82,7 @@ struct Dispatcher {
     /// A client has declared the queue while it was ending. So it is treated as new, and stays until its next last consumer leaves.
     is_revived: bool,
     /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
-    deferred: Vec<(Reply, Answer)>,
+    deferred: Vec<(Reply, QueueReply)>,
     /// When the dispatcher began. The next two fields say when the queue was last used for `x-expires`, and when it last had any request.
     began_at: Duration,
     used_at: Duration,
@@ -100,7 +100,7 @@ struct Dispatcher {
 }
 
 /// The state of one priority.
-struct Level {
+struct PriorityLevel {
     progress: DirectQueue,
     window: Window,
     /// Counts the window against the node's read-ahead budget.
@@ -190,7 +190,7 @@ impl Dispatcher {
             backlog: (levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
             levels: levels
                 .into_iter()
-                .map(|progress| Level {
+                .map(|progress| PriorityLevel {
                     progress,
                     window: Window::default(),
                     permit: None,
@@ -201,8 +201,8 @@ impl Dispatcher {
             members: Members::default(),
             dispatched_end: Offset::MAX,
             opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
-            later: Vec::new(),
-            letter_holder: "dead".into(),
+            postponed: Vec::new(),
+            dead_letter_holder: "dead".into(),
             letters: PendingDeadLetters::default(),
             is_ending: false,
             ending_ticks: 0,
@@ -275,7 +275,7 @@ impl Dispatcher {
 
             self.update_ending(now, is_complete);
             if self.is_ending {
-                ending.get_or_insert_with(|| self.store_letters());
+                ending.get_or_insert_with(|| self.store_dead_letters());
             } else {
                 ending = None;
                 self.ending_ticks = 0;
@@ -285,7 +285,7 @@ impl Dispatcher {
             // Publishers wait for some of these answers, and must not wait for tiered storage that fails or hangs.
             stalled_at = if self.stall.is_some() { stalled_at.or(Some(now)) } else { None };
             if is_complete || stalled_at.is_some_and(|since| now >= since + STALL_WAIT) {
-                self.answer_later();
+                self.answer_postponed();
             }
             self.answer_takes();
 
@@ -302,7 +302,7 @@ impl Dispatcher {
             }
 
             if let Some((letters, is_last)) = self.letters.begin() {
-                storing = Some(self.attempt_letters(letters, is_last));
+                storing = Some(self.attempt_dead_letters(letters, is_last));
             }
 
             let pause = if !is_open {
@@ -354,7 +354,7 @@ impl Dispatcher {
     /// Puts the messages that wait to be dead-lettered back into the queue, because nothing else has them.
     fn requeue_dead_letters(&mut self) {
         self.letters.clear();
-        self.put_back(&self.letter_holder.clone(), false);
+        self.put_back(&self.dead_letter_holder.clone(), false);
     }
 
     /// What the node keeps of this dispatcher while it is idle.
@@ -399,7 +399,7 @@ impl Dispatcher {
             let requested =
                 TopologyRequest::KeepLetters(topic, index, self.partition.high_watermark().0);
             let routing = self.routing.clone();
-            self.routing.remote.spawn(async move { _ = routing.grant(requested).await });
+            self.routing.remote.spawn(async move { _ = routing.change_topology(requested).await });
         }
     }
 
@@ -443,7 +443,7 @@ impl Dispatcher {
             && !self.may_trim();
         let due = if self.is_ending {
             self.ticks_at
-        } else if needs_no_tick && is_eager(&self.queue) {
+        } else if needs_no_tick && needs_running_dispatcher(&self.queue) {
             self.ends_at()
         } else {
             self.ticks_at.min(self.ends_at())
@@ -478,17 +478,20 @@ impl Dispatcher {
     }
 
     /// Asks all partitions to store their dead letters. This dispatcher is asked too, so it has to go on serving meanwhile.
-    fn store_letters(&self) -> BoxFuture<'static, Result<()>> {
+    fn store_dead_letters(&self) -> BoxFuture<'static, Result<()>> {
         let routing = self.routing.clone();
         let queue = self.queue.clone();
-        async move { routing.store_letters(&queue).await }.boxed()
+        async move { routing.store_dead_letters(&queue).await }.boxed()
     }
 
     /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending for two ticks. Until then, the
     /// declaration waits for the deletion.
     fn revive_if_declared(&mut self) {
-        let is_declared =
-            || self.later.iter().any(|(ask, _)| matches!(ask, Ask::Count { is_use: true }));
+        let is_declared = || {
+            self.postponed
+                .iter()
+                .any(|(ask, _)| matches!(ask, QueueRequest::Count { is_use: true }))
+        };
         if self.ending_ticks >= 2 && is_declared() {
             self.is_revived = true;
             self.members.had_consumer = false;
@@ -536,7 +539,7 @@ impl Dispatcher {
 
         let is_idle =
             self.members.is_empty() && self.letters.len() == 0 && now >= self.asked_at + TICK;
-        is_idle && !self.is_ending && !is_eager(&self.queue)
+        is_idle && !self.is_ending && !needs_running_dispatcher(&self.queue)
     }
 
     /// All records below this offset are done.
@@ -553,7 +556,7 @@ impl Dispatcher {
     }
 
     /// Returns a future that tries once to publish these dead letters, and pauses after a failure.
-    fn attempt_letters(
+    fn attempt_dead_letters(
         &self,
         letters: Vec<DeadLetter>,
         is_last: bool,
@@ -604,6 +607,6 @@ impl Drop for Dispatcher {
         for holder in self.members.remove_where(|_| true) {
             self.put_back(&holder, true);
         }
-        self.put_back(&self.letter_holder.clone(), false);
+        self.put_back(&self.dead_letter_holder.clone(), false);
     }
 }

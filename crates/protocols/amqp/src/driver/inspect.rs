@@ -26,9 +26,9 @@ use records::delivery::QueueId;
 use crate::agent::AmqpAgent;
 use crate::driver::round::{FreeCapacity, check_keys, route};
 use crate::driver::routing::Routing;
-use crate::driver::rpc::{Answer, Ask, ConsumerView, Depth};
+use crate::driver::rpc::{ConsumerView, Depth, QueueReply, QueueRequest};
 use crate::driver::slots::Slot;
-use crate::message::{Facts, Jms};
+use crate::message::{DispatchInfo, Jms};
 use crate::naming::{exchange_resource, topic_of};
 
 /// How long a view waits for the dispatchers.
@@ -38,9 +38,9 @@ const COUNTS_AT_ONCE: usize = 256;
 const LETTER_QUEUES_MAX: usize = 8;
 const BINDINGS_MAX: usize = 200;
 
-pub(crate) struct Queues(pub Arc<Routing>);
+pub(crate) struct QueueInspector(pub Arc<Routing>);
 
-impl Inspect for Queues {
+impl Inspect for QueueInspector {
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
             let node = self.0.node();
@@ -102,7 +102,9 @@ impl Inspect for Queues {
             .ok()?;
         let queue =
             self.0.node().image().topology().queue_of(pending.partition.topic_id())?.clone();
-        Some(Box::new(move |record| queue.rules.level_of(Facts::of(record).priority) == level))
+        Some(Box::new(move |record| {
+            queue.rules.level_of(DispatchInfo::of(record).priority) == level
+        }))
     }
 
     fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
@@ -110,12 +112,18 @@ impl Inspect for Queues {
     }
 }
 
-impl Queues {
+impl QueueInspector {
     /// Asks the dispatcher of a partition for its counts. `None` without an answer by `until`.
-    async fn ask(&self, queue: &Queue, number: i32, ask: Ask, until: Duration) -> Option<Depth> {
+    async fn ask(
+        &self,
+        queue: &Queue,
+        number: i32,
+        ask: QueueRequest,
+        until: Duration,
+    ) -> Option<Depth> {
         let left = until.checked_sub(self.0.now())?;
         match timeout(left, Box::pin(self.0.ask(queue, number, ask))).await? {
-            Ok(Answer::Counted(depth)) => Some(depth),
+            Ok(QueueReply::Counted(depth)) => Some(depth),
             _ => None,
         }
     }
@@ -132,8 +140,9 @@ impl Queues {
         let mut reader =
             Reader::new("queue", &shown(&queue.declared.name), Some(&topic.name), Need::Topic);
         reader.letter_topics = letter_topics(image.topology(), queue);
-        let depth =
-            self.ask(queue, number, Ask::Count { is_use: false }, until.unwrap_or_default()).await;
+        let depth = self
+            .ask(queue, number, QueueRequest::Count { is_use: false }, until.unwrap_or_default())
+            .await;
         reader.backlog.waiting = depth.as_ref().map(|it| it.ready);
         reader.backlog.in_flight = depth.as_ref().map(|it| it.unacknowledged);
 
@@ -148,10 +157,10 @@ impl Queues {
 
     /// The first offset of a partition that the queue has not finished with.
     fn start(&self, queue: &Queue, partition: i32) -> Offset {
-        if let Some(Slot::Idle(rest)) =
+        if let Some(Slot::Idle(summary)) =
             self.0.dispatchers.lock().get(&(queue.topic, queue.id, partition))
         {
-            return rest.start;
+            return summary.start;
         }
         let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
         let queues = &self.0.remote.drivers.queues;
@@ -190,7 +199,8 @@ impl Queues {
                 .read_entries(&partition, offset, Isolation::Committed)
                 .await
                 .ok()?;
-            level = queue.rules.level_of(Facts::of(&window.since(offset)?.record()).priority);
+            level =
+                queue.rules.level_of(DispatchInfo::of(&window.since(offset)?.record()).priority);
         }
 
         let mut standing =
@@ -204,7 +214,7 @@ impl Queues {
                 ));
             };
             let who = self
-                .ask(queue, number, Ask::Describe(member), until)
+                .ask(queue, number, QueueRequest::Describe(member), until)
                 .await
                 .and_then(|mut it| it.consumers.pop());
             standing.holder = who.map(|ConsumerView { tag, user, address, .. }| {
@@ -311,7 +321,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
             .map(|it| &**it)
             .partition(|it| matched.contains(&std::ptr::from_ref(*it)));
         let alternate = exchange.alternate().filter(|_| hits.is_empty());
-        let mut own = Vec::from_iter(alternate.map(|it| {
+        let mut exchange_steps = Vec::from_iter(alternate.map(|it| {
             let exists = topology.exchange(host, it).is_some();
             (
                 exchange_resource(host, it),
@@ -328,6 +338,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         }));
 
         next.extend(alternate);
+
         for (binding, is_hit) in hits
             .iter()
             .map(|it| (it, true))
@@ -335,7 +346,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
             .take(BINDINGS_MAX)
         {
             let why = reason(exchange, binding, is_hit);
-            own.push(match &binding.target {
+            exchange_steps.push(match &binding.target {
                 Target::Exchange(target) => {
                     next.extend(is_hit.then_some(&**target));
                     (exchange_resource(host, target), Step::new("exchange", target, is_hit, why))
@@ -363,9 +374,9 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
             } else {
                 "there is no such queue"
             };
-            own.push((topic_of(host, key), Step::new("queue", &name, gets, why)));
+            exchange_steps.push((topic_of(host, key), Step::new("queue", &name, gets, why)));
         } else if hits.len() + misses.len() == 0 {
-            own.insert(
+            exchange_steps.insert(
                 0,
                 (
                     exchange_resource(host, name),
@@ -376,7 +387,9 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
 
         if name.is_empty() || sees(exchange_resource(host, name)) {
             steps.extend(
-                own.into_iter().filter_map(|(resource, step)| sees(resource).then_some(step)),
+                exchange_steps
+                    .into_iter()
+                    .filter_map(|(resource, step)| sees(resource).then_some(step)),
             );
         }
 

@@ -4,7 +4,7 @@
 //! takes little memory.
 
 use super::rpc::DirectReplies;
-use crate::message::Selected;
+use crate::message::SelectorInput;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -19,9 +19,9 @@ use gateway::{Appended, Error, Flow, Kind, Result};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::routing::Routing;
-use super::rpc::{Answer, Ask};
+use super::rpc::{QueueReply, QueueRequest};
 use crate::limits::{ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX, ROUTING_WORDS_MAX};
-use crate::message::{Facts, Jms, Message, SELECTOR};
+use crate::message::{DispatchInfo, Jms, Message, SELECTOR};
 use crate::naming::REPLY_QUEUE;
 
 pub(crate) struct Round {
@@ -50,7 +50,7 @@ pub(crate) struct Report {
     pub full: Vec<(Arc<Queue>, usize)>,
     /// The most serious error. One with an unknown outcome takes precedence over a refusal.
     pub error: Option<Error>,
-    pub parts: Vec<Part>,
+    pub parts: Vec<PartitionAppend>,
 }
 
 /// A copy of a message that a queue lacks.
@@ -59,11 +59,11 @@ pub(crate) struct MissedCopy {
     pub number: i32,
     /// Zero for a direct reply.
     pub queue_id: u64,
-    pub cause: Miss,
+    pub cause: MissCause,
 }
 
 /// The messages that went to one partition of a queue.
-pub(crate) struct Part {
+pub(crate) struct PartitionAppend {
     queue: Arc<Queue>,
     numbers: Vec<i32>,
     appended: Appended,
@@ -71,7 +71,7 @@ pub(crate) struct Part {
 
 /// Why a queue lacks a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Miss {
+pub(crate) enum MissCause {
     Full,
     /// The queue's topic will never accept the message.
     Refused,
@@ -79,10 +79,10 @@ pub(crate) enum Miss {
     Unknown,
 }
 
-impl Miss {
-    fn of(error: &Error) -> Miss {
+impl MissCause {
+    fn of(error: &Error) -> MissCause {
         error.note_limit("amqp");
-        if Miss::is_refusal(error) { Miss::Refused } else { Miss::Unknown }
+        if MissCause::is_refusal(error) { MissCause::Refused } else { MissCause::Unknown }
     }
 
     /// Whether an error means that the message is certainly not stored, and that a retry would fail too.
@@ -94,7 +94,7 @@ impl Miss {
 impl Report {
     /// Checks each append again, and adds the copies to `missed` that a recovery of their partition may have discarded since.
     pub(crate) fn confirm(mut self, routing: &Routing) -> Report {
-        for Part { queue, numbers, appended } in std::mem::take(&mut self.parts) {
+        for PartitionAppend { queue, numbers, appended } in std::mem::take(&mut self.parts) {
             if let Err(error) = appended.confirm(routing.node()) {
                 self.note(queue.id, &numbers, error);
             }
@@ -104,9 +104,9 @@ impl Report {
 
     /// Records that an error has kept these messages out of a queue.
     fn note(&mut self, queue_id: u64, numbers: &[i32], error: Error) {
-        let missed = |&number| MissedCopy { number, queue_id, cause: Miss::of(&error) };
+        let missed = |&number| MissedCopy { number, queue_id, cause: MissCause::of(&error) };
         self.missed.extend(numbers.iter().map(missed));
-        if self.error.is_none() || Miss::of(&error) == Miss::Unknown {
+        if self.error.is_none() || MissCause::of(&error) == MissCause::Unknown {
             self.error = Some(error);
         }
     }
@@ -155,8 +155,9 @@ pub(crate) fn route_over<'a>(
     let admits = |hop: Hop<'_>| {
         let Hop::Binding(binding) = hop else { return is_wanted(hop) };
         let selector = table(&binding.arguments).get(SELECTOR).and_then(Value::as_text);
-        let passes =
-            |text| Selector::parse(text).is_ok_and(|it| it.matches(&Selected(properties, jms)));
+        let passes = |text| {
+            Selector::parse(text).is_ok_and(|it| it.matches(&SelectorInput(properties, jms)))
+        };
         selector.is_none_or(passes) && is_wanted(hop)
     };
     topology.route(exchange, Envelope { keys, properties }, &admits)
@@ -179,7 +180,7 @@ pub(crate) struct ReplyAddress {
 }
 
 /// Parses the routing key of a direct reply.
-pub(crate) fn replier(key: &str) -> Option<ReplyAddress> {
+pub(crate) fn parse_reply_address(key: &str) -> Option<ReplyAddress> {
     let (node, token) = key.strip_prefix(REPLY_QUEUE)?.strip_prefix('.')?.split_once('.')?;
     Some(ReplyAddress {
         node: NodeId(node.parse().ok()?),
@@ -289,7 +290,7 @@ impl Round {
                 Err(error) => (vec![(std::mem::take(&mut numbers), error)], Vec::new()),
             };
             let appended = Appended::now(routing.node(), queue.topic, partition);
-            (failures, refused, Part { queue, numbers, appended })
+            (failures, refused, PartitionAppend { queue, numbers, appended })
         });
 
         let parallel = (ROUND_COPIES_BYTES_MAX / bytes.len()).clamp(2, ROUND_COPIES_MAX);
@@ -311,7 +312,7 @@ impl Round {
             if !refused.is_empty() {
                 report.full.push((queue.clone(), refused.len()));
             }
-            let missed = |number| MissedCopy { number, queue_id: queue.id, cause: Miss::Full };
+            let missed = |number| MissedCopy { number, queue_id: queue.id, cause: MissCause::Full };
             report.missed.extend(refused.into_iter().map(missed));
         }
 
@@ -321,7 +322,7 @@ impl Round {
             reply(routing, to, all, &numbers).await.unwrap_or(numbers)
         });
         let refused = futures_util::future::join_all(Vec::from_iter(replying)).await;
-        let missed = |number| MissedCopy { number, queue_id: 0, cause: Miss::Full };
+        let missed = |number| MissedCopy { number, queue_id: 0, cause: MissCause::Full };
         report.missed.extend(refused.into_iter().flatten().map(missed));
         report
     }
@@ -337,7 +338,8 @@ pub(crate) async fn reply(
 ) -> Option<Vec<i32>> {
     let task = DirectReplies(to.token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
     let asking = routing.remote.router.at_node(to.node, &task);
-    let Answer::Updated { sent, .. } = env::clock::timeout(NODE_WAIT, asking).await?.ok()? else {
+    let QueueReply::Updated { sent, .. } = env::clock::timeout(NODE_WAIT, asking).await?.ok()?
+    else {
         return Some(Vec::new());
     };
     Some(numbers.iter().copied().skip(sent.try_into().unwrap_or(usize::MAX)).collect())
@@ -421,7 +423,7 @@ impl<'a> FreeCapacity<'a> {
         if rules.overflow == Overflow::DropHead || !rules.is_limited() {
             return Ok(None);
         }
-        let depth = Box::pin(routing.depth(queue, Ask::Count { is_use: false })).await?;
+        let depth = Box::pin(routing.depth(queue, QueueRequest::Count { is_use: false })).await?;
         Ok(Some(FreeCapacity { rules, ready: depth.ready, bytes: depth.bytes }))
     }
 
@@ -434,7 +436,7 @@ impl<'a> FreeCapacity<'a> {
     /// Reserves room for the record with this number. Returns false if it does not fit.
     pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
         let ready = self.ready + 1;
-        let bytes = self.bytes + Facts::of(&all.get(number).record).bytes;
+        let bytes = self.bytes + DispatchInfo::of(&all.get(number).record).bytes;
         let fits = self.rules.length_max.is_none_or(|it| ready <= it)
             && self.rules.bytes_max.is_none_or(|it| bytes <= it);
         if fits {
@@ -477,12 +479,12 @@ async fn append(
     let is_delayed = |number: &i32| delayed.binary_search(number).is_ok();
     // How many records are still to be appended one by one. That follows a refused batch, because only a few of its records may be at
     // fault.
-    let mut alone = 0_usize;
+    let mut singles_left = 0_usize;
     while let Some(has_delay) = numbers.first().map(is_delayed) {
-        let most = if alone > 0 { 1 } else { numbers.len() };
-        alone = alone.saturating_sub(1);
+        let max = if singles_left > 0 { 1 } else { numbers.len() };
+        singles_left = singles_left.saturating_sub(1);
         let mut count =
-            numbers.iter().take(most).take_while(|it| is_delayed(it) == has_delay).count();
+            numbers.iter().take(max).take_while(|it| is_delayed(it) == has_delay).count();
         let storing = async {
             if has_delay {
                 Box::pin(routing.allow_delays(queue, &topic)).await?;
@@ -504,10 +506,10 @@ async fn append(
 
         if let Err(error) = storing.await {
             if count > 1 && error.is(Kind::Invalid) {
-                alone = count;
+                singles_left = count;
                 continue;
             }
-            count = if Miss::of(&error) == Miss::Unknown { numbers.len() } else { count };
+            count = if MissCause::of(&error) == MissCause::Unknown { numbers.len() } else { count };
             failures.push((numbers[..count].to_vec(), error));
         }
         numbers = &numbers[count..];

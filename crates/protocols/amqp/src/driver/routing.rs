@@ -2,7 +2,7 @@
 //!
 //! All of it acts with the node's permissions, not a client's.
 
-use super::rpc::AskDispatcher;
+use super::rpc::DispatcherRequest;
 use env::clock::timeout;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::clients::Client;
-use super::rpc::{Answer, Ask, Depth};
+use super::rpc::{Depth, QueueReply, QueueRequest};
 use super::slots::Dispatchers;
 use super::traffic::Traffic;
 use crate::naming::topic_of;
@@ -100,8 +100,13 @@ impl Routing {
     }
 
     /// Sends a request to the dispatcher of a partition. Retries during a failover, for up to `CALL_TIME_MAX`.
-    pub(crate) async fn ask(&self, queue: &Queue, partition: i32, ask: Ask) -> Result<Answer> {
-        let task = AskDispatcher((queue.topic, queue.id, partition), ask);
+    pub(crate) async fn ask(
+        &self,
+        queue: &Queue,
+        partition: i32,
+        ask: QueueRequest,
+    ) -> Result<QueueReply> {
+        let task = DispatcherRequest((queue.topic, queue.id, partition), ask);
         let patience =
             Patience { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
         let mut pause = Duration::from_millis(1);
@@ -131,16 +136,17 @@ impl Routing {
 
     /// Asks the leaders to open a queue. Each leader then fits the stored progress to its log.
     pub(crate) async fn open(&self, queue: &Queue) -> Result<()> {
-        self.depth(queue, Ask::Count { is_use: false }).await.map(drop)
+        self.depth(queue, QueueRequest::Count { is_use: false }).await.map(drop)
     }
 
     /// Counts or purges all partitions of a queue.
-    pub(crate) async fn depth(&self, queue: &Queue, ask: Ask) -> Result<Depth> {
+    pub(crate) async fn depth(&self, queue: &Queue, ask: QueueRequest) -> Result<Depth> {
         let mut sum = Depth::default();
         let asking: Vec<_> =
             self.partitions_of(queue).map(|it| self.ask(queue, it, ask.clone())).collect();
         for answer in join_all(asking).await.into_iter().rev() {
-            let Answer::Counted(Depth { ready, bytes, unacknowledged, consumers }) = answer? else {
+            let QueueReply::Counted(Depth { ready, bytes, unacknowledged, consumers }) = answer?
+            else {
                 return Err(incomplete());
             };
             sum = Depth {
@@ -155,15 +161,15 @@ impl Routing {
 
     /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.
     /// Returns false if there was nothing to change.
-    pub(crate) async fn grant(&self, request: TopologyRequest) -> Result<bool> {
-        self.grant_to(None, &self.node().image(), request).await
+    pub(crate) async fn change_topology(&self, request: TopologyRequest) -> Result<bool> {
+        self.change_topology_for(None, &self.node().image(), request).await
     }
 
     /// Changes the topology for a client, or for the node if `client` is `None`. Returns whether the request is a change to `image`.
     ///
     /// On a broker with authentication, the client is recorded as the author of a new route, so that its ACLs apply to the messages on
     /// that route. A super user takes an existing route over.
-    pub(crate) async fn grant_to(
+    pub(crate) async fn change_topology_for(
         &self,
         client: Option<&gateway::Agent>,
         image: &broker::Image,
@@ -242,7 +248,7 @@ impl Routing {
     }
 
     pub(crate) async fn delete(&self, queue: &Queue) -> Result<()> {
-        self.grant(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(drop)
+        self.change_topology(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(drop)
     }
 
     /// Ends all connections, and waits for that.
@@ -264,7 +270,9 @@ impl Routing {
     /// [`Routing::patrol`].
     pub(crate) async fn delete_all(&self, queues: Vec<Arc<Queue>>) {
         let delete = |queue: Arc<Queue>| async move {
-            if timeout(LETTERS_WAIT, self.store_letters(&queue)).await.is_some_and(|it| it.is_ok())
+            if timeout(LETTERS_WAIT, self.store_dead_letters(&queue))
+                .await
+                .is_some_and(|it| it.is_ok())
             {
                 drop(self.delete(&queue).await);
             }
@@ -273,24 +281,33 @@ impl Routing {
     }
 
     /// Stores the dead letters of a queue that is about to go.
-    pub(crate) async fn store_letters(&self, queue: &Queue) -> Result<()> {
-        self.store_letters_of(queue, self.partitions_of(queue).collect()).await
+    pub(crate) async fn store_dead_letters(&self, queue: &Queue) -> Result<()> {
+        self.store_dead_letters_of(queue, self.partitions_of(queue).collect()).await
     }
 
     /// Asks these partitions of a queue to store their pending dead letters. A queue that is already deleted is no error.
-    pub(crate) async fn store_letters_of(&self, queue: &Queue, partitions: Vec<i32>) -> Result<()> {
+    pub(crate) async fn store_dead_letters_of(
+        &self,
+        queue: &Queue,
+        partitions: Vec<i32>,
+    ) -> Result<()> {
         if queue.rules.dead_letter_exchange.is_none()
             || !self.node().image().knows(broker::Level::FRAMES)
         {
             return Ok(());
         }
-        let asking = partitions.into_iter().map(|it| self.ask(queue, it, Ask::StoreLetters));
+        let asking =
+            partitions.into_iter().map(|it| self.ask(queue, it, QueueRequest::StoreDeadLetters));
         let mut errors = join_all(Vec::from_iter(asking)).await.into_iter().filter_map(Result::err);
         errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(()), Err)
     }
 
     /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.
-    pub(crate) fn led(&self, topic: TopicId, number: i32) -> Result<Arc<broker::Partition>> {
+    pub(crate) fn led_partition(
+        &self,
+        topic: TopicId,
+        number: i32,
+    ) -> Result<Arc<broker::Partition>> {
         Kind::Unavailable
             .unless(!self.node().is_cut_off(), "the leader has lost contact to its cluster")?;
         Ok(self.remote.replicas.topic(TopicRef::Id(topic))?.partition(number)?)

@@ -1,7 +1,7 @@
 //! The requests between nodes about queues. The encoding identifies variants by position, so new variants go to the end.
 //!
-//! A consumer is a *member* at the dispatcher of each partition of its queue. A member has at most one [`Ask::Take`] and one
-//! [`Ask::Update`] in flight, and may repeat both.
+//! A consumer is a *member* at the dispatcher of each partition of its queue. A member has at most one [`QueueRequest::Take`] and one
+//! [`QueueRequest::Update`] in flight, and may repeat both.
 
 use gateway::rpc::{Effect, Reply, Rpc};
 use std::ops::Range;
@@ -13,47 +13,47 @@ use serde::{Deserialize, Serialize};
 
 /// A request for the dispatcher with this topic id, queue id and partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AskDispatcher(pub (TopicId, u64, i32), pub Ask);
+pub(crate) struct DispatcherRequest(pub (TopicId, u64, i32), pub QueueRequest);
 
-impl Rpc for AskDispatcher {
+impl Rpc for DispatcherRequest {
     const ID: &'static [u8] = &[19, 0];
-    type Reply = Answer;
+    type Reply = QueueReply;
 
     /// A purge counts as a write, because a late one would drop messages that arrived after its client had timed out.
     fn effect(&self) -> Effect {
-        if matches!(self.1, Ask::Purge) { Effect::Write(None) } else { Effect::Other }
+        if matches!(self.1, QueueRequest::Purge) { Effect::Write(None) } else { Effect::Other }
     }
 }
 
-/// Direct replies, as records, for the consumer with this token. [`Answer::Updated`] tells how many it had room for.
+/// Direct replies, as records, for the consumer with this token. [`QueueReply::Updated`] tells how many it had room for.
 /// An empty list says that the consumer has missed replies, and cancels it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DirectReplies(pub u128, pub Vec<Bytes>);
 
 impl Rpc for DirectReplies {
     const ID: &'static [u8] = &[19, 2];
-    type Reply = Answer;
+    type Reply = QueueReply;
 }
 
-impl Reply for Answer {
+impl Reply for QueueReply {
     const ID: &'static [u8] = &[5];
 
     /// Release 4a70d7a does not count direct replies.
-    fn of_older_node() -> Option<Answer> {
-        Some(Answer::Unknown)
+    fn of_older_node() -> Option<QueueReply> {
+        Some(QueueReply::Unknown)
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Ask {
+pub(crate) enum QueueRequest {
     /// Adds a member. `claims` are the records that it still holds from an earlier dispatcher.
     Attach {
         member: u64,
         node: (NodeId, i64),
-        terms: Box<Terms>,
+        options: Box<SubscriptionOptions>,
         who: Box<ConsumerView>,
         was_active: bool,
-        claims: Vec<Tickets>,
+        claims: Vec<DeliveredRange>,
     },
     /// Confirms that the member has `received` so many deliveries in all, and waits for further ones. Without `wants`, it is only a
     /// heartbeat.
@@ -76,15 +76,15 @@ pub(crate) enum Ask {
     CountAll,
     /// Prepares the deletion of the queue. Answers once the pending dead letters are stored, beyond the limits of their target queues if
     /// need be. It does not wait for dead letters that are unroutable or refused. It needs `Level::FRAMES`.
-    StoreLetters,
+    StoreDeadLetters,
     /// Describes the member with this id, as the only consumer of an otherwise empty count. Only the leader's own node sends it.
     Describe(u64),
-    /// An [`Ask::Attach`], with the consumer's origin for operators. It needs `Level::FRAMES`.
-    AttachFrom(Box<Ask>, Origin),
+    /// An [`QueueRequest::Attach`], with the consumer's origin for operators. It needs `Level::FRAMES`.
+    AttachFrom(Box<QueueRequest>, Origin),
     /// Asks for the rates of the queue, and for what each consumer holds. It needs `Level::FRAMES`.
     Activity,
-    /// An [`Ask::AttachFrom`] for a stream queue, with what the member reads. It needs `Level::STREAMS`.
-    AttachToStream(Box<Ask>, Origin, Box<StreamReading>),
+    /// An [`QueueRequest::AttachFrom`] for a stream queue, with what the member reads. It needs `Level::STREAMS`.
+    AttachToStream(Box<QueueRequest>, Origin, Box<StreamReading>),
 }
 
 /// What a member reads of a stream queue.
@@ -109,10 +109,10 @@ pub struct StreamFilter {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Update {
     /// The sequence number of the update among those of its member.
-    pub turn: u64,
+    pub sequence: u64,
     /// The member gets no more than so many deliveries in all.
     pub limit: u64,
-    pub settlements: Vec<(Tickets, Outcome)>,
+    pub settlements: Vec<(DeliveredRange, Outcome)>,
     /// The member takes the records that are ready now, and forfeits the rest of its limit.
     pub drains: bool,
     /// The member stops being a consumer, but keeps the records that it holds.
@@ -125,20 +125,20 @@ pub(crate) struct Update {
 
 /// A range of delivered records with consecutive offsets, as a settlement or a claim names them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Tickets {
+pub(crate) struct DeliveredRange {
     pub offsets: Range<i64>,
     pub level: u8,
     /// The leader epoch of the delivery. After an unclean election, the offsets may be those of other records.
     pub epoch: i32,
 }
 
-impl Tickets {
+impl DeliveredRange {
     pub(crate) fn len(&self) -> i64 {
         self.offsets.end - self.offsets.start
     }
 
     /// Extends the range by `next` if that follows directly, with the same priority and epoch. Returns whether it did.
-    pub(crate) fn absorb(&mut self, next: &Tickets) -> bool {
+    pub(crate) fn absorb(&mut self, next: &DeliveredRange) -> bool {
         let follows = (self.offsets.end, self.level, self.epoch)
             == (next.offsets.start, next.level, next.epoch);
         if follows {
@@ -179,7 +179,7 @@ impl Outcome {
 
 /// How a consumer reads a queue.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Terms {
+pub struct SubscriptionOptions {
     /// The consumer tag.
     pub tag: String,
     /// Consumers with a higher priority get messages first.
@@ -191,7 +191,7 @@ pub struct Terms {
     /// The consumer gets copies, and the messages stay.
     pub is_browser: bool,
     /// The subscription does not count as a consumer of the queue. That holds for `basic.get`, browsers and cancelled consumers.
-    pub is_passing: bool,
+    pub is_transient: bool,
     /// The consumer gets only the messages that pass this JMS selector.
     pub selector: Option<String>,
     /// Where the consumer begins in a stream queue. Its own node turns that into an offset. Other queues refuse it.
@@ -232,7 +232,7 @@ impl StreamStart {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub enum Answer {
+pub enum QueueReply {
     /// The dispatcher has no such member. It may be a new dispatcher.
     Unknown,
     /// An exclusive consumer is in the way, or the new one wants to be exclusive.
@@ -250,7 +250,7 @@ pub enum Answer {
     },
     /// The counts of the queue. After a purge, they are those from before it.
     Counted(Depth),
-    /// To [`Ask::StoreLetters`].
+    /// To [`QueueRequest::StoreDeadLetters`].
     Stored,
     /// The deliveries and settlements in a second, and the consumers with the messages that each holds.
     Active([f64; 2], Vec<(ConsumerView, Origin, i64)>),
@@ -308,6 +308,6 @@ pub struct Origin {
     pub number: u64,
     /// Its prefetch count. `None` if it grants credit instead.
     pub prefetch: Option<u32>,
-    /// See [`Terms::is_settled`].
+    /// See [`SubscriptionOptions::is_settled`].
     pub is_settled: bool,
 }

@@ -1,7 +1,7 @@
 //! What a node does for its queues: it passes requests to dispatchers, starts those that have work, and removes what has
 //! lost its owner.
 
-use super::rpc::{AskDispatcher, DirectReplies};
+use super::rpc::{DirectReplies, DispatcherRequest};
 use gateway::limits::COMMIT_TIMEOUT;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::dispatcher::run;
 use super::routing::Routing;
-use super::rpc::{Answer, Ask, Depth};
-use super::slots::{IdleSummary, Key, Request, Slot, is_eager};
+use super::rpc::{Depth, QueueReply, QueueRequest};
+use super::slots::{IdleSummary, Key, Request, Slot, needs_running_dispatcher};
 use crate::limits::TAKE_WAIT;
 
 /// The longest and the shortest time between two patrols.
@@ -33,28 +33,28 @@ impl Routing {
     }
 
     /// Passes direct replies to their consumer on this node, and answers how many it has accepted. An empty list cancels the consumer.
-    fn take_replies(&self, DirectReplies(token, records): DirectReplies) -> Answer {
+    fn take_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueReply {
         let receiver = self.repliers.lock().get(&token).and_then(Weak::upgrade);
-        let Some(receiver) = receiver else { return Answer::Unknown };
+        let Some(receiver) = receiver else { return QueueReply::Unknown };
         if records.is_empty() {
             self.repliers.lock().remove(&token);
             receiver.note_missed(token);
         }
         let taken = records.into_iter().take_while(|it| receiver.take_reply(token, it.clone()));
-        Answer::Updated { sent: taken.count() as u64, ready: 0 }
+        QueueReply::Updated { sent: taken.count() as u64, ready: 0 }
     }
 
     /// Passes a request to a dispatcher on this node, and waits for its answer. Counts and purges also cover the delayed messages.
-    async fn answer(self: Arc<Routing>, request: AskDispatcher) -> Result<Answer> {
-        let AskDispatcher((topic, id, number), ask) = request;
-        let is_take = matches!(ask, Ask::Take { .. });
+    async fn answer(self: Arc<Routing>, request: DispatcherRequest) -> Result<QueueReply> {
+        let DispatcherRequest((topic, id, number), ask) = request;
+        let is_take = matches!(ask, QueueRequest::Take { .. });
         let (reply, answer) = oneshot::channel();
         let (delayed, delayed_bytes) = match &ask {
-            Ask::Count { .. } | Ask::CountAll => {
+            QueueRequest::Count { .. } | QueueRequest::CountAll => {
                 Box::pin(self.delayed((topic, id, number), false)).await?
             }
-            Ask::Purge => {
-                let partition = self.led(topic, number)?;
+            QueueRequest::Purge => {
+                let partition = self.led_partition(topic, number)?;
                 timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, until_stable(&partition)).await;
                 Box::pin(self.delayed((topic, id, number), true)).await?
             }
@@ -65,13 +65,13 @@ impl Routing {
         let answer = if is_take {
             timeout(TAKE_WAIT, answer)
                 .await
-                .unwrap_or(Ok(Answer::Taken { epoch: 0, messages: Vec::new() }))
+                .unwrap_or(Ok(QueueReply::Taken { epoch: 0, messages: Vec::new() }))
         } else {
             answer.await
         };
 
         let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
-        if let Answer::Counted(depth) = &mut answer {
+        if let QueueReply::Counted(depth) = &mut answer {
             depth.ready += delayed;
             depth.bytes += delayed_bytes;
         }
@@ -88,7 +88,7 @@ impl Routing {
             return Ok((0, 0));
         };
 
-        let partition = self.led(topic, number)?;
+        let partition = self.led_partition(topic, number)?;
         let delays = &self.remote.drivers.delays;
         let waiting = match (partition.delays_delivery(), purges) {
             (false, _) => return Ok((0, 0)),
@@ -183,22 +183,22 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         Some(Slot::Idle(summary)) => Some(summary.clone()),
         None => None,
     };
-    if let Some((Ask::Activity, reply)) = request {
-        drop(reply.send(Answer::Active([0.0; 2], Vec::new())));
+    if let Some((QueueRequest::Activity, reply)) = request {
+        drop(reply.send(QueueReply::Active([0.0; 2], Vec::new())));
         return Ok(());
     }
 
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
     let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
-    let partition = routing.led(topic, number)?;
+    let partition = routing.led_partition(topic, number)?;
     let summary = summary.filter(|it| it.epoch == partition.leader_epoch());
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
-    let may_stay_idle =
-        !is_eager(&queue) && (queue.owns_topic || queue.rules.is_stream() || summary.is_some());
+    let may_stay_idle = !needs_running_dispatcher(&queue)
+        && (queue.owns_topic || queue.rules.is_stream() || summary.is_some());
     match (request, idle_depth(routing, &partition, summary.as_ref()).filter(|_| may_stay_idle)) {
-        (Some((Ask::Count { .. }, reply)), Some(ready)) => {
-            drop(reply.send(Answer::Counted(Depth { ready, ..Depth::default() })));
+        (Some((QueueRequest::Count { .. }, reply)), Some(ready)) => {
+            drop(reply.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));
         }
         (request, _) => {
             let (requests, inbox) = mpsc::unbounded_channel();
@@ -231,7 +231,7 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
         true
     });
 
-    for queue in image.topology().queues().filter(|it| is_eager(it)) {
+    for queue in image.topology().queues().filter(|it| needs_running_dispatcher(it)) {
         let partitions =
             (0..).zip(image.topic_by_id(queue.topic).into_iter().flat_map(|it| &it.partitions));
         let led = partitions

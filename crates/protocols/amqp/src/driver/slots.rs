@@ -8,11 +8,11 @@ use parking_lot::{Mutex, MutexGuard};
 use records::{LeaderEpoch, Offset};
 use tokio::sync::{mpsc, oneshot};
 
-use super::rpc::{Answer, Ask};
+use super::rpc::{QueueReply, QueueRequest};
 
 /// A request with the channel for its answer. `None` asks the dispatcher to look at the metadata again.
-pub(crate) type Request = Option<(Ask, Reply)>;
-pub(crate) type Reply = oneshot::Sender<Answer>;
+pub(crate) type Request = Option<(QueueRequest, Reply)>;
+pub(crate) type Reply = oneshot::Sender<QueueReply>;
 
 /// Identifies a dispatcher: the topic id, the queue id and the partition.
 pub(crate) type Key = (TopicId, u64, i32);
@@ -37,12 +37,12 @@ pub(crate) struct IdleSummary {
     /// When the first message expires.
     pub expires_ms: Option<i64>,
     /// The tally saves the next dispatcher from reading the backlog again.
-    pub tally: Option<Box<Tally>>,
+    pub tally: Option<Box<BacklogCounts>>,
 }
 
 /// The counts of a backlog. They stay valid as long as the progress of each priority ends at `ends`.
 #[derive(Clone)]
-pub(crate) struct Tally {
+pub(crate) struct BacklogCounts {
     /// The end of each priority's progress.
     pub ends: Vec<Offset>,
     /// The records and the bytes of each priority from there on.
@@ -74,7 +74,7 @@ impl Dispatchers {
 }
 
 /// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead letters or auto-delete.
-pub(crate) fn is_eager(queue: &Queue) -> bool {
+pub(crate) fn needs_running_dispatcher(queue: &Queue) -> bool {
     let rules = &queue.rules;
     rules.message_ttl_ms.or(rules.expires_ms).is_some()
         || rules.is_limited()

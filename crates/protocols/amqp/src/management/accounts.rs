@@ -7,7 +7,7 @@ use http::error::{Result, invalid, no_such};
 use serde_json::json;
 
 use super::request::{Request, done, missing, ok, unknown};
-use crate::admin::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag};
+use crate::admin::accounts::{Permission, TAGS, acls_of_tag, check_user, permission_acls};
 use crate::admin::definitions::{read, tags_in};
 
 impl Request {
@@ -55,9 +55,10 @@ impl Request {
     }
 
     pub(super) fn require_host_and_user(&self, host: &str, user: &str) -> Result<()> {
-        match self.agent.require_host(Some(host)).is_ok() && self.knows_user(user) {
-            true => Ok(()),
-            false => Err(invalid("vhost_or_user_not_found")),
+        if self.agent.require_host(Some(host)).is_ok() && self.knows_user(user) {
+            Ok(())
+        } else {
+            Err(invalid("vhost_or_user_not_found"))
         }
     }
 
@@ -69,7 +70,7 @@ impl Request {
     }
 
     /// Replaces the ACLs in `replaced` with those in `rules`.
-    async fn replace_rules(&self, replaced: Vec<Acl>, rules: Vec<Acl>) -> Result<()> {
+    async fn replace_acls(&self, replaced: Vec<Acl>, rules: Vec<Acl>) -> Result<()> {
         Ok(self
             .agent
             .import_accounts(Accounts { rules, replaced, ..Accounts::default() })
@@ -77,17 +78,24 @@ impl Request {
             .map(drop)?)
     }
 
-    pub(super) async fn set_permission(&self, it: &Permission) -> Result<()> {
-        self.replace_rules(
-            rules_in(&self.agent.gateway().guard().policy(), &it.user, &it.vhost),
-            it.rules()?,
+    pub(super) async fn set_permission(&self, permission: &Permission) -> Result<()> {
+        self.replace_acls(
+            permission_acls(
+                &self.agent.gateway().guard().policy(),
+                &permission.user,
+                &permission.vhost,
+            ),
+            permission.rules()?,
         )
         .await
     }
 
     pub(super) async fn clear_permission(&self, user: &str, host: &str) -> Result<()> {
-        self.replace_rules(rules_in(&self.agent.gateway().guard().policy(), user, host), Vec::new())
-            .await
+        self.replace_acls(
+            permission_acls(&self.agent.gateway().guard().policy(), user, host),
+            Vec::new(),
+        )
+        .await
     }
 
     /// Creates or updates a user: sets its password if the body has one, and replaces its tags.
@@ -124,8 +132,8 @@ impl Request {
             agent.change_policy(changes).await?;
         }
 
-        let tags = tags_in(&self.body).into_iter().flat_map(|it| rules_of_tag(name, it));
-        self.replace_rules(self.agent.rules_of_tags(name), tags.collect())
+        let tags = tags_in(&self.body).into_iter().flat_map(|it| acls_of_tag(name, it));
+        self.replace_acls(self.agent.acls_of_tags(name), tags.collect())
             .await
             .map(|()| done(is_new))
     }
@@ -138,7 +146,7 @@ impl Request {
         let principal = principal_of(name);
         let rules = self
             .agent
-            .rules_of_tags(name)
+            .acls_of_tags(name)
             .into_iter()
             .chain(policy.acls().amqp_of(&principal).cloned());
         let rules =

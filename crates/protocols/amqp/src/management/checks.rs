@@ -13,16 +13,16 @@ use super::request::{Request, ok, unknown};
 const DAY_MS: i64 = 86_400_000;
 
 /// What a check has found.
-struct Verdict {
+struct CheckResult {
     /// Why it fails.
     reasons: Vec<String>,
     /// Further fields of the answer.
     fields: Json,
 }
 
-impl From<Vec<String>> for Verdict {
-    fn from(reasons: Vec<String>) -> Verdict {
-        Verdict { reasons, fields: json!({}) }
+impl From<Vec<String>> for CheckResult {
+    fn from(reasons: Vec<String>) -> CheckResult {
+        CheckResult { reasons, fields: json!({}) }
     }
 }
 
@@ -44,7 +44,7 @@ impl Request {
     /// Runs the health check that `path` names. A failure is answered with status 503 and its reasons.
     pub(super) async fn check(&self, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
-        let Verdict { mut reasons, mut fields } = match path {
+        let CheckResult { mut reasons, mut fields } = match path {
             ["alarms"] if agent.may(Action::Describe, Resource::CLUSTER) => {
                 let mut reasons = self.alarms(None).await;
                 reasons.extend(health::critical(agent).await?.iter().map(ToString::to_string));
@@ -81,10 +81,10 @@ impl Request {
     async fn alarms(&self, name: Option<&str>) -> Vec<String> {
         let mut reasons = Vec::new();
         for node in self.described_nodes().await {
-            let own = node["name"].as_str().unwrap_or_default();
+            let alarmed_node = node["name"].as_str().unwrap_or_default();
             for (alarm, what) in [("disk_free_alarm", "disk space"), ("mem_alarm", "memory")] {
-                if node[alarm] == true && name.is_none_or(|name| name == own) {
-                    reasons.push(format!("The node {own} is low on {what}."));
+                if node[alarm] == true && name.is_none_or(|name| name == alarmed_node) {
+                    reasons.push(format!("The node {alarmed_node} is low on {what}."));
                 }
             }
         }
@@ -95,34 +95,36 @@ impl Request {
         let gateway = self.agent.gateway();
         let open = gateway.connections().totals().get("amqp").map_or(0, |it| it.open);
         let files_max = monitor::process::open_files_max(gateway.env()).unwrap_or(usize::MAX);
-        let (most, limit) = listeners::Limits::of_queue_clients(&gateway.config(), files_max).total;
-        Vec::from_iter((open >= most).then(|| format!("The connections have reached {limit}.")))
+        let (max, limit) = listeners::Limits::of_queue_clients(&gateway.config(), files_max).total;
+        Vec::from_iter((open >= max).then(|| format!("The connections have reached {limit}.")))
     }
 
-    fn check_port(&self, port: &str) -> Result<Verdict> {
+    fn check_port(&self, port: &str) -> Result<CheckResult> {
         let port: u16 = port.parse().map_err(|_| invalid("Invalid port"))?;
         let open =
             Vec::from_iter(self.agent.routing.ports.lock().iter().map(|it| it.address.port()));
-        Ok(match open.contains(&port) {
-            true => Verdict { reasons: Vec::new(), fields: json!({ "port": port }) },
-            false => Verdict {
-                reasons: vec!["No active listener".to_owned()],
-                fields: json!({ "missing": port, "ports": open }),
-            },
+        if open.contains(&port) {
+            return Ok(CheckResult { reasons: Vec::new(), fields: json!({ "port": port }) });
+        }
+
+        Ok(CheckResult {
+            reasons: vec!["No active listener".to_owned()],
+            fields: json!({ "missing": port, "ports": open }),
         })
     }
 
-    fn check_protocols(&self, names: &str) -> Verdict {
+    fn check_protocols(&self, names: &str) -> CheckResult {
         let wanted = Vec::from_iter(names.split(',').map(protocol_named));
         let open =
             Vec::from_iter(self.agent.routing.ports.lock().iter().map(|it| it.protocol.clone()));
         let missing = Vec::from_iter(wanted.iter().filter(|it| !open.contains(it)));
-        match missing.is_empty() {
-            true => Verdict { reasons: Vec::new(), fields: json!({ "protocols": open }) },
-            false => Verdict {
-                reasons: vec!["No active listener".to_owned()],
-                fields: json!({ "missing": missing, "protocols": open }),
-            },
+        if missing.is_empty() {
+            return CheckResult { reasons: Vec::new(), fields: json!({ "protocols": open }) };
+        }
+
+        CheckResult {
+            reasons: vec!["No active listener".to_owned()],
+            fields: json!({ "missing": missing, "protocols": open }),
         }
     }
 

@@ -1,4 +1,4 @@
-//! Connections and channels. Without the right to describe the cluster, a user sees only its own.
+//! Connections and channels. Without the permission to describe the cluster, a user sees only its own.
 
 use std::collections::{BTreeSet, HashMap};
 

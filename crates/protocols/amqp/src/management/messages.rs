@@ -30,18 +30,20 @@ struct Publish {
 }
 
 /// The string properties of a message, each with its name in the management API.
-fn texts<'a, 'b>(it: &'b mut Properties<'a>) -> [(&'static str, &'b mut Option<&'a [u8]>); 10] {
+fn texts<'a, 'b>(
+    properties: &'b mut Properties<'a>,
+) -> [(&'static str, &'b mut Option<&'a [u8]>); 10] {
     [
-        ("content_type", &mut it.content_type),
-        ("content_encoding", &mut it.content_encoding),
-        ("correlation_id", &mut it.correlation_id),
-        ("reply_to", &mut it.reply_to),
-        ("expiration", &mut it.expiration),
-        ("message_id", &mut it.message_id),
-        ("type", &mut it.kind),
-        ("user_id", &mut it.user_id),
-        ("app_id", &mut it.app_id),
-        ("cluster_id", &mut it.cluster_id),
+        ("content_type", &mut properties.content_type),
+        ("content_encoding", &mut properties.content_encoding),
+        ("correlation_id", &mut properties.correlation_id),
+        ("reply_to", &mut properties.reply_to),
+        ("expiration", &mut properties.expiration),
+        ("message_id", &mut properties.message_id),
+        ("type", &mut properties.kind),
+        ("user_id", &mut properties.user_id),
+        ("app_id", &mut properties.app_id),
+        ("cluster_id", &mut properties.cluster_id),
     ]
 }
 
@@ -62,7 +64,9 @@ fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> J
         properties[name] = json!(text.map(String::from_utf8_lossy));
     }
 
-    properties.as_object_mut().into_iter().for_each(|all| all.retain(|_, it| !it.is_null()));
+    if let Some(present) = properties.as_object_mut() {
+        present.retain(|_, value| !value.is_null());
+    }
     let body = &message.body[..message.body.len().min(bytes_max)];
     let (payload, encoding) = match str::from_utf8(body) {
         Ok(text) if !is_base64 => (text.to_owned(), "string"),

@@ -9,22 +9,22 @@ use serde_json::json;
 
 use super::request::{Request, done, missing, ok, unknown};
 use crate::admin::definitions::read;
-use crate::admin::parameters::{Limited, TopicPermissionDefinition};
+use crate::admin::parameters::{LimitScope, TopicPermissionDefinition};
 
 impl Request {
     /// Lists, sets or deletes the limits of virtual hosts or of users. `path` is what follows `vhost-limits` or `user-limits`.
     pub(super) async fn serve_limits(
         &self,
         method: &str,
-        limited: Limited,
+        scope: LimitScope,
         path: &[&str],
     ) -> Result<Response> {
         let agent = &self.agent;
         let name = path.first().copied();
-        match (limited, name) {
-            (Limited::Host, _) => agent.require_host(name)?,
-            (Limited::User, None) => {}
-            (Limited::User, Some(user)) => {
+        match (scope, name) {
+            (LimitScope::Host, _) => agent.require_host(name)?,
+            (LimitScope::User, None) => {}
+            (LimitScope::User, Some(user)) => {
                 if user != agent.caller().name() {
                     agent.require(Action::Alter, Resource::CLUSTER)?;
                 }
@@ -37,21 +37,21 @@ impl Request {
         let parameter = match (method, path) {
             ("GET", [] | [_]) => {
                 let hosts = agent.hosts();
-                let mut all = agent.limits(limited);
+                let mut all = agent.limits(scope);
                 let sees_users = agent.may(Action::Alter, Resource::CLUSTER);
-                all.retain(|own, _| match limited {
-                    Limited::Host => hosts.iter().any(|it| **it == **own),
-                    Limited::User => sees_users || own == agent.caller().name(),
+                all.retain(|owner, _| match scope {
+                    LimitScope::Host => hosts.iter().any(|it| **it == **owner),
+                    LimitScope::User => sees_users || owner == agent.caller().name(),
                 });
-                all.retain(|own, _| name.is_none_or(|name| own == name));
+                all.retain(|owner, _| name.is_none_or(|name| owner == name));
 
-                let field = if limited == Limited::Host { "vhost" } else { "user" };
+                let field = if scope == LimitScope::Host { "vhost" } else { "user" };
                 let entries =
-                    all.iter().map(|(own, limits)| json!({ field: own, "value": limits }));
+                    all.iter().map(|(owner, limits)| json!({ field: owner, "value": limits }));
                 return Ok(ok(Vec::from_iter(entries)));
             }
-            ("PUT", [name, key]) => limited.parameter(name, key, &self.body["value"])?,
-            ("DELETE", [name, key]) => Parameter::Limit(limited.limit(name, key)?, None),
+            ("PUT", [name, key]) => scope.parameter(name, key, &self.body["value"])?,
+            ("DELETE", [name, key]) => Parameter::Limit(scope.limit(name, key)?, None),
             _ => return Err(unknown(method, path)),
         };
         agent.set_parameter(parameter).await?;
@@ -150,7 +150,7 @@ impl Request {
 
     /// Removes topic permissions of a deleted user or virtual host. A topic permission stays if it restricts an ACL that would apply to a
     /// new user or virtual host of the same name.
-    pub(super) async fn remove_needless(
+    pub(super) async fn remove_unneeded_topic_permissions(
         &self,
         mut all: Vec<TopicPermissionDefinition>,
     ) -> Result<()> {
@@ -178,11 +178,11 @@ impl Request {
     /// Removes the limits and the topic permissions of a user who is gone.
     pub(super) async fn remove_parameters_of(&self, user: &str) -> Result<()> {
         let image = self.agent.gateway().image();
-        for limit in Limited::User.limits(user) {
+        for limit in LimitScope::User.limits(user) {
             if image.topology().parameters().limit(&limit).is_some() {
                 self.agent.set_parameter(Parameter::Limit(limit, None)).await?;
             }
         }
-        self.remove_needless(self.topic_permissions_of("users", user)?).await
+        self.remove_unneeded_topic_permissions(self.topic_permissions_of("users", user)?).await
     }
 }

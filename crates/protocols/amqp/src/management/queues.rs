@@ -113,13 +113,15 @@ impl Request {
         let kind = queue.rules.kind.name();
         let image = self.agent.gateway().image();
         let leader = image.topic_by_id(queue.topic).and_then(|it| it.partition(0)?.leader);
-        (json["type"], json["arguments"]["x-queue-type"]) = (json!(kind), json!(kind));
-        (json["exclusive"], json["node"]) =
-            (json!(view.is_exclusive), json!(leader.map(node_name)));
+
+        json["type"] = json!(kind);
+        json["arguments"]["x-queue-type"] = json!(kind);
+        json["exclusive"] = json!(view.is_exclusive);
+        json["node"] = json!(leader.map(node_name));
         json["effective_policy_definition"] = json!(arguments_of(&queue.policy_definition()));
         json["operator_policy"] = json!(queue.operator_policy.as_ref().map(|it| &*it.name.local));
-        (json["policy"], json["state"]) =
-            (json!(view.policy), json!(if view.depth.is_some() { "running" } else { "down" }));
+        json["policy"] = json!(view.policy);
+        json["state"] = json!(if view.depth.is_some() { "running" } else { "down" });
         if queue.rules.kind == QueueType::Quorum {
             json["delivery_limit"] =
                 queue.rules.delivery_limit.map_or_else(|| json!("unlimited"), Json::from);
@@ -133,10 +135,10 @@ impl Request {
                 ..
             } = activity.unwrap_or_default();
 
-            (json["messages_ready"], json["messages_unacknowledged"]) =
-                (json!(depth.ready), json!(depth.unacknowledged));
-            (json["messages"], json["consumers"]) =
-                (json!(depth.ready + depth.unacknowledged), json!(depth.consumers.len()));
+            json["messages_ready"] = json!(depth.ready);
+            json["messages_unacknowledged"] = json!(depth.unacknowledged);
+            json["messages"] = json!(depth.ready + depth.unacknowledged);
+            json["consumers"] = json!(depth.consumers.len());
             json["consumer_details"] = consumers.iter().map(|it| consumer(&queue, it)).collect();
             json["message_stats"] = json!({
                 "publish_details": { "rate": published }, "deliver_get_details": { "rate": delivered }, "ack_details": { "rate": settled },

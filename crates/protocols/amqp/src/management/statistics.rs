@@ -6,11 +6,11 @@ use super::request::Request;
 use crate::driver::traffic::{Event, Subject, Totals};
 
 /// The name of a figure, and the events that it adds up.
-type Figure = (&'static str, &'static [Event]);
+type Statistic = (&'static str, &'static [Event]);
 
 const DELIVERIES: [Event; 4] =
     [Event::Delivered, Event::DeliveredWithoutAck, Event::Fetched, Event::FetchedWithoutAck];
-const OF_QUEUES: [Figure; 9] = [
+const OF_QUEUES: [Statistic; 9] = [
     ("publish", &[Event::Published]),
     ("deliver", &[Event::Delivered]),
     ("deliver_no_ack", &[Event::DeliveredWithoutAck]),
@@ -21,9 +21,9 @@ const OF_QUEUES: [Figure; 9] = [
     ("redeliver", &[Event::Redelivered]),
     ("ack", &[Event::Acknowledged]),
 ];
-const ONLY_OF_HOSTS: [Figure; 2] =
+const ONLY_OF_HOSTS: [Statistic; 2] =
     [("confirm", &[Event::Confirmed]), ("return_unroutable", &[Event::Returned])];
-const OF_EXCHANGES: [Figure; 2] =
+const OF_EXCHANGES: [Statistic; 2] =
     [("publish_in", &[Event::Published]), ("publish_out", &[Event::Routed])];
 
 fn put(stats: &mut Json, name: &str, count: u64, rate: f64) {
@@ -31,7 +31,7 @@ fn put(stats: &mut Json, name: &str, count: u64, rate: f64) {
     stats[format!("{name}_details")] = json!({ "rate": (rate * 10.0).round() / 10.0 });
 }
 
-fn figures<'a>(totals: &Totals, all: impl IntoIterator<Item = &'a Figure>) -> Json {
+fn figures<'a>(totals: &Totals, all: impl IntoIterator<Item = &'a Statistic>) -> Json {
     let mut stats = json!({});
     for (name, events) in all {
         let count = events.iter().map(|event| totals.count(*event)).sum();

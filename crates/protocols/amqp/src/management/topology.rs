@@ -26,21 +26,21 @@ fn escaped(text: &str) -> String {
 }
 
 /// Identifies one of the bindings between two ends. For a binding with arguments, it differs from RabbitMQ's key.
-fn properties_key(it: &BindingDefinition) -> String {
-    let key = escaped(&it.routing_key).replace("%20", "+");
-    match (key.is_empty(), it.arguments.is_empty()) {
+fn properties_key(binding: &BindingDefinition) -> String {
+    let key = escaped(&binding.routing_key).replace("%20", "+");
+    match (key.is_empty(), binding.arguments.is_empty()) {
         (true, true) => "~".to_owned(),
         (false, true) => key,
         (_, false) => format!(
             "{key}~{:08x}",
-            records::crc::crc32c_parts(&[&table_of(&it.arguments).table().normalized()])
+            records::crc::crc32c_parts(&[&table_of(&binding.arguments).table().normalized()])
         ),
     }
 }
 
-fn binding(it: &BindingDefinition) -> Json {
-    let mut json = json!(it);
-    json["properties_key"] = json!(properties_key(it));
+fn binding(definition: &BindingDefinition) -> Json {
+    let mut json = json!(definition);
+    json["properties_key"] = json!(properties_key(definition));
     json
 }
 
@@ -237,7 +237,7 @@ impl Request {
             self.clear_permission(&permission.user, host).await?;
         }
 
-        self.remove_needless(self.topic_permissions_of("vhosts", host)?).await?;
+        self.remove_unneeded_topic_permissions(self.topic_permissions_of("vhosts", host)?).await?;
         Ok(done(false))
     }
 
@@ -266,11 +266,11 @@ impl Request {
                     imported.refused.join("; ")
                 )));
             }
-            imported
-                .notes
-                .iter()
-                .filter(|_| !is_dry_run)
-                .for_each(|note| tracing::warn!(note, "definitions were imported"));
+            if !is_dry_run {
+                for note in &imported.notes {
+                    tracing::warn!(note, "definitions were imported");
+                }
+            }
         }
         Ok(done(false))
     }

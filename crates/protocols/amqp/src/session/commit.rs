@@ -28,14 +28,14 @@ use records::sequence;
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
 use super::receiver::{Receiver, Settlement};
-use crate::driver::round::{FreeCapacity, Miss, Records, ReplyAddress, Round, exists, reply};
+use crate::driver::round::{FreeCapacity, MissCause, Records, ReplyAddress, Round, exists, reply};
 use crate::driver::routing::Routing;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
     ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
 };
 use crate::message::Message;
-use crate::metrics::{Dropped, FULL, PUBLISHED};
+use crate::metrics::{DropReason, FULL, PUBLISHED};
 
 /// The memory for the number of a record in a partition's list, which may be half empty.
 const COPY_BYTES: usize = 8;
@@ -81,7 +81,7 @@ struct Plan<'a> {
 
 /// A commit whose messages are stored.
 #[derive(Default)]
-struct Stored<'a> {
+struct StoredCommit<'a> {
     /// The transaction of the log, if it took one. That one is committed.
     transaction: Option<Transaction<'a>>,
     /// [`Plan::appends`] from when the messages were appended.
@@ -95,7 +95,7 @@ fn in_doubt(cause: &Error) -> Error {
 
 /// The error of a commit that has certainly failed. Unless a queue has refused it, the client should try another node.
 fn rolled_back(cause: &Error) -> Error {
-    let kind = if Miss::is_refusal(cause) { cause.kind } else { Kind::Unavailable };
+    let kind = if MissCause::is_refusal(cause) { cause.kind } else { Kind::Unavailable };
     kind.because(format_args!("{}; the transaction is rolled back", cause.message))
 }
 
@@ -185,9 +185,9 @@ impl Commit {
             .await
             .and_then(|()| receiver.check(settlements))
             .map_err(|it| rolled_back(&it))?;
-        let Stored { transaction, appends } = plan.store().await?;
+        let StoredCommit { transaction, appends } = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
-        Dropped::Unroutable.count(unroutable, About::detail("in a transaction"));
+        DropReason::Unroutable.count(unroutable, About::detail("in a transaction"));
 
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
@@ -231,7 +231,7 @@ async fn reply_or_cancel(
         sleep(REPLY_PAUSE).await;
     }
 
-    Dropped::Full.count(numbers.len(), About::detail(FULL));
+    DropReason::Full.count(numbers.len(), About::detail(FULL));
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
 
@@ -341,7 +341,7 @@ impl<'a> Plan<'a> {
             has_delay |= round.has_delay(&round.numbers);
         }
 
-        Dropped::count_refused(refused, name);
+        DropReason::count_refused(refused, name);
         Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
         if has_delay {
             Box::pin(self.routing.allow_delays(queue, topic)).await?;
@@ -365,9 +365,9 @@ impl<'a> Plan<'a> {
     }
 
     /// Appends the messages to all targets, in a transaction of the log unless they are one batch.
-    async fn store(&self) -> Result<Stored<'a>> {
+    async fn store(&self) -> Result<StoredCommit<'a>> {
         let is_one_batch = match &self.targets[..] {
-            [] => return Ok(Stored::default()),
+            [] => return Ok(StoredCommit::default()),
             [only] => only.is_one_batch(),
             _ => false,
         };
@@ -391,17 +391,17 @@ impl<'a> Plan<'a> {
         }
 
         self.each(work).await.map_err(|error| {
-            if is_one_batch && Miss::is_refusal(&error) {
+            if is_one_batch && MissCause::is_refusal(&error) {
                 rolled_back(&error)
             } else {
                 in_doubt(&error)
             }
         })?;
-        Ok(Stored { transaction: None, appends: self.appends() })
+        Ok(StoredCommit { transaction: None, appends: self.appends() })
     }
 
     /// Appends the messages in a transaction of the log. Retries if that is aborted through no fault of the messages.
-    async fn transact(&self) -> Result<Stored<'a>> {
+    async fn transact(&self) -> Result<StoredCommit<'a>> {
         let transactor = &self.routing.transactor;
         let mut attempt = 0;
         let timeout = self.timeout();
@@ -419,7 +419,7 @@ impl<'a> Plan<'a> {
                     // The coordinator refuses the commit after a recovery that comes before its decision.
                     let appends = self.appends();
                     if appended.is_ok() && transaction.commit().await.map_err(|it| in_doubt(&it))? {
-                        return Ok(Stored { transaction: Some(transaction), appends });
+                        return Ok(StoredCommit { transaction: Some(transaction), appends });
                     }
 
                     transaction.abort().await;
@@ -430,7 +430,7 @@ impl<'a> Plan<'a> {
             };
 
             attempt += 1;
-            if attempt == COMMIT_ATTEMPTS_MAX || Miss::is_refusal(&cause) {
+            if attempt == COMMIT_ATTEMPTS_MAX || MissCause::is_refusal(&cause) {
                 return Err(rolled_back(&cause));
             }
         }

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::agent::AmqpAgent;
 use crate::driver::clients::{Client, Greeting};
 use crate::driver::routing::Routing;
-use crate::driver::rpc::{Ask, Depth};
+use crate::driver::rpc::{Depth, QueueRequest};
 use crate::driver::traffic::HostTraffic;
 use crate::message::{SELECTOR, check_selector};
 use crate::naming::{exchange_resource, topic_of};
@@ -168,17 +168,17 @@ impl HostConnection {
         let host = self.host();
         let user = &self.0.client.greeting.get_or_init(|| greeting).user;
 
-        let refusal = if let Some(most) =
+        let refusal = if let Some(max) =
             self.routing().exceeded(Limit::HostConnections(host.clone())).await
         {
             format!(
-                "access to vhost '{host}' refused for user '{user}': connection limit ({most}) is reached"
+                "access to vhost '{host}' refused for user '{user}': connection limit ({max}) is reached"
             )
-        } else if let Some(most) =
+        } else if let Some(max) =
             self.routing().exceeded(Limit::UserConnections(user.clone())).await
         {
             format!(
-                "connection refused for user '{user}': user connection limit ({most}) is reached"
+                "connection refused for user '{user}': user connection limit ({max}) is reached"
             )
         } else {
             return Ok(());
@@ -315,8 +315,8 @@ impl HostConnection {
         name: &str,
         request: TopologyRequest,
     ) -> Result<bool> {
-        self.agent().require_share(&request)?;
-        let outcome = self.routing().grant_to(Some(self.agent()), image, request).await;
+        self.agent().require_user_limit(&request)?;
+        let outcome = self.routing().change_topology_for(Some(self.agent()), image, request).await;
         if !matches!(outcome, Ok(true)) {
             return outcome;
         }
@@ -342,7 +342,7 @@ impl HostConnection {
             counted.or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?;
         }
 
-        // An existing queue needs fewer rights. With a later image, the request could create it after a deletion.
+        // An existing queue needs fewer permissions. With a later image, the request could create it after a deletion.
         let image = gateway.image();
         let exists = image.topology().queue(self.host(), &name).is_some();
         Kind::Denied.unless(
@@ -388,13 +388,13 @@ impl HostConnection {
         match key {
             Some(queue) if exchange.is_empty() => self.require_sending_to(queue),
             // Without a key of their own, dead letters can reach any queue through the default exchange.
-            _ => self.require_detour(exchange),
+            _ => self.require_forwarding_to(exchange),
         }
     }
 
     /// Counts the messages and the consumers of a queue. That is a use of it, unless an operator asks.
     pub async fn count(&self, queue: &Queue) -> Result<Depth> {
-        self.routing().depth(queue, Ask::Count { is_use: !self.0.is_operator }).await
+        self.routing().depth(queue, QueueRequest::Count { is_use: !self.0.is_operator }).await
     }
 
     /// Drops the messages of a queue that wait for a consumer. Returns their number.
@@ -405,7 +405,7 @@ impl HostConnection {
             !queue.rules.is_stream(),
             format_args!("queue.purge not supported by stream queues: {}", queue.declared.name),
         )?;
-        let outcome = self.routing().depth(&queue, Ask::Purge).await.map(|it| it.ready);
+        let outcome = self.routing().depth(&queue, QueueRequest::Purge).await.map(|it| it.ready);
         self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
     }
 
@@ -420,7 +420,7 @@ impl HostConnection {
             // An operator can delete a queue although its dead letters cannot be stored, for example to free a disk.
             let led =
                 self.routing().partitions_of(&queue).filter(|it| self.has_leader(&queue, *it));
-            let _ = Box::pin(self.routing().store_letters_of(&queue, led.collect())).await;
+            let _ = Box::pin(self.routing().store_dead_letters_of(&queue, led.collect())).await;
             if if_unused || if_empty {
                 depth = self.check_deletion(&queue, if_unused, if_empty).await?;
             }
@@ -447,9 +447,9 @@ impl HostConnection {
     ) -> Result<Depth> {
         let has_leaders = self.routing().partitions_of(queue).all(|it| self.has_leader(queue, it));
         let ask = if if_empty && self.agent().gateway().image().knows(Level::FRAMES) {
-            Ask::CountAll
+            QueueRequest::CountAll
         } else {
-            Ask::Count { is_use: false }
+            QueueRequest::Count { is_use: false }
         };
         let depth = if has_leaders || if_unused || if_empty {
             self.routing()
@@ -471,10 +471,10 @@ impl HostConnection {
         Ok(depth)
     }
 
-    /// Deletes a queue that a front end has declared for a subscription of this client. The right to create it is enough.
+    /// Deletes a queue that a front end has declared for a subscription of this client. The permission to create it is enough.
     pub async fn discard(&self, queue: &Queue) -> Result<()> {
         if queue.declared.owner == Some(self.0.owner) {
-            Box::pin(self.routing().store_letters(queue)).await?;
+            Box::pin(self.routing().store_dead_letters(queue)).await?;
             self.routing().delete(queue).await
         } else {
             self.delete_queue(&queue.declared.name.local, false, false).await.map(drop)
@@ -501,7 +501,7 @@ impl HostConnection {
 
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
-            self.require_detour(alternate)?;
+            self.require_forwarding_to(alternate)?;
             self.agent().require_passing_on(self.user(), &self.name(alternate), None)?;
         }
         self.change("DeclareExchange", name, TopologyRequest::DeclareExchange(exchange)).await

@@ -26,11 +26,11 @@ use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
 use crate::driver::denials::RouteCheck;
-use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
+use crate::driver::round::{MissCause, Report, Round, check_keys, keys_of, replier, route};
 use crate::driver::traffic::Event;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
-use crate::metrics::{Dropped, FULL, PUBLISHED};
+use crate::metrics::{DropReason, FULL, PUBLISHED};
 
 /// Publishes messages, which it numbers from 1.
 pub struct Publisher {
@@ -137,7 +137,7 @@ impl Publisher {
         self.last = number;
         if !is_routed {
             let detail = format!("exchange '{}', key '{}'", message.exchange, message.key);
-            Dropped::Unroutable.count(1, About::detail(&detail));
+            DropReason::Unroutable.count(1, About::detail(&detail));
         }
         Ok(is_routed)
     }
@@ -170,12 +170,12 @@ impl Publisher {
             );
 
             // The misses that no full queue explains are direct replies.
-            let mut replies = report.missed.iter().filter(|it| it.cause == Miss::Full).count();
+            let mut replies = report.missed.iter().filter(|it| it.cause == MissCause::Full).count();
             for (queue, messages) in &report.full {
-                Dropped::count_refused(*messages, &queue.declared.name);
+                DropReason::count_refused(*messages, &queue.declared.name);
                 replies = replies.saturating_sub(*messages);
             }
-            Dropped::Full.count(replies, About::detail(FULL));
+            DropReason::Full.count(replies, About::detail(FULL));
 
             refused.sort_unstable();
             refused.dedup();
@@ -217,7 +217,7 @@ pub(crate) fn route_into<'a>(
     )?;
     flow.require_tenure()?;
 
-    let reply = replier(message.key).filter(|_| message.exchange.is_empty());
+    let reply = parse_reply_address(message.key).filter(|_| message.exchange.is_empty());
     let mut queues = route(image.topology(), exchange, &keys, &properties, message.jms);
     let is_on_compacted_topic = |queue: &Queue| {
         !queue.owns_topic
@@ -344,7 +344,7 @@ fn admit<'a, 'b>(
         // The address of a direct reply is a secret, so knowing it is permission enough.
         "" => keys
             .iter()
-            .filter(|it| replier(it).is_none())
+            .filter(|it| parse_reply_address(it).is_none())
             .try_for_each(|it| connection.require_sending_to(it))?,
         exchange => connection.require_on_exchange(Action::Write, exchange)?,
     }

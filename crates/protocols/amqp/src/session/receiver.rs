@@ -27,7 +27,7 @@ pub use self::events::{Allowance, Delivery, Event, Subscription};
 use self::state::{ChannelState, Shared};
 use self::subscription::SubscriptionState;
 use super::connection::HostConnection;
-use crate::driver::rpc::{Outcome, Terms};
+use crate::driver::rpc::{Outcome, SubscriptionOptions};
 use crate::driver::traffic::Event as Counted;
 use crate::limits::GETTERS_MAX;
 use crate::limits::STALL_TIME;
@@ -114,18 +114,18 @@ impl Receiver {
     pub async fn subscribe(
         &mut self,
         name: &str,
-        terms: Terms,
+        options: SubscriptionOptions,
         allowance: Allowance,
     ) -> Result<Subscription> {
         let queue = self.connection.queue(name, Action::Read)?;
         let routing = self.connection.routing().clone();
-        if let Some(selector) = &terms.selector {
+        if let Some(selector) = &options.selector {
             check_selector(selector)?;
         }
 
         // The consumer would remove the messages that it means to replay.
         Kind::Invalid.unless(
-            terms.start.is_none() || queue.rules.is_stream(),
+            options.start.is_none() || queue.rules.is_stream(),
             format_args!(
                 "invalid arg 'x-stream-offset' for queue {} of queue type rabbit_{}_queue",
                 queue.declared.name,
@@ -134,8 +134,8 @@ impl Receiver {
         )?;
         self.note_read(&queue);
 
-        let is_consumer = !terms.is_passing;
-        let id = self.add(SubscriptionState::new(Some(queue.clone()), terms, allowance))?;
+        let is_consumer = !options.is_transient;
+        let id = self.add(SubscriptionState::new(Some(queue.clone()), options, allowance))?;
         routing.remote.spawn(following::run(
             self.connection.clone(),
             self.shared.clone(),
@@ -149,7 +149,8 @@ impl Receiver {
             return Err(error);
         }
         if is_consumer && queue.declared.is_auto_delete && queue.declared.owner.is_none() {
-            Box::pin(routing.grant(TopologyRequest::NoteConsumer(queue.topic, queue.id))).await?;
+            Box::pin(routing.change_topology(TopologyRequest::NoteConsumer(queue.topic, queue.id)))
+                .await?;
         }
         Ok(id)
     }
@@ -221,7 +222,7 @@ impl Receiver {
             None => {
                 self.subscribe(
                     name,
-                    Terms { is_passing: true, ..Terms::default() },
+                    SubscriptionOptions { is_transient: true, ..SubscriptionOptions::default() },
                     Allowance::Credit(0),
                 )
                 .await?
@@ -284,7 +285,7 @@ impl Receiver {
     }
 
     /// Follows the output and runs the timers, also for a client that takes nothing. Fails once the client has held a message for too long.
-    pub fn keep_time(&mut self, context: &mut Context<'_>) -> Result<()> {
+    pub fn poll_timers(&mut self, context: &mut Context<'_>) -> Result<()> {
         let mut state = self.shared.lock();
         let gateway = self.connection.agent().gateway();
         let _ = state.wait::<()>(context);

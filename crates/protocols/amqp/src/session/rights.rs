@@ -155,7 +155,7 @@ impl HostConnection {
         let is_inherited = !is_allowed
             && what == "queue"
             && action == Action::Read
-            && self.has_denied_letters(name);
+            && self.has_denied_dead_letters(name);
         let cause = if is_inherited {
             ", which has dead letters of a queue that the user is denied"
         } else {
@@ -171,7 +171,7 @@ impl HostConnection {
 
     /// Whether `name` is an exclusive queue of this connection with a name that the broker has generated. Such a queue needs no ACL.
     /// Otherwise users would need an ACL for all generated names, and could read the queues of others as topics.
-    fn has_generated(&self, name: &str) -> bool {
+    fn owns_generated_queue(&self, name: &str) -> bool {
         name.starts_with(GENERATED) && {
             let image = self.agent().gateway().image();
             image
@@ -182,7 +182,7 @@ impl HostConnection {
     }
 
     /// Whether a queue has received dead letters from a queue that the client may not read.
-    fn has_denied_letters(&self, queue: &str) -> bool {
+    fn has_denied_dead_letters(&self, queue: &str) -> bool {
         let guard = self.agent().gateway().guard();
         let (principal, address) = self.agent().caller().who();
         guard.has_denials(principal)
@@ -195,7 +195,9 @@ impl HostConnection {
 
     /// Fails unless the client has a permission on the queue with this name.
     pub fn require_on_queue(&self, action: Action, name: &str) -> Result<()> {
-        if self.has_generated(name) && !(action == Action::Read && self.has_denied_letters(name)) {
+        if self.owns_generated_queue(name)
+            && !(action == Action::Read && self.has_denied_dead_letters(name))
+        {
             Ok(())
         } else {
             self.require(action, "queue", name, name, topic_of)
@@ -204,7 +206,7 @@ impl HostConnection {
 
     /// Fails unless the client may publish to a queue through the default exchange. For patterns, that exchange counts.
     pub fn require_sending_to(&self, queue: &str) -> Result<()> {
-        if self.has_generated(queue) {
+        if self.owns_generated_queue(queue) {
             Ok(())
         } else {
             self.require(Action::Write, "queue", queue, DEFAULT_EXCHANGE, topic_of)
@@ -219,7 +221,7 @@ impl HostConnection {
 
     /// Fails unless the client may have the broker pass messages on to an exchange, as dead letters or as to an alternate exchange. The
     /// default exchange leads to every queue, so a wide ACL must not open it to a user who may not write one of them.
-    pub(super) fn require_detour(&self, exchange: &str) -> Result<()> {
+    pub(super) fn require_forwarding_to(&self, exchange: &str) -> Result<()> {
         self.require_on_exchange(Action::Write, exchange)?;
         let agent = self.agent();
         let image = self.agent().gateway().image();

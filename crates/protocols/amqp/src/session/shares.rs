@@ -11,13 +11,13 @@ use crate::naming::{exchange_resource, topic_of};
 
 impl AmqpAgent {
     /// Fails if a request would add a queue, an exchange or a binding beyond the caller's per-user limit.
-    pub(crate) fn require_share(&self, request: &TopologyRequest) -> Result<()> {
+    pub(crate) fn require_user_limit(&self, request: &TopologyRequest) -> Result<()> {
         if !self.caller().is_user() {
             return Ok(());
         }
 
         let image = self.gateway().image();
-        let all = image.topology();
+        let topology = image.topology();
         let [queues, exchanges, bindings] = image.topology().usage();
         let creates_all = self.may(Action::Create, Resource::CLUSTER);
         let creates = |it: &Name, resource: fn(&str, &str) -> String| {
@@ -32,34 +32,36 @@ impl AmqpAgent {
             }
         };
 
-        let (what, usage, own): (_, _, &dyn Fn() -> usize) = match request {
+        let (what, usage, count_for_user): (_, _, &dyn Fn() -> usize) = match request {
             TopologyRequest::DeclareQueue { declared: it, .. }
-                if all.queue(&it.name.host, &it.name.local).is_none() =>
+                if topology.queue(&it.name.host, &it.name.local).is_none() =>
             {
                 ("queues", queues, &|| {
-                    all.queues().filter(|it| creates(&it.declared.name, topic_of)).count()
+                    topology.queues().filter(|it| creates(&it.declared.name, topic_of)).count()
                 })
             }
             TopologyRequest::DeclareExchange(it)
-                if all.exchange(&it.name.host, &it.name.local).is_none() =>
+                if topology.exchange(&it.name.host, &it.name.local).is_none() =>
             {
                 ("exchanges", exchanges, &|| {
-                    all.exchanges().filter(|it| creates(&it.name, exchange_resource)).count()
+                    topology.exchanges().filter(|it| creates(&it.name, exchange_resource)).count()
                 })
             }
             TopologyRequest::Bind(new)
                 if !share::admits(bindings, 1, || bindings.0)
-                    && all.bindings_to(&new.source.host, &new.target).all(|it| **it != *new) =>
+                    && topology
+                        .bindings_to(&new.source.host, &new.target)
+                        .all(|it| **it != *new) =>
             {
                 ("bindings", bindings, &|| {
-                    all.bindings().filter(|it| creates_all || binds(it)).count()
+                    topology.bindings().filter(|it| creates_all || binds(it)).count()
                 })
             }
             _ => return Ok(()),
         };
 
         Kind::Busy.unless(
-            share::admits(usage, 1, own),
+            share::admits(usage, 1, count_for_user),
             format_args!("the user has its share of the cluster's {} {what}", usage.1),
         )
     }

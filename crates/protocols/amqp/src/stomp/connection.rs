@@ -63,8 +63,8 @@ impl ClientConnection {
         if let Some(session) = self.session.take() {
             self.mailbox.push(None, &self.outlet, 0);
             // A node without its cluster cannot store anything, so the session gets only a moment to finish.
-            let patience = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-            let finished = duplex.finish(self.connection.finish(patience, session)).await;
+            let wait_max = gateway.obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
+            let finished = duplex.finish(self.connection.finish(wait_max, session)).await;
             if let Some(Err(error)) = finished {
                 failure = Some(error);
             }

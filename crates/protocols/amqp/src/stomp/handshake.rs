@@ -124,6 +124,7 @@ async fn connect(
         .rfind(|it| offered.split(',').any(|offer| offer.trim() == it.name()));
     let version =
         version.ok_or_else(|| error("Version mismatch", "Supported versions are 1.0,1.1,1.2."))?;
+
     let period = |text: &str| {
         text.trim().parse::<u32>().ok().map(|ms| {
             if ms == 0 {
@@ -159,6 +160,7 @@ async fn connect(
     if let Some(reason) = counts.refusal_of(&caller) {
         return Err(error("Too many connections", reason));
     }
+
     // Many clients send the address of the server.
     let host = frame
         .get("host")
@@ -169,6 +171,7 @@ async fn connect(
     let session = format!("session-{}", random_text(gateway.env()));
     let admitted = connection.admit(Greeting::new("STOMP", connection.user())).await;
     admitted.map_err(|it| error("Too many connections", it.message))?;
+
     duplex.outlet().write(|output| {
         let mut frame = Writer::new(output, Version::V10, "CONNECTED");
         frame

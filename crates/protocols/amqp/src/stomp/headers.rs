@@ -52,7 +52,7 @@ const TEXT_ARGUMENTS: [&str; 6] = [
     "x-queue-type",
 ];
 
-fn is_own(name: &str) -> bool {
+fn is_stomp_header(name: &str) -> bool {
     OF_FRAMES.contains(&name) || OF_PROPERTIES.contains(&name)
 }
 
@@ -73,7 +73,7 @@ pub(crate) fn properties_of(
     let others = frame
         .headers
         .iter()
-        .filter(|it| !is_own(&it.0))
+        .filter(|it| !is_stomp_header(&it.0))
         .map(|(name, value)| (name.as_bytes(), Value::text(value)));
     let table: TableBuilder = others.collect();
     let text = |name| frame.get(name).map(str::as_bytes);
@@ -101,15 +101,15 @@ pub(crate) fn properties_of(
 /// Writes the properties and the headers of a message as headers of a frame. Values that are not text are left out.
 pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>) {
     let mut put = |name: &str, value: Option<&[u8]>| {
-        value
-            .and_then(|it| str::from_utf8(it).ok())
-            .into_iter()
-            .for_each(|it| _ = frame.header(name, it));
+        if let Some(text) = value.and_then(|it| str::from_utf8(it).ok()) {
+            frame.header(name, text);
+        }
     };
 
     let reply_to = properties
         .reply_to
         .map(|it| if it.starts_with(b"/") { it.to_vec() } else { [REPLY.as_bytes(), it].concat() });
+
     put("amqp-message-id", properties.message_id);
     put("app-id", properties.app_id);
     put("content-encoding", properties.content_encoding);
@@ -125,7 +125,7 @@ pub(crate) fn put_properties(frame: &mut Writer<'_>, properties: &Properties<'_>
 
     for (name, value) in properties.headers.into_iter().flatten() {
         let Ok(name) = str::from_utf8(name) else { continue };
-        match is_own(name) {
+        match is_stomp_header(name) {
             true if properties.header(&format!("{ESCAPE}{name}")).is_some() => {}
             true => put(&format!("{ESCAPE}{name}"), value.plain().as_deref()),
             false => put(name, value.plain().as_deref()),
@@ -148,9 +148,8 @@ pub(crate) fn arguments_of(frame: &Frame<'_>) -> Result<TableBuilder, Error> {
         }
     }
 
-    frame
-        .flag("x-single-active-consumer")
-        .into_iter()
-        .for_each(|it| _ = table.put("x-single-active-consumer", Value::Bool(it)));
+    if let Some(is_single) = frame.flag("x-single-active-consumer") {
+        table.put("x-single-active-consumer", Value::Bool(is_single));
+    }
     Ok(table)
 }

@@ -55,12 +55,12 @@ struct PendingReceipt {
 
 /// An open transaction.
 struct Transaction {
-    frames: Vec<Deferred>,
+    frames: Vec<DeferredFrame>,
     memory: Reservation,
 }
 
 /// A frame of an open transaction.
-enum Deferred {
+enum DeferredFrame {
     Send(Bytes),
     /// An ACK or NACK is read when it arrives, because its subscription may end before the commit.
     Settle(Result<Settlement, Box<Error>>),
@@ -173,8 +173,8 @@ impl Session {
             ("SEND" | "ACK" | "NACK", Some(id)) => {
                 let deferred = match frame.command {
                     // A copy does not keep other frames in memory.
-                    "SEND" => Deferred::Send(Bytes::copy_from_slice(bytes)),
-                    _ => Deferred::Settle(self.settlement_of(frame).map_err(Box::new)),
+                    "SEND" => DeferredFrame::Send(Bytes::copy_from_slice(bytes)),
+                    _ => DeferredFrame::Settle(self.settlement_of(frame).map_err(Box::new)),
                 };
                 let Transaction { frames, memory } =
                     self.transactions.get_mut(id).ok_or_else(|| unknown_transaction(id))?;
@@ -245,19 +245,25 @@ impl Session {
     }
 
     /// Commits the frames of a transaction. A faulty frame fails the commit before any other takes effect.
-    async fn commit(&mut self, frames: Vec<Deferred>, memory: Reservation) -> Result<(), Error> {
+    async fn commit(
+        &mut self,
+        frames: Vec<DeferredFrame>,
+        memory: Reservation,
+    ) -> Result<(), Error> {
         self.store_all().await?;
         let mut commit = Commit::new(&self.publisher, memory);
         let mut settlements = Vec::new();
         for deferred in frames {
             match deferred {
-                Deferred::Send(bytes) => {
+                DeferredFrame::Send(bytes) => {
                     let frame = Frame::parse(&bytes, self.version)?;
                     self.prepare(&frame).await?;
                     let destination = destination_of(&frame)?;
                     commit.add(&self.message_of(&frame, &destination)?).await?;
                 }
-                Deferred::Settle(settlement) => settlements.push(settlement.map_err(|it| *it)?),
+                DeferredFrame::Settle(settlement) => {
+                    settlements.push(settlement.map_err(|it| *it)?)
+                }
             }
         }
         Ok(commit.finish(&mut self.receiver, &settlements).await.map(drop)?)

@@ -25,7 +25,7 @@ use super::codec::{
     self, CHANNEL_CLOSE_OK, CHANNEL_OPEN, Field, Id, Method, PUBLISH, put_close, put_method,
 };
 use super::exception::{Code, Exception};
-use super::terms::Terms;
+use super::terms::ConnectionSetup;
 use crate::session::publisher::Publisher;
 use crate::session::receiver::{Receiver, Subscription};
 
@@ -56,7 +56,7 @@ pub(super) enum Command {
 }
 
 pub(super) struct Channel {
-    terms: Arc<Terms>,
+    setup: Arc<ConnectionSetup>,
     number: u16,
     mailbox: Mailbox<Command>,
     publisher: Publisher,
@@ -77,17 +77,21 @@ pub(super) struct Channel {
 }
 
 impl Channel {
-    pub(super) fn new(terms: Arc<Terms>, number: u16, mailbox: Mailbox<Command>) -> Channel {
-        let receiver = Receiver::new(terms.connection.clone(), terms.outlet.clone());
+    pub(super) fn new(
+        setup: Arc<ConnectionSetup>,
+        number: u16,
+        mailbox: Mailbox<Command>,
+    ) -> Channel {
+        let receiver = Receiver::new(setup.connection.clone(), setup.outlet.clone());
         let settings = Settings { number, ..Settings::default() };
         let probe = Arc::new(Probe { settings: settings.into(), receiver: receiver.observe() });
-        terms.connection.client().add_channel(Arc::<Probe>::downgrade(&probe));
+        setup.connection.client().add_channel(Arc::<Probe>::downgrade(&probe));
 
         Channel {
             number,
             mailbox,
-            publisher: Publisher::new(terms.connection.clone()),
-            load: terms.outlet.load(0),
+            publisher: Publisher::new(setup.connection.clone()),
+            load: setup.outlet.load(0),
             mode: Mode::Plain,
             receiver,
             probe,
@@ -96,17 +100,17 @@ impl Channel {
             prefetch: 0,
             replies: None,
             last_queue: None,
-            terms,
+            setup,
         }
     }
 
     fn send(&self, id: Id, fields: &[Field<'_>]) {
-        self.terms.outlet.write(|it| put_method(it, self.number, id, fields));
+        self.setup.outlet.write(|it| put_method(it, self.number, id, fields));
     }
 
     /// Answers `channel.open`, unless the user has too many channels.
     async fn open(&self) -> Result<(), Exception> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let user = connection.user();
         let exceeded = connection.routing().exceeded(Limit::UserChannels(user.into())).await;
         Code::NOT_ALLOWED.limit(
@@ -142,7 +146,7 @@ impl Channel {
     /// `end` is the last command, or the failure.
     async fn close(mut self, end: Result<Command, Exception>) -> Result<(), Exception> {
         if end.as_ref().is_err_and(Exception::closes_connection) {
-            self.terms.outlet.close();
+            self.setup.outlet.close();
         }
 
         let stored = self.store_unless_held().await;
@@ -157,7 +161,7 @@ impl Channel {
             Ok(last) => Some(last),
             Err(exception) if exception.closes_connection() => return Err(exception),
             Err(exception) => {
-                self.terms.outlet.write(|it| put_close(it, self.number, &exception));
+                self.setup.outlet.write(|it| put_close(it, self.number, &exception));
                 None
             }
         };

@@ -168,36 +168,36 @@ fn bits(reader: &mut Reader<'_>) -> Result<[bool; 5], Exception> {
 
 /// Reads a method. Also returns whether the client wants no answer.
 pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception> {
-    let it = &mut Reader(arguments);
+    let reader = &mut Reader(arguments);
     // These methods begin with an unused number, and then name a queue or an exchange.
     let name = match id {
-        (40 | 50, _) | (60, 20 | 40 | 70) => it.u16().and_then(|_| it.text())?,
+        (40 | 50, _) | (60, 20 | 40 | 70) => reader.u16().and_then(|_| reader.text())?,
         _ => "",
     };
     Ok(match id {
-        (20, 20) => (Method::Flow { is_active: bits(it)?[0] }, false),
+        (20, 20) => (Method::Flow { is_active: bits(reader)?[0] }, false),
         (30, 10) => (Method::AccessRequest, false),
         (40, 10) => {
-            let kind = it.text()?;
-            let [is_passive, is_durable, is_auto_delete, is_internal, no_wait] = bits(it)?;
+            let kind = reader.text()?;
+            let [is_passive, is_durable, is_auto_delete, is_internal, no_wait] = bits(reader)?;
             let exchange = NewExchange {
                 name,
                 kind,
                 is_durable,
                 is_auto_delete,
                 is_internal,
-                arguments: Table::read(it)?,
+                arguments: Table::read(reader)?,
             };
             (Method::DeclareExchange { exchange, is_passive }, no_wait)
         }
-        (40, 20) => bits(it).map(|[if_unused, no_wait, ..]| {
+        (40, 20) => bits(reader).map(|[if_unused, no_wait, ..]| {
             (Method::DeleteExchange { name, if_unused }, no_wait)
         })?,
         (40, 30 | 40) => {
-            let source = it.text()?;
-            let key = it.text()?;
-            let [no_wait, ..] = bits(it)?;
-            let arguments = Table::read(it)?;
+            let source = reader.text()?;
+            let key = reader.text()?;
+            let [no_wait, ..] = bits(reader)?;
+            let arguments = Table::read(reader)?;
             (
                 Method::BindExchange {
                     target: name,
@@ -210,71 +210,73 @@ pub fn method(id: Id, arguments: &[u8]) -> Result<(Method<'_>, bool), Exception>
             )
         }
         (50, 10) => {
-            let [is_passive, is_durable, is_exclusive, is_auto_delete, no_wait] = bits(it)?;
+            let [is_passive, is_durable, is_exclusive, is_auto_delete, no_wait] = bits(reader)?;
             let queue = NewQueue {
                 name,
                 is_durable,
                 is_exclusive,
                 is_auto_delete,
-                arguments: Table::read(it)?,
+                arguments: Table::read(reader)?,
             };
             (Method::DeclareQueue { queue, is_passive }, no_wait)
         }
         (50, 20 | 50) => {
-            let source = it.text()?;
-            let key = it.text()?;
-            let no_wait = id.1 == 20 && bits(it)?[0];
+            let source = reader.text()?;
+            let key = reader.text()?;
+            let no_wait = id.1 == 20 && bits(reader)?[0];
             (
                 Method::BindQueue {
                     queue: name,
                     source,
                     key,
-                    arguments: Table::read(it)?,
+                    arguments: Table::read(reader)?,
                     is_wanted: id.1 == 20,
                 },
                 no_wait,
             )
         }
-        (50, 30) => (Method::Purge { queue: name }, bits(it)?[0]),
-        (50, 40) => bits(it).map(|[if_unused, if_empty, no_wait, ..]| {
+        (50, 30) => (Method::Purge { queue: name }, bits(reader)?[0]),
+        (50, 40) => bits(reader).map(|[if_unused, if_empty, no_wait, ..]| {
             (Method::DeleteQueue { queue: name, if_unused, if_empty }, no_wait)
         })?,
-        (60, 10) => {
-            (Method::Qos { size: it.u32()?, count: it.u16()?, is_global: bits(it)?[0] }, false)
-        }
+        (60, 10) => (
+            Method::Qos { size: reader.u32()?, count: reader.u16()?, is_global: bits(reader)?[0] },
+            false,
+        ),
         (60, 20) => {
-            let tag = it.text()?;
-            let [_no_local, no_ack, is_exclusive, no_wait, _] = bits(it)?;
+            let tag = reader.text()?;
+            let [_no_local, no_ack, is_exclusive, no_wait, _] = bits(reader)?;
             (
                 Method::Consume {
                     queue: name,
                     tag,
                     no_ack,
                     is_exclusive,
-                    arguments: Table::read(it)?,
+                    arguments: Table::read(reader)?,
                 },
                 no_wait,
             )
         }
-        (60, 30) => (Method::Cancel { tag: it.text()? }, bits(it)?[0]),
+        (60, 30) => (Method::Cancel { tag: reader.text()? }, bits(reader)?[0]),
         (60, 31) => (Method::CancelOk, true),
         PUBLISH => {
-            let key = it.text()?;
-            let [is_mandatory, is_immediate, ..] = bits(it)?;
+            let key = reader.text()?;
+            let [is_mandatory, is_immediate, ..] = bits(reader)?;
             (Method::Publish { exchange: name, key, is_mandatory, is_immediate }, true)
         }
-        (60, 70) => (Method::Get { queue: name, no_ack: bits(it)?[0] }, false),
-        (60, 80) => (Method::Ack { tag: it.u64()?, is_multiple: bits(it)?[0] }, true),
-        (60, 90) => {
-            (Method::Nack { tag: it.u64()?, is_multiple: false, requeues: bits(it)?[0] }, true)
-        }
-        (60, 100 | 110) => (Method::Recover { requeues: bits(it)?[0] }, id.1 == 100),
+        (60, 70) => (Method::Get { queue: name, no_ack: bits(reader)?[0] }, false),
+        (60, 80) => (Method::Ack { tag: reader.u64()?, is_multiple: bits(reader)?[0] }, true),
+        (60, 90) => (
+            Method::Nack { tag: reader.u64()?, is_multiple: false, requeues: bits(reader)?[0] },
+            true,
+        ),
+        (60, 100 | 110) => (Method::Recover { requeues: bits(reader)?[0] }, id.1 == 100),
         (60, 120) => {
-            let tag = it.u64()?;
-            let [is_multiple, requeues, ..] = bits(it)?;
+            let tag = reader.u64()?;
+            let [is_multiple, requeues, ..] = bits(reader)?;
             (Method::Nack { tag, is_multiple, requeues }, true)
         }
-        (85, 10) => (Method::SelectConfirms, bits(it)?[0]),
+        (85, 10) => (Method::SelectConfirms, bits(reader)?[0]),
         (90, 10) => (Method::SelectTransactions, false),
         (90, 20) => (Method::Commit, false),
         (90, 30) => (Method::Rollback, false),

@@ -20,7 +20,7 @@ use super::codec::{
     Field, Frame, PUBLISH, UPDATE_SECRET, UPDATE_SECRET_OK, put_close, put_method,
 };
 use super::exception::{Code, Exception};
-use super::terms::Terms;
+use super::terms::ConnectionSetup;
 use crate::limits::{CLOSING_TIME, INCOMPLETE_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
@@ -32,7 +32,7 @@ const EXPECTED_HEADER: &str =
 const EXPECTED_BODY: &str = "expected content body, got non content body frame instead";
 
 pub(super) struct ClientConnection {
-    terms: Arc<Terms>,
+    setup: Arc<ConnectionSetup>,
     open_channels: HashMap<u16, OpenChannel>,
     /// The futures of the channels. An error of one closes the connection.
     channels: FuturesUnordered<BoxFuture<'static, Result<(), Exception>>>,
@@ -92,11 +92,11 @@ fn unexpected(text: &str) -> Exception {
 }
 
 impl ClientConnection {
-    pub(super) fn new(terms: Terms) -> ClientConnection {
-        let forced_close = terms.connection.forced_close().boxed();
+    pub(super) fn new(setup: ConnectionSetup) -> ClientConnection {
+        let forced_close = setup.connection.forced_close().boxed();
         ClientConnection {
-            logout: terms.connection.agent().logout(),
-            terms: Arc::new(terms),
+            logout: setup.connection.agent().logout(),
+            setup: Arc::new(setup),
             open_channels: HashMap::new(),
             channels: FuturesUnordered::new(),
             forced_close,
@@ -108,10 +108,10 @@ impl ClientConnection {
     }
 
     pub(super) async fn run(mut self, mut duplex: Duplex) {
-        let gateway = self.terms.connection.agent().gateway().clone();
+        let gateway = self.setup.connection.agent().gateway().clone();
         duplex
             .input
-            .charge_to(gateway.budget().payer(self.terms.connection.agent().caller(), "amqp"));
+            .charge_to(gateway.budget().payer(self.setup.connection.agent().caller(), "amqp"));
         let end = duplex.run(gateway.budget(), &mut self).await;
         Box::pin(self.close(duplex, end)).await;
     }
@@ -119,7 +119,7 @@ impl ClientConnection {
     /// Waits until the channels have finished their commands, sends `close` or `close-ok`, and closes the socket.
     /// `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: Duplex, mut end: Option<End>) {
-        let Terms { connection, outlet, .. } = &*self.terms;
+        let ConnectionSetup { connection, outlet, .. } = &*self.setup;
         for (_, channel) in self.open_channels.drain() {
             channel.mailbox.push(Command::End, outlet, 0);
         }
@@ -134,9 +134,9 @@ impl ClientConnection {
         };
 
         // A node without its cluster cannot store anything, so the channels get only a moment to finish.
-        let patience =
+        let wait_max =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        let is_done = duplex.finish(connection.finish(patience, finishing)).await.is_some();
+        let is_done = duplex.finish(connection.finish(wait_max, finishing)).await.is_some();
         let is_clean = is_done && matches!(end, Some(End::Asked));
         outlet.write(|output| match end {
             Some(End::Asked) if is_done => put_method(output, 0, CONNECTION_CLOSE_OK, &[]),
@@ -160,10 +160,10 @@ impl ClientConnection {
     /// Handles `connection.update-secret`. A new token of the same user prolongs the login. Other logins do not expire, and RabbitMQ does
     /// not check their new secrets.
     fn update_secret(&mut self, secret: &[u8]) {
-        let Some(entrance) = self.terms.bearer else {
-            return self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
+        let Some(entrance) = self.setup.bearer else {
+            return self.setup.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
         };
-        let agent = self.terms.connection.agent().clone();
+        let agent = self.setup.connection.agent().clone();
         let token = String::from_utf8_lossy(secret).into_owned();
         self.renewal = Some(Box::pin(async move {
             let guard = agent.gateway().guard();
@@ -182,12 +182,17 @@ impl ClientConnection {
 
         // A channel that closes counts until its work is done.
         let count = self.channels.len();
-        let most = self.terms.channels_max;
-        let has_room = number <= most && count < 2 * usize::from(most);
-        Code::NOT_ALLOWED.limit(has_room, format_args!("number of channels opened ({count}) has reached the negotiated channel_max ({most})"))?;
+        let max = self.setup.channels_max;
+        let has_room = number <= max && count < 2 * usize::from(max);
+        Code::NOT_ALLOWED.limit(
+            has_room,
+            format_args!(
+                "number of channels opened ({count}) has reached the negotiated channel_max ({max})"
+            ),
+        )?;
 
         let mailbox = Mailbox::default();
-        let channel = Channel::new(self.terms.clone(), number, mailbox.clone());
+        let channel = Channel::new(self.setup.clone(), number, mailbox.clone());
         self.channels.push(channel.run().boxed());
         self.open_channels.insert(number, OpenChannel { mailbox, content: Content::None });
         Ok(())
@@ -200,7 +205,7 @@ impl ClientConnection {
         id: codec::Id,
         arguments: Bytes,
     ) -> Result<(), Exception> {
-        let outlet = &self.terms.outlet;
+        let outlet = &self.setup.outlet;
         let Some(channel) = self.open_channels.get_mut(&number) else {
             return self.open_channel(number, id);
         };
@@ -233,7 +238,7 @@ impl ClientConnection {
             .open_channels
             .get_mut(&number)
             .ok_or_else(|| Code::CHANNEL_ERROR.because("expected 'channel.open'"))?;
-        let outlet = &self.terms.outlet;
+        let outlet = &self.setup.outlet;
         let IncompleteBytes { arrived, announced } = &mut self.incomplete;
         let publish = |method: Bytes, properties: Bytes, body: Bytes| {
             let bytes = method.len() + properties.len() + body.len();
@@ -246,8 +251,8 @@ impl ClientConnection {
                 publish(method, properties, Bytes::new())
             }
             (Content::Method(method), Frame::Header(size, properties)) => {
-                let most = self.terms.connection.agent().gateway().config().amqp.message_bytes_max;
-                match usize::try_from(size).ok().filter(|it| *it <= most) {
+                let max = self.setup.connection.agent().gateway().config().amqp.message_bytes_max;
+                match usize::try_from(size).ok().filter(|it| *it <= max) {
                     Some(size) => {
                         *arrived += properties.len();
                         *announced = *announced + size + properties.len();
@@ -258,7 +263,7 @@ impl ClientConnection {
                         Content::Body { method, properties, size, body: Vec::new() }
                     }
                     None => {
-                        channel.mailbox.push(Command::TooLarge { size, size_max: most }, outlet, 0);
+                        channel.mailbox.push(Command::TooLarge { size, size_max: max }, outlet, 0);
                         Content::Refused(size)
                     }
                 }
@@ -312,11 +317,11 @@ impl Protocol for ClientConnection {
             return Ok(false);
         };
 
-        let most = self.terms.frame_bytes_max;
+        let max = self.setup.frame_bytes_max;
         // Some clients do not count the bytes around the payload.
         Code::FRAME_ERROR.limit(
-            len <= most + codec::OVERHEAD,
-            format_args!("{{frame_too_large,{},{most}}}", len - codec::OVERHEAD),
+            len <= max + codec::OVERHEAD,
+            format_args!("{{frame_too_large,{},{max}}}", len - codec::OVERHEAD),
         )?;
 
         let Some(bytes) = input.take(len) else { return Ok(false) };
@@ -363,7 +368,7 @@ impl Protocol for ClientConnection {
                 || Code::NOT_ALLOWED.because("New secret was refused").caused_by(UPDATE_SECRET);
             self.logout = renewed.ok_or_else(refusal)?;
             self.renewal = None;
-            self.terms.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
+            self.setup.outlet.write(|it| put_method(it, 0, UPDATE_SECRET_OK, &[]));
             self.check_login(context)?;
         }
 
@@ -376,7 +381,7 @@ impl Protocol for ClientConnection {
     }
 
     fn set_blocked(&mut self, is_unread: bool) {
-        let is_held = self.terms.connection.flow().is_held();
+        let is_held = self.setup.connection.flow().is_held();
         let is_blocked = is_unread || is_held;
         self.is_unread = is_unread;
         if std::mem::replace(&mut self.is_blocked, is_blocked) == is_blocked {
@@ -385,8 +390,8 @@ impl Protocol for ClientConnection {
 
         let why =
             if is_held { "low on disk" } else { "low on memory, or a queue cannot store messages" };
-        self.terms.outlet.write(|output| {
-            if !self.terms.knows_blocked {
+        self.setup.outlet.write(|output| {
+            if !self.setup.knows_blocked {
                 return;
             }
             if is_blocked {

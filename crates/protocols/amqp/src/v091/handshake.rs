@@ -11,10 +11,10 @@ use listeners::Serving;
 use super::codec::{self, Field, Frame, Id, put_close, put_method};
 use super::connection::ClientConnection;
 use super::exception::{Code, Exception};
-use super::terms::Terms;
+use super::terms::ConnectionSetup;
 use crate::agent::AmqpAgent;
 use crate::driver::clients::{Greeting, Tuning};
-use crate::guest::{Guest, plain};
+use crate::guest::{UnauthenticatedClient, plain};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
 
 /// The standard's smallest limit for frames.
@@ -43,11 +43,11 @@ impl<T: Into<Exception>> From<T> for Failure {
 }
 
 /// Runs the handshake, and returns the future that serves the connection. A refused client gets `connection.close`.
-pub(crate) async fn open(mut guest: Guest) -> io::Result<Serving> {
+pub(crate) async fn open(mut guest: UnauthenticatedClient) -> io::Result<Serving> {
     match negotiate(&mut guest).await {
-        Ok(terms) => {
-            let caller = terms.connection.agent().caller().clone();
-            Ok((Box::pin(ClientConnection::new(terms).run(guest.duplex)), Some(caller)))
+        Ok(setup) => {
+            let caller = setup.connection.agent().caller().clone();
+            Ok((Box::pin(ClientConnection::new(setup).run(guest.duplex)), Some(caller)))
         }
         Err(Failure::Gone(error)) => Err(error),
         Err(Failure::Refused(exception)) => {
@@ -59,7 +59,7 @@ pub(crate) async fn open(mut guest: Guest) -> io::Result<Serving> {
 }
 
 /// Waits for the next method, and returns its arguments. Fails unless it is the `expected` one.
-async fn expect(guest: &mut Guest, expected: Id) -> Result<Bytes, Failure> {
+async fn expect(guest: &mut UnauthenticatedClient, expected: Id) -> Result<Bytes, Failure> {
     loop {
         let input = &mut guest.duplex.input;
         let len = codec::frame_len(input.bytes());
@@ -78,7 +78,7 @@ async fn expect(guest: &mut Guest, expected: Id) -> Result<Bytes, Failure> {
 }
 
 /// Sends `connection.start`, with the broker's capabilities and SASL mechanisms.
-fn start(guest: &Guest) {
+fn start(guest: &UnauthenticatedClient) {
     let capabilities: TableBuilder =
         CAPABILITIES.into_iter().map(|it| (it.as_bytes(), Value::Bool(true))).collect();
     let mut server = TableBuilder::default();
@@ -132,7 +132,7 @@ fn kept_properties(client: Table<'_>) -> Vec<u8> {
 }
 
 /// Exchanges `start`, `tune` and `open` with the client: authenticates it, agrees on the limits, and enters its virtual host.
-async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
+async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup, Failure> {
     start(guest);
     let outlet = guest.duplex.outlet().clone();
     let start_ok = expect(guest, (10, 11)).await?;
@@ -158,12 +158,14 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
             ],
         );
     });
+
     let tune_ok = expect(guest, (10, 31)).await?;
     let reader = &mut Reader(&tune_ok);
     let channels_max = reader.u16()?;
     let frame_bytes_max = reader.u32()?;
     let heartbeat_seconds = reader.u16()?;
     let heartbeat = Duration::from_secs(heartbeat_seconds.into());
+
     // Zero asks for no limit of the client's own.
     let frame_bytes_max = if frame_bytes_max == 0 { FRAME_BYTES_MAX } else { frame_bytes_max };
     let is_agreed = channels_max <= CHANNELS_MAX
@@ -180,6 +182,7 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
         Kind::NotFound => Code::NOT_ALLOWED.because(error.message).caused_by((10, 40)),
         _ => error.into(),
     })?;
+
     let claimed_user = user.filter(|_| guest.gateway.guard().is_open());
     let greeting = Greeting {
         protocol: "AMQP 0-9-1".to_owned(),
@@ -194,12 +197,15 @@ async fn negotiate(guest: &mut Guest) -> Result<Terms, Failure> {
             heartbeat_seconds,
         }),
     };
+
     let admitted = connection.admit(greeting).await;
     admitted.map_err(|it| Code::NOT_ALLOWED.because(it.message).caused_by((10, 40)))?;
+
     outlet.write(|it| put_method(it, 0, (10, 41), &[Field::Text("")]));
     guest.duplex.beat(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
+
     let knows = |name| matches!(client.get("capabilities"), Some(Value::Table(it)) if it.get(name) == Some(Value::Bool(true)));
-    Ok(Terms {
+    Ok(ConnectionSetup {
         connection,
         outlet,
         user: claimed_user.map(Into::into),

@@ -19,13 +19,13 @@ use super::failure::{
 };
 use super::frames::{self, BEGIN, CLOSE, END, put_frame};
 use super::session::Session;
-use super::terms::Terms;
+use super::terms::ConnectionSetup;
 use super::types::{Value, descriptor};
 use crate::limits::{CHANNELS_MAX, CLOSING_TIME, FRAME_BYTES_MAX};
 use crate::session::connection::ForcedClose;
 
 pub(super) struct ClientConnection {
-    terms: Arc<Terms>,
+    setup: Arc<ConnectionSetup>,
     /// `None` ends a session without an answer, and so does a `close`.
     mailboxes: HashMap<u16, Mailbox<Option<Bytes>>>,
     /// Any failure of a session ends the connection.
@@ -35,11 +35,11 @@ pub(super) struct ClientConnection {
 }
 
 impl ClientConnection {
-    pub(super) fn new(terms: Terms) -> ClientConnection {
-        let forced_close = terms.connection.forced_close().boxed();
+    pub(super) fn new(setup: ConnectionSetup) -> ClientConnection {
+        let forced_close = setup.connection.forced_close().boxed();
         ClientConnection {
-            logout: terms.connection.agent().logout(),
-            terms: Arc::new(terms),
+            logout: setup.connection.agent().logout(),
+            setup: Arc::new(setup),
             mailboxes: HashMap::new(),
             sessions: FuturesUnordered::new(),
             forced_close,
@@ -47,10 +47,10 @@ impl ClientConnection {
     }
 
     pub(super) async fn run(mut self, mut duplex: Duplex) {
-        let gateway = self.terms.connection.agent().gateway().clone();
+        let gateway = self.setup.connection.agent().gateway().clone();
         duplex
             .input
-            .charge_to(gateway.budget().payer(self.terms.connection.agent().caller(), "amqp"));
+            .charge_to(gateway.budget().payer(self.setup.connection.agent().caller(), "amqp"));
         let end = duplex.run(gateway.budget(), &mut self).await;
         Box::pin(self.close(duplex, end)).await;
     }
@@ -58,7 +58,7 @@ impl ClientConnection {
     /// Waits until the sessions have finished, sends `close` with the first failure, and closes the socket.
     /// `end` is `None` if the socket has ended.
     async fn close(mut self, mut duplex: Duplex, end: Option<Option<Failure>>) {
-        let Terms { connection, outlet, .. } = &*self.terms;
+        let ConnectionSetup { connection, outlet, .. } = &*self.setup;
         let is_connected = end.is_some();
         let mut cause = end.flatten();
         for (_, mailbox) in self.mailboxes.drain() {
@@ -73,9 +73,9 @@ impl ClientConnection {
         };
 
         // A node without its cluster cannot store anything, so the sessions get only a moment to finish.
-        let patience =
+        let wait_max =
             connection.agent().gateway().obstacle().map_or(CLOSING_TIME, |_| CLOSING_TIME / 100);
-        if duplex.finish(connection.finish(patience, finishing)).await.is_none() {
+        if duplex.finish(connection.finish(wait_max, finishing)).await.is_none() {
             cause = cause.or(Some(failure(FORCED, "the cluster does not answer")));
         }
 
@@ -102,7 +102,7 @@ impl ClientConnection {
         )?;
 
         let mailbox = self.mailboxes.entry(channel).or_default().clone();
-        self.sessions.push(Session::new(self.terms.clone(), channel).run(mailbox).boxed());
+        self.sessions.push(Session::new(self.setup.clone(), channel).run(mailbox).boxed());
         Ok(())
     }
 }
@@ -134,7 +134,7 @@ impl Protocol for ClientConnection {
 
         if code == CLOSE {
             for (_, mailbox) in self.mailboxes.drain() {
-                mailbox.push(Some(bytes.slice_ref(body)), &self.terms.outlet, 0);
+                mailbox.push(Some(bytes.slice_ref(body)), &self.setup.outlet, 0);
             }
             return Err(None);
         }
@@ -146,7 +146,7 @@ impl Protocol for ClientConnection {
         let mailbox = self.mailboxes.get(&channel).ok_or_else(|| {
             failure(NOT_ALLOWED, format_args!("channel {channel} has no session"))
         })?;
-        mailbox.push(Some(bytes.slice_ref(body)), &self.terms.outlet, len);
+        mailbox.push(Some(bytes.slice_ref(body)), &self.setup.outlet, len);
         if code == END {
             self.mailboxes.remove(&channel);
         }

@@ -17,11 +17,11 @@ use super::frames::{
     self, CLOSE, ERROR, HEADER, HEARTBEAT, OPEN, SASL_HEADER, SASL_INIT, SASL_MECHANISMS,
     SASL_OUTCOME, put_frame,
 };
-use super::terms::Terms;
+use super::terms::ConnectionSetup;
 use super::types::Value;
 use crate::agent::AmqpAgent;
 use crate::driver::clients::Greeting;
-use crate::guest::{Guest, plain};
+use crate::guest::{UnauthenticatedClient, plain};
 use crate::limits::{CHANNELS_MAX, FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX, HEARTBEAT_SECONDS};
 use crate::session::connection::{HostConnection, NewQueue};
 
@@ -30,12 +30,12 @@ const SOLE: &str = "sole-connection-for-container";
 /// The standard's smallest limit for frames.
 const FRAME_BYTES_MIN: usize = 512;
 
-fn send(guest: &Guest, performative: &Value<'_>) {
+fn send(guest: &UnauthenticatedClient, performative: &Value<'_>) {
     guest.duplex.outlet().write(|it| put_frame(it, 0, performative, 0));
 }
 
 /// The body of the next frame that has one.
-async fn next(guest: &mut Guest) -> io::Result<Bytes> {
+async fn next(guest: &mut UnauthenticatedClient) -> io::Result<Bytes> {
     loop {
         let len = frames::frame_len(guest.duplex.input.bytes());
         if len > Some(HANDSHAKE_FRAME_BYTES_MAX) {
@@ -60,7 +60,7 @@ fn read(body: &[u8], code: u64) -> io::Result<Value<'_>> {
 
 /// Runs the SASL exchange, and reads the protocol header that follows it. Returns the authenticated caller, or `None` if the client is
 /// refused.
-async fn sasl(guest: &mut Guest) -> io::Result<Option<Caller>> {
+async fn sasl(guest: &mut UnauthenticatedClient) -> io::Result<Option<Caller>> {
     let offered = [
         ("EXTERNAL", guest.certified.is_some()),
         ("PLAIN", true),
@@ -86,7 +86,7 @@ async fn sasl(guest: &mut Guest) -> io::Result<Option<Caller>> {
 
 /// Authenticates the client, exchanges `open` frames, and returns the future that serves the connection. `header` is the protocol header
 /// that the client has sent.
-pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Serving> {
+pub(crate) async fn open(mut guest: UnauthenticatedClient, header: [u8; 8]) -> io::Result<Serving> {
     let caller =
         if header == SASL_HEADER { sasl(&mut guest).await? } else { guest.log_in(None, &[]).await };
     let Some(caller) = caller else {
@@ -100,8 +100,8 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
 
     guest.duplex.outlet().write(|it| it.tail().extend(HEADER));
     let body = next(&mut guest).await?;
-    let theirs = read(&body, OPEN)?;
-    let connection = connect(&guest, caller, &theirs).await;
+    let client_open = read(&body, OPEN)?;
+    let connection = connect(&guest, caller, &client_open).await;
     let mut properties = vec![
         Value::Symbol("product"),
         Value::Text("Walser"),
@@ -109,15 +109,14 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
         Value::Text(env!("CARGO_PKG_VERSION")),
     ];
 
-    properties.extend(
-        [Value::Symbol("amqp:connection-establishment-failed"), Value::Bool(true)]
-            .into_iter()
-            .filter(|_| connection.is_err()),
-    );
+    if connection.is_err() {
+        properties
+            .extend([Value::Symbol("amqp:connection-establishment-failed"), Value::Bool(true)]);
+    }
 
     let container = format!("walser-{}", guest.gateway.node());
     let idle = Duration::from_secs(HEARTBEAT_SECONDS.into());
-    let ours = [
+    let broker_open = [
         Value::Text(&container),
         Value::Null,
         Value::uint(FRAME_BYTES_MAX),
@@ -130,28 +129,28 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
         Value::Map(properties),
     ];
 
-    send(&guest, &Value::composite(OPEN, ours));
+    send(&guest, &Value::composite(OPEN, broker_open));
     match connection {
         Ok(connection) => {
             guest.duplex.beat(
                 HEARTBEAT,
-                Duration::from_millis(theirs.at(4).number::<u64>().unwrap_or(0) / 2),
+                Duration::from_millis(client_open.at(4).number::<u64>().unwrap_or(0) / 2),
                 2 * idle,
             );
 
-            let frame_bytes_max = theirs
+            let frame_bytes_max = client_open
                 .at(2)
                 .number()
                 .unwrap_or(usize::MAX)
                 .clamp(FRAME_BYTES_MIN, FRAME_BYTES_MAX as usize);
-            let terms = Terms {
+            let setup = ConnectionSetup {
                 connection,
                 outlet: guest.duplex.outlet().clone(),
                 frame_bytes_max,
-                is_jms: theirs.at(9).get("product").has("QpidJMS"),
+                is_jms: client_open.at(9).get("product").has("QpidJMS"),
             };
-            let caller = terms.connection.agent().caller().clone();
-            Ok((Box::pin(ClientConnection::new(terms).run(guest.duplex)), Some(caller)))
+            let caller = setup.connection.agent().caller().clone();
+            Ok((Box::pin(ClientConnection::new(setup).run(guest.duplex)), Some(caller)))
         }
         Err(refusal) => {
             let field = [Value::Symbol("invalid-field"), Value::Symbol("container-id")]
@@ -174,7 +173,7 @@ pub(crate) async fn open(mut guest: Guest, header: [u8; 8]) -> io::Result<Servin
 /// Enters the virtual host that the client's `open` names, within the connection limits. Locks the container id if the client asks for
 /// that.
 async fn connect(
-    guest: &Guest,
+    guest: &UnauthenticatedClient,
     caller: Caller,
     open: &Value<'_>,
 ) -> Result<HostConnection, Failure> {

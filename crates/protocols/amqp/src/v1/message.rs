@@ -113,7 +113,7 @@ impl<'a> Received<'a> {
         now_ms: i64,
     ) -> Message<'b> {
         let header = &self.header;
-        let own = &self.properties;
+        let standard = &self.properties;
         let mut table = TableBuilder::default();
         if let Some(origin) = origin {
             table.put(ORIGIN, fields::Value::text(origin));
@@ -125,9 +125,9 @@ impl<'a> Received<'a> {
             }
         }
 
-        let id = id_of(own.at(0));
-        let correlation = id_of(own.at(5));
-        let reply_to = own.at(4).text().map(address::queue_of);
+        let id = id_of(standard.at(0));
+        let correlation = id_of(standard.at(5));
+        let reply_to = standard.at(4).text().map(address::queue_of);
         let ttl = header.at(2).number::<u32>().map(|it| it.to_string());
         fn short(text: Option<&str>) -> Option<&[u8]> {
             text.map(str::as_bytes).filter(|it| it.len() <= u8::MAX.into())
@@ -136,8 +136,8 @@ impl<'a> Received<'a> {
         let is_jms = *self.annotations.get("x-opt-jms-msg-type") != Value::Null;
         let is_encoded = self.sections.first() == Some(&IS_ENCODED) && !self.body.is_empty();
         let properties = Properties {
-            content_type: short(own.at(6).text()),
-            content_encoding: short(own.at(7).text().or(is_encoded.then_some("amqp-1.0"))),
+            content_type: short(standard.at(6).text()),
+            content_encoding: short(standard.at(7).text().or(is_encoded.then_some("amqp-1.0"))),
             headers: Some(table.table()).filter(|it| !it.encoded().is_empty()),
             delivery_mode: Some(1 + u8::from(header.at(0).is_true())),
             priority: header.at(1).number().or(is_jms.then_some(4)),
@@ -145,9 +145,9 @@ impl<'a> Received<'a> {
             reply_to: short(reply_to.as_deref()),
             expiration: short(ttl.as_deref()),
             message_id: short(id.as_deref()),
-            timestamp: own.at(9).number::<u64>().map(|it| it / 1_000),
-            kind: short(own.at(3).text()),
-            user_id: own.at(1).binary().filter(|it| !it.is_empty()),
+            timestamp: standard.at(9).number::<u64>().map(|it| it / 1_000),
+            kind: short(standard.at(3).text()),
+            user_id: standard.at(1).binary().filter(|it| !it.is_empty()),
             ..Properties::default()
         };
 
@@ -171,9 +171,9 @@ impl<'a> Received<'a> {
             sections: Some(&self.sections),
             due_ms,
             jms: Jms {
-                group: own.at(10).text(),
-                sequence: own.at(11).number(),
-                created_ms: own.at(9).number::<u64>().filter(|it| it % 1_000 != 0),
+                group: standard.at(10).text(),
+                sequence: standard.at(11).number(),
+                created_ms: standard.at(9).number::<u64>().filter(|it| it % 1_000 != 0),
             },
             deaths: 0,
             blind_keys: None,
@@ -365,7 +365,7 @@ fn derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
     );
     let reply_to =
         properties.reply_to.and_then(|it| str::from_utf8(it).ok()).map(address::of_queue);
-    let own = [
+    let standard = [
         text(properties.message_id, Value::Text),
         properties.user_id.map_or(Value::Null, Value::Binary),
         Value::Null,
@@ -378,7 +378,7 @@ fn derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
         properties.timestamp.map(fields::Value::Time).and_then(value_of).unwrap_or_default(),
     ];
 
-    Value::composite(PROPERTIES, own).write(out);
+    Value::composite(PROPERTIES, standard).write(out);
     if !application.is_empty() {
         Value::Described(APPLICATION, Box::new(Value::Map(application))).write(out);
     }

@@ -19,11 +19,11 @@ use bytes::Bytes;
 use fields::Reader;
 use listeners::{Load, Mailbox};
 
-use self::transfers::{PartialMessage, Pending, Sending, Transaction};
+use self::transfers::{OutgoingTransfer, PartialMessage, PendingOutcome, Transaction};
 use super::address::Address;
 use super::failure::{Failure, INVALID_FIELD, NOT_ALLOWED, failure};
 use super::frames::{ATTACH, BEGIN, CLOSE, DETACH, DISPOSITION, END, FLOW, TRANSFER, put_frame};
-use super::terms::Terms;
+use super::terms::ConnectionSetup;
 use super::types::Value;
 use crate::driver::rpc::Outcome;
 use crate::limits::LINKS_MAX;
@@ -34,7 +34,7 @@ use crate::session::receiver::{Receiver, Subscription};
 const WINDOW: u32 = i32::MAX.unsigned_abs();
 
 pub(super) struct Session {
-    terms: Arc<Terms>,
+    setup: Arc<ConnectionSetup>,
     channel: u16,
     next_incoming: u32,
     next_outgoing: u32,
@@ -45,10 +45,10 @@ pub(super) struct Session {
     /// The memory of the publisher.
     load: Load,
     /// The messages whose outcome waits for the publisher, in order.
-    pending: VecDeque<Pending>,
+    pending: VecDeque<PendingOutcome>,
     receiver: Receiver,
     handles: BTreeMap<Subscription, u32>,
-    sending: Option<Sending>,
+    sending: Option<OutgoingTransfer>,
     /// Set while messages wait for the client's flow control.
     withheld: Option<std::sync::Arc<()>>,
     transactions: HashMap<u64, Transaction>,
@@ -73,30 +73,30 @@ enum Role {
     #[default]
     Detached,
     /// The client sends. Without an address, each message has its own.
-    Taking {
+    Incoming {
         address: Option<Arc<Address>>,
         is_coordinator: bool,
         arrival: Option<Box<PartialMessage>>,
     },
     /// The client receives. A link without a subscription only ends a durable one.
-    Delivering { subscription: Option<Subscription>, is_settled: bool },
+    Outgoing { subscription: Option<Subscription>, is_settled: bool },
 }
 
 /// Reads a mandatory numeric field of a frame.
-fn required(frame: &Value<'_>, place: usize) -> Result<u32, Failure> {
+fn required(frame: &Value<'_>, index: usize) -> Result<u32, Failure> {
     frame
-        .at(place)
+        .at(index)
         .number()
-        .ok_or_else(|| failure(INVALID_FIELD, format_args!("field {place} of a frame is missing")))
+        .ok_or_else(|| failure(INVALID_FIELD, format_args!("field {index} of a frame is missing")))
 }
 
 impl Session {
-    pub(super) fn new(terms: Arc<Terms>, channel: u16) -> Session {
-        let publisher = Publisher::new(terms.connection.clone());
-        let receiver = Receiver::new(terms.connection.clone(), terms.outlet.clone());
-        let load = terms.outlet.load(0);
+    pub(super) fn new(setup: Arc<ConnectionSetup>, channel: u16) -> Session {
+        let publisher = Publisher::new(setup.connection.clone());
+        let receiver = Receiver::new(setup.connection.clone(), setup.outlet.clone());
+        let load = setup.outlet.load(0);
         Session {
-            terms,
+            setup,
             channel,
             next_incoming: 0,
             next_outgoing: 0,
@@ -115,7 +115,7 @@ impl Session {
     }
 
     fn send<'a>(&self, code: u64, fields: impl Into<Vec<Value<'a>>>) {
-        self.terms
+        self.setup
             .outlet
             .write(|it| put_frame(it, self.channel, &Value::composite(code, fields), 0));
     }
@@ -137,7 +137,7 @@ impl Session {
                         self.assemble(&frame, body.slice_ref(reader.0))?
                         && !self.try_take(&arrival, &payload)?
                     {
-                        Box::pin(self.take_slowly(&arrival, &payload)).await?;
+                        Box::pin(self.take_after_waiting(&arrival, &payload)).await?;
                     }
                 }
                 FLOW => self.flow(&frame)?,
@@ -180,14 +180,14 @@ impl Session {
     /// Stores the published messages, puts back the unsettled ones, and deletes temporary queues. Answers the client's `end`.
     async fn close(mut self, end: Result<bool, Failure>) -> Result<(), Failure> {
         if end.is_err() {
-            self.terms.outlet.close();
+            self.setup.outlet.close();
         }
 
         let stored = self.store_unless_held().await;
         let settled = self.receiver.close().await;
         let stored = if stored.is_ok() { self.store_all().await } else { stored };
         for queue in std::mem::take(&mut self.links).into_values().filter_map(|it| it.temporary) {
-            self.terms.connection.discard(&queue).await?;
+            self.setup.connection.discard(&queue).await?;
         }
 
         let is_asked = end?;
@@ -223,7 +223,7 @@ impl Session {
 
     /// What becomes of the messages that a client has not settled when it closes in order.
     fn outcome_at_close(&self) -> Outcome {
-        if self.terms.is_jms { Outcome::Release } else { Outcome::Requeue }
+        if self.setup.is_jms { Outcome::Release } else { Outcome::Requeue }
     }
 
     fn link(&mut self, handle: u32) -> Result<&mut Link, Failure> {

@@ -3,7 +3,7 @@
 use listeners::Outlet;
 
 /// What the handshake has set up and negotiated. All sessions of the connection share it.
-pub(super) struct Terms {
+pub(super) struct ConnectionSetup {
     pub connection: crate::session::connection::HostConnection,
     pub outlet: Outlet,
     pub frame_bytes_max: usize,

@@ -252,9 +252,9 @@ impl<'a> Value<'a> {
     }
 
     /// The field of a list at this index. It is null if the list ends earlier.
-    pub(super) fn at(&self, place: usize) -> &Value<'a> {
+    pub(super) fn at(&self, index: usize) -> &Value<'a> {
         if let Value::List(items) = self.inner() {
-            items.get(place).unwrap_or(&NULL)
+            items.get(index).unwrap_or(&NULL)
         } else {
             &NULL
         }

@@ -13,11 +13,11 @@ pub(crate) struct Scanner {
     /// The rest of the current payload.
     left: usize,
     /// `None` outside of a frame with headers.
-    place: Option<Place>,
+    state: Option<ScanState>,
 }
 
 #[derive(Clone, Copy)]
-enum Place {
+enum ScanState {
     /// So many bytes of [`NAME`] have matched.
     Name(usize),
     /// In a length of several bytes: the sum so far, and the weight of the next byte.
@@ -28,54 +28,54 @@ enum Place {
 
 impl Scanner {
     pub(crate) fn new() -> Scanner {
-        Scanner { head: Vec::new(), left: PREFACE_LEN, place: None }
+        Scanner { head: Vec::new(), left: PREFACE_LEN, state: None }
     }
 
     /// Scans the next bytes of the connection, and overwrites the value of every `:authority` in them.
     pub(crate) fn scan(&mut self, mut bytes: &mut [u8]) {
         while let Some(payload) = bytes.split_off_mut(..self.left.min(bytes.len())) {
             self.left -= payload.len();
-            self.place = self.place.map(|place| payload.iter_mut().fold(place, Place::pass));
+            self.state = self.state.map(|state| payload.iter_mut().fold(state, ScanState::pass));
             let wanted = (FRAME_HEAD_LEN - self.head.len()).min(bytes.len());
             self.head.extend_from_slice(bytes.split_off_mut(..wanted).unwrap_or_default());
             let Some(&[a, b, c, kind, ..]) = self.head.first_chunk::<FRAME_HEAD_LEN>() else {
                 return;
             };
             self.left = usize::from(a) << 16 | usize::from(b) << 8 | usize::from(c);
-            self.place = (kind == HEADERS).then_some(Place::Name(0));
+            self.state = (kind == HEADERS).then_some(ScanState::Name(0));
             self.head.clear();
         }
     }
 }
 
-impl Place {
+impl ScanState {
     /// Advances by one byte of a header block, and overwrites that byte if it belongs to the authority.
-    fn pass(self, byte: &mut u8) -> Place {
+    fn pass(self, byte: &mut u8) -> ScanState {
         let low = usize::from(*byte & 0x7f);
         let is_high = *byte > 0x7f;
         match self {
-            Place::Name(seen) if NAME.get(seen) == Some(byte) => Place::Name(seen + 1),
+            ScanState::Name(seen) if NAME.get(seen) == Some(byte) => ScanState::Name(seen + 1),
             // The high bit would mean Huffman coding.
-            Place::Name(seen) if seen == NAME.len() && !is_high => {
+            ScanState::Name(seen) if seen == NAME.len() && !is_high => {
                 if low == 0x7f {
-                    Place::Length(low, 1)
+                    ScanState::Length(low, 1)
                 } else {
-                    Place::Value(low)
+                    ScanState::Value(low)
                 }
             }
-            Place::Length(sum, weight) => {
+            ScanState::Length(sum, weight) => {
                 let sum = sum.saturating_add(low.saturating_mul(weight));
                 if is_high {
-                    Place::Length(sum, weight.saturating_mul(0x80))
+                    ScanState::Length(sum, weight.saturating_mul(0x80))
                 } else {
-                    Place::Value(sum)
+                    ScanState::Value(sum)
                 }
             }
-            Place::Value(left @ 1..) => {
+            ScanState::Value(left @ 1..) => {
                 *byte = b'x';
-                Place::Value(left - 1)
+                ScanState::Value(left - 1)
             }
-            Place::Name(_) | Place::Value(_) => Place::Name(0),
+            ScanState::Name(_) | ScanState::Value(_) => ScanState::Name(0),
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The leader of a partition looks on all nodes for a producer of the topic that is authenticated as the sender. A check counts only if it
 //! has reached one. So during an outage of the producers, no message is moved to a dead-letter topic for a day.
 
-use super::rpc::Check;
+use super::rpc::CheckRequest;
 use super::serving::Driver;
 use messages::UNRESOLVED;
 use std::collections::HashMap;
@@ -33,14 +33,14 @@ const PARTITIONS_AT_ONCE: usize = 16;
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
 
-pub(crate) struct Checks {
+pub(crate) struct TransactionChecks {
     pub node: Arc<Node>,
     pub delays: Arc<Delays>,
     pub driver: Arc<Driver>,
 }
 
 /// Periodically starts a task for each partition whose transactions are due for a check. A partition has at most one such task.
-pub(crate) async fn run(checks: Arc<Checks>) {
+pub(crate) async fn run(checks: Arc<TransactionChecks>) {
     let mut tasks = JoinSet::new();
     let mut busy = HashMap::<_, AbortHandle>::new();
     loop {
@@ -63,9 +63,9 @@ pub(crate) async fn run(checks: Arc<Checks>) {
     }
 }
 
-impl Checks {
+impl TransactionChecks {
     /// Checks all transactions of a partition that are due. After a failure, they are due again one interval later.
-    async fn check_all(self: Arc<Checks>, partition: Arc<Partition>) -> Result<()> {
+    async fn check_all(self: Arc<TransactionChecks>, partition: Arc<Partition>) -> Result<()> {
         loop {
             let next = Timestamp(self.node.env.clock.wall_ms())
                 .plus_ms(self.node.config().rocketmq.check_interval_ms);
@@ -115,7 +115,7 @@ impl Checks {
         // producers that are known to have one, and the others go to any producer.
         for only_proven in [checks % 2 == 0, false] {
             for &node in &nodes {
-                let task = Check {
+                let task = CheckRequest {
                     topic: topic.clone(),
                     half: Stored::new(number, 1, half.clone()),
                     only_proven,

@@ -12,13 +12,13 @@ use serde::{Deserialize, Serialize};
 
 /// Passes a half message to a producer that is connected to the node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Check {
+pub(crate) struct CheckRequest {
     pub topic: Arc<str>,
     pub half: Stored,
     pub only_proven: bool,
 }
 
-impl Rpc for Check {
+impl Rpc for CheckRequest {
     const ID: &'static [u8] = &[4];
     type Reply = Response;
 }

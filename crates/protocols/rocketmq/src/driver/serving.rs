@@ -7,7 +7,7 @@ use broker::groups::{GroupError, GroupReply, GroupRequest};
 use gateway::{Kind, Place, Remote, Response, Result, unavailable};
 use parking_lot::Mutex;
 
-use super::rpc::{Bounds, Check, Checker, NodeReply, NodeRequest, NotificationSink};
+use super::rpc::{Bounds, CheckRequest, Checker, NodeReply, NodeRequest, NotificationSink};
 use super::trace::Trace;
 
 /// What a node keeps for RocketMQ.
@@ -40,7 +40,7 @@ impl Driver {
     /// Passes a half message to a producer on this node, through any front end. Fails if there is none.
     pub(crate) async fn ask_producer(
         self: Arc<Driver>,
-        Check { topic, half, only_proven }: Check,
+        CheckRequest { topic, half, only_proven }: CheckRequest,
     ) -> Result<Response> {
         let checkers: Vec<_> = self.checkers.lock().iter().filter_map(Weak::upgrade).collect();
         for checker in checkers {

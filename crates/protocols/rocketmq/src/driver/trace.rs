@@ -19,7 +19,7 @@ use broker::access::TRACE_TOPIC;
 const EVENTS_PER_BATCH: usize = 1_024;
 
 /// An encoded event that waits to be written.
-pub(crate) struct Line {
+pub(crate) struct EncodedEvent {
     time: Timestamp,
     key: String,
     value: Vec<u8>,
@@ -27,7 +27,7 @@ pub(crate) struct Line {
 
 pub(crate) struct Trace {
     node: Arc<Node>,
-    lines: mpsc::Sender<Line>,
+    lines: mpsc::Sender<EncodedEvent>,
 }
 
 /// What has happened to a message.
@@ -66,7 +66,7 @@ impl<'a> Event<'a> {
 }
 
 impl Trace {
-    pub(crate) fn new(node: Arc<Node>) -> (Trace, mpsc::Receiver<Line>) {
+    pub(crate) fn new(node: Arc<Node>) -> (Trace, mpsc::Receiver<EncodedEvent>) {
         let (lines, receiver) = mpsc::channel(TRACE_EVENTS_MAX);
         (Trace { node, lines }, receiver)
     }
@@ -79,18 +79,18 @@ impl Trace {
             && let Ok(value) = serde_json::to_vec(event)
         {
             let time = Timestamp(self.node.env.clock.wall_ms());
-            let _ = self.lines.try_send(Line { time, key: event.id.to_owned(), value });
+            let _ = self.lines.try_send(EncodedEvent { time, key: event.id.to_owned(), value });
         }
     }
 }
 
 /// Appends the queued events to the trace topic in batches. Warns once for each run of failures.
-pub(crate) async fn write(remote: Arc<Remote>, mut events: mpsc::Receiver<Line>) {
+pub(crate) async fn write(remote: Arc<Remote>, mut events: mpsc::Receiver<EncodedEvent>) {
     let mut lines = Vec::new();
     let mut is_failing = false;
     while events.recv_many(&mut lines, EVENTS_PER_BATCH).await > 0 {
         let mut batch = BatchBuilder::new(Codec::Lz4);
-        for Line { time, key, value } in lines.drain(..) {
+        for EncodedEvent { time, key, value } in lines.drain(..) {
             batch.push(time, Some(key.as_bytes()), Some(&value), &[]);
         }
 

@@ -28,13 +28,13 @@ use crate::sessions::table::{Attempt, RenewedLease};
 use crate::status::{Code, Result, Status};
 
 /// How long a leader may take for a lease, and how long a wait goes without looking for new leaders.
-const PATIENCE: Duration = Duration::from_secs(2);
+const LEADER_WAIT: Duration = Duration::from_secs(2);
 
 /// The pause after a wait that ended for nothing.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// A checked request for messages.
-struct Receiving<'a> {
+struct CheckedReceive<'a> {
     call: &'a Call,
     request: &'a ReceiveRequest,
     group: Arc<str>,
@@ -46,11 +46,11 @@ struct Receiving<'a> {
     invisible_for: Duration,
 }
 
-type Found = Option<(Attempt, Vec<Stored>)>;
+type LeasedMessages = Option<(Attempt, Vec<Stored>)>;
 
 /// Answers a receive: with the earlier messages if it repeats an attempt, and otherwise with newly leased ones.
 pub(crate) async fn handle(call: &Call, request: ReceiveRequest) -> Result<Vec<ReceiveResponse>> {
-    let receiving = Receiving::new(call, &request).await?;
+    let receiving = CheckedReceive::new(call, &request).await?;
     call.agent.throttle(QuotaKind::Fetch, call.time_left()).await?;
     let mut found = receiving.repeat().await?;
     if found.is_none() {
@@ -66,8 +66,8 @@ pub(super) fn batch_size(asked: i32) -> Result<usize> {
     Ok(usize::try_from(asked).unwrap_or(1).min(BATCH_MAX))
 }
 
-impl<'a> Receiving<'a> {
-    async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<Receiving<'a>> {
+impl<'a> CheckedReceive<'a> {
+    async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<CheckedReceive<'a>> {
         let group = call.group(&request.group)?;
         let topic = call.topic(&request.queue.topic, Action::Read)?;
         let settings = call.shared.gateway.group_settings(&group);
@@ -85,7 +85,7 @@ impl<'a> Receiving<'a> {
 
         let filter = request.filter.checked()?;
         let count = batch_size(request.batch_size)?;
-        Ok(Receiving {
+        Ok(CheckedReceive {
             call,
             request,
             lite_topics: lite::subscribed(call, &group, &topic).await?,
@@ -99,10 +99,10 @@ impl<'a> Receiving<'a> {
     }
 
     /// Reads the messages of an earlier answer again, if the client repeats that request because it got no answer.
-    async fn repeat(&self) -> Result<Found> {
+    async fn repeat(&self) -> Result<LeasedMessages> {
         let Some(attempt) = self.earlier_attempt()? else { return Ok(None) };
         let repeating = self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token);
-        let done = timeout(PATIENCE, repeating).await;
+        let done = timeout(LEADER_WAIT, repeating).await;
         let messages = done.and_then(gateway::Result::ok).unwrap_or_default().messages;
         Ok((!messages.is_empty()).then_some((attempt, messages)))
     }
@@ -132,7 +132,7 @@ impl<'a> Receiving<'a> {
     }
 
     /// Leases messages. While there are none, waits at all leaders until the long poll ends.
-    async fn poll(&self) -> Result<Found> {
+    async fn poll(&self) -> Result<LeasedMessages> {
         let shared = &self.call.shared;
         let wait = self.request.long_poll.as_ref().map_or(LONG_POLL_MAX, Time::duration);
         let until = shared.now() + wait.min(LONG_POLL_MAX).min(self.call.time_left());
@@ -172,13 +172,13 @@ impl<'a> Receiving<'a> {
                         return;
                     }
                 }
-                sleep(PATIENCE / 10).await;
+                sleep(LEADER_WAIT / 10).await;
             };
 
             let resubscribed =
                 OptionFuture::from(lite_topics.as_mut().map(watch::Receiver::changed));
             tokio::select! {
-                _ = timeout(until.saturating_sub(shared.now()).min(PATIENCE), any_leader_ready) => {}
+                _ = timeout(until.saturating_sub(shared.now()).min(LEADER_WAIT), any_leader_ready) => {}
                 Some(Ok(())) = resubscribed => {}
             }
             if shared.now() >= until {
@@ -220,7 +220,7 @@ impl<'a> Receiving<'a> {
     }
 
     /// Tries one source after the other, and returns the first messages. Returns a failure only if no source had any.
-    async fn lease(&self, sources: &[(NodeId, Source)], room: &mut Room) -> Result<Found> {
+    async fn lease(&self, sources: &[(NodeId, Source)], room: &mut Room) -> Result<LeasedMessages> {
         let shared = &self.call.shared;
         let mut outcome = Ok(None);
         for (node, source) in sources {
@@ -237,7 +237,8 @@ impl<'a> Receiving<'a> {
                 filter: self.filter.clone(),
             };
 
-            match timeout(PATIENCE, self.call.agent.lease(*node, source.clone(), terms, room)).await
+            match timeout(LEADER_WAIT, self.call.agent.lease(*node, source.clone(), terms, room))
+                .await
             {
                 Some(Ok(Response { is_early: true, .. })) => break,
                 Some(Ok(Response { messages, .. })) if !messages.is_empty() => {
@@ -259,7 +260,7 @@ impl<'a> Receiving<'a> {
 
     /// Builds the stream of responses for leased messages. Notes the attempt, and the leases to renew, in the session.
     fn answer(&self, attempt: Attempt, messages: &[Stored]) -> Result<Vec<ReceiveResponse>> {
-        let Receiving { call, request, group, topic, .. } = self;
+        let CheckedReceive { call, request, group, topic, .. } = self;
         let session = call.session()?;
         let now = call.shared.now();
         let mut frames =

@@ -11,7 +11,7 @@ use crate::driver::trace::Event;
 use crate::handles::HiddenHandle;
 use crate::limits::{BATCH_MAX, FIRST_CHECK_MS, FIRST_CHECK_MS_MAX, HEADERS_MAX};
 use crate::message::{Kind, to_batch};
-use crate::proto::{Message, SendRequest, SendResponse, Sent, Time, count_messages};
+use crate::proto::{Message, SendRequest, SendResponse, SendResultEntry, Time, count_messages};
 use crate::status::{Code, Result, Status};
 
 pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status, SendResponse)> {
@@ -25,16 +25,16 @@ pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status,
             Some(status) => Err(status),
         };
         let message_id = message.system.message_id.clone();
-        entries.push(Sent {
+        entries.push(SendResultEntry {
             message_id,
-            ..sent.unwrap_or_else(|status| Sent { status, ..Sent::default() })
+            ..sent.unwrap_or_else(|status| SendResultEntry { status, ..SendResultEntry::default() })
         });
     }
     Ok((Status::of_all(entries.iter().map(|entry| &entry.status)), SendResponse { entries }))
 }
 
 /// Stores one message. Returns its offset, and the handle for ending its transaction or recalling it.
-async fn send(call: &Call, message: &Message) -> Result<Sent> {
+async fn send(call: &Call, message: &Message) -> Result<SendResultEntry> {
     let topic = call.topic(&message.topic, Action::Write)?;
     let now_ms = call.shared.gateway.env().clock.latest_ms();
     let (batch, kind) = to_batch(message, call.agent.sender(), now_ms)?;
@@ -42,10 +42,14 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let message_id = &*message.system.message_id;
     let hiding = match kind {
         Kind::Half => {
-            call.publishes(topic.name.clone(), &message.topic, true)?;
-            let usual = FIRST_CHECK_MS.min(call.shared.gateway.config().rocketmq.check_interval_ms);
-            let own = message.system.first_check_after.as_ref().map(Time::ms).filter(|ms| *ms > 0);
-            Hiding::Half { check_after_ms: own.unwrap_or(usual).min(FIRST_CHECK_MS_MAX) }
+            call.note_published_topic(topic.name.clone(), &message.topic, true)?;
+            let default_ms =
+                FIRST_CHECK_MS.min(call.shared.gateway.config().rocketmq.check_interval_ms);
+            let requested_ms =
+                message.system.first_check_after.as_ref().map(Time::ms).filter(|ms| *ms > 0);
+            Hiding::Half {
+                check_after_ms: requested_ms.unwrap_or(default_ms).min(FIRST_CHECK_MS_MAX),
+            }
         }
         Kind::Delayed(_) => Hiding::Delayed,
         Kind::Normal | Kind::Ordered(_) | Kind::Lite(_) | Kind::Priority(_) => Hiding::None,
@@ -54,12 +58,12 @@ async fn send(call: &Call, message: &Message) -> Result<Sent> {
     let offset = call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?;
     call.agent.record(&Event::new("stored", message_id, &topic.name, partition, offset));
     let handle = |due| HiddenHandle { partition, offset, due, message_id }.to_string();
-    Ok(Sent {
+    Ok(SendResultEntry {
         status: Status::ok(),
         offset,
         transaction_id: if kind == Kind::Half { handle(0) } else { message_id.to_owned() },
         recall_handle: if let Kind::Delayed(due) = kind { handle(due) } else { String::new() },
-        ..Sent::default()
+        ..SendResultEntry::default()
     })
 }
 

@@ -18,7 +18,7 @@ use crate::proto::{
 };
 use crate::status::{Code, Result, Status};
 
-struct Settling<'a> {
+struct SettleScope<'a> {
     call: &'a Call,
     group: Arc<str>,
     topic: Arc<str>,
@@ -30,9 +30,9 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
         format_args!("a request can acknowledge {BATCH_MAX} messages"),
     )?;
 
-    let settling = &Settling::new(call, &request.group, &request.topic)?;
+    let scope = &SettleScope::new(call, &request.group, &request.topic)?;
     let one = |AckTarget { message_id, receipt_handle }| async move {
-        let outcome = settling.apply(&receipt_handle, &message_id, Disposition::Accept).await;
+        let outcome = scope.apply(&receipt_handle, &message_id, Disposition::Accept).await;
         AckEntry { message_id, receipt_handle, status: outcome.err().unwrap_or_else(Status::ok) }
     };
     let entries = join_all(request.entries.into_iter().map(one)).await;
@@ -40,8 +40,8 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
 }
 
 pub(crate) async fn reject(call: &Call, request: DeadLetterRequest) -> Result<()> {
-    let settling = Settling::new(call, &request.group, &request.topic)?;
-    settling.apply(&request.receipt_handle, &request.message_id, Disposition::Reject).await
+    let scope = SettleScope::new(call, &request.group, &request.topic)?;
+    scope.apply(&request.receipt_handle, &request.message_id, Disposition::Reject).await
 }
 
 /// Changes how long a message stays invisible. Clients take the answer's handle even after a failure, so a failure
@@ -59,10 +59,10 @@ pub(crate) async fn change_invisibility(
 
 /// Extends the lease of a message, and returns its new receipt. A push consumer's message waits at least its retry delay.
 async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Receipt> {
-    let settling = Settling::new(call, &request.group, &request.topic)?;
+    let scope = SettleScope::new(call, &request.group, &request.topic)?;
     let old = Receipt::parse(&request.receipt_handle)?;
     let asked = request.invisible_for.duration();
-    let settings = call.shared.gateway.group_settings(&settling.group);
+    let settings = call.shared.gateway.group_settings(&scope.group);
     Code::BadInvisibleTime
         .unless(asked <= INVISIBLE_MAX, "the longest invisible duration is 12 hours")?;
 
@@ -75,7 +75,7 @@ async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Rece
         }
         failed => Disposition::Postpone(asked.max(retry_delay(&settings.leases, failed))),
     };
-    settling.apply(&request.receipt_handle, &request.message_id, disposition).await?;
+    scope.apply(&request.receipt_handle, &request.message_id, disposition).await?;
     Ok(Receipt { token: old.token.saturating_add(1), ..old })
 }
 
@@ -85,9 +85,9 @@ pub(super) fn retry_delay(settings: &QueueSettings, failed: i16) -> Duration {
     settings.retry_backoff.saturating_mul(factor).min(settings.retry_backoff_max).min(INVISIBLE_MAX)
 }
 
-impl<'a> Settling<'a> {
-    fn new(call: &'a Call, group: &Name, topic: &Name) -> Result<Settling<'a>> {
-        Ok(Settling {
+impl<'a> SettleScope<'a> {
+    fn new(call: &'a Call, group: &Name, topic: &Name) -> Result<SettleScope<'a>> {
+        Ok(SettleScope {
             call,
             group: call.group(group)?,
             topic: call.topic(topic, Action::Read)?.name.clone(),
@@ -96,7 +96,7 @@ impl<'a> Settling<'a> {
 
     /// Settles the message with a receipt handle, stops renewing its lease, and records a trace event.
     async fn apply(&self, handle: &str, message_id: &str, disposition: Disposition) -> Result<()> {
-        let Settling { call, group, topic } = self;
+        let SettleScope { call, group, topic } = self;
         let receipt = Receipt::parse(handle)?;
         let Receipt { partition, offset, token, pushes, .. } = receipt;
 

@@ -113,7 +113,7 @@ fn for_producer(call: &Call, publishing: Publishing) -> Result<Settings> {
     for name in &publishing.topics {
         // One forbidden topic must not stop the checks of the others. A send reports it.
         if let Ok(topic) = call.topic_name(name, Action::Describe) {
-            call.publishes(topic.into(), name, false)?;
+            call.note_published_topic(topic.into(), name, false)?;
         }
     }
 

@@ -104,7 +104,9 @@ pub(crate) fn to_batch<'a>(
         .filter(|(_, value)| !value.is_empty())
         .collect();
     headers.extend(system.keys.iter().map(|key| (KEY_HEADER, &**key)));
-    headers.extend((system.body_encoding == GZIP).then_some((GZIP_HEADER, "")));
+    if system.body_encoding == GZIP {
+        headers.push((GZIP_HEADER, ""));
+    }
     headers.extend(of_kind.iter().map(|(name, value)| (*name, &**value)));
     headers.extend(message.properties.iter().map(|(name, value)| (&**name, &**value)));
 

@@ -67,8 +67,12 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
         system.keys.extend(record.key.map(lossy));
     }
 
-    system.deliver_at.take_if(|_| is_transactional);
-    system.message_group.take_if(|_| system.lite_topic.is_some());
+    if is_transactional {
+        system.deliver_at = None;
+    }
+    if system.lite_topic.is_some() {
+        system.message_group = None;
+    }
     system.message_type = match system {
         SystemProperties { lite_topic: Some(_), .. } => message_type::LITE,
         _ if is_transactional => message_type::TRANSACTION,

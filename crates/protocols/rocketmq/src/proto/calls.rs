@@ -56,7 +56,7 @@ pub(crate) struct SendRequest {
 }
 
 #[derive(Clone, prost::Message)]
-pub(crate) struct Sent {
+pub(crate) struct SendResultEntry {
     #[prost(message, required, tag = "1")]
     pub status: Status,
     #[prost(string, tag = "2")]
@@ -72,7 +72,7 @@ pub(crate) struct Sent {
 #[derive(Clone, prost::Message)]
 pub(crate) struct SendResponse {
     #[prost(message, repeated, tag = "2")]
-    pub entries: Vec<Sent>,
+    pub entries: Vec<SendResultEntry>,
 }
 
 #[derive(Clone, prost::Message)]

@@ -15,7 +15,8 @@ pub(crate) fn count_messages(request: &[u8], mut fields_max: usize) -> Option<us
 fn count_fields(mut bytes: &[u8], path: &[u32], left: &mut usize) -> Option<usize> {
     let mut count = 0;
     while !bytes.is_empty() {
-        (count, *left) = (count + 1, left.checked_sub(1)?);
+        count += 1;
+        *left = left.checked_sub(1)?;
         match (decode_key(&mut bytes).ok()?, path.split_first()) {
             ((tag, WireType::LengthDelimited), Some((next, path))) if tag == *next => {
                 let len = decode_varint(&mut bytes).ok()?.try_into().ok()?;

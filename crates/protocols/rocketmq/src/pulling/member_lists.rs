@@ -24,7 +24,7 @@ impl RocketAgent {
             .unless(is_upgraded, "this works once all nodes of the cluster are upgraded")
     }
 
-    /// Fails unless the caller may read a topic as a group. The right to the group covers its retry topic.
+    /// Fails unless the caller may read a topic as a group. The permission on the group covers its retry topic.
     pub fn require_pulling(&self, group: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(group))?;
         if topic == retry_topic_of(group) {
@@ -85,7 +85,7 @@ impl RocketAgent {
     }
 
     /// The committed offset of a group that pulls, if it has one.
-    pub async fn pulled_until(
+    pub async fn committed_pull_offset(
         &self,
         group: &Arc<str>,
         place: Place,

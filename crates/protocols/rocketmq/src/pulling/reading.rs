@@ -94,7 +94,6 @@ impl RocketAgent {
     ) -> Result<NodeReply> {
         self.require_upgrade()?;
         let router = &self.driver.remote.router;
-        let task = ask;
-        router.at_leader(place, &task, router.within(within)).await
+        router.at_leader(place, &ask, router.within(within)).await
     }
 }

@@ -1,6 +1,6 @@
 //! Stores a failed message for another attempt, or as a dead letter.
 //!
-//! The right to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
+//! The permission to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
 //! first needed.
 
 use crate::agent::RocketAgent;
@@ -67,7 +67,7 @@ impl fmt::Display for Retry {
 
 impl RocketAgent {
     /// Appends a delayed message to the retry topic of a group. Returns its offset.
-    pub async fn put_back(
+    pub async fn store_retry(
         &self,
         group: &str,
         retry: &Retry,
@@ -93,7 +93,7 @@ impl RocketAgent {
     }
 
     /// Writes a message to the dead-letter topic of a group. Returns its offset.
-    pub async fn give_up(
+    pub async fn store_dead_letter(
         &self,
         group: &str,
         retry: &Retry,
@@ -104,8 +104,8 @@ impl RocketAgent {
         let gateway = self.gateway();
         let Retry { place: (source, partition), offset, failures, .. } = retry;
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
-        let own = gateway.group_settings(group).leases.dead_letter_topic.clone();
-        let own = own.filter(|it| {
+        let configured = gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let configured = configured.filter(|it| {
             !broker::security::Decision::reveals_letters(
                 &gateway.config().security,
                 gateway.guard().policy().acls(),
@@ -115,7 +115,8 @@ impl RocketAgent {
             )
         });
 
-        let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
+        let name =
+            configured.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
         self.require_not_denied(Action::Write, &name)?;
         let replicas = &self.driver.remote.replicas;
         let topic =

@@ -72,7 +72,7 @@ impl Topic {
 
 impl Call {
     /// Whether a topic has the name of a dead-letter topic.
-    pub(crate) fn has_letters(&self, topic: &str) -> bool {
+    pub(crate) fn is_dead_letter_topic(&self, topic: &str) -> bool {
         topic.starts_with(self.gateway().config().dead_letter_topic_prefix.as_str())
     }
 

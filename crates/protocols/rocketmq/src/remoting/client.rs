@@ -72,18 +72,18 @@ pub(crate) struct Client {
 #[derive(Default)]
 pub(crate) struct State {
     pub groups: HashMap<Arc<str>, Membership>,
-    pub producers: HashMap<Arc<str>, Producing>,
+    pub producers: HashMap<Arc<str>, ProducerMembership>,
     /// By group and queue.
     pub cursors: HashMap<(Arc<str>, Place), Cursor>,
     /// The client's entries in the directory, for the groups that have cursors.
-    pub as_reader: HashMap<Arc<str>, Listing>,
+    pub as_reader: HashMap<Arc<str>, DirectoryEntry>,
     /// A cursor may have an offset that is not stored.
     pub has_unstored: bool,
-    pub as_requester: Option<Listing>,
+    pub as_requester: Option<DirectoryEntry>,
 }
 
 /// A reservation for state that the node keeps about a client. It counts until it is dropped.
-pub(crate) struct Items {
+pub(crate) struct StateReservation {
     _of_connection: OwnedSemaphorePermit,
     _of_node: Portion,
 }
@@ -103,18 +103,18 @@ pub(crate) struct Membership {
     pub heard: Duration,
     /// The fingerprint of the group's members when the client was last told. `None` until the coordinator has this member.
     pub fingerprint: Option<u64>,
-    pub items: Items,
-    pub _listing: Listing,
+    pub items: StateReservation,
+    pub _listing: DirectoryEntry,
 }
 
 /// A client's membership in one producer group.
-pub(crate) struct Producing {
+pub(crate) struct ProducerMembership {
     pub agent: Arc<RocketAgent>,
     /// The client has sent a half message, so it has a transaction checker.
     pub is_proven: bool,
     pub heard: Duration,
-    _items: Items,
-    _listing: Listing,
+    _items: StateReservation,
+    _listing: DirectoryEntry,
 }
 
 /// A client's position in one queue, for one group.
@@ -138,7 +138,7 @@ pub(crate) struct Cursor {
     pub pulled: Option<Duration>,
     pub used: Duration,
     pub read_ahead: Option<Box<ReadAhead>>,
-    _items: Items,
+    _items: StateReservation,
 }
 
 impl Client {
@@ -218,7 +218,7 @@ impl Client {
     }
 
     /// Reserves room for `bytes` of state about this client, within the limits of the connection, the user and the node.
-    pub(crate) fn items(&self, agent: &RocketAgent, bytes: usize) -> Result<Items> {
+    pub(crate) fn items(&self, agent: &RocketAgent, bytes: usize) -> Result<StateReservation> {
         let count = 1 + bytes / ITEM_BYTES;
         let Ok(_of_connection) = self.items.clone().try_acquire_many_owned(len32(count)) else {
             return Err(Code::Busy.at_limit("this connection has too many groups and queues"));
@@ -228,7 +228,7 @@ impl Client {
                 "the clients of this node, or of this user, have too many groups and queues",
             ));
         };
-        Ok(Items { _of_connection, _of_node })
+        Ok(StateReservation { _of_connection, _of_node })
     }
 
     /// Reserves memory for a pull that may wait. A connection needs room in the budget once it holds `FREE_ITEMS` items.
@@ -244,7 +244,7 @@ impl Client {
     }
 
     /// Notes that the client can be asked about the transactions of a producer group.
-    pub(crate) fn produces(
+    pub(crate) fn note_producer(
         self: &Arc<Client>,
         agent: &Arc<RocketAgent>,
         group: &str,
@@ -263,7 +263,7 @@ impl Client {
         let _listing = self.directory.list(self, Role::Producer(group.into()));
         state.producers.insert(
             group.into(),
-            Producing { agent: agent.clone(), is_proven, heard, _items, _listing },
+            ProducerMembership { agent: agent.clone(), is_proven, heard, _items, _listing },
         );
         Ok(())
     }
@@ -329,7 +329,7 @@ impl Client {
     }
 
     /// Tells the client if the members of its group are not those that it was last told of.
-    pub(crate) fn members_are(&self, group: &str, fingerprint: u64) {
+    pub(crate) fn note_members(&self, group: &str, fingerprint: u64) {
         if let Some(membership) = self.state.lock().groups.get_mut(group)
             && membership.fingerprint.replace(fingerprint) != Some(fingerprint)
         {
@@ -402,13 +402,13 @@ pub(crate) enum Role {
 }
 
 /// An entry of the directory, until it is dropped.
-pub(crate) struct Listing {
+pub(crate) struct DirectoryEntry {
     directory: Arc<Directory>,
     role: Role,
     client_number: u64,
 }
 
-impl Drop for Listing {
+impl Drop for DirectoryEntry {
     fn drop(&mut self) {
         let mut listed = self.directory.listed.lock();
         if let Some(clients) = listed.get_mut(&self.role) {
@@ -438,13 +438,13 @@ impl Directory {
     }
 
     /// Lists a client under a role until the result is dropped. A client must not be listed twice in one role.
-    pub(crate) fn list(self: &Arc<Directory>, client: &Arc<Client>, role: Role) -> Listing {
+    pub(crate) fn list(self: &Arc<Directory>, client: &Arc<Client>, role: Role) -> DirectoryEntry {
         self.listed
             .lock()
             .entry(role.clone())
             .or_default()
             .insert(client.number, Arc::downgrade(client));
-        Listing { directory: self.clone(), role, client_number: client.number }
+        DirectoryEntry { directory: self.clone(), role, client_number: client.number }
     }
 
     /// The connected clients that are listed under a role.

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 
 use super::call::Call;
 use super::client::{Client, Directory, Endpoint, Notice};
-use super::dispatch::Work;
+use super::dispatch::RunningRequests;
 use super::frame::{self, Request};
 use super::handlers::{members, offsets};
 use super::limits::{
@@ -40,7 +40,7 @@ const REQUEST_BYTES: usize = 1 << 10;
 const COMMIT_PAUSE: Duration = Duration::from_secs(1);
 
 /// A frame that waits to be decoded.
-struct Arrival {
+struct ReceivedFrame {
     bytes: Bytes,
     /// The memory that the frame counts for.
     load: Load,
@@ -49,7 +49,7 @@ struct Arrival {
 }
 
 /// A decoded request whose signature has been checked.
-struct Identified {
+struct AuthenticatedRequest {
     request: Request,
     load: Load,
     until: Duration,
@@ -66,16 +66,16 @@ struct ClientConnection {
     /// Counts the connection as unauthenticated until its first valid request.
     stranger: Option<Stranger>,
     /// Counts the connection against the limit of its first user.
-    share: Option<Portion>,
+    user_slot: Option<Portion>,
     /// The first user, until the memory of the input is charged to that user.
     payer: Option<Payer>,
     logout: Logout,
     /// The agent of the last request.
     agent: Option<Arc<RocketAgent>>,
-    arrivals: VecDeque<Arrival>,
+    arrivals: VecDeque<ReceivedFrame>,
     /// The check of a signature. A wrong one is answered after a pause, and holds up the requests behind it.
-    login: Option<BoxFuture<'static, Identified>>,
-    work: Work,
+    login: Option<BoxFuture<'static, AuthenticatedRequest>>,
+    work: RunningRequests,
     notices: mpsc::UnboundedReceiver<Notice>,
     stranger_timer: Option<Timer>,
     renewal_timer: Option<Timer>,
@@ -100,13 +100,13 @@ pub(crate) async fn serve(
         outlet,
         entrance,
         stranger: Some(stranger),
-        share: None,
+        user_slot: None,
         payer: None,
         logout: Logout::default(),
         agent: None,
         arrivals: VecDeque::new(),
         login: None,
-        work: Work::default(),
+        work: RunningRequests::default(),
         notices,
         stranger_timer: None,
         renewal_timer: None,
@@ -160,7 +160,7 @@ impl Protocol for ClientConnection {
         }
 
         let Some(bytes) = input.take(len) else { return Ok(false) };
-        self.arrivals.push_back(Arrival {
+        self.arrivals.push_back(ReceivedFrame {
             bytes,
             load: self.outlet.load(len + REQUEST_BYTES),
             until: self.client.directory.now() + CALL_TIME,
@@ -211,8 +211,8 @@ impl ClientConnection {
     }
 
     /// Starts a request, or refuses it if its signature was wrong.
-    fn start(&mut self, identified: Identified) -> std::result::Result<(), CloseReason> {
-        let Identified { request, load, until, caller } = identified;
+    fn start(&mut self, identified: AuthenticatedRequest) -> std::result::Result<(), CloseReason> {
+        let AuthenticatedRequest { request, load, until, caller } = identified;
         let caller = match caller {
             Ok(caller) => caller,
             Err(refusal) => {
@@ -224,8 +224,9 @@ impl ClientConnection {
         // The connection and its memory count against the limits of its first user.
         if self.stranger.is_some() && caller.is_user() {
             let directory = &self.client.directory;
-            let share = directory.connections.share_of(&caller).ok_or("its user has too many")?;
-            self.share = Some(share);
+            let user_slot =
+                directory.connections.share_of(&caller).ok_or("its user has too many")?;
+            self.user_slot = Some(user_slot);
             self.payer = Some(directory.gateway.budget().payer(&caller, Self::NAME));
         }
 
@@ -239,7 +240,7 @@ impl ClientConnection {
     fn next_request(
         &mut self,
         context: &mut Context<'_>,
-    ) -> std::result::Result<Option<Identified>, CloseReason> {
+    ) -> std::result::Result<Option<AuthenticatedRequest>, CloseReason> {
         loop {
             if let Some(login) = &mut self.login {
                 let Poll::Ready(identified) = login.poll_unpin(context) else { return Ok(None) };
@@ -247,7 +248,7 @@ impl ClientConnection {
                 return Ok(Some(identified));
             }
 
-            let Some(Arrival { bytes, load, until }) = self.arrivals.pop_front() else {
+            let Some(ReceivedFrame { bytes, load, until }) = self.arrivals.pop_front() else {
                 self.arrivals.shrink_to(16);
                 return Ok(None);
             };
@@ -263,13 +264,13 @@ impl ClientConnection {
             let entrance = self.entrance;
             if guard.is_open() {
                 let caller = Ok(guard.anonymous(entrance.address));
-                return Ok(Some(Identified { request, load, until, caller }));
+                return Ok(Some(AuthenticatedRequest { request, load, until, caller }));
             }
 
             let guard = guard.clone();
             self.login = Some(Box::pin(async move {
                 let caller = signature::identify(&guard, entrance, &request).await;
-                Identified { request, load, until, caller }
+                AuthenticatedRequest { request, load, until, caller }
             }));
         }
     }
@@ -302,17 +303,19 @@ impl ClientConnection {
             !state.groups.is_empty() || !state.producers.is_empty() || !state.as_reader.is_empty();
         drop(state);
 
-        let can_commit = has_unstored && self.work.has_no_turns();
+        let can_commit = has_unstored && self.work.has_no_group_requests();
         if is_due(&mut self.commit_timer, can_commit, COMMIT_PAUSE, context) {
             let client = self.client.clone();
             self.commit_timer = None;
-            self.work.take_turn(async move { drop(offsets::store(&client, COMMIT_PAUSE).await) });
+            self.work.queue_group_request(async move {
+                drop(offsets::store(&client, COMMIT_PAUSE).await)
+            });
             context.waker().wake_by_ref();
         }
 
         if is_due(&mut self.renewal_timer, has_state, RENEWAL_PERIOD, context) {
             self.renewal_timer = None;
-            self.work.take_turn(members::renew(self.client.clone()));
+            self.work.queue_group_request(members::renew(self.client.clone()));
             context.waker().wake_by_ref();
         }
     }

@@ -60,7 +60,7 @@ impl NotificationSink for Directory {
         for client in clients {
             match &notification {
                 Notification::Changed(group, fingerprint) => {
-                    client.members_are(group, *fingerprint);
+                    client.note_members(group, *fingerprint);
                 }
                 Notification::Moved(group, offsets) => client.move_to(group, offsets),
                 Notification::Reply(_, bytes) => is_delivered = client.pass_reply(bytes),

@@ -24,31 +24,31 @@ use super::lanes::{Lanes, MessageMemory};
 use super::limits::UNPACKED_BYTES_MAX;
 use super::refusal::{Code, Result};
 
-type Running = BoxFuture<'static, ()>;
+type RequestFuture = BoxFuture<'static, ()>;
 
 /// The requests of a connection that have not ended.
 #[derive(Default)]
-pub(crate) struct Work {
+pub(crate) struct RunningRequests {
     lanes: Lanes,
     /// Requests about groups. Only the first one runs.
-    turns: VecDeque<Running>,
-    pulls: FuturesUnordered<Running>,
-    others: FuturesUnordered<Running>,
+    group_requests: VecDeque<RequestFuture>,
+    pulls: FuturesUnordered<RequestFuture>,
+    others: FuturesUnordered<RequestFuture>,
     /// The bytes of the messages on their way to a log.
     unpacked: Arc<AtomicUsize>,
 }
 
-impl Work {
+impl RunningRequests {
     pub(crate) fn has_room(&self) -> bool {
         self.unpacked.load(Relaxed) < UNPACKED_BYTES_MAX
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.lanes.is_idle() && self.turns.is_empty() && self.others.is_empty()
+        self.lanes.is_idle() && self.group_requests.is_empty() && self.others.is_empty()
     }
 
-    pub(crate) fn has_no_turns(&self) -> bool {
-        self.turns.is_empty()
+    pub(crate) fn has_no_group_requests(&self) -> bool {
+        self.group_requests.is_empty()
     }
 
     pub(crate) fn drop_pulls(&mut self) {
@@ -56,13 +56,13 @@ impl Work {
     }
 
     /// Queues work behind the earlier requests about groups.
-    pub(crate) fn take_turn(&mut self, work: impl Future<Output = ()> + Send + 'static) {
-        self.turns.push_back(work.boxed());
+    pub(crate) fn queue_group_request(&mut self, work: impl Future<Output = ()> + Send + 'static) {
+        self.group_requests.push_back(work.boxed());
     }
 
     pub(crate) fn poll(&mut self, context: &mut Context<'_>) {
         self.lanes.poll(context);
-        while self.turns.pop_front_if(|it| it.poll_unpin(context).is_ready()).is_some() {}
+        while self.group_requests.pop_front_if(|it| it.poll_unpin(context).is_ready()).is_some() {}
         for running in [&mut self.others, &mut self.pulls] {
             while let Poll::Ready(Some(())) = running.poll_next_unpin(context) {}
         }
@@ -110,18 +110,18 @@ impl Work {
             36 => self.others.push(run!(load, retry::send_back)),
             34 => {
                 let groups = members::note_heartbeat(&call)?;
-                self.turns.push_back(run!(load, members::confirm, groups));
+                self.group_requests.push_back(run!(load, members::confirm, groups));
             }
             15 => {
                 offsets::note_commit(&call)?;
-                self.turns.push_back(run!(load, offsets::confirm));
+                self.group_requests.push_back(run!(load, offsets::confirm));
             }
-            14 => self.turns.push_back(run!(load, offsets::committed)),
-            35 => self.turns.push_back(run!(load, members::leave)),
-            38 => self.turns.push_back(run!(load, members::list)),
-            41 => self.turns.push_back(run!(load, locks::lock)),
-            42 => self.turns.push_back(run!(load, locks::unlock)),
-            _ => self.turns.push_back(run!(load, administer)),
+            14 => self.group_requests.push_back(run!(load, offsets::committed)),
+            35 => self.group_requests.push_back(run!(load, members::leave)),
+            38 => self.group_requests.push_back(run!(load, members::list)),
+            41 => self.group_requests.push_back(run!(load, locks::lock)),
+            42 => self.group_requests.push_back(run!(load, locks::unlock)),
+            _ => self.group_requests.push_back(run!(load, administer)),
         }
         Ok(())
     }
@@ -156,7 +156,7 @@ impl Work {
 async fn administer(call: &Call) -> Result<Frame> {
     match call.request.code {
         106 => Ok(topics::cluster(call)),
-        28 => Ok(topics::figures()),
+        28 => Ok(topics::runtime_statistics()),
         206 => topics::list(call).await,
         202 => topics::status(call).await,
         351 => topics::settings(call),

@@ -183,9 +183,9 @@ impl<'de> Visitor<'de> for Fields {
 
     fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Fields, A::Error> {
         let mut name = 0;
-        while map.next_key_seed(Appending(&mut self.text))?.is_some() {
+        while map.next_key_seed(TextAppender(&mut self.text))?.is_some() {
             let value = self.text.len();
-            map.next_value_seed(Appending(&mut self.text))?;
+            map.next_value_seed(TextAppender(&mut self.text))?;
             self.close(name, value).ok_or_else(|| A::Error::custom("too many fields"))?;
             name = self.text.len();
         }
@@ -194,9 +194,9 @@ impl<'de> Visitor<'de> for Fields {
 }
 
 /// Appends a JSON value as text. Some clients write numbers without quotes.
-struct Appending<'a>(&'a mut String);
+struct TextAppender<'a>(&'a mut String);
 
-impl<'de> DeserializeSeed<'de> for Appending<'_> {
+impl<'de> DeserializeSeed<'de> for TextAppender<'_> {
     type Value = ();
 
     fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<(), D::Error> {
@@ -204,7 +204,7 @@ impl<'de> DeserializeSeed<'de> for Appending<'_> {
     }
 }
 
-impl Visitor<'_> for Appending<'_> {
+impl Visitor<'_> for TextAppender<'_> {
     type Value = ();
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

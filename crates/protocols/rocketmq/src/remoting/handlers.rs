@@ -37,6 +37,8 @@ fn offset_table(call: &Call, rows: impl IntoIterator<Item = (Place, Value)>) -> 
 }
 
 /// Runs the futures, up to `PARALLEL_MAX` at a time, and returns their results in order. Stops at the first failure.
-async fn each<T>(all: impl IntoIterator<Item = impl Future<Output = Result<T>>>) -> Result<Vec<T>> {
+async fn run_concurrently<T>(
+    all: impl IntoIterator<Item = impl Future<Output = Result<T>>>,
+) -> Result<Vec<T>> {
     stream::iter(all).buffered(PARALLEL_MAX).try_collect().await
 }

@@ -23,7 +23,7 @@ use super::limits::{
     BATCH_MESSAGES_MAX, DEFAULT_QUEUES_MAX, PROPERTIES_MAX, SENT_PROPERTY_BYTES_MAX,
 };
 use super::refusal::{Code, Result};
-use super::wire::{self, Draft};
+use super::wire::{self, ProducerMessage};
 use crate::limits::{BODY_BYTES_MAX, FIRST_CHECK_MS, FIRST_CHECK_MS_MAX, ID_BYTES_MAX};
 use crate::message::encoding::is_reserved;
 use crate::names::{DEAD_LETTER_PREFIX, new_topic};
@@ -112,7 +112,7 @@ pub(crate) enum Kind {
 }
 
 /// The messages of a send.
-pub(crate) struct Incoming {
+pub(crate) struct IncomingSend {
     pub topic: Topic,
     pub queue: i32,
     pub batch: Bytes,
@@ -120,7 +120,7 @@ pub(crate) struct Incoming {
     pub kind: Kind,
 }
 
-impl Incoming {
+impl IncomingSend {
     /// Returns the topic and the partition for the messages. Creates the topic if it is missing and automatic creation is on.
     pub(crate) async fn destination(&self, call: &Call) -> Result<(Arc<TopicImage>, i32)> {
         let topic = match call.gateway().image().topic(&self.topic.name) {
@@ -141,9 +141,10 @@ impl Incoming {
         )?;
 
         let queues = Field::DEFAULT_QUEUES.number(call)?.unwrap_or(4).clamp(1, DEFAULT_QUEUES_MAX);
-        let created = match Field::TOPIC.text(call).starts_with(DEAD_LETTER_PREFIX) {
-            true => call.agent.create_dead_letter_topic(name).await,
-            false => call.agent.create_missing_topic(new_topic(gateway, name, Some(queues))).await,
+        let created = if Field::TOPIC.text(call).starts_with(DEAD_LETTER_PREFIX) {
+            call.agent.create_dead_letter_topic(name).await
+        } else {
+            call.agent.create_missing_topic(new_topic(gateway, name, Some(queues))).await
         };
         created.map_err(|error| match error.kind {
             Failure::Denied | Failure::Unavailable => error.into(),
@@ -154,7 +155,7 @@ impl Incoming {
 }
 
 /// Validates a send, decompresses its body, and converts its message or its batch of messages to a record batch.
-pub(crate) fn read(call: &Call) -> Result<Incoming> {
+pub(crate) fn read(call: &Call) -> Result<IncomingSend> {
     let topic = call.topic(Field::TOPIC.text(call), Action::Write)?;
     let system_flag = Field::SYSTEM_FLAG.number(call)?.unwrap_or(0);
     let now = call.gateway().env().clock.wall_ms();
@@ -182,23 +183,23 @@ pub(crate) fn read(call: &Call) -> Result<Incoming> {
             push(&mut batch, call, &draft, kind)?;
         }
     } else {
-        let draft = Draft {
+        let draft = ProducerMessage {
             flag: Field::FLAG.number(call)?.unwrap_or(0),
             body: &body,
             properties: Field::PROPERTIES.text(call).into(),
         };
-        (count, kind) =
-            (1, if topic.is_retry { Kind::Retry } else { kind_of(call, &draft.properties, now)? });
+        count = 1;
+        kind = if topic.is_retry { Kind::Retry } else { kind_of(call, &draft.properties, now)? };
         push(&mut batch, call, &draft, kind)?;
     }
 
     let batch = batch.build().map_err(|error| Code::Illegal.because(error))?;
-    Ok(Incoming { topic, queue: Field::QUEUE.number(call)?.unwrap_or(0), batch, count, kind })
+    Ok(IncomingSend { topic, queue: Field::QUEUE.number(call)?.unwrap_or(0), batch, count, kind })
 }
 
 /// The value of a property in an encoded list of properties. If a name occurs several times, the last one counts.
 pub(crate) fn property<'a>(properties: &'a str, name: &str) -> Option<&'a str> {
-    wire::properties(properties).filter(|it| it.0 == name).last().map(|it| it.1)
+    wire::properties(properties).filter(|(key, _)| *key == name).last().map(|(_, value)| value)
 }
 
 /// The delay of a delay level, in milliseconds. A level beyond the last counts as the last.
@@ -249,14 +250,19 @@ fn kind_of(call: &Call, properties: &str, now: i64) -> Result<Kind> {
         level.is_some() || due.is_none_or(|it| it <= now),
         "a transactional message cannot have a timer",
     )?;
-    let usual = FIRST_CHECK_MS.min(call.gateway().config().rocketmq.check_interval_ms);
-    let own = check_seconds.filter(|it| *it > 0).map(|it| it.saturating_mul(1_000));
-    Ok(Kind::Half { check_after_ms: own.unwrap_or(usual).min(FIRST_CHECK_MS_MAX) })
+    let default_ms = FIRST_CHECK_MS.min(call.gateway().config().rocketmq.check_interval_ms);
+    let requested_ms = check_seconds.filter(|it| *it > 0).map(|it| it.saturating_mul(1_000));
+    Ok(Kind::Half { check_after_ms: requested_ms.unwrap_or(default_ms).min(FIRST_CHECK_MS_MAX) })
 }
 
 /// Validates one message, and appends it to `batch` with its properties as headers. For a half message, it also registers the client as a
 /// producer that can be asked about the transaction.
-fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) -> Result<()> {
+fn push(
+    batch: &mut BatchBuilder,
+    call: &Call,
+    draft: &ProducerMessage<'_>,
+    kind: Kind,
+) -> Result<()> {
     Code::Illegal.unless(!draft.body.is_empty(), "the body is empty")?;
     let mut headers = Vec::<(&str, Cow<'_, str>)>::with_capacity(12);
     let mut key = None;
@@ -312,7 +318,9 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
     let born = Some(Field::BORN.text(call)).filter(|it| it.parse::<i64>().is_ok());
     headers.extend(born.map(|it| (BORN_HEADER, it.into())));
     headers.push((HOST_HEADER, call.client.host.as_str().into()));
-    headers.extend((draft.flag != 0).then(|| (FLAG_HEADER, draft.flag.to_string().into())));
+    if draft.flag != 0 {
+        headers.push((FLAG_HEADER, draft.flag.to_string().into()));
+    }
     match kind {
         Kind::Delayed(due) => headers.push((DELIVER_AT, due.to_string().into())),
         Kind::Half { .. } => {
@@ -320,7 +328,7 @@ fn push(batch: &mut BatchBuilder, call: &Call, draft: &Draft<'_>, kind: Kind) ->
             let is_whole = has_id && (1..=ID_BYTES_MAX).contains(&group.len());
             Code::Illegal
                 .unless(is_whole, "a transactional message needs an id and a producer group")?;
-            call.client.produces(&call.agent, group, true)?;
+            call.client.note_producer(&call.agent, group, true)?;
             headers
                 .extend([(TRANSACTION_HEADER, "".into()), (PRODUCER_GROUP_HEADER, group.into())]);
         }

@@ -21,13 +21,13 @@ const ORIGINS: [(&str, &str); 3] = [
 /// The header that stores a system property, if it is stored. The properties in `ORIGINS` are stored only for a retry.
 pub(crate) fn header_of(property: &str, is_retry: bool) -> Option<&'static str> {
     let origins: &[_] = if is_retry { &ORIGINS } else { &[] };
-    DELAYS.iter().chain(origins).find(|it| it.0 == property).map(|it| it.1)
+    DELAYS.iter().chain(origins).find(|(name, _)| *name == property).map(|(_, header)| *header)
 }
 
 pub(crate) fn property_of(header: &str) -> Option<&'static str> {
-    DELAYS.iter().chain(&ORIGINS).find(|it| it.1 == header).map(|it| it.0)
+    DELAYS.iter().chain(&ORIGINS).find(|(_, name)| *name == header).map(|(property, _)| *property)
 }
 
 pub(crate) fn is_delay(header: &str) -> bool {
-    DELAYS.iter().any(|it| it.1 == header)
+    DELAYS.iter().any(|(_, name)| *name == header)
 }

@@ -19,7 +19,7 @@ use gateway::Hiding;
 use listeners::Load;
 
 use super::call::Call;
-use super::incoming::{Incoming, Kind};
+use super::incoming::{IncomingSend, Kind};
 use super::limits::{GATHER_TIME, JOINED_BYTES_MAX, JOINED_MAX};
 use super::linger::Linger;
 use super::outgoing::sent;
@@ -34,9 +34,9 @@ struct LaneKey {
 }
 
 /// A send that has no answer yet.
-struct Sending {
+struct PendingSend {
     call: Call,
-    message: Incoming,
+    message: IncomingSend,
     _memory: MessageMemory,
 }
 
@@ -50,7 +50,7 @@ struct StoredBatch {
 #[derive(Default)]
 pub(crate) struct Lanes {
     /// A lane is in this map exactly while it is in `ready` or has a batch on its way.
-    waiting: HashMap<LaneKey, VecDeque<Sending>>,
+    waiting: HashMap<LaneKey, VecDeque<PendingSend>>,
     ready: Vec<LaneKey>,
     /// The batches in flight. Each future returns its lane and the number of its sends.
     underway: FuturesUnordered<BoxFuture<'static, (LaneKey, usize)>>,
@@ -65,7 +65,7 @@ impl Lanes {
     }
 
     /// Queues a send in its lane. [`Lanes::poll`] starts it.
-    pub(crate) fn push(&mut self, call: Call, message: Incoming, memory: MessageMemory) {
+    pub(crate) fn push(&mut self, call: Call, message: IncomingSend, memory: MessageMemory) {
         let key = LaneKey {
             topic: message.topic.name.clone(),
             queue: message.queue,
@@ -79,7 +79,7 @@ impl Lanes {
             }
         };
 
-        lane.push_back(Sending { call, message, _memory: memory });
+        lane.push_back(PendingSend { call, message, _memory: memory });
         self.linger.arrive();
         if is_full(lane) {
             self.linger.note_full_batch();
@@ -119,11 +119,11 @@ impl Lanes {
         for key in self.ready.drain(..) {
             let Some(lane) = self.waiting.get_mut(&key) else { continue };
             let before = lane.len();
-            let group = collect(lane);
+            let sends = collect(lane);
             let count = before - lane.len();
             started += count;
             self.underway.push(Box::pin(async move {
-                store_and_answer(&group).await;
+                store_and_answer(&sends).await;
                 (key, count)
             }));
         }
@@ -134,24 +134,24 @@ impl Lanes {
 }
 
 /// Whether a lane fills a batch, if its messages are about as large as its last one.
-fn is_full(lane: &VecDeque<Sending>) -> bool {
+fn is_full(lane: &VecDeque<PendingSend>) -> bool {
     lane.len() >= JOINED_MAX
         || lane.back().is_some_and(|it| lane.len() * it.message.batch.len() >= JOINED_BYTES_MAX)
 }
 
 /// Takes the sends of the next batch from a lane. They all have one caller. Refuses sends whose deadline has passed.
-fn collect(lane: &mut VecDeque<Sending>) -> Vec<Sending> {
-    let mut group = Vec::<Sending>::with_capacity(lane.len().min(JOINED_MAX));
+fn collect(lane: &mut VecDeque<PendingSend>) -> Vec<PendingSend> {
+    let mut sends = Vec::<PendingSend>::with_capacity(lane.len().min(JOINED_MAX));
     let mut bytes = 0;
-    let fits = |group: &[Sending], bytes: usize, next: &Sending| {
-        group.first().is_none_or(|first| {
+    let fits = |sends: &[PendingSend], bytes: usize, next: &PendingSend| {
+        sends.first().is_none_or(|first| {
             Arc::ptr_eq(&first.call.agent, &next.call.agent)
-                && group.len() < JOINED_MAX
+                && sends.len() < JOINED_MAX
                 && bytes + next.message.batch.len() <= JOINED_BYTES_MAX
         })
     };
 
-    while let Some(next) = lane.pop_front_if(|next| fits(&group, bytes, next)) {
+    while let Some(next) = lane.pop_front_if(|next| fits(&sends, bytes, next)) {
         // The send's client has timed out, and may have sent the message elsewhere.
         if next.call.time_left().is_zero() {
             next.call.client.answer(
@@ -161,34 +161,34 @@ fn collect(lane: &mut VecDeque<Sending>) -> Vec<Sending> {
             continue;
         }
         bytes += next.message.batch.len();
-        group.push(next);
+        sends.push(next);
     }
-    group
+    sends
 }
 
 /// Stores sends as one batch, and answers each. If the batch is refused, stores them one by one.
-async fn store_and_answer(group: &[Sending]) {
-    match store(group).await {
+async fn store_and_answer(sends: &[PendingSend]) {
+    match store(sends).await {
         // The refusal may be the fault of one message, or of their sum.
-        Err(refusal) if refusal.code == Code::Illegal && group.len() > 1 => {
-            for alone in group.chunks(1) {
+        Err(refusal) if refusal.code == Code::Illegal && sends.len() > 1 => {
+            for alone in sends.chunks(1) {
                 answer(alone, &Box::pin(store(alone)).await);
             }
         }
-        outcome => answer(group, &outcome),
+        outcome => answer(sends, &outcome),
     }
 }
 
 /// Joins sends into one batch, and appends it.
-async fn store(group: &[Sending]) -> Result<StoredBatch> {
-    let Some(Sending { call, message, .. }) = group.last() else {
+async fn store(sends: &[PendingSend]) -> Result<StoredBatch> {
+    let Some(PendingSend { call, message, .. }) = sends.last() else {
         return Ok(StoredBatch::default());
     };
     let (topic, partition) = message.destination(call).await?;
-    let batch = if group.len() == 1 {
+    let batch = if sends.len() == 1 {
         message.batch.clone()
     } else {
-        gateway::join(group.iter().map(|it| &it.message.batch))?
+        gateway::join(sends.iter().map(|it| &it.message.batch))?
     };
 
     let hiding = if message.kind == Kind::Normal { Hiding::None } else { Hiding::Delayed };
@@ -197,9 +197,9 @@ async fn store(group: &[Sending]) -> Result<StoredBatch> {
 }
 
 /// Answers each send of a batch with its own offset, or with the batch's refusal.
-fn answer(group: &[Sending], outcome: &Result<StoredBatch>) {
+fn answer(sends: &[PendingSend], outcome: &Result<StoredBatch>) {
     let mut offset_delta = 0;
-    for Sending { call, message, .. } in group {
+    for PendingSend { call, message, .. } in sends {
         let own_outcome = outcome.clone().map(|stored| {
             sent(call, message, stored.partition, stored.first_offset + offset_delta)
         });

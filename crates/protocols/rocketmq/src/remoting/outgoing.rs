@@ -14,7 +14,7 @@ use records::Codec;
 
 use super::call::Call;
 use super::frame::Frame;
-use super::incoming::{Field, Incoming, Kind, is_system, property};
+use super::incoming::{Field, IncomingSend, Kind, is_system, property};
 use super::kept;
 use super::wire::{self, Delivery, Position, Properties};
 use crate::driver::trace::Event;
@@ -36,7 +36,7 @@ pub(crate) struct Source<'a> {
     pub asked: &'a str,
     pub host: SocketAddrV4,
     /// The topic is a dead-letter topic. A dead letter that a client has sent to another topic is a new message there.
-    pub has_letters: bool,
+    pub is_dead_letter_topic: bool,
 }
 
 impl Source<'_> {
@@ -83,72 +83,75 @@ impl Source<'_> {
         let mut plain = None;
 
         // The partition and the offset of its first delivery, and what a client has said about that.
-        let mut first = (None, None);
+        let mut first_partition = None;
+        let mut first_offset = None;
         let mut origin = None;
         let mut timer = None;
 
         // The broker's properties come first, because those beyond the limit are left out.
-        let own = &mut message.properties;
-        let mut users = Vec::new();
+        let properties = &mut message.properties;
+        let mut user_properties = Vec::new();
         let mut is_transactional = false;
+
         for (name, value) in record.headers.take(HEADERS_MAX) {
             let name = lossy(name);
             let value = lossy(value.unwrap_or_default());
             match &*name {
                 ID_HEADER => id = Some(value),
                 FIRST_ID => {}
-                TAG_HEADER => own.add("TAGS", &value),
+                TAG_HEADER => properties.add("TAGS", &value),
                 KEY_HEADER => keys.extend([if keys.is_empty() { "" } else { " " }, &value]),
                 BORN_HEADER => message.born.0 = value.parse().unwrap_or(stored.timestamp),
                 HOST_HEADER => {
                     message.born.1.set_ip(value.parse().unwrap_or(Ipv4Addr::UNSPECIFIED));
                 }
                 FLAG_HEADER => message.flag = value.parse().unwrap_or(0),
-                TRACE_HEADER => own.add("TRACE_CONTEXT", &value),
+                TRACE_HEADER => properties.add("TRACE_CONTEXT", &value),
                 GZIP_HEADER if plain.is_none() => {
                     plain =
                         Some(records::codec::decompress(Codec::Gzip, message.body, BODY_BYTES_MAX));
                 }
                 TRANSACTION_HEADER => is_transactional = true,
-                PRODUCER_GROUP_HEADER => own.add("PGROUP", &value),
+                PRODUCER_GROUP_HEADER => properties.add("PGROUP", &value),
                 DELIVER_AT => due = Some(value),
                 RETRY_HEADER if is_retry => {
                     if let Some(retry) = Retry::parse(&value) {
-                        first = (Some(retry.place.1), Some(retry.offset));
+                        first_partition = Some(retry.place.1);
+                        first_offset = Some(retry.offset);
                         message.failures = retry.failures;
-                        own.add("RETRY_TOPIC", &retry.asked);
+                        properties.add("RETRY_TOPIC", &retry.asked);
                     }
                 }
                 name if is_reserved(name) => match kept::property_of(name) {
                     Some("ORIGIN_MESSAGE_ID") => origin = Some(value),
                     Some("TIMER_DELIVER_MS") => timer = Some(value),
-                    Some(name) => own.add(name, &value),
+                    Some(name) => properties.add(name, &value),
                     None => {}
                 },
                 name if is_system(name) => {}
                 _ => {
                     match &*name {
                         "__dlq.errors.topic" if !is_retry => {
-                            own.add("RETRY_TOPIC", &spelled(&value));
+                            properties.add("RETRY_TOPIC", &spelled(&value));
                         }
-                        "__dlq.errors.delivery.count" if self.has_letters && !is_retry => {
+                        "__dlq.errors.delivery.count" if self.is_dead_letter_topic && !is_retry => {
                             message.failures = value.parse().unwrap_or(0);
                         }
-                        "__dlq.errors.partition" if self.has_letters && !is_retry => {
-                            first.0 = value.parse().ok();
+                        "__dlq.errors.partition" if self.is_dead_letter_topic && !is_retry => {
+                            first_partition = value.parse().ok();
                         }
-                        "__dlq.errors.offset" if self.has_letters && !is_retry => {
-                            first.1 = value.parse().ok();
+                        "__dlq.errors.offset" if self.is_dead_letter_topic && !is_retry => {
+                            first_offset = value.parse().ok();
                         }
                         _ => {}
                     }
-                    users.push((name, value));
+                    user_properties.push((name, value));
                 }
             }
         }
 
         match (&id, record.key.map(lossy)) {
-            (Some(_), Some(key)) => own.add("__SHARDINGKEY", &key),
+            (Some(_), Some(key)) => properties.add("__SHARDINGKEY", &key),
             (None, Some(key)) => keys.extend([if keys.is_empty() { "" } else { " " }, &key]),
             (_, None) => {}
         }
@@ -156,18 +159,18 @@ impl Source<'_> {
         let id = id.unwrap_or_else(|| {
             id_of(&record, (self.topic, stored.partition), stored.offset, stored.timestamp)
         });
-        own.add("UNIQ_KEY", &id);
+        properties.add("UNIQ_KEY", &id);
 
         // A responder finds the topic for its reply by the cluster.
-        own.add("CLUSTER", BROKER);
+        properties.add("CLUSTER", BROKER);
         if let Some(Ok(plain)) = &plain {
             message.body = plain;
         }
 
         let due = timer.or(due.filter(|_| !is_transactional && !is_retry));
         let origin = origin.or_else(|| {
-            let partition = first.0?;
-            let offset = first.1.filter(|it| *it >= 0)?;
+            let partition = first_partition?;
+            let offset = first_offset.filter(|it| *it >= 0)?;
             Some(Position { is_retry: false, partition, offset }.id(self.host).into())
         });
         if is_transactional && !is_half {
@@ -186,15 +189,15 @@ impl Source<'_> {
         marks
             .into_iter()
             .filter_map(|(name, value)| Some((name, value?)))
-            .for_each(|(name, value)| own.add(name, value));
+            .for_each(|(name, value)| properties.add(name, value));
 
         // Java's client fails on a message without a body.
         if message.body.is_empty() {
             message.body = &[0];
-            own.add("WALSER_EMPTY", "true");
+            properties.add("WALSER_EMPTY", "true");
         }
 
-        users.iter().for_each(|(name, value)| own.add(name, value));
+        user_properties.iter().for_each(|(name, value)| properties.add(name, value));
         message.write(out);
     }
 }
@@ -216,7 +219,7 @@ pub(crate) fn check_of(half: &Stored, topic: &str, host: SocketAddrV4) -> Frame 
     let id = text(&entry.record(), ID_HEADER).unwrap_or_default();
     let position = Position { is_retry: false, partition: half.partition, offset: half.offset };
     let transaction = transaction_id(topic, half.partition, half.offset, id);
-    Source { topic, asked: &asked, host, has_letters: false }.write(
+    Source { topic, asked: &asked, host, is_dead_letter_topic: false }.write(
         half,
         Some(&transaction),
         &mut body,
@@ -231,7 +234,7 @@ pub(crate) fn check_of(half: &Stored, topic: &str, host: SocketAddrV4) -> Frame 
 }
 
 /// The answer to a send whose first message is at this partition and offset.
-pub(crate) fn sent(call: &Call, message: &Incoming, partition: i32, first: i64) -> Frame {
+pub(crate) fn sent(call: &Call, message: &IncomingSend, partition: i32, first: i64) -> Frame {
     let id_at = |offset| {
         Position { is_retry: message.topic.is_retry, partition, offset }
             .id(call.client.endpoint.host)

@@ -101,7 +101,7 @@ impl ReadAhead {
     /// Prepares the read-ahead to be retained until the next pull, and reserves its memory from `room`. `None` if there is not enough.
     ///
     /// The messages are copied to a buffer of their own, because a few of them could keep a large batch alive.
-    pub(crate) fn kept(mut self, room: &Arc<Semaphore>) -> Option<ReadAhead> {
+    pub(crate) fn into_retained(mut self, room: &Arc<Semaphore>) -> Option<ReadAhead> {
         let messages = &mut self.pulled.messages;
         if messages.is_empty() {
             *messages = Vec::new();

@@ -101,7 +101,8 @@ fn delivered(topic: &str, headers: &[(&str, &str)]) -> (u8, BTreeMap<String, Str
     let record = batch.uncompressed_records(usize::MAX).unwrap().to_vec().into();
     let stored = gateway::Stored { partition: 0, offset: 0, timestamp: 1, count: 1, record };
     let host = "0.0.0.0:0".parse().unwrap();
-    let source = Source { topic, asked: "t", host, has_letters: topic.starts_with("dlq.") };
+    let source =
+        Source { topic, asked: "t", host, is_dead_letter_topic: topic.starts_with("dlq.") };
     let out = source.encode(&[stored], usize::MAX).0;
 
     // The body and the topic have one byte each.

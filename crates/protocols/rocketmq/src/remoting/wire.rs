@@ -54,21 +54,25 @@ impl Properties {
 }
 
 /// A message as its producer has written it.
-pub(crate) struct Draft<'a> {
+pub(crate) struct ProducerMessage<'a> {
     pub flag: i32,
     pub body: &'a [u8],
     pub properties: Cow<'a, str>,
 }
 
 /// Takes the next message of a batch. `None` if it is malformed.
-pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<Draft<'a>> {
+pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<ProducerMessage<'a>> {
     // The size, a magic number and a checksum. Clients leave the last two at 0.
     batch.split_off(..12)?;
     let flag = batch.try_get_i32().ok()?;
     let len = batch.try_get_u32().ok()?.try_into().ok()?;
     let body = batch.split_off(..len)?;
     let len = batch.try_get_u16().ok()?.into();
-    Some(Draft { flag, body, properties: String::from_utf8_lossy(batch.split_off(..len)?) })
+    Some(ProducerMessage {
+        flag,
+        body,
+        properties: String::from_utf8_lossy(batch.split_off(..len)?),
+    })
 }
 
 /// The plain body. `None` if it is damaged, or longer than `bytes_max`.
@@ -143,6 +147,7 @@ impl Delivery<'_> {
         let properties = self.properties.0.as_bytes();
         let crc = crc_fast::crc32_iso_hdlc(self.body);
         let len = FIXED_LEN + self.body.len() + self.topic.len() + properties.len();
+
         out.reserve(len);
         out.put_u32(len32(len));
         out.put_u32(MAGIC);
@@ -162,6 +167,7 @@ impl Delivery<'_> {
         out.put_i32(self.failures);
         // The position of the half message.
         out.put_i64(0);
+
         for (len_len, bytes) in [(4, self.body), (1, self.topic.as_bytes()), (2, properties)] {
             out.put_uint(len32(bytes.len()).into(), len_len);
             out.put_slice(bytes);

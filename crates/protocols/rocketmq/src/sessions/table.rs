@@ -40,7 +40,7 @@ pub(crate) struct Session {
     /// Takes encoded commands for the telemetry stream that this caller opened.
     pub stream: Option<(Caller, mpsc::Sender<Vec<u8>>)>,
     /// The topics that a producer can be asked about.
-    pub published: HashMap<Arc<str>, Published>,
+    pub published: HashMap<Arc<str>, PublishedTopic>,
     /// Whether the client reads lite topics. `None` until that is known, as after a failover.
     pub is_lite: Option<bool>,
     /// By group and topic.
@@ -49,7 +49,7 @@ pub(crate) struct Session {
     pub(super) _share: Option<Portion>,
 }
 
-pub(crate) struct Published {
+pub(crate) struct PublishedTopic {
     /// The client's name of the topic.
     pub name: Name,
     /// The producer has used transactions on the topic, so it has a checker.

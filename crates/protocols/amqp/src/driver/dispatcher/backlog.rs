@@ -7,7 +7,7 @@ use broker::entries::Window;
 use broker::topology::Rules;
 use records::Offset;
 
-use crate::message::Facts;
+use crate::message::DispatchInfo;
 
 /// The counts of the records that were never delivered: those from the end of each priority's progress up to `end`.
 #[derive(Default)]
@@ -16,12 +16,12 @@ pub(super) struct Backlog {
     /// The records and the bytes of each priority. Empty if they have to be counted anew.
     pub sums: Vec<(i64, i64)>,
     /// Only for a queue with a limit on bytes.
-    returned: Option<Returned>,
+    returned: Option<ReturnedRecords>,
 }
 
 /// The sizes of the ready records below the end of their priority's progress. They were requeued, or a selector has skipped them.
 #[derive(Default)]
-struct Returned {
+struct ReturnedRecords {
     sizes: BTreeMap<Offset, i64>,
     bytes: i64,
     /// The sizes of the ready records among these offsets have yet to be read.
@@ -34,7 +34,7 @@ impl Backlog {
         let mut backlog = Backlog {
             end: ends.iter().copied().min().unwrap_or_default(),
             sums: vec![(0, 0); ends.len()],
-            returned: rules.bytes_max.map(|_| Returned::default()),
+            returned: rules.bytes_max.map(|_| ReturnedRecords::default()),
         };
         backlog.note_returned(Offset::ZERO..Offset::MAX);
         backlog
@@ -43,52 +43,58 @@ impl Backlog {
     /// Counts the records of a window, and moves `end` past it. `ends` has the end of each priority's progress.
     pub(super) fn extend(&mut self, window: &Window, ends: &[Offset], rules: &Rules) {
         for entry in &window.entries {
-            let facts = Facts::of(&entry.record());
-            let level = usize::from(rules.level_of(facts.priority));
+            let info = DispatchInfo::of(&entry.record());
+            let level = usize::from(rules.level_of(info.priority));
             if entry.offset >= ends[level] {
-                self.sums[level] = (self.sums[level].0 + 1, self.sums[level].1 + facts.bytes);
+                let (count, bytes) = &mut self.sums[level];
+                *count += 1;
+                *bytes += info.bytes;
             }
         }
         self.end = window.offsets.end;
     }
 
     /// Subtracts a record that the progress of its priority has just passed.
-    pub(super) fn remove(&mut self, level: usize, facts: Facts) {
+    pub(super) fn remove(&mut self, level: usize, info: DispatchInfo) {
         if let Some((count, bytes)) = self.sums.get_mut(level) {
             *count -= 1;
-            *bytes -= facts.bytes;
+            *bytes -= info.bytes;
         }
     }
 
     /// Notes that some records in this range may be ready again, so that their sizes are read later.
     pub(super) fn note_returned(&mut self, offsets: Range<Offset>) {
-        self.returned.iter_mut().for_each(|it| it.unread.push(offsets.clone()));
+        if let Some(returned) = &mut self.returned {
+            returned.unread.push(offsets);
+        }
     }
 
     /// Counts the bytes of a ready record that lies below the end of its priority's progress.
-    pub(super) fn add_returned(&mut self, offset: Offset, facts: Facts) {
-        if let Some(Returned { sizes, bytes, .. }) = &mut self.returned {
-            *bytes += facts.bytes - sizes.insert(offset, facts.bytes).unwrap_or(0);
+    pub(super) fn add_returned(&mut self, offset: Offset, info: DispatchInfo) {
+        if let Some(ReturnedRecords { sizes, bytes, .. }) = &mut self.returned {
+            *bytes += info.bytes - sizes.insert(offset, info.bytes).unwrap_or(0);
         }
     }
 
     /// Subtracts the bytes of the returned records in this range, which are no longer ready.
     pub(super) fn remove_returned(&mut self, offsets: Range<Offset>) {
-        if let Some(Returned { sizes, bytes, .. }) =
-            self.returned.as_mut().filter(|_| !offsets.is_empty())
+        if let Some(ReturnedRecords { sizes, bytes, .. }) = &mut self.returned
+            && !offsets.is_empty()
         {
-            *bytes -= sizes.extract_if(offsets, |_, _| true).map(|it| it.1).sum::<i64>();
+            *bytes -= sizes.extract_if(offsets, |_, _| true).map(|(_, size)| size).sum::<i64>();
         }
     }
 
     pub(super) fn count(&self, level: usize) -> i64 {
-        self.sums.get(level).map_or(0, |it| it.0)
+        self.sums.get(level).map_or(0, |(count, _)| *count)
     }
 
     /// Returns the number of records that were never delivered, and the bytes of all ready records.
     pub(super) fn total(&self) -> (i64, i64) {
         let returned = self.returned.as_ref().map_or(0, |it| it.bytes);
-        self.sums.iter().fold((0, returned), |sum, it| (sum.0 + it.0, sum.1 + it.1))
+        self.sums.iter().fold((0, returned), |(total_count, total_bytes), (count, bytes)| {
+            (total_count + count, total_bytes + bytes)
+        })
     }
 
     /// The next offsets whose ready records have no size yet.

@@ -7,8 +7,8 @@ use records::Offset;
 
 use super::Dispatcher;
 use super::backlog::Backlog;
-use crate::driver::slots::Tally;
-use crate::message::Facts;
+use crate::driver::slots::BacklogCounts;
+use crate::message::DispatchInfo;
 
 /// The most reads of the log in one pass. After them, the dispatcher yields to requests and other tasks.
 pub(super) const READS_MAX: usize = 32;
@@ -39,7 +39,7 @@ impl Dispatcher {
         }
 
         while let Some(offsets) = self.backlog.as_mut().and_then(Backlog::take_unread) {
-            self.weigh(offsets).await?;
+            self.count_returned_bytes(offsets).await?;
             if reads.next().is_none() {
                 return Ok(false);
             }
@@ -49,7 +49,7 @@ impl Dispatcher {
 
     /// Adds the sizes of returned records to the backlog, with one read from the first ready record in `offsets`. The part of the range
     /// beyond that read is noted for a later call.
-    async fn weigh(&mut self, offsets: Range<Offset>) -> Result<()> {
+    async fn count_returned_bytes(&mut self, offsets: Range<Offset>) -> Result<()> {
         let heads = self.levels.iter().filter_map(|level| {
             level.progress.with(|it| Some(it.head(offsets.start).0).filter(|at| *at < it.end()))
         });
@@ -60,10 +60,10 @@ impl Dispatcher {
 
         for entry in window.entries.iter().take_while(|it| it.offset < offsets.end) {
             let at = entry.offset;
-            let facts = Facts::of(&entry.record());
-            let level = &self.levels[usize::from(self.queue.rules.level_of(facts.priority))];
+            let info = DispatchInfo::of(&entry.record());
+            let level = &self.levels[usize::from(self.queue.rules.level_of(info.priority))];
             if level.progress.with(|it| at < it.end() && it.head(at).0 == at) {
-                backlog.add_returned(at, facts);
+                backlog.add_returned(at, info);
             }
         }
 
@@ -77,7 +77,7 @@ impl Dispatcher {
     /// leave. Returns whether it has started one.
     pub(super) fn begin_backlog_for_gaps(&mut self, end: Offset) -> bool {
         if self.backlog.is_some()
-            || (self.later.is_empty() && !self.members.is_empty())
+            || (self.postponed.is_empty() && !self.members.is_empty())
             || self.levels[0].progress.with(|it| it.end()) >= end
             || std::mem::replace(&mut self.plain_until, end) == end
         {
@@ -91,15 +91,15 @@ impl Dispatcher {
     }
 
     /// Returns the counts that the next dispatcher can reuse.
-    pub(super) fn tally(&self) -> Option<Box<Tally>> {
+    pub(super) fn tally(&self) -> Option<Box<BacklogCounts>> {
         let Backlog { end, sums, .. } = self.backlog.as_ref()?;
-        Some(Box::new(Tally { ends: self.ends(), sums: sums.clone(), end: *end }))
+        Some(Box::new(BacklogCounts { ends: self.ends(), sums: sums.clone(), end: *end }))
     }
 
     /// Reuses the backlog counts of the previous dispatcher, if the progress and the log start have not invalidated them.
-    pub(super) fn resume(&mut self, Tally { ends, sums, end }: Tally) {
-        let is_whole = ends.iter().all(|it| *it >= self.partition.log_start());
-        if is_whole && ends == self.ends() && !self.queue.rules.is_limited() {
+    pub(super) fn resume(&mut self, BacklogCounts { ends, sums, end }: BacklogCounts) {
+        let is_still_in_log = ends.iter().all(|it| *it >= self.partition.log_start());
+        if is_still_in_log && ends == self.ends() && !self.queue.rules.is_limited() {
             let backlog = self.backlog.insert(Backlog::default());
             backlog.end = end;
             backlog.sums = sums;

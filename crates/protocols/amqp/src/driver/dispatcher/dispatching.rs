@@ -14,10 +14,10 @@ use records::Offset;
 use super::backlog::Backlog;
 use super::counting::READS_MAX;
 use super::members::Members;
-use super::{Dispatcher, Level, WaitingHead};
+use super::{Dispatcher, PriorityLevel, WaitingHead};
 use crate::driver::dead_letters::{Cause, DeadLetter};
 use crate::driver::rpc::DispatchedRecord;
-use crate::message::Facts;
+use crate::message::DispatchInfo;
 
 /// How long a new dispatcher of a quorum queue looks for high priorities before it delivers. A long backlog must not stop its consumers.
 const CLASSES_WAIT: Duration = Duration::from_secs(2);
@@ -38,7 +38,7 @@ struct LevelPass<'a> {
     head: &'a mut Option<WaitingHead>,
     members: &'a mut Members,
     backlog: &'a mut Option<Backlog>,
-    letter_holder: &'a Holder,
+    dead_letter_holder: &'a Holder,
     dead_letters: &'a mut VecDeque<DeadLetter>,
     /// The records of the other priorities that were put back.
     others_ready: i64,
@@ -52,8 +52,8 @@ struct LevelPass<'a> {
 }
 
 /// What the read window has at a ready offset.
-enum Found<'a> {
-    Record(&'a Entry, Facts),
+enum Lookup<'a> {
+    Record(&'a Entry, DispatchInfo),
     /// The offset has no record of this priority. The progress has been moved past it.
     Gap,
     Unread,
@@ -104,7 +104,7 @@ impl Dispatcher {
     /// Keeps a large read window only while it is in use and the node's read-ahead budget has room for it.
     fn limit_windows(&mut self, is_complete: bool) {
         let leases = &self.routing.remote.drivers.leases;
-        for Level { window, head, permit, .. } in &mut self.levels {
+        for PriorityLevel { window, head, permit, .. } in &mut self.levels {
             let is_used = !self.members.is_empty() && window.entries.len() > 1 && head.is_some();
             let is_wanted = is_used || !is_complete || window.bytes <= KEPT_BYTES_MAX;
             permit.take_if(|it| !is_wanted || it.num_permits() != window.bytes);
@@ -145,7 +145,7 @@ impl Dispatcher {
         let end = self.backlog.as_ref().map_or(end, |it| it.end);
         let mut stays_fresh = end;
         let is_limited = self.queue.rules.is_limited();
-        let put_back = |level: &Level| {
+        let put_back = |level: &PriorityLevel| {
             if is_limited { level.progress.with(|it| it.open_counts().0) } else { 0 }
         };
 
@@ -177,7 +177,7 @@ impl Dispatcher {
         others_ready: i64,
         stays_fresh: &mut Offset,
     ) -> Option<Offset> {
-        let Level { progress, window, head, .. } = &mut self.levels[level];
+        let PriorityLevel { progress, window, head, .. } = &mut self.levels[level];
         let mut pass = LevelPass {
             rules: &self.queue.rules,
             partition: &self.partition,
@@ -187,7 +187,7 @@ impl Dispatcher {
             head,
             members: &mut self.members,
             backlog: &mut self.backlog,
-            letter_holder: &self.letter_holder,
+            dead_letter_holder: &self.dead_letter_holder,
             dead_letters: &mut self.letters.waiting,
             others_ready,
             end,
@@ -222,24 +222,25 @@ impl<'a> LevelPass<'a> {
                     && head.failures == failures
                     && head.expires_ms.is_none_or(|ms| ms > self.now_ms)
             });
-            let has_taker = |members: &mut Members| {
+            let has_free_consumer = |members: &mut Members| {
                 members.served(is_single).any(|(_, it)| it.cursors.is_empty() && it.has_room())
             };
 
             if is_known
                 && !is_overflowing
                 && !self.window.offsets.contains(&at)
-                && !has_taker(self.members)
+                && !has_free_consumer(self.members)
             {
                 return None;
             }
 
-            let (entry, facts) = match self.find(progress, at) {
-                Found::Record(entry, facts) => (entry, facts),
-                Found::Gap => continue,
-                Found::Unread => return Some(at),
+            let (entry, info) = match self.find(progress, at) {
+                Lookup::Record(entry, info) => (entry, info),
+                Lookup::Gap => continue,
+                Lookup::Unread => return Some(at),
             };
-            let expires_ms = self.expiry(entry, facts);
+
+            let expires_ms = self.expiry(entry, info);
             let is_new = at >= progress.end();
             let is_expired = expires_ms.is_some_and(|it| it <= self.now_ms);
             let exceeds_delivery_limit = self.exceeds_delivery_limit(failures);
@@ -251,7 +252,7 @@ impl<'a> LevelPass<'a> {
             let dispatched = self.to_dispatched(entry, failures, is_new);
             if may_go
                 && let Some(member) =
-                    self.members.choose(entry, facts.group, is_single, is_expired || is_overflowing)
+                    self.members.choose(entry, info.group, is_single, is_expired || is_overflowing)
             {
                 progress.hold(at, &member.holder);
                 member.send(dispatched);
@@ -283,7 +284,7 @@ impl<'a> LevelPass<'a> {
             }
 
             match &mut self.backlog {
-                Some(backlog) if is_new => backlog.remove(self.level, facts),
+                Some(backlog) if is_new => backlog.remove(self.level, info),
                 Some(backlog) => backlog.remove_returned(at..at.next()),
                 None => {}
             }
@@ -309,16 +310,16 @@ impl<'a> LevelPass<'a> {
         for id in ids {
             while let Some(member) = self.members.find_receiver(id).filter(|it| it.sent < it.limit)
             {
-                let is_browser = member.terms.is_browser;
+                let is_browser = member.options.is_browser;
                 let (at, failures) = progress.head(member.cursors[level]);
                 if at >= self.end || !member.has_room() || !(is_browser || progress.reaches(at)) {
                     break;
                 }
 
                 let found = match self.find(progress, at) {
-                    Found::Record(entry, facts) => Some((entry, facts)),
-                    Found::Gap => None,
-                    Found::Unread => return Some(at),
+                    Lookup::Record(entry, info) => Some((entry, info)),
+                    Lookup::Gap => None,
+                    Lookup::Unread => return Some(at),
                 };
 
                 if found.is_some() && !is_browser && self.exceeds_delivery_limit(failures) {
@@ -331,10 +332,10 @@ impl<'a> LevelPass<'a> {
                     continue;
                 }
 
-                let is_alive = found.is_some_and(|(entry, facts)| {
-                    self.expiry(entry, facts).is_none_or(|it| it > self.now_ms)
+                let is_alive = found.is_some_and(|(entry, info)| {
+                    self.expiry(entry, info).is_none_or(|it| it > self.now_ms)
                 });
-                let owner = found.and_then(|(entry, facts)| self.members.owner(entry, facts.group));
+                let owner = found.and_then(|(entry, info)| self.members.owner(entry, info.group));
                 let dispatched = found
                     .map(|(entry, _)| self.to_dispatched(entry, failures, at >= progress.end()));
                 let member = self.members.find_receiver(id)?;
@@ -347,18 +348,18 @@ impl<'a> LevelPass<'a> {
                 }
 
                 member.cursors[level] = at.next();
-                let Some(((_, facts), dispatched)) = found.zip(dispatched) else { continue };
+                let Some(((_, info), dispatched)) = found.zip(dispatched) else { continue };
                 if !is_browser && at >= progress.end() {
                     progress.open_until(at.next());
                     if let Some(backlog) = &mut self.backlog {
-                        backlog.remove(level, facts);
-                        backlog.add_returned(at, facts);
+                        backlog.remove(level, info);
+                        backlog.add_returned(at, info);
                     }
                 }
 
                 if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
                     member.send(dispatched);
-                    self.members.note_taker(facts.group.filter(|_| !is_browser), id);
+                    self.members.assign_group(info.group.filter(|_| !is_browser), id);
                     if !is_browser && let Some(backlog) = &mut self.backlog {
                         backlog.remove_returned(at..at.next());
                     }
@@ -369,15 +370,15 @@ impl<'a> LevelPass<'a> {
     }
 
     /// Looks up the record at an offset in the read window. Moves the progress past a gap, or past a record of another priority.
-    fn find(&self, progress: &mut Progress, at: Offset) -> Found<'a> {
+    fn find(&self, progress: &mut Progress, at: Offset) -> Lookup<'a> {
         if !self.window.offsets.contains(&at) {
-            return Found::Unread;
+            return Lookup::Unread;
         }
 
         let gap_end = match self.window.since(at) {
-            Some(entry) if entry.offset == at => match Facts::of(&entry.record()) {
-                facts if usize::from(self.rules.level_of(facts.priority)) == self.level => {
-                    return Found::Record(entry, facts);
+            Some(entry) if entry.offset == at => match DispatchInfo::of(&entry.record()) {
+                info if usize::from(self.rules.level_of(info.priority)) == self.level => {
+                    return Lookup::Record(entry, info);
                 }
                 _ => at.next(),
             },
@@ -390,7 +391,7 @@ impl<'a> LevelPass<'a> {
         } else {
             progress.skip(at..gap_end);
         }
-        Found::Gap
+        Lookup::Gap
     }
 
     fn exceeds_delivery_limit(&self, failures: i16) -> bool {
@@ -398,12 +399,12 @@ impl<'a> LevelPass<'a> {
     }
 
     /// When a record expires: by the queue's TTL or by its own, whichever comes first.
-    fn expiry(&self, entry: &Entry, facts: Facts) -> Option<i64> {
+    fn expiry(&self, entry: &Entry, info: DispatchInfo) -> Option<i64> {
         self.rules
             .message_ttl_ms
             .map(|ms| entry.timestamp.plus_ms(ms).0)
             .into_iter()
-            .chain(facts.expires_ms)
+            .chain(info.expires_ms)
             .min()
     }
 
@@ -444,8 +445,9 @@ impl<'a> LevelPass<'a> {
         cause: Cause,
     ) -> bool {
         let level = self.level;
-        let owed = Vec::new();
-        let dead = DeadLetter { offset, level, cause, deliveries, owed, was_refused: false };
+        let missing_queues = Vec::new();
+        let dead =
+            DeadLetter { offset, level, cause, deliveries, missing_queues, was_refused: false };
         let id = self.partition.id();
         let kept_end =
             || self.routing.node().image().topology().kept_letters_end(id.topic_id, id.index);
@@ -456,7 +458,7 @@ impl<'a> LevelPass<'a> {
             return true;
         }
 
-        let is_held = progress.hold(dead.offset, self.letter_holder);
+        let is_held = progress.hold(dead.offset, self.dead_letter_holder);
         if is_held {
             self.dead_letters.push_back(dead);
         }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use crate::driver::dead_letters::{Attempt, DeadLetter};
-use crate::driver::rpc::Answer;
+use crate::driver::rpc::QueueReply;
 use crate::driver::slots::Reply;
 
 /// The first and the longest pause while a queue has no room for dead letters.
@@ -78,7 +78,7 @@ impl PendingDeadLetters {
         let is_last = !self.last.is_empty();
         if !is_last {
             for reply in self.answering.drain(..) {
-                drop(reply.send(Answer::Stored));
+                drop(reply.send(QueueReply::Stored));
             }
         }
 
@@ -137,7 +137,14 @@ mod tests {
     fn dead(offset: i64) -> DeadLetter {
         let offset = Offset(offset);
         let cause = Cause::Rejected;
-        DeadLetter { offset, level: 0, cause, deliveries: 1, owed: Vec::new(), was_refused: false }
+        DeadLetter {
+            offset,
+            level: 0,
+            cause,
+            deliveries: 1,
+            missing_queues: Vec::new(),
+            was_refused: false,
+        }
     }
 
     #[test]

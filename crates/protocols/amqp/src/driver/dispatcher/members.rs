@@ -1,6 +1,6 @@
 //! The members of a dispatcher, which are its consumers: which one gets the next record, and which deliveries each has not confirmed.
 
-use crate::message::Selected;
+use crate::message::SelectorInput;
 use std::cmp::Reverse;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use gateway::limits::WAITING_DELIVERY_BYTES_MAX;
 use records::{LeaderEpoch, Offset};
 
 use crate::driver::rpc::{
-    Answer, ConsumerView, DispatchedRecord, Origin, StreamReading, Terms, keeps_turn,
+    ConsumerView, DispatchedRecord, Origin, QueueReply, StreamReading, SubscriptionOptions,
+    keeps_turn,
 };
 use crate::driver::slots::Reply;
 use crate::limits::DELIVERY_WINDOW;
@@ -27,7 +28,7 @@ pub(super) struct Member {
     pub holder: Holder,
     /// The node that its client is connected to, with the epoch of that node's registration.
     pub node: (NodeId, i64),
-    pub terms: Terms,
+    pub options: SubscriptionOptions,
     pub who: ConsumerView,
     pub origin: Origin,
     pub filter: Option<Selector>,
@@ -35,11 +36,11 @@ pub(super) struct Member {
     pub cursors: Vec<Offset>,
     /// In a stream queue, the member's position. `read` is the cached read that contains its next record.
     pub stream: StreamReading,
-    pub read: Option<Arc<KeptRead>>,
+    pub read: Option<Arc<CachedRead>>,
     /// In a stream queue, the member has room for records that have not been read from the log yet.
     pub awaits_read: bool,
     /// The sequence number of the last update that was applied.
-    pub turn: u64,
+    pub sequence: u64,
     pub limit: u64,
     pub sent: u64,
     /// How many of the `sent` deliveries it has settled. This is negative while the member holds records of an earlier dispatcher.
@@ -51,13 +52,13 @@ pub(super) struct Member {
     pub room: (Room, Deliveries),
     /// Its last update has asked for a drain: only the records that are ready now.
     pub is_draining: bool,
-    /// The reply to an [`Ask::Take`](crate::driver::rpc::Ask::Take) that waits for records.
+    /// The reply to an [`QueueRequest::Take`](crate::driver::rpc::QueueRequest::Take) that waits for records.
     pub parked: Option<Reply>,
     pub heard_at: Duration,
 }
 
 /// Records of a stream queue that members have yet to take.
-pub(super) struct KeptRead {
+pub(super) struct CachedRead {
     pub window: Window,
     /// Counts the window in the read-ahead of the node.
     pub permit: Option<tokio::sync::OwnedSemaphorePermit>,
@@ -110,7 +111,7 @@ impl Member {
         // A refusal would make `basic.get` or a drain report an empty queue. And a member that was granted memory after a wait must not
         // lose it because the next record is larger.
         if self.outbox.is_empty()
-            && ((self.terms.is_passing && !self.terms.is_browser)
+            && ((self.options.is_transient && !self.options.is_browser)
                 || (self.is_draining && !all.is_overrun())
                 || room.bytes() > 0)
         {
@@ -143,14 +144,15 @@ impl Member {
     pub(super) fn wants(&self, entry: &Entry) -> bool {
         self.filter.as_ref().is_none_or(|it| {
             let message = Message::of(&entry.record(), entry.timestamp, "");
-            it.matches(&Selected(&message.parsed(), message.jms))
+            it.matches(&SelectorInput(&message.parsed(), message.jms))
         })
     }
 
     /// Whether the client would accept another message, and only the deliveries in transit to it hold the member back.
     fn is_behind(&self) -> bool {
         let allowed = self.limit.saturating_add_signed(-self.settled);
-        !self.terms.is_passing && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
+        !self.options.is_transient
+            && (self.sent < self.limit || allowed >= u64::from(DELIVERY_WINDOW))
     }
 
     /// The records that it has got and not settled.
@@ -190,7 +192,7 @@ impl Members {
     }
 
     pub(super) fn consumers(&self) -> impl Iterator<Item = &Member> {
-        self.all.iter().filter(|it| !it.terms.is_passing)
+        self.all.iter().filter(|it| !it.options.is_transient)
     }
 
     pub(super) fn all_mut(&mut self) -> impl Iterator<Item = &mut Member> {
@@ -203,17 +205,18 @@ impl Members {
     /// When the active consumer has left, the one with the highest priority takes over. With `displaces`, it also takes over from a
     /// consumer with a lower priority, once that has settled its records.
     pub(super) fn promote(&mut self, displaces: bool) {
-        let consumers = self.all.iter().enumerate().filter(|it| !it.1.terms.is_passing);
+        let consumers =
+            self.all.iter().enumerate().filter(|(_, member)| !member.options.is_transient);
         let active = self.consumers().find(|it| Some(it.id) == self.active);
-        let best = consumers.min_by_key(|it| Reverse(it.1.terms.priority));
-        let Some((place, best)) = best else { return };
+        let best = consumers.min_by_key(|(_, member)| Reverse(member.options.priority));
+        let Some((index, best)) = best else { return };
 
         let is_outranked =
-            |active: &Member| displaces && best.terms.priority > active.terms.priority;
+            |active: &Member| displaces && best.options.priority > active.options.priority;
         let is_handing_over = active.is_some_and(|it| is_outranked(it) && it.held() > 0);
         if active.is_none_or(is_outranked) && !is_handing_over {
             self.active = Some(best.id);
-            self.all[..=place].rotate_right(1);
+            self.all[..=index].rotate_right(1);
             self.reindex();
         }
         self.is_handing_over = is_handing_over;
@@ -233,18 +236,18 @@ impl Members {
     /// Recomputes the index by id, the highest priority and `has_cursors`, after the members or their order have changed.
     fn reindex(&mut self) {
         self.indexes = self.all.iter().enumerate().map(|(index, it)| (it.id, index)).collect();
-        self.priority_max = self.all.iter().map(|it| it.terms.priority).max().unwrap_or(0);
+        self.priority_max = self.all.iter().map(|it| it.options.priority).max().unwrap_or(0);
         self.has_cursors = self.all.iter().any(|it| !it.cursors.is_empty());
     }
 
     /// Adds a member. If it `was_active` at the previous leader, it goes to the front, so that it stays the single active consumer.
     pub(super) fn add(&mut self, member: Member, was_active: bool) {
-        self.had_consumer |= !member.terms.is_passing;
+        self.had_consumer |= !member.options.is_transient;
 
         // A consumer that was displaced has been active too, but holds nothing.
         let is_displaced = || member.held() == 0 && self.consumers().any(|it| it.held() > 0);
         let is_first = was_active && !is_displaced();
-        if is_first && !member.terms.is_passing {
+        if is_first && !member.options.is_transient {
             self.active = Some(member.id);
         }
 
@@ -253,7 +256,7 @@ impl Members {
             return self.reindex();
         }
         self.indexes.insert(member.id, self.all.len());
-        self.priority_max = self.priority_max.max(member.terms.priority);
+        self.priority_max = self.priority_max.max(member.options.priority);
         self.has_cursors |= !member.cursors.is_empty();
         self.all.push(member);
     }
@@ -264,7 +267,7 @@ impl Members {
         let cancelled = |it: Member| {
             *gone = it.added_to(*gone);
             if let Some(reply) = it.parked {
-                drop(reply.send(Answer::Unknown));
+                drop(reply.send(QueueReply::Unknown));
             }
             it.holder
         };
@@ -287,13 +290,14 @@ impl Members {
     /// The deliveries and settlements per second, or zeros if the last measurement is not after `time`. An idle dispatcher measures
     /// nothing.
     pub(super) fn rates_since(&self, time: Duration) -> [f64; 2] {
-        if self.measured.1 > time { self.rates } else { [0.0; 2] }
+        let (_, measured_at) = self.measured;
+        if measured_at > time { self.rates } else { [0.0; 2] }
     }
 
     /// Moves the cursors of all members but browsers back to `offset`, because a record there may be ready again.
     pub(super) fn rewind(&mut self, offset: Offset) {
         let cursors =
-            self.all.iter_mut().filter(|it| !it.terms.is_browser).flat_map(|it| &mut it.cursors);
+            self.all.iter_mut().filter(|it| !it.options.is_browser).flat_map(|it| &mut it.cursors);
         cursors.for_each(|it| *it = offset.min(*it));
     }
 
@@ -304,13 +308,14 @@ impl Members {
         has_single_consumer: bool,
     ) -> impl Iterator<Item = (usize, &mut Member)> {
         let active =
-            self.all.iter().position(|it| !it.terms.is_passing).filter(|_| has_single_consumer);
+            self.all.iter().position(|it| !it.options.is_transient).filter(|_| has_single_consumer);
         let next = self.next.min(self.all.len());
         let is_handing_over = self.is_handing_over;
         let (before, after) = self.all.split_at_mut(next);
         let in_turn = (next..).zip(after).chain((0..).zip(before));
-        in_turn.filter(move |(place, it)| {
-            it.terms.is_passing || active.is_none_or(|active| active == *place && !is_handing_over)
+        in_turn.filter(move |(index, it)| {
+            it.options.is_transient
+                || active.is_none_or(|active| active == *index && !is_handing_over)
         })
     }
 
@@ -324,14 +329,16 @@ impl Members {
     pub(super) fn owner(&self, entry: &Entry, group: Option<u16>) -> Option<u64> {
         let id = *self.groups.get(&group?)?;
         let is_active = |it: &Member| {
-            !it.terms.is_passing && (it.sent < it.limit || it.settled < it.sent.cast_signed())
+            !it.options.is_transient && (it.sent < it.limit || it.settled < it.sent.cast_signed())
         };
         self.all.iter().any(|it| it.id == id && is_active(it) && it.wants(entry)).then_some(id)
     }
 
     /// Makes the member with this id the owner of a message group.
-    pub(super) fn note_taker(&mut self, group: Option<u16>, id: u64) {
-        self.groups.extend(group.map(|it| (it, id)));
+    pub(super) fn assign_group(&mut self, group: Option<u16>, id: u64) {
+        if let Some(group) = group {
+            self.groups.insert(group, id);
+        }
     }
 
     /// Chooses the member for a record: the one with the highest priority that has room, round robin among equals. `is_last_chance` says
@@ -347,29 +354,30 @@ impl Members {
         let priority_max = self.priority_max;
         let mut best = None::<(usize, i64)>;
         let owner = self.owner(entry, group);
-        for (place, member) in self.served(has_single_consumer) {
-            let priority = member.terms.priority;
-            if best.is_none_or(|it| priority > it.1)
+        for (index, member) in self.served(has_single_consumer) {
+            let priority = member.options.priority;
+            if best.is_none_or(|(_, best_priority)| priority > best_priority)
                 && owner.is_none_or(|it| it == member.id)
-                && !member.terms.is_browser
+                && !member.options.is_browser
                 // Only a consumer counts as waiting for a record. `basic.get` comes after the queue has discarded it.
-                && !(is_last_chance && member.terms.is_passing)
+                && !(is_last_chance && member.options.is_transient)
                 && (member.has_room() || is_last_chance)
                 && member.wants(entry)
                 && ((member.has_room() && member.makes_room(entry))
                     || (is_last_chance && member.forces_room(entry)))
             {
-                best = Some((place, priority));
+                best = Some((index, priority));
                 if priority == priority_max {
                     break;
                 }
             }
         }
 
-        let Member { sent, settled, .. } = self.all.get(best?.0)?;
-        self.next = best?.0 + usize::from(!keeps_turn(sent.cast_signed() - settled, *sent));
-        self.note_taker(group, self.all.get(best?.0)?.id);
-        self.all.get_mut(best?.0)
+        let (chosen, _) = best?;
+        let Member { sent, settled, .. } = self.all.get(chosen)?;
+        self.next = chosen + usize::from(!keeps_turn(sent.cast_signed() - settled, *sent));
+        self.assign_group(group, self.all.get(chosen)?.id);
+        self.all.get_mut(chosen)
     }
 
     /// Ready once a member is granted the outbox memory that it was refused.
@@ -406,7 +414,7 @@ impl Members {
             let same_epoch =
                 member.outbox.iter().take_while(|it| epoch_of(Offset(it.offset)) == epoch);
             let messages = member.outbox.range(..same_epoch.count()).cloned().collect();
-            let _ = reply.send(Answer::Taken { epoch: epoch.0, messages });
+            let _ = reply.send(QueueReply::Taken { epoch: epoch.0, messages });
         }
     }
 }

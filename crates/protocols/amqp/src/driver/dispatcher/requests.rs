@@ -12,7 +12,9 @@ use super::Dispatcher;
 use super::backlog::Backlog;
 use super::members::Member;
 use crate::driver::dead_letters::{Cause, DeadLetter};
-use crate::driver::rpc::{Answer, Ask, Depth, Origin, Outcome, StreamReading, Tickets, Update};
+use crate::driver::rpc::{
+    DeliveredRange, Depth, Origin, Outcome, QueueReply, QueueRequest, StreamReading, Update,
+};
 use crate::driver::slots::{Reply, Request};
 use crate::limits::MEMBER_SILENCE_MAX;
 
@@ -23,65 +25,70 @@ impl Dispatcher {
         let now = self.routing.now();
         self.asked_at = now;
         if self.members.consumers().next().is_some()
-            || matches!(ask, Ask::Count { is_use: true } | Ask::Update { .. })
+            || matches!(ask, QueueRequest::Count { is_use: true } | QueueRequest::Update { .. })
         {
             self.used_at = now;
         }
 
         match ask {
-            Ask::Attach { .. } => {
+            QueueRequest::Attach { .. } => {
                 drop(reply.send(self.attach(ask, Origin::default(), StreamReading::default())));
             }
-            Ask::AttachFrom(ask, origin) => {
+            QueueRequest::AttachFrom(ask, origin) => {
                 drop(reply.send(self.attach(*ask, origin, StreamReading::default())));
             }
-            Ask::AttachToStream(ask, origin, stream) => {
+            QueueRequest::AttachToStream(ask, origin, stream) => {
                 drop(reply.send(self.attach(*ask, origin, *stream)));
             }
-            Ask::Activity => {
+            QueueRequest::Activity => {
                 let consumers = self
                     .members
                     .consumers()
                     .map(|it| (it.who.clone(), it.origin.clone(), it.held()));
                 let rates = self.members.rates_since(now.saturating_sub(2 * super::TICK));
-                drop(reply.send(Answer::Active(rates, consumers.collect())));
+                drop(reply.send(QueueReply::Active(rates, consumers.collect())));
             }
-            Ask::Take { member, received, wants } => match self.members.find(member) {
-                Some(member) => {
-                    member.confirm(received);
-                    member.heard_at = now;
-                    if wants {
-                        member.parked = Some(reply);
-                    } else {
-                        drop(
-                            reply.send(Answer::Taken { epoch: self.epoch.0, messages: Vec::new() }),
-                        );
+            QueueRequest::Take { member, received, wants } => {
+                match self.members.find(member) {
+                    Some(member) => {
+                        member.confirm(received);
+                        member.heard_at = now;
+                        if wants {
+                            member.parked = Some(reply);
+                        } else {
+                            drop(reply.send(QueueReply::Taken {
+                                epoch: self.epoch.0,
+                                messages: Vec::new(),
+                            }));
+                        }
                     }
+                    None => drop(reply.send(QueueReply::Unknown)),
                 }
-                None => drop(reply.send(Answer::Unknown)),
-            },
-            Ask::Update { member, ref update } => match self.update(member, update) {
-                None => drop(reply.send(Answer::Unknown)),
+            }
+            QueueRequest::Update { member, ref update } => match self.update(member, update) {
+                None => drop(reply.send(QueueReply::Unknown)),
                 Some(sent) if self.is_abandoned() => {
-                    self.deferred.push((reply, Answer::Updated { sent, ready: 0 }));
+                    self.deferred.push((reply, QueueReply::Updated { sent, ready: 0 }));
                 }
-                Some(_) if update.drains && !update.leaves => self.later.push((ask, reply)),
+                Some(_) if update.drains && !update.leaves => self.postponed.push((ask, reply)),
                 Some(sent) => self.reply(
                     reply,
-                    Answer::Updated { sent, ready: 0 },
+                    QueueReply::Updated { sent, ready: 0 },
                     update.leaves || update.syncs,
                 ),
             },
-            Ask::Count { .. } | Ask::Purge | Ask::CountAll => self.later.push((ask, reply)),
-            Ask::StoreLetters => self.letters.store_all(reply),
-            Ask::Describe(member) => {
+            QueueRequest::Count { .. } | QueueRequest::Purge | QueueRequest::CountAll => {
+                self.postponed.push((ask, reply))
+            }
+            QueueRequest::StoreDeadLetters => self.letters.store_all(reply),
+            QueueRequest::Describe(member) => {
                 let consumers = Vec::from_iter(self.members.find(member).map(|it| {
                     let connection =
                         it.origin.connection.as_ref().map(|id| format!(", connection {id}"));
                     let address = format!("{}{}", it.who.address, connection.unwrap_or_default());
                     crate::driver::rpc::ConsumerView { address, ..it.who.clone() }
                 }));
-                drop(reply.send(Answer::Counted(Depth { consumers, ..Depth::default() })));
+                drop(reply.send(QueueReply::Counted(Depth { consumers, ..Depth::default() })));
             }
         }
     }
@@ -95,7 +102,7 @@ impl Dispatcher {
     }
 
     /// Sends an answer. With `waits`, it is sent only once all progress so far is stored, and never if storing fails.
-    pub(super) fn reply(&self, reply: Reply, answer: Answer, waits: bool) {
+    pub(super) fn reply(&self, reply: Reply, answer: QueueReply, waits: bool) {
         if !waits {
             return drop(reply.send(answer));
         }
@@ -117,22 +124,22 @@ impl Dispatcher {
     }
 
     /// Answers the drains, counts and purges that have waited for a complete dispatch pass.
-    pub(super) fn answer_later(&mut self) {
-        for (ask, reply) in std::mem::take(&mut self.later) {
+    pub(super) fn answer_postponed(&mut self) {
+        for (ask, reply) in std::mem::take(&mut self.postponed) {
             // A declaration must not find a queue that is about to be deleted. A drain must not find a queue empty while its head is still
             // in tiered storage.
-            if (self.is_ending && matches!(ask, Ask::Count { is_use: true }))
-                || matches!(ask, Ask::Update { member, .. } if self.awaits_read(member))
+            if (self.is_ending && matches!(ask, QueueRequest::Count { is_use: true }))
+                || matches!(ask, QueueRequest::Update { member, .. } if self.awaits_read(member))
             {
-                self.later.push((ask, reply));
+                self.postponed.push((ask, reply));
                 continue;
             }
 
             let ready = self.ready();
-            if let Ask::Update { member, update } = ask {
-                let answer = self.members.find(member).map_or(Answer::Unknown, |it| {
+            if let QueueRequest::Update { member, update } = ask {
+                let answer = self.members.find(member).map_or(QueueReply::Unknown, |it| {
                     it.limit = it.sent;
-                    Answer::Updated { sent: it.sent, ready }
+                    QueueReply::Updated { sent: it.sent, ready }
                 });
                 self.reply(reply, answer, update.syncs);
                 continue;
@@ -141,7 +148,7 @@ impl Dispatcher {
             let held: i64 =
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
             let hidden = match ask {
-                Ask::CountAll => {
+                QueueRequest::CountAll => {
                     let letters: i64 = self.letters.len().try_into().unwrap_or(0);
                     letters
                         + (self.partition.high_watermark() - self.partition.last_stable()).max(0)
@@ -156,11 +163,11 @@ impl Dispatcher {
                 consumers: self.members.consumers().map(|it| it.who.clone()).collect(),
             };
 
-            let purges = matches!(ask, Ask::Purge);
+            let purges = matches!(ask, QueueRequest::Purge);
             if purges {
                 self.purge_ready();
             }
-            self.reply(reply, Answer::Counted(depth), purges);
+            self.reply(reply, QueueReply::Counted(depth), purges);
         }
     }
 
@@ -190,65 +197,70 @@ impl Dispatcher {
     }
 
     /// Adds a member, and gives it the records that it claims from an earlier dispatcher.
-    fn attach(&mut self, ask: Ask, origin: Origin, stream: StreamReading) -> Answer {
-        let Ask::Attach { member: id, node, terms, who, was_active, claims } = ask else {
-            return Answer::Unknown;
+    fn attach(&mut self, ask: QueueRequest, origin: Origin, stream: StreamReading) -> QueueReply {
+        let QueueRequest::Attach { member: id, node, options, who, was_active, claims } = ask
+        else {
+            return QueueReply::Unknown;
         };
         if self.members.find(id).is_some() {
-            return Answer::Attached;
+            return QueueReply::Attached;
         }
 
         // An exclusive consumer is the only one.
         let first = self.members.consumers().next();
-        if !terms.is_passing && first.is_some_and(|it| it.terms.is_exclusive || terms.is_exclusive)
+        if !options.is_transient
+            && first.is_some_and(|it| it.options.is_exclusive || options.is_exclusive)
         {
-            return Answer::InUse;
+            return QueueReply::InUse;
         }
 
         let holder: Holder = id.to_string().into();
-        for (level, offsets) in claims.iter().filter_map(|it| self.place_of(it)).collect::<Vec<_>>()
+        for (level, offsets) in
+            claims.iter().filter_map(|it| self.level_and_offsets(it)).collect::<Vec<_>>()
         {
-            self.levels[level].progress.with(|it| {
-                (offsets.start.0..offsets.end.0).for_each(|at| _ = it.hold(Offset(at), &holder));
+            self.levels[level].progress.with(|progress| {
+                for offset in offsets.start.0..offsets.end.0 {
+                    _ = progress.hold(Offset(offset), &holder);
+                }
             });
             self.reset_backlog();
         }
 
-        let filter = terms.selector.as_deref().and_then(|it| Selector::parse(it).ok());
+        let filter = options.selector.as_deref().and_then(|it| Selector::parse(it).ok());
         let outboxes = self.routing.remote.replicas.budget.outboxes();
-        let reads_past_head = filter.is_some() || terms.is_browser;
+        let reads_past_head = filter.is_some() || options.is_browser;
         let cursor_count = if reads_past_head { self.levels.len() } else { 0 };
         let member = Member {
             id,
             holder,
             node,
             cursors: vec![Offset::ZERO; cursor_count],
-            stream: self.after_cut(stream),
+            stream: self.rewind_after_truncation(stream),
             read: None,
             awaits_read: false,
             filter,
-            terms: *terms,
+            options: *options,
             room: (outboxes.room_for(&who.user, &self.partition.id().topic), outboxes.clone()),
             is_draining: false,
             who: *who,
             origin,
-            turn: 0,
+            sequence: 0,
             limit: 0,
             sent: 0,
-            settled: -claims.iter().map(Tickets::len).sum::<i64>(),
+            settled: -claims.iter().map(DeliveredRange::len).sum::<i64>(),
             outbox: VecDeque::new(),
             outbox_bytes: 0,
             parked: None,
             heard_at: self.asked_at,
         };
         self.members.add(member, was_active && self.asked_at < self.opens_at);
-        Answer::Attached
+        QueueReply::Attached
     }
 
     /// Returns the priority and the offsets of delivered records. `None` if an unclean election has given those offsets to other records.
-    fn place_of(
+    fn level_and_offsets(
         &self,
-        Tickets { offsets, level, epoch }: &Tickets,
+        DeliveredRange { offsets, level, epoch }: &DeliveredRange,
     ) -> Option<(usize, Range<Offset>)> {
         let level = usize::from(*level);
         let offsets = Offset(offsets.start)..Offset(offsets.end);
@@ -265,31 +277,31 @@ impl Dispatcher {
         let member = self.members.find(id)?;
         let holder = member.holder.clone();
         let sent = member.sent;
-        if update.turn <= std::mem::replace(&mut member.turn, update.turn) {
+        if update.sequence <= std::mem::replace(&mut member.sequence, update.sequence) {
             return Some(sent);
         }
 
         member.limit = if update.cancels { sent } else { update.limit };
         member.heard_at = self.asked_at;
         member.is_draining = update.drains;
-        member.settled += update.settlements.iter().map(|(tickets, _)| tickets.len()).sum::<i64>();
+        member.settled += update.settlements.iter().map(|(range, _)| range.len()).sum::<i64>();
         if update.drains {
             member.room.0.give_up();
         }
 
-        member.terms.is_passing |= update.cancels;
+        member.options.is_transient |= update.cancels;
         if self.queue.rules.is_stream() {
             // The member's node releases only records that the client has not seen, and then all later ones too. So the position can go
             // back.
-            for (tickets, outcome) in &update.settlements {
+            for (range, outcome) in &update.settlements {
                 if *outcome == Outcome::Release {
-                    member.go_back(tickets.offsets.start);
+                    member.go_back(range.offsets.start);
                 }
             }
         }
 
-        for (tickets, outcome) in &update.settlements {
-            if let Some((level, offsets)) = self.place_of(tickets) {
+        for (range, outcome) in &update.settlements {
+            if let Some((level, offsets)) = self.level_and_offsets(range) {
                 self.settle(&holder, level, offsets, *outcome);
             }
         }
@@ -305,7 +317,7 @@ impl Dispatcher {
     /// Applies an outcome to records that `holder` was given. An acknowledgement counts even if another member holds the record by now.
     fn settle(&mut self, holder: &Holder, level: usize, offsets: Range<Offset>, outcome: Outcome) {
         let has_letters = self.queue.rules.dead_letter_exchange.is_some();
-        let letter_holder = &self.letter_holder;
+        let dead_letter_holder = &self.dead_letter_holder;
         let dead = &mut self.letters.waiting;
         let partition = &self.partition;
         let moves_end = self.levels[level].progress.with(|progress| {
@@ -323,13 +335,13 @@ impl Dispatcher {
 
                         progress.put_back(holder, offset..offset.next(), false);
                         let deliveries = progress.head(offset).1.saturating_add(1);
-                        if has_letters && progress.hold(offset, letter_holder) {
+                        if has_letters && progress.hold(offset, dead_letter_holder) {
                             dead.push_back(DeadLetter {
                                 offset,
                                 level,
                                 cause: Cause::Rejected,
                                 deliveries,
-                                owed: Vec::new(),
+                                missing_queues: Vec::new(),
                                 was_refused: false,
                             });
                         } else {

@@ -10,14 +10,14 @@ use records::{LeaderEpoch, Offset};
 
 use super::Dispatcher;
 use super::dispatching::record_of;
-use super::members::{KeptRead, Member};
+use super::members::{CachedRead, Member};
 use crate::driver::rpc::{DispatchedRecord, StreamFilter, StreamReading};
 use crate::message::Message;
 
 impl Dispatcher {
     /// Moves a member's position back to where the log may differ from what the member has read. After an unclean election, the log can
     /// have other records at offsets that the member has passed.
-    pub(super) fn after_cut(&self, mut stream: StreamReading) -> StreamReading {
+    pub(super) fn rewind_after_truncation(&self, mut stream: StreamReading) -> StreamReading {
         let Some(known) = stream.epoch.filter(|epoch| *epoch < self.epoch.0) else { return stream };
         let known = LeaderEpoch(known);
 
@@ -48,7 +48,7 @@ impl Dispatcher {
         let start = self.partition.log_start();
         let end = self.partition.last_stable();
         self.has_more_to_stream = false;
-        let mut last_read = None::<Arc<KeptRead>>;
+        let mut last_read = None::<Arc<CachedRead>>;
 
         for member in self.members.all_mut() {
             member.awaits_read = false;
@@ -57,7 +57,7 @@ impl Dispatcher {
                 continue;
             }
 
-            let fits = |read: &Arc<KeptRead>| read.window.offsets.contains(&position);
+            let fits = |read: &Arc<CachedRead>| read.window.offsets.contains(&position);
             let known = member.read.clone().filter(fits).or_else(|| last_read.clone().filter(fits));
             let read = match known {
                 Some(read) => read,
@@ -66,7 +66,7 @@ impl Dispatcher {
                     match super::read(&self.routing, &self.partition, position, &mut stall).await {
                         Ok(window) => {
                             let permit = self.routing.remote.drivers.leases.keep_read(window.bytes);
-                            Arc::new(KeptRead { window, permit })
+                            Arc::new(CachedRead { window, permit })
                         }
                         Err(_) if stall.is_some() => {
                             self.stall = stall;

@@ -17,7 +17,9 @@ use gateway::{Kind, PartitionId, Position, Result, incomplete};
 use super::events::Subscription;
 use super::state::Shared;
 use super::subscription::{SharedPrefetch, StreamPosition, SubscribedPartition, SubscriptionState};
-use crate::driver::rpc::{Answer, Ask, ConsumerView, Origin, StreamReading, StreamStart};
+use crate::driver::rpc::{
+    ConsumerView, Origin, QueueReply, QueueRequest, StreamReading, StreamStart,
+};
 use crate::limits::TAKE_WAIT;
 use crate::session::connection::HostConnection;
 
@@ -110,7 +112,7 @@ impl Follower<'_> {
     }
 
     /// Asks the dispatcher. Retries for as long as the partition has no leader, unless the subscription is leaving.
-    async fn ask(&self, ask: Ask) -> Result<Answer> {
+    async fn ask(&self, ask: QueueRequest) -> Result<QueueReply> {
         let partition = self.source.partition.try_into().unwrap_or(0);
         loop {
             match self.connection.routing().ask(self.queue, partition, ask.clone()).await {
@@ -180,36 +182,36 @@ impl Follower<'_> {
 
     /// Attaches a new member to the dispatcher, and returns its id. The member claims the messages that the client holds.
     async fn attach(&self, was_active: bool) -> Result<u64> {
-        let (terms, claims) =
+        let (options, claims) =
             self.shared.lock().begin_member(self.source).ok_or_else(incomplete)?;
         let caller = self.connection.agent().caller();
         let owner = self.connection.owner();
         let who = ConsumerView {
-            tag: terms.tag.clone(),
+            tag: options.tag.clone(),
             user: caller.name().to_owned(),
             address: caller.address().to_string(),
             node: owner.node.0,
         };
 
         let member = self.connection.routing().node().env.random.next_u64();
-        let is_settled = terms.is_settled;
+        let is_settled = options.is_settled;
         let stream = if self.queue.rules.is_stream() {
-            let usual = if terms.is_browser { StreamStart::First } else { StreamStart::Next };
+            let usual = if options.is_browser { StreamStart::First } else { StreamStart::Next };
             let StreamPosition { offset, epoch } =
-                Box::pin(self.position(terms.start.unwrap_or(usual))).await?;
+                Box::pin(self.position(options.start.unwrap_or(usual))).await?;
             Some(Box::new(StreamReading {
                 position: offset,
                 epoch,
-                filter: terms.stream_filter.clone(),
+                filter: options.stream_filter.clone(),
             }))
         } else {
             None
         };
 
-        let mut attach = Ask::Attach {
+        let mut attach = QueueRequest::Attach {
             member,
             node: (owner.node, owner.epoch),
-            terms: Box::new(terms),
+            options: Box::new(options),
             who: Box::new(who),
             was_active,
             claims,
@@ -224,12 +226,12 @@ impl Follower<'_> {
                 is_settled,
             };
             attach = match stream {
-                Some(stream) => Ask::AttachToStream(Box::new(attach), origin, stream),
-                None => Ask::AttachFrom(Box::new(attach), origin),
+                Some(stream) => QueueRequest::AttachToStream(Box::new(attach), origin, stream),
+                None => QueueRequest::AttachFrom(Box::new(attach), origin),
             };
         }
 
-        let is_attached = matches!(self.ask(attach).await?, Answer::Attached);
+        let is_attached = matches!(self.ask(attach).await?, QueueReply::Attached);
         Kind::Denied.unless(
             is_attached,
             format_args!("queue {} in exclusive use", self.queue.declared.name),
@@ -244,7 +246,7 @@ impl Follower<'_> {
         let mut received = 0;
         let mut room = agent.room(&self.queue.declared.name.local);
         let mut pause = None::<Timer>;
-        let mut patience = TAKE_WAIT;
+        let mut wait_max = TAKE_WAIT;
         loop {
             let has_room = |subscription: &mut SubscriptionState, _| {
                 let is_plentiful = || agent.gateway().budget().deliveries().is_plentiful();
@@ -263,7 +265,7 @@ impl Follower<'_> {
                 self.until(has_room).await
             };
 
-            let wants = timeout(std::mem::replace(&mut patience, TAKE_WAIT), waiting)
+            let wants = timeout(std::mem::replace(&mut wait_max, TAKE_WAIT), waiting)
                 .await
                 .transpose()?
                 .is_some();
@@ -271,7 +273,7 @@ impl Follower<'_> {
             // The member keeps its position among those that wait for memory, and the others do not have to wait for this answer.
             let answer = tokio::select! {
                 biased;
-                answer = self.ask(Ask::Take { member, received, wants }) => answer?,
+                answer = self.ask(QueueRequest::Take { member, received, wants }) => answer?,
                 never = room.turn().then(|()| std::future::pending()) => never,
             };
 
@@ -282,7 +284,7 @@ impl Follower<'_> {
                 self.shared.lock().fail(self.source.subscription, error);
             }
 
-            let Answer::Taken { epoch, mut messages } = answer else {
+            let QueueReply::Taken { epoch, mut messages } = answer else {
                 // A member that leaves is forgotten before its last update is answered.
                 return if self.inspect(SubscriptionState::is_leaving) == Some(true) {
                     std::future::pending().await
@@ -296,7 +298,7 @@ impl Follower<'_> {
                 let time =
                     agent.charge(QuotaKind::Fetch, messages.iter().map(|it| it.record.len()).sum());
                 pause = (!time.is_zero()).then(|| Timer::at(Deadline::after(time)));
-                patience = CONFIRM_WAIT;
+                wait_max = CONFIRM_WAIT;
                 received += messages.len() as u64;
                 *was_active = true;
                 self.shared.lock().arrive(self.source, epoch, messages);
@@ -313,7 +315,8 @@ impl Follower<'_> {
                 })
                 .await?;
             let leaves = update.leaves;
-            let Answer::Updated { sent, ready } = self.ask(Ask::Update { member, update }).await?
+            let QueueReply::Updated { sent, ready } =
+                self.ask(QueueRequest::Update { member, update }).await?
             else {
                 return Ok(End::Forgotten);
             };

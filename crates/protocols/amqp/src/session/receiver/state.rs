@@ -17,7 +17,7 @@ use bytes::Bytes;
 use gateway::{Error, Kind, Result};
 use parking_lot::{Mutex, MutexGuard};
 
-use self::unsettled::{HeldDeliveries, Unsettled};
+use self::unsettled::{HeldDeliveries, UnsettledDeliveries};
 use super::events::{Allowance, Delivery, Event, Subscription};
 use super::subscription::{
     Flow, MailboxEntry, Phase, Role, StreamPosition, SubscribedPartition, SubscriptionState,
@@ -35,12 +35,12 @@ pub(super) struct ChannelState {
     subscriptions: BTreeMap<Subscription, SubscriptionState>,
     last_subscription: u64,
     pub last_tag: u64,
-    unsettled: Unsettled,
-    unsent: VecDeque<Unsent>,
+    unsettled: UnsettledDeliveries,
+    unsent: VecDeque<UnsentDelivery>,
     /// The subscriptions that may have an event, in the order of their turns.
     due: VecDeque<Subscription>,
     /// The failures that the channel has not heard of yet.
-    ended: Vec<Ended>,
+    ended: Vec<FailedSubscription>,
     /// The subscriptions in [`Flow::Parked`].
     parked: Vec<Subscription>,
     /// A mailbox may have messages.
@@ -61,13 +61,13 @@ pub(super) struct ChannelState {
 }
 
 /// A subscription that has failed.
-struct Ended {
+struct FailedSubscription {
     id: Subscription,
     error: Error,
 }
 
 /// A delivery that needs no acknowledgement, and that the socket does not have yet.
-struct Unsent {
+struct UnsentDelivery {
     held: HeldDeliveries,
     /// The position in the connection's stream at which its last frame ends, or [`UNWRITTEN`].
     end: u64,
@@ -146,10 +146,10 @@ impl ChannelState {
         let consumers = self
             .subscriptions
             .values()
-            .filter(|subscription| !subscription.terms.is_passing && !subscription.is_stopped())
+            .filter(|subscription| !subscription.options.is_transient && !subscription.is_stopped())
             .map(|subscription| ChannelConsumer {
-                tag: subscription.terms.tag.clone(),
-                is_exclusive: subscription.terms.is_exclusive,
+                tag: subscription.options.tag.clone(),
+                is_exclusive: subscription.options.is_exclusive,
             });
         ChannelView {
             shared_prefetch: self.shared_prefetch,
@@ -313,7 +313,7 @@ impl ChannelState {
     fn deliver(&mut self, id: Subscription, now: Duration) -> Option<Delivery> {
         let subscription = self.subscriptions.get_mut(&id)?;
         let entry = subscription.pop()?;
-        let tickets = entry.tickets();
+        let range = entry.range();
         let MailboxEntry { partition, epoch, dispatched } = entry;
 
         if let Allowance::Credit(credit) = &mut subscription.allowance {
@@ -327,12 +327,12 @@ impl ChannelState {
         self.last_tag += 1;
 
         let is_fetched = subscription.is_getter();
-        let held = HeldDeliveries { subscription: id, partition, tickets, since: now, is_fetched };
-        if subscription.terms.is_browser {
+        let held = HeldDeliveries { subscription: id, partition, range, since: now, is_fetched };
+        if subscription.options.is_browser {
             // A browser gets a copy, and has nothing to settle.
-        } else if subscription.terms.is_settled {
+        } else if subscription.options.is_settled {
             subscription.unsent += 1;
-            self.unsent.push_back(Unsent { held, end: UNWRITTEN });
+            self.unsent.push_back(UnsentDelivery { held, end: UNWRITTEN });
         } else {
             subscription.unsettled += 1;
             subscription.partitions[partition].unsettled += 1;
@@ -355,7 +355,7 @@ impl ChannelState {
 
     /// The next event for the client. Failures come first, and then the subscriptions take turns.
     pub(super) fn next(&mut self, now: Duration) -> Option<Event> {
-        if let Some(Ended { id, error }) = self.ended.pop() {
+        if let Some(FailedSubscription { id, error }) = self.ended.pop() {
             return Some(Event::Ended(id, error));
         }
 
@@ -400,7 +400,7 @@ impl ChannelState {
                 subscription.phase = Phase::Active;
                 subscription.allowance = Allowance::Credit(0);
                 // A browser has no way to give a message back.
-                if !subscription.terms.is_browser {
+                if !subscription.options.is_browser {
                     subscription.release_mailbox();
                 }
                 return Some(Event::Drained(id));
@@ -434,14 +434,13 @@ impl ChannelState {
 
     /// Parks the subscriptions that have had messages since the last call, and have delivered none. Other consumers get those messages.
     pub(super) fn park_stalled(&mut self) {
-        self.has_copies = self
-            .subscriptions
-            .values()
-            .any(|subscription| subscription.terms.is_browser && !subscription.mailbox.is_empty());
+        self.has_copies = self.subscriptions.values().any(|subscription| {
+            subscription.options.is_browser && !subscription.mailbox.is_empty()
+        });
         self.has_mail = self.has_copies;
 
         for (&id, subscription) in &mut self.subscriptions {
-            if subscription.terms.is_browser || subscription.is_getter() {
+            if subscription.options.is_browser || subscription.is_getter() {
                 continue;
             }
 
@@ -501,7 +500,7 @@ impl ChannelState {
         let is_selected = |held: &HeldDeliveries| only.is_none_or(|id| id == held.subscription);
         for held in self.unsettled.extract(tags, is_selected) {
             let count = held.len();
-            let HeldDeliveries { subscription: id, partition, tickets, .. } = held;
+            let HeldDeliveries { subscription: id, partition, range, .. } = held;
             if outcome.is_final() && self.abandoned.contains(&id) {
                 self.lost_settlements += 1;
             }
@@ -517,7 +516,7 @@ impl ChannelState {
 
             // In a stream queue, every outcome only makes room for the next message.
             let outcome = if subscription.reads_stream() { Outcome::Accept } else { outcome };
-            subscription.partitions[partition].settle(tickets, outcome);
+            subscription.partitions[partition].settle(range, outcome);
             subscription.wake();
 
             if !subscription.mailbox.is_empty() && !subscription.is_due {

@@ -12,7 +12,7 @@ use broker::topology::Queue;
 
 use super::events::{Allowance, Subscription};
 use crate::driver::routing::Routing;
-use crate::driver::rpc::{DispatchedRecord, Outcome, Terms, Tickets, Update};
+use crate::driver::rpc::{DeliveredRange, DispatchedRecord, Outcome, SubscriptionOptions, Update};
 use crate::limits::DELIVERY_WINDOW;
 
 /// Names one partition of one subscription.
@@ -35,7 +35,7 @@ pub(super) struct SubscriptionState {
     pub queue: Option<Arc<Queue>>,
     /// The name of the queue's topic.
     pub topic: Option<Arc<str>>,
-    pub terms: Terms,
+    pub options: SubscriptionOptions,
     pub allowance: Allowance,
     pub role: Role,
     pub phase: Phase,
@@ -110,11 +110,11 @@ pub(super) struct PartitionState {
     pub waiting: u32,
     pub unsettled: u32,
     /// The settlements for the next update.
-    pub settlements: Vec<(Tickets, Outcome)>,
+    pub settlements: Vec<(DeliveredRange, Outcome)>,
     /// The last update, until the dispatcher answers it.
     pub sending: Option<Arc<Update>>,
     /// The sequence number of the last update.
-    pub turn: u64,
+    pub sequence: u64,
     /// The delivery limit in the last update. `u64::MAX` forces another update.
     pub limit: u64,
     pub wants_drain: bool,
@@ -139,20 +139,24 @@ pub(super) struct StreamPosition {
 
 impl MailboxEntry {
     /// Names the message in a settlement or a claim.
-    pub(super) fn tickets(&self) -> Tickets {
+    pub(super) fn range(&self) -> DeliveredRange {
         let offset = self.dispatched.offset;
-        Tickets { offsets: offset..offset + 1, level: self.dispatched.level, epoch: self.epoch }
+        DeliveredRange {
+            offsets: offset..offset + 1,
+            level: self.dispatched.level,
+            epoch: self.epoch,
+        }
     }
 }
 
 impl PartitionState {
     /// Queues a settlement for the next update. Consecutive messages with one outcome share an entry.
-    pub(super) fn settle(&mut self, tickets: Tickets, outcome: Outcome) {
-        let is_merged = self.settlements.last_mut().is_some_and(|(last_tickets, last_outcome)| {
-            *last_outcome == outcome && last_tickets.absorb(&tickets)
+    pub(super) fn settle(&mut self, range: DeliveredRange, outcome: Outcome) {
+        let is_merged = self.settlements.last_mut().is_some_and(|(last_range, last_outcome)| {
+            *last_outcome == outcome && last_range.absorb(&range)
         });
         if !is_merged {
-            self.settlements.push((tickets, outcome));
+            self.settlements.push((range, outcome));
         }
         self.has_unsynced = true;
     }
@@ -168,7 +172,9 @@ impl PartitionState {
     }
 
     /// The settlements that the dispatcher has not confirmed, the oldest first.
-    pub(super) fn unconfirmed_settlements(&self) -> impl Iterator<Item = &(Tickets, Outcome)> {
+    pub(super) fn unconfirmed_settlements(
+        &self,
+    ) -> impl Iterator<Item = &(DeliveredRange, Outcome)> {
         self.sending.iter().flat_map(|update| &update.settlements).chain(&self.settlements)
     }
 
@@ -178,11 +184,15 @@ impl PartitionState {
 }
 
 impl SubscriptionState {
-    pub(super) fn new(queue: Option<Arc<Queue>>, terms: Terms, allowance: Allowance) -> Self {
+    pub(super) fn new(
+        queue: Option<Arc<Queue>>,
+        options: SubscriptionOptions,
+        allowance: Allowance,
+    ) -> Self {
         SubscriptionState {
             queue,
             topic: None,
-            terms,
+            options,
             allowance,
             role: Role::Consumer,
             phase: Phase::Active,
@@ -200,8 +210,8 @@ impl SubscriptionState {
     /// A subscription to the direct replies that are addressed to `token`.
     pub(super) fn for_replies(token: u128, routing: Arc<Routing>) -> Self {
         // Nobody settles a direct reply, just as nobody settles a browser's copy.
-        let terms = Terms { is_browser: true, ..Terms::default() };
-        let mut subscription = SubscriptionState::new(None, terms, Allowance::Prefetch(0));
+        let options = SubscriptionOptions { is_browser: true, ..SubscriptionOptions::default() };
+        let mut subscription = SubscriptionState::new(None, options, Allowance::Prefetch(0));
         subscription.role = Role::DirectReplies { token, routing, has_missed: false };
         subscription.is_announced = true;
         subscription.partitions = vec![PartitionState::default()];
@@ -209,7 +219,7 @@ impl SubscriptionState {
     }
 
     pub(super) fn prefetch(&self) -> Option<u32> {
-        if let Allowance::Prefetch(most) = self.allowance { Some(most) } else { None }
+        if let Allowance::Prefetch(max) = self.allowance { Some(max) } else { None }
     }
 
     pub(super) fn reads_stream(&self) -> bool {
@@ -230,7 +240,7 @@ impl SubscriptionState {
 
     /// Whether the client must acknowledge the deliveries.
     pub(super) fn needs_acks(&self) -> bool {
-        !self.terms.is_settled && !self.terms.is_browser
+        !self.options.is_settled && !self.options.is_browser
     }
 
     /// Whether the dispatchers must say when they have sent their last message.
@@ -246,7 +256,7 @@ impl SubscriptionState {
     /// Whether the prefetch or the credit allows another delivery.
     pub(super) fn may_deliver(&self) -> bool {
         match self.allowance {
-            Allowance::Prefetch(most) => most == 0 || self.unsettled < most,
+            Allowance::Prefetch(max) => max == 0 || self.unsettled < max,
             Allowance::Credit(credit) => credit > 0,
         }
     }
@@ -306,8 +316,8 @@ impl SubscriptionState {
     /// Gives all messages in the mailbox back to their dispatchers. A browser's copies are dropped.
     pub(super) fn release_mailbox(&mut self) {
         while let Some(entry) = self.pop() {
-            if !self.terms.is_browser {
-                self.partitions[entry.partition].settle(entry.tickets(), Outcome::Release);
+            if !self.options.is_browser {
+                self.partitions[entry.partition].settle(entry.range(), Outcome::Release);
             }
         }
     }
@@ -331,12 +341,12 @@ impl SubscriptionState {
             _ if self.is_parked() => 0,
             Allowance::Credit(_) if partition.final_count.is_some() => 0,
             Allowance::Credit(credit) => credit.saturating_sub(partition.waiting),
-            Allowance::Prefetch(_) if self.terms.is_settled => window,
+            Allowance::Prefetch(_) if self.options.is_settled => window,
             // A message that waited here would be hidden from the consumers of other channels.
-            Allowance::Prefetch(_) if shared.is_full && !self.terms.is_browser => 0,
+            Allowance::Prefetch(_) if shared.is_full && !self.options.is_browser => 0,
             Allowance::Prefetch(own) => {
                 match [own, shared.count].into_iter().filter(|count| *count > 0).min() {
-                    Some(most) => most.saturating_sub(partition.waiting + partition.unsettled),
+                    Some(max) => max.saturating_sub(partition.waiting + partition.unsettled),
                     None => window,
                 }
             }
@@ -363,11 +373,11 @@ impl SubscriptionState {
             || !partition.settlements.is_empty();
 
         if partition.sending.is_none() && has_news {
-            partition.turn += 1;
+            partition.sequence += 1;
             partition.limit = limit;
             partition.has_cancelled = is_stopped;
             partition.sending = Some(Arc::new(Update {
-                turn: partition.turn,
+                sequence: partition.sequence,
                 limit,
                 settlements: std::mem::take(&mut partition.settlements),
                 drains: std::mem::take(&mut partition.wants_drain),

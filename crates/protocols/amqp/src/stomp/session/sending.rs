@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 
 use super::subscriber::{Subscriber, destination_of};
 use super::{PendingReceipt, Session};
-use crate::driver::rpc::Terms;
+use crate::driver::rpc::SubscriptionOptions;
 use crate::message::Message;
 use crate::session::connection::NewQueue;
 use crate::session::publisher::Progress;
@@ -86,10 +86,14 @@ impl Session {
             .await?
             .0;
 
-        let terms = Terms { tag: destination.to_owned(), is_settled: true, ..Terms::default() };
+        let options = SubscriptionOptions {
+            tag: destination.to_owned(),
+            is_settled: true,
+            ..SubscriptionOptions::default()
+        };
         let subscription = self
             .receiver
-            .subscribe(&queue.declared.name.local, terms, Allowance::Prefetch(0))
+            .subscribe(&queue.declared.name.local, options, Allowance::Prefetch(0))
             .await?;
         self.subscribers.insert(subscription, Subscriber::of_replies(destination));
         self.reply_queues.insert(destination.to_owned(), queue.declared.name.local.clone());

@@ -10,7 +10,7 @@ use fields::Table;
 
 use super::Session;
 use super::subscriber::{Acks, Subscriber, destination_of};
-use crate::driver::rpc::{Outcome, StreamStart, Terms};
+use crate::driver::rpc::{Outcome, StreamStart, SubscriptionOptions};
 use crate::session::connection::NewQueue;
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement};
 use crate::stomp::codec::{Frame, Version, Writer};
@@ -72,12 +72,12 @@ impl Session {
             }
         };
 
-        let terms = Terms {
+        let options = SubscriptionOptions {
             tag: name.chars().take(255).collect(),
             priority: frame.number("x-priority")?.unwrap_or(0),
             is_settled: acks == Acks::None,
             start: stream_start(frame)?,
-            ..Terms::default()
+            ..SubscriptionOptions::default()
         };
 
         let allowance = Allowance::Prefetch(frame.number("prefetch-count")?.unwrap_or(0));
@@ -92,7 +92,7 @@ impl Session {
             }
         };
 
-        let subscription = self.receiver.subscribe(&queue, terms, allowance).await?;
+        let subscription = self.receiver.subscribe(&queue, options, allowance).await?;
         let is_to_exchange = matches!(destination, Destination::Exchange(..));
         let durable = (is_durable(frame) && is_to_exchange).then_some(queue);
         self.subscribers.insert(
@@ -151,7 +151,9 @@ impl Session {
         })?;
         self.reply_queues.remove(name);
         self.receiver.cancel(subscription).await?;
-        self.ended.extend((subscriber.acks == Acks::Cumulative).then_some(subscription));
+        if subscriber.acks == Acks::Cumulative {
+            self.ended.push(subscription);
+        }
 
         // Each look scans all open messages, so a long list is pruned only when its length is a power of two.
         if self.ended.len().is_power_of_two() {
@@ -207,18 +209,18 @@ impl Session {
             && let Poll::Ready(event) = self.receiver.poll(context)
         {
             match event {
-                Event::Delivery(delivery) => self
-                    .subscribers
-                    .get(&delivery.subscription)
-                    .into_iter()
-                    .for_each(|it| self.send_message(it, &delivery)),
+                Event::Delivery(delivery) => {
+                    if let Some(subscriber) = self.subscribers.get(&delivery.subscription) {
+                        self.send_message(subscriber, &delivery);
+                    }
+                }
                 Event::Ended(_, cause) => {
                     return Err(error("Server cancelled subscription", cause.message));
                 }
                 Event::Drained(_) => {}
             }
         }
-        Ok(self.receiver.keep_time(context)?)
+        Ok(self.receiver.poll_timers(context)?)
     }
 
     fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {

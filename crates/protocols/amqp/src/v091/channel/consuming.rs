@@ -9,7 +9,7 @@ use fields::{Properties, Table, TableBuilder, Value};
 
 use super::Channel;
 use super::mode::Mode;
-use crate::driver::rpc::{Outcome, Terms};
+use crate::driver::rpc::{Outcome, SubscriptionOptions};
 use crate::message::Message;
 use crate::naming::REPLY_QUEUE;
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement, Subscription};
@@ -43,13 +43,13 @@ impl Channel {
                     format_args!("attempt to reuse consumer tag '{tag}'"),
                 )?;
 
-                let terms = Terms {
+                let options = SubscriptionOptions {
                     tag: tag.clone(),
                     is_exclusive,
                     is_settled: no_ack,
-                    ..Terms::default()
+                    ..SubscriptionOptions::default()
                 };
-                let id = self.subscribe(&self.queue_named(queue)?, terms, arguments).await?;
+                let id = self.subscribe(&self.queue_named(queue)?, options, arguments).await?;
                 self.answer(answer, &[Field::Text(&tag)]);
                 let tag = Arc::<str>::from(tag);
                 self.consumers_by_tag.insert(tag.clone(), id);
@@ -87,7 +87,7 @@ impl Channel {
     }
 
     fn generate_tag(&self) -> String {
-        let env = self.terms.connection.agent().gateway().env();
+        let env = self.setup.connection.agent().gateway().env();
         format!("amq.ctag-{}", broker::security::random_text(env))
     }
 
@@ -113,7 +113,7 @@ impl Channel {
             return self.receiver.share_prefetch(count.into());
         }
         self.prefetch = count;
-        if self.terms.changes_prefetch {
+        if self.setup.changes_prefetch {
             for id in self.consumers.keys() {
                 self.receiver.allow(*id, Allowance::Prefetch(count.into()), false);
             }
@@ -124,14 +124,14 @@ impl Channel {
     async fn subscribe(
         &mut self,
         queue: &str,
-        terms: Terms,
+        options: SubscriptionOptions,
         arguments: Table<'_>,
     ) -> Result<Subscription, Exception> {
         if queue == REPLY_QUEUE {
             Code::PRECONDITION_FAILED
                 .unless(self.replies.is_none(), "reply consumer already set")?;
             Code::PRECONDITION_FAILED
-                .unless(terms.is_settled, "reply consumer cannot acknowledge")?;
+                .unless(options.is_settled, "reply consumer cannot acknowledge")?;
             let (id, address) = self.receiver.subscribe_to_replies()?;
             self.replies = Some((id, address));
             return Ok(id);
@@ -143,8 +143,15 @@ impl Channel {
         };
         let priority =
             arguments.get("x-priority").map_or(Some(0), Value::as_integer).ok_or_else(invalid)?;
-        let terms = self.stream_terms(queue, Terms { priority, ..terms }, arguments)?;
-        Ok(self.receiver.subscribe(queue, terms, Allowance::Prefetch(self.prefetch.into())).await?)
+        let options = self.with_stream_options(
+            queue,
+            SubscriptionOptions { priority, ..options },
+            arguments,
+        )?;
+        Ok(self
+            .receiver
+            .subscribe(queue, options, Allowance::Prefetch(self.prefetch.into()))
+            .await?)
     }
 
     /// Takes `basic.ack`, `reject` or `nack`. In a transaction, the settlement waits for the commit.
@@ -178,7 +185,7 @@ impl Channel {
 
     /// Writes deliveries and consumer cancellations while the output has room.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Exception> {
-        while self.terms.outlet.has_room(context)
+        while self.setup.outlet.has_room(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
         {
             match event {
@@ -190,14 +197,14 @@ impl Channel {
                     self.replies.take_if(|(consumer, _)| *consumer == id);
                     let Some(tag) = self.consumers.remove(&id) else { continue };
                     self.consumers_by_tag.remove(&tag);
-                    if self.terms.knows_cancel {
+                    if self.setup.knows_cancel {
                         self.send(BASIC_CANCEL, &[Field::Text(&tag), Field::Byte(1)]);
                     }
                 }
                 Event::Drained(_) => {}
             }
         }
-        Ok(self.receiver.keep_time(context)?)
+        Ok(self.receiver.poll_timers(context)?)
     }
 
     /// Writes a message as `basic.deliver`, whose `first` field is the consumer tag, or as `basic.get-ok`,
@@ -228,11 +235,11 @@ impl Channel {
             properties = with_count(&message, delivery).into();
         }
         // A client may close its connection because of a frame above the negotiated size.
-        if message.has_derived_id && header_frame_bytes(&properties) > self.terms.frame_bytes_max {
+        if message.has_derived_id && header_frame_bytes(&properties) > self.setup.frame_bytes_max {
             properties = without_id(&properties).into();
         }
 
-        self.terms.outlet.write(|output| {
+        self.setup.outlet.write(|output| {
             put_method(
                 output,
                 self.number,
@@ -242,7 +249,7 @@ impl Channel {
             put_content(
                 output,
                 self.number,
-                self.terms.frame_bytes_max,
+                self.setup.frame_bytes_max,
                 &properties,
                 message.body,
                 Some(delivery.bytes()),

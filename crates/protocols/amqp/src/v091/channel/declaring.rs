@@ -24,11 +24,11 @@ fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str
 
 impl Channel {
     fn queue_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
-        without_line_breaks(name, || self.terms.connection.has_queue(name))
+        without_line_breaks(name, || self.setup.connection.has_queue(name))
     }
 
     fn exchange_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         without_line_breaks(name, || {
             connection
                 .agent()
@@ -46,7 +46,7 @@ impl Channel {
         method: Method<'_>,
         answer: Option<Id>,
     ) -> Result<(), Exception> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let count = match method {
             Method::DeclareExchange { exchange, is_passive: true } => {
                 let name = self.exchange_name(exchange.name);
@@ -114,7 +114,7 @@ impl Channel {
             return Ok(());
         }
 
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let (queue, is_new) = if is_passive {
             (connection.queue(&self.queue_named(new.name)?, Action::Describe)?, false)
         } else {

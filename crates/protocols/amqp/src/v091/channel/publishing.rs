@@ -69,7 +69,7 @@ impl Channel {
         if fields::Reader(properties).u16()? & CHECKED_PROPERTIES != 0 {
             let parsed = Properties::parse(properties)?;
             if let Some((claimed, user)) =
-                parsed.user_id.map(String::from_utf8_lossy).zip(self.terms.user.as_deref())
+                parsed.user_id.map(String::from_utf8_lossy).zip(self.setup.user.as_deref())
             {
                 Code::PRECONDITION_FAILED.unless(
                     claimed == user,
@@ -91,8 +91,8 @@ impl Channel {
 
     /// Returns a message that no queue gets.
     fn send_back(&self, message: &Message<'_>) {
-        self.terms.connection.traffic().count(Event::Returned, 1);
-        self.terms.outlet.write(|output| {
+        self.setup.connection.traffic().count(Event::Returned, 1);
+        self.setup.outlet.write(|output| {
             put_method(
                 output,
                 self.number,
@@ -107,7 +107,7 @@ impl Channel {
             put_content(
                 output,
                 self.number,
-                self.terms.frame_bytes_max,
+                self.setup.frame_bytes_max,
                 &message.properties,
                 // A copy counts as an unsent answer, so a client that reads none is not read either.
                 message.body,
@@ -151,7 +151,7 @@ impl Channel {
         if let Some(error) = error {
             tracing::debug!(error = error.message, "AMQP messages are not confirmed");
         }
-        self.terms
+        self.setup
             .connection
             .traffic()
             .count(Event::Confirmed, through.saturating_sub(confirmed + refused.len() as u64));
@@ -175,7 +175,7 @@ impl Channel {
 
     /// Opens a new transaction, and returns the mode before it.
     fn begin(&mut self) -> Mode {
-        let agent = self.terms.connection.agent();
+        let agent = self.setup.connection.agent();
         let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
         std::mem::replace(&mut self.mode, Mode::Transactions(Box::new(Transaction::new(memory))))
     }
@@ -223,7 +223,7 @@ impl Channel {
         for frames in &returns {
             // A client that gets the answer without its returns would take those messages for stored.
             Code::CONNECTION_FORCED.unless(
-                self.terms.outlet.room().await,
+                self.setup.outlet.room().await,
                 "the connection ends before the returns of a commit",
             )?;
             let (message, _) = self.message_of(frames)?;

@@ -5,7 +5,7 @@ use broker::topology::Name;
 use fields::{Table, Value};
 
 use super::Channel;
-use crate::driver::rpc::{StreamFilter, StreamStart, Terms};
+use crate::driver::rpc::{StreamFilter, StreamStart, SubscriptionOptions};
 use crate::v091::exception::{Code, Exception};
 
 const OFFSET: &str = "x-stream-offset";
@@ -40,7 +40,7 @@ fn filter_in(arguments: Table<'_>) -> Option<StreamFilter> {
 impl Channel {
     /// Fails for a stream queue, which does not have this method.
     pub(super) fn refuse_stream(&self, name: &str, method: &str) -> Result<(), Exception> {
-        let queue = self.terms.connection.queue(name, Action::Read)?;
+        let queue = self.setup.connection.queue(name, Action::Read)?;
         Code::NOT_IMPLEMENTED.unless(
             !queue.rules.is_stream(),
             format_args!("{method} not supported by stream queues queue {}", queue.declared.name),
@@ -49,17 +49,17 @@ impl Channel {
 
     /// Adds the start offset and the filter in `arguments` to a new consumer's options. Fails if the consumer breaks a restriction of
     /// stream queues.
-    pub(super) fn stream_terms(
+    pub(super) fn with_stream_options(
         &self,
         name: &str,
-        terms: Terms,
+        options: SubscriptionOptions,
         arguments: Table<'_>,
-    ) -> Result<Terms, Exception> {
-        let queue = self.terms.connection.queue(name, Action::Read)?;
+    ) -> Result<SubscriptionOptions, Exception> {
+        let queue = self.setup.connection.queue(name, Action::Read)?;
         let name = &queue.declared.name;
         let start = start_in(arguments, name)?;
         if !queue.rules.is_stream() {
-            return Ok(Terms { start, ..terms });
+            return Ok(SubscriptionOptions { start, ..options });
         }
 
         Code::PRECONDITION_FAILED.unless(
@@ -73,7 +73,7 @@ impl Channel {
             format_args!("consumer prefetch count is not set for stream queue {name}"),
         )?;
         Code::NOT_IMPLEMENTED.unless(
-            !terms.is_settled,
+            !options.is_settled,
             format_args!("automatic acknowledgement not supported by stream queue {name}"),
         )?;
         Code::NOT_IMPLEMENTED.unless(
@@ -81,6 +81,11 @@ impl Channel {
             format_args!("queue {name} does not support global qos"),
         )?;
 
-        Ok(Terms { start, stream_filter: filter_in(arguments), is_exclusive: false, ..terms })
+        Ok(SubscriptionOptions {
+            start,
+            stream_filter: filter_in(arguments),
+            is_exclusive: false,
+            ..options
+        })
     }
 }

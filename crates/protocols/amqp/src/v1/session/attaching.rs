@@ -6,7 +6,7 @@ use broker::access::Action;
 use broker::security::random_text;
 
 use super::{Link, Role, Session, required};
-use crate::driver::rpc::{StreamStart, Terms};
+use crate::driver::rpc::{StreamStart, SubscriptionOptions};
 use crate::limits::{LINK_CREDIT, LINKS_MAX};
 use crate::session::connection::NewQueue;
 use crate::session::receiver::Allowance;
@@ -96,13 +96,13 @@ impl Session {
             Ok(address) => (address, None),
             Err(failure) => (None, Some(failure.unless_forced()?)),
         };
-        let stored =
+        let durable_source =
             Value::composite(SOURCE, [Value::Null, Value::uint(2), Value::Symbol("never")]);
-        let ours = match (receives, &refusal) {
+        let broker_terminus = match (receives, &refusal) {
             (_, Some(_)) => Value::Null,
             (true, None) => echo(
                 SOURCE,
-                if *source == Value::Null { &stored } else { source },
+                if *source == Value::Null { &durable_source } else { source },
                 address.as_deref(),
             ),
             (false, None) if target.code() == Some(COORDINATOR) => {
@@ -111,11 +111,11 @@ impl Session {
             (false, None) => echo(TARGET, target, address.as_deref()),
         };
 
-        let theirs = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
+        let is_kind = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
         let (source, target) = if receives {
             (
-                ours,
-                if theirs(TARGET, target) {
+                broker_terminus,
+                if is_kind(TARGET, target) {
                     echo(TARGET, target, target.at(0).text())
                 } else {
                     Value::Null
@@ -123,39 +123,39 @@ impl Session {
             )
         } else {
             (
-                if theirs(SOURCE, source) {
+                if is_kind(SOURCE, source) {
                     echo(SOURCE, source, source.at(0).text())
                 } else {
                     Value::Null
                 },
-                ours,
+                broker_terminus,
             )
         };
 
         let bytes_max =
-            self.terms.connection.agent().gateway().config().amqp.message_bytes_max as u64;
+            self.setup.connection.agent().gateway().config().amqp.message_bytes_max as u64;
         let (count, bytes_max) = if receives {
             (Value::uint(0), Value::Null)
         } else {
             (Value::Null, Value::Unsigned(bytes_max, 8))
         };
         let name = frame.at(0).clone();
-        let settling = frame.at(3).clone();
-        let first = Value::Unsigned(0, 1);
+        let sender_settle_mode = frame.at(3).clone();
+        let settle_first = Value::Unsigned(0, 1);
         let offered = if receives {
             Value::symbols(&["SHARED-SUBS"])
         } else {
             Value::symbols(&["DELAYED_DELIVERY"])
         };
-        let second = if receives { frame.at(4).clone() } else { first };
+        let receiver_settle_mode = if receives { frame.at(4).clone() } else { settle_first };
         self.send(
             ATTACH,
             [
                 name,
                 Value::uint(handle),
                 Value::Bool(!receives),
-                settling,
-                second,
+                sender_settle_mode,
+                receiver_settle_mode,
                 source,
                 target,
                 Value::Null,
@@ -170,7 +170,7 @@ impl Session {
             (_, Some(why)) => {
                 self.send(DETACH, [Value::uint(handle), Value::Bool(true), why.value()]);
             }
-            (Role::Delivering { subscription, .. }, None) => {
+            (Role::Outgoing { subscription, .. }, None) => {
                 self.handles.extend(subscription.zip(Some(handle)));
             }
             _ => {
@@ -193,7 +193,7 @@ impl Session {
         is_topic: bool,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         Ok(match terminus.at(DYNAMIC).is_true() {
             false => terminus.at(0).text().map(str::to_owned),
             true if is_topic => {
@@ -210,7 +210,7 @@ impl Session {
 
     /// Declares the queue of a bare name, unless it exists. A temporary queue that is gone stays gone.
     pub(super) async fn declare_on_demand(&self, name: &str) -> Result<(), Failure> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         if !connection.has_queue(name) && !name.starts_with("amq.") {
             connection
                 .declare_queue(NewQueue { name, is_durable: true, ..NewQueue::default() })
@@ -226,7 +226,7 @@ impl Session {
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
         let target = frame.at(6);
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let is_coordinator = target.code() == Some(COORDINATOR);
         let is_topic = is_topic(target.at(TARGET_CAPABILITIES));
         let text =
@@ -249,7 +249,8 @@ impl Session {
             Some((exchange, _)) => drop(connection.exchange(exchange, Action::Write)?),
         }
 
-        link.role = Role::Taking { address: address.map(Arc::new), is_coordinator, arrival: None };
+        link.role =
+            Role::Incoming { address: address.map(Arc::new), is_coordinator, arrival: None };
         Ok(text)
     }
 
@@ -263,7 +264,7 @@ impl Session {
         let is_settled = frame.at(3).number() == Some(1_u8);
         if *source == Value::Null {
             let topic = self.find_durable(frame, link)?;
-            link.role = Role::Delivering { subscription: None, is_settled };
+            link.role = Role::Outgoing { subscription: None, is_settled };
             return Ok(Some(topic));
         }
 
@@ -273,7 +274,7 @@ impl Session {
             .await?
             .ok_or_else(|| failure(INVALID_FIELD, "the source has no address"))?;
         let is_browser = source.at(DISTRIBUTION).has("copy");
-        let mut terms = Terms {
+        let mut options = SubscriptionOptions {
             tag: frame.at(0).text().unwrap_or_default().chars().take(255).collect(),
             priority: frame
                 .at(13)
@@ -283,7 +284,7 @@ impl Session {
                 .unwrap_or(0),
             selector: filter(source, SELECTOR).and_then(Value::text).map(str::to_owned),
             is_settled,
-            ..Terms::default()
+            ..SubscriptionOptions::default()
         };
 
         let (queue, is_new_subscription): (Arc<str>, _) = match Address::parse(&text, is_topic)? {
@@ -293,19 +294,19 @@ impl Session {
             }
             address => {
                 let (exchange, key) = address.route();
-                (self.bind(frame, exchange, key, &mut terms, link).await?, true)
+                (self.bind(frame, exchange, key, &mut options, link).await?, true)
             }
         };
 
-        terms.is_browser = is_browser && !is_new_subscription;
-        terms.is_passing = terms.is_browser;
-        terms.start = stream_start(source)?;
+        options.is_browser = is_browser && !is_new_subscription;
+        options.is_transient = options.is_browser;
+        options.start = stream_start(source)?;
         let subscription = self
             .receiver
-            .subscribe(&queue, terms, Allowance::Credit(0))
+            .subscribe(&queue, options, Allowance::Credit(0))
             .await
             .inspect_err(|_| link.durable = None)?;
-        link.role = Role::Delivering { subscription: Some(subscription), is_settled };
+        link.role = Role::Outgoing { subscription: Some(subscription), is_settled };
         Ok(Some(text))
     }
 
@@ -317,7 +318,7 @@ impl Session {
         self.store_unless_held().await?;
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
-        if let Role::Taking { arrival: Some(partial), .. } = &link.role {
+        if let Role::Incoming { arrival: Some(partial), .. } = &link.role {
             self.doom(partial.arrival.transaction, "a message of the transaction is incomplete");
         }
         if self.sending.take_if(|it| it.handle == handle).is_some() {
@@ -339,16 +340,16 @@ impl Session {
             self.receiver.cancel(subscription).await?;
         }
 
-        if matches!(link.role, Role::Taking { is_coordinator: true, .. }) {
+        if matches!(link.role, Role::Incoming { is_coordinator: true, .. }) {
             for transaction in std::mem::take(&mut self.transactions).into_values() {
                 self.roll_back(transaction);
             }
         }
 
         let deleted = match (&link.temporary, link.durable.filter(|_| is_closed)) {
-            (Some(queue), _) => self.terms.connection.discard(queue).await,
+            (Some(queue), _) => self.setup.connection.discard(queue).await,
             (None, Some(queue)) => {
-                self.terms.connection.delete_queue(&queue, true, false).await.map(drop)
+                self.setup.connection.delete_queue(&queue, true, false).await.map(drop)
             }
             (None, None) => Ok(()),
         };

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use gateway::Kind;
 
 use super::taking::transaction_of;
-use super::transfers::Sending;
+use super::transfers::OutgoingTransfer;
 use super::{Role, Session, required};
 use crate::driver::rpc::Outcome;
 use crate::session::receiver::{Allowance, Delivery, Event};
@@ -39,7 +39,7 @@ impl Session {
         let handle = frame.at(4).number();
         let drains = frame.at(8).is_true();
         if let Some(link) = handle.map(|it| self.link(it)).transpose()?
-            && let Role::Delivering { subscription, .. } = link.role
+            && let Role::Outgoing { subscription, .. } = link.role
         {
             let delivery_count = frame.at(5).number().unwrap_or(0);
             let link_credit = frame.at(6).number().unwrap_or(0);
@@ -120,7 +120,7 @@ impl Session {
 
     /// Writes transfer frames while the client's window and the output have room.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
-        while self.window > 0 && self.terms.outlet.has_room(context) {
+        while self.window > 0 && self.setup.outlet.has_room(context) {
             if self.sending.is_some() {
                 self.send_frame();
                 continue;
@@ -146,9 +146,9 @@ impl Session {
             }
         }
 
-        self.receiver.keep_time(context)?;
+        self.receiver.poll_timers(context)?;
         self.withheld = (self.sending.is_some() || self.receiver.has_copies())
-            .then(|| self.terms.outlet.withhold());
+            .then(|| self.setup.outlet.withhold());
         Ok(())
     }
 
@@ -160,13 +160,13 @@ impl Session {
         link.credit = link.credit.saturating_sub(1);
 
         let message = delivery.message();
-        let is_settled = matches!(link.role, Role::Delivering { is_settled: true, .. });
+        let is_settled = matches!(link.role, Role::Outgoing { is_settled: true, .. });
         let head = head_of(
             &message,
             delivery.failures().max(delivery.is_redelivered().into()),
             delivery.is_first(),
         );
-        self.sending = Some(Sending {
+        self.sending = Some(OutgoingTransfer {
             handle,
             tag: delivery.tag,
             is_settled,
@@ -176,12 +176,12 @@ impl Session {
 
     /// Writes the next transfer frame of the message that is being sent.
     fn send_frame(&mut self) {
-        let Some(Sending { handle, tag, is_settled, parts }) = &mut self.sending else {
+        let Some(OutgoingTransfer { handle, tag, is_settled, parts }) = &mut self.sending else {
             return;
         };
 
-        let mut room = self.terms.frame_bytes_max - TRANSFER_BYTES_MAX;
-        let now = parts.each_mut().map(|it| {
+        let mut room = self.setup.frame_bytes_max - TRANSFER_BYTES_MAX;
+        let frame_parts = parts.each_mut().map(|it| {
             let part = it.split_to(it.len().min(room));
             room -= part.len();
             part
@@ -197,14 +197,14 @@ impl Session {
             Value::Bool(has_more),
         ];
 
-        self.terms.outlet.write(|output| {
+        self.setup.outlet.write(|output| {
             put_frame(
                 output,
                 self.channel,
                 &Value::composite(TRANSFER, fields),
-                now.iter().map(Bytes::len).sum(),
+                frame_parts.iter().map(Bytes::len).sum(),
             );
-            now.iter().for_each(|it| output.put_payload(it));
+            frame_parts.iter().for_each(|it| output.put_payload(it));
         });
         if !has_more {
             self.sending = None;

@@ -8,7 +8,7 @@ use fields::TableBuilder;
 
 use super::attaching::{DURABLE, SOURCE_CAPABILITIES, filter};
 use super::{Link, Session};
-use crate::driver::rpc::Terms;
+use crate::driver::rpc::SubscriptionOptions;
 use crate::message::{SELECTOR, check_selector};
 use crate::session::connection::NewQueue;
 use crate::v1::address::encoded;
@@ -26,7 +26,7 @@ impl Session {
         let name = frame.at(0).text().unwrap_or_default().split('|').next().unwrap_or_default();
         format!(
             "jms.{kind}.{}.{name}",
-            encoded(if is_global { "" } else { self.terms.connection.agent().client() }, b"-_")
+            encoded(if is_global { "" } else { self.setup.connection.agent().client() }, b"-_")
         )
     }
 
@@ -36,7 +36,7 @@ impl Session {
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<String, Failure> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let queue = connection.queue(
             &self.subscription_queue(frame, "durable", frame.at(DESIRED).has("global")),
             Action::Read,
@@ -51,25 +51,27 @@ impl Session {
         frame: &Value<'_>,
         exchange: &str,
         key: &str,
-        terms: &mut Terms,
+        options: &mut SubscriptionOptions,
         link: &mut Link,
     ) -> Result<Arc<str>, Failure> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let source = frame.at(5);
         let mut arguments = TableBuilder::default();
         connection.exchange(exchange, Action::Read)?;
 
-        let own = terms.selector.take().filter(|it| !it.trim().is_empty());
-        own.as_deref().map_or(Ok(()), check_selector)?;
-        let foreign = filter(source, NO_LOCAL).map(|_| {
+        let client_selector = options.selector.take().filter(|it| !it.trim().is_empty());
+        client_selector.as_deref().map_or(Ok(()), check_selector)?;
+        let no_local_selector = filter(source, NO_LOCAL).map(|_| {
             format!(
                 "\"{ORIGIN}\" IS NULL OR \"{ORIGIN}\" <> '{}'",
                 connection.agent().client().replace('\'', "''")
             )
         });
 
-        if let Some(selector) =
-            own.into_iter().chain(foreign).reduce(|one, other| format!("({one}\n) AND ({other})"))
+        if let Some(selector) = client_selector
+            .into_iter()
+            .chain(no_local_selector)
+            .reduce(|one, other| format!("({one}\n) AND ({other})"))
         {
             arguments.put(SELECTOR, fields::Value::text(&selector));
         }
@@ -120,7 +122,7 @@ impl Session {
             .set_binding(exchange, key, Target::Queue(name.clone()), arguments.table(), true)
             .await
             .inspect_err(|_| link.durable = None)?;
-        terms.is_exclusive = is_durable && !capabilities.has("shared");
+        options.is_exclusive = is_durable && !capabilities.has("shared");
         Ok(name)
     }
 }

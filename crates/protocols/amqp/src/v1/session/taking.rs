@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use listeners::Reservation;
 
-use super::transfers::{Arrival, PartialMessage, Pending};
+use super::transfers::{IncomingTransfer, PartialMessage, PendingOutcome};
 use super::{Role, Session, required};
 use crate::limits::{LINK_CREDIT, SECTIONS_BYTES_MAX};
 use crate::message::Message;
@@ -28,7 +28,7 @@ pub(super) fn transaction_of(id: &Value<'_>) -> u64 {
 
 /// The address of a message: that of its link, or else its own `to`.
 pub(super) fn address_of(
-    arrival: &Arrival,
+    arrival: &IncomingTransfer,
     message: &Received<'_>,
 ) -> Result<Arc<Address>, Failure> {
     if let Some(address) = &arrival.address {
@@ -68,23 +68,23 @@ impl Session {
         &mut self,
         frame: &Value<'_>,
         part: Bytes,
-    ) -> Result<Option<(Arrival, Bytes)>, Failure> {
+    ) -> Result<Option<(IncomingTransfer, Bytes)>, Failure> {
         self.next_incoming = self.next_incoming.wrapping_add(1);
         let transaction =
             (frame.at(7).code() == Some(TRANSACTIONAL)).then(|| transaction_of(frame.at(7).at(0)));
         let handle = required(frame, 0)?;
-        let terms = self.terms.clone();
-        let gateway = terms.connection.agent().gateway();
+        let setup = self.setup.clone();
+        let gateway = setup.connection.agent().gateway();
         let link = self.link(handle)?;
         let (address, is_for_coordinator, partial) = match &mut link.role {
-            Role::Taking { address, is_coordinator, arrival } => {
+            Role::Incoming { address, is_coordinator, arrival } => {
                 (address, *is_coordinator, arrival)
             }
             Role::Detached => {
                 self.doom(transaction, "a message was sent on a link that had ended");
                 return Ok(None);
             }
-            Role::Delivering { .. } => {
+            Role::Outgoing { .. } => {
                 return Err(failure(NOT_ALLOWED, "a receiver has sent a transfer"));
             }
         };
@@ -93,7 +93,7 @@ impl Session {
         let mut first = || {
             link.count = link.count.wrapping_add(1);
             link.credit = link.credit.saturating_sub(1);
-            Ok::<_, Failure>(Arrival {
+            Ok::<_, Failure>(IncomingTransfer {
                 handle,
                 id: required(frame, 1)?,
                 is_settled: frame.at(4).is_true(),
@@ -113,7 +113,7 @@ impl Session {
                     Some(message) => message,
                     None => {
                         let arrival = first()?;
-                        let caller = terms.connection.agent().caller();
+                        let caller = setup.connection.agent().caller();
                         let memory = Reservation::new(gateway.budget(), caller, "amqp");
                         Box::new(PartialMessage { arrival, payload: Vec::new(), memory })
                     }
@@ -146,11 +146,11 @@ impl Session {
             self.send_flow(Some(handle), false);
         }
 
-        let most = gateway.config().amqp.message_bytes_max;
+        let max = gateway.config().amqp.message_bytes_max;
         let fits = require(
-            len <= most + SECTIONS_BYTES_MAX,
+            len <= max + SECTIONS_BYTES_MAX,
             "amqp:link:message-size-exceeded",
-            format_args!("the message is larger than amqp.max.message.bytes={most}"),
+            format_args!("the message is larger than amqp.max.message.bytes={max}"),
         );
 
         if let Err(why) = fits.and(require(
@@ -167,13 +167,17 @@ impl Session {
 
     /// Handles a complete message if that needs no waiting. Returns false for a message to the transaction coordinator, or to a queue that
     /// has to be declared first.
-    pub(super) fn try_take(&mut self, arrival: &Arrival, payload: &[u8]) -> Result<bool, Failure> {
+    pub(super) fn try_take(
+        &mut self,
+        arrival: &IncomingTransfer,
+        payload: &[u8],
+    ) -> Result<bool, Failure> {
         let read = Received::parse(payload)
             .map_err(Failure::from)
             .and_then(|it| Ok((address_of(arrival, &it)?, it)));
         match read {
             _ if arrival.is_for_coordinator => return Ok(false),
-            Ok((address, _)) if matches!(&*address, Address::Bare(name) if !self.terms.connection.has_queue(name)) =>
+            Ok((address, _)) if matches!(&*address, Address::Bare(name) if !self.setup.connection.has_queue(name)) =>
             {
                 return Ok(false);
             }
@@ -184,9 +188,9 @@ impl Session {
 
     /// Handles a message that has to wait, after all earlier ones are stored: one for the transaction coordinator, or one whose queue has
     /// to be declared.
-    pub(super) async fn take_slowly(
+    pub(super) async fn take_after_waiting(
         &mut self,
-        arrival: &Arrival,
+        arrival: &IncomingTransfer,
         payload: &[u8],
     ) -> Result<(), Failure> {
         self.store_all().await?;
@@ -207,12 +211,12 @@ impl Session {
     /// Publishes a message, or adds it to its transaction. `read` has its address and its sections, or the reason for rejecting it.
     fn take(
         &mut self,
-        arrival: &Arrival,
+        arrival: &IncomingTransfer,
         payload: &[u8],
         read: Result<(Arc<Address>, Received<'_>), Failure>,
     ) -> Result<(), Failure> {
         let outcome = read.and_then(|(address, message)| {
-            let message = routed(&self.terms.connection, &address, &message)?;
+            let message = routed(&self.setup.connection, &address, &message)?;
             let Some(id) = arrival.transaction else {
                 // The sender of a topic does not learn that it has no subscriber.
                 let is_taken =
@@ -223,10 +227,11 @@ impl Session {
             self.enlist(id, address.clone(), payload).map(|()| Some(ACCEPTED))
         });
         match outcome {
-            Ok(None) => self.pending.extend(
-                (!arrival.is_settled)
-                    .then_some(Pending { number: self.publisher.last(), id: arrival.id }),
-            ),
+            Ok(None) if arrival.is_settled => {}
+            Ok(None) => {
+                self.pending
+                    .push_back(PendingOutcome { number: self.publisher.last(), id: arrival.id });
+            }
             Ok(Some(code)) => self.answer(arrival, Value::composite(code, [])),
             Err(why) => self.reject(arrival, &why.unless_forced()?),
         }
@@ -234,7 +239,7 @@ impl Session {
     }
 
     /// Sends the outcome of a message, unless its sender has settled it already.
-    pub(super) fn answer(&self, arrival: &Arrival, outcome: Value<'_>) {
+    pub(super) fn answer(&self, arrival: &IncomingTransfer, outcome: Value<'_>) {
         let id = arrival.transaction.map(u64::to_be_bytes);
         let state = match &id {
             Some(id) => Value::composite(TRANSACTIONAL, [Value::Binary(id), outcome]),
@@ -247,7 +252,7 @@ impl Session {
 
     /// Rejects a message, and dooms its transaction. A message that the sender has settled cannot get an outcome, so its link is detached
     /// instead.
-    pub(super) fn reject(&mut self, arrival: &Arrival, why: &Failure) {
+    pub(super) fn reject(&mut self, arrival: &IncomingTransfer, why: &Failure) {
         self.doom(arrival.transaction, &why.text);
         if arrival.is_settled {
             self.refuse(arrival.handle, why);
@@ -273,8 +278,9 @@ impl Session {
                 |it| Failure::from(it).unless_forced(),
             );
             let why = why.inspect_err(|_| self.pending.clear())?;
-            let is_stored =
-                |it: &Pending| it.number <= through && refused.binary_search(&it.number).is_err();
+            let is_stored = |it: &PendingOutcome| {
+                it.number <= through && refused.binary_search(&it.number).is_err()
+            };
 
             while let Some(first) = self.pending.pop_front_if(|it| it.number <= through) {
                 let mut last = first.id;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use listeners::Reservation;
 
 use super::taking::{routed, transaction_of};
-use super::transfers::{Arrival, Transaction};
+use super::transfers::{IncomingTransfer, Transaction};
 use super::{Role, Session};
 use crate::driver::rpc::Outcome;
 use crate::limits::TRANSACTIONS_MAX;
@@ -27,7 +27,7 @@ fn unknown() -> Failure {
 
 impl Session {
     /// Reserves `bytes` more for the transaction with this id, and returns the transaction.
-    fn grown(&mut self, id: u64, bytes: usize) -> Result<&mut Transaction, Failure> {
+    fn reserve_in(&mut self, id: u64, bytes: usize) -> Result<&mut Transaction, Failure> {
         let transaction = self.transactions.get_mut(&id).ok_or_else(unknown)?;
         require(
             transaction.memory.grow(bytes),
@@ -44,7 +44,7 @@ impl Session {
         address: Arc<Address>,
         payload: &[u8],
     ) -> Result<(), Failure> {
-        self.grown(id, payload.len()).map(|it| it.messages.push((address, payload.to_vec())))
+        self.reserve_in(id, payload.len()).map(|it| it.messages.push((address, payload.to_vec())))
     }
 
     /// Adds a settlement to a transaction.
@@ -54,7 +54,8 @@ impl Session {
         tags: RangeInclusive<u64>,
         outcome: Outcome,
     ) -> Result<(), Failure> {
-        self.grown(id, 0).map(|it| it.settlements.push(Settlement { tags, outcome, only: None }))
+        self.reserve_in(id, 0)
+            .map(|it| it.settlements.push(Settlement { tags, outcome, only: None }))
     }
 
     /// Marks a transaction as one that can only be rolled back, because one of its messages is lost. Clients need not wait for the outcome
@@ -68,7 +69,7 @@ impl Session {
     /// Carries out a message to the coordinator.
     pub(super) async fn control(
         &mut self,
-        arrival: &Arrival,
+        arrival: &IncomingTransfer,
         message: &Received<'_>,
     ) -> Result<(), Failure> {
         let request = message.value()?;
@@ -107,7 +108,7 @@ impl Session {
             format_args!("at most {TRANSACTIONS_MAX} transactions are open"),
         )?;
 
-        let agent = self.terms.connection.agent();
+        let agent = self.setup.connection.agent();
         let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
         self.last_transaction += 1;
         self.transactions.insert(
@@ -133,7 +134,7 @@ impl Session {
         let Transaction { messages, settlements, memory, doom } =
             self.transactions.remove(&id).ok_or_else(unknown)?;
         let is_unfinished = self.links.values().any(|link| {
-            matches!(&link.role, Role::Taking { arrival: Some(it), .. } if it.arrival.transaction == Some(id))
+            matches!(&link.role, Role::Incoming { arrival: Some(it), .. } if it.arrival.transaction == Some(id))
         });
         let committing = async {
             require(!is_unfinished, ROLLBACK, "a message of the transaction is incomplete")?;
@@ -142,7 +143,7 @@ impl Session {
             for (address, payload) in messages {
                 let message = Received::parse(&payload)?;
                 let is_routed =
-                    commit.add(&routed(&self.terms.connection, &address, &message)?).await?;
+                    commit.add(&routed(&self.setup.connection, &address, &message)?).await?;
 
                 // Outside a transaction its sender would get `released`. A topic may have no subscriber, and a requester may be gone.
                 let may_miss = matches!(&*address, Address::Topic(_))

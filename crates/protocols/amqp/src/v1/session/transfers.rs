@@ -9,7 +9,7 @@ use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
 
 /// The part of a message that is still to be sent. The client's window can close between two of its frames.
-pub(super) struct Sending {
+pub(super) struct OutgoingTransfer {
     pub handle: u32,
     pub(super) tag: u64,
     pub(super) is_settled: bool,
@@ -18,7 +18,7 @@ pub(super) struct Sending {
 
 /// What the frames of a message say about it.
 #[derive(Clone)]
-pub(super) struct Arrival {
+pub(super) struct IncomingTransfer {
     pub handle: u32,
     pub id: u32,
     pub is_settled: bool,
@@ -30,13 +30,13 @@ pub(super) struct Arrival {
 
 /// A message whose last frame has not come yet.
 pub(super) struct PartialMessage {
-    pub arrival: Arrival,
+    pub arrival: IncomingTransfer,
     pub payload: Vec<u8>,
     pub memory: Reservation,
 }
 
 /// A message that the client has sent unsettled, and whose outcome waits for the publisher.
-pub(super) struct Pending {
+pub(super) struct PendingOutcome {
     pub(super) number: u64,
     pub(super) id: u32,
 }

@@ -27,25 +27,30 @@ pub(crate) async fn of_pull(
     is_in_pull: bool,
 ) -> Result<Expression> {
     let fields = &call.request.fields;
-    let own = of_heartbeat(call, group, topic);
+    let from_heartbeat = of_heartbeat(call, group, topic);
 
     if is_in_pull {
         let is_sql = fields.get("expressionType") == Some("SQL92");
         let given = Filter { is_sql, text: fields.get("subscription").unwrap_or_default().into() };
-        return Ok(match own.filter(|(own, _)| own.text == given.text) {
-            Some((own, _)) => expression(&Filter { is_sql: is_sql || own.is_sql, ..own }),
-            // Go's push consumer calls every filter a list of tags.
-            None if call.request.language == "GO" && !is_sql && may_be_sql(&given.text) => {
-                let stored = Box::pin(of_group(call, group, topic)).await?;
-                let same = stored.iter().find(|filter| filter.text == given.text);
-                expression(same.ok_or_else(unknown)?)
-            }
-            None => expression(&given),
-        });
+        return Ok(
+            match from_heartbeat.filter(|(from_heartbeat, _)| from_heartbeat.text == given.text) {
+                Some((from_heartbeat, _)) => expression(&Filter {
+                    is_sql: is_sql || from_heartbeat.is_sql,
+                    ..from_heartbeat
+                }),
+                // Go's push consumer calls every filter a list of tags.
+                None if call.request.language == "GO" && !is_sql && may_be_sql(&given.text) => {
+                    let stored = Box::pin(of_group(call, group, topic)).await?;
+                    let same = stored.iter().find(|filter| filter.text == given.text);
+                    expression(same.ok_or_else(unknown)?)
+                }
+                None => expression(&given),
+            },
+        );
     }
 
     let version = call.optional("subVersion")?.unwrap_or(0);
-    match own {
+    match from_heartbeat {
         Some((filter, known)) if known >= version => Ok(expression(&filter)),
         // Java's client compares tags itself, too.
         _ if call.request.language == "JAVA" && fields.get("expressionType") == Some("TAG") => {

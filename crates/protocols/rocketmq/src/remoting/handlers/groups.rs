@@ -11,7 +11,7 @@ use serde_json::{Map, json};
 
 use super::messages::time_before;
 use super::offsets::{COMMITS_MAX, bounds};
-use super::{each, offset_table};
+use super::{offset_table, run_concurrently};
 use crate::names::spelled;
 use crate::remoting::call::{Call, spelled_topic};
 use crate::remoting::frame::Frame;
@@ -89,7 +89,9 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
                 json!({"brokerOffset": end.end, "consumerOffset": offset, "lastTimestamp": time, "pullOffset": offset}),
             ))
         };
-        rows.extend(each(topic.places()?.into_iter().map(row).collect::<Vec<_>>()).await?);
+        rows.extend(
+            run_concurrently(topic.places()?.into_iter().map(row).collect::<Vec<_>>()).await?,
+        );
     }
     Ok(Frame::of(offset_table(call, rows)))
 }
@@ -106,7 +108,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
     let mut connections = Vec::new();
     let mut body = Map::new();
     for member in &members {
-        let [language, version, port, way, model, from] =
+        let [language, version, port, consume_type, model, from] =
             member.profile.split(' ').collect::<Vec<_>>()[..]
         else {
             continue;
@@ -116,7 +118,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
         let version = version.parse().unwrap_or(0);
         connections.push(json!({"clientAddr": address, "clientId": member.id, "language": language, "version": version}));
         body.extend(
-            [("consumeType", way), ("messageModel", model), ("consumeFromWhere", from)]
+            [("consumeType", consume_type), ("messageModel", model), ("consumeFromWhere", from)]
                 .map(|it| (it.0.to_owned(), it.1.into())),
         );
     }
@@ -183,7 +185,7 @@ pub(crate) async fn reset(call: &Call) -> Result<Frame> {
         if !may_skip {
             offset = offset.min(
                 call.agent
-                    .pulled_until(group, queue.clone(), call.time_left())
+                    .committed_pull_offset(group, queue.clone(), call.time_left())
                     .await?
                     .unwrap_or(offset),
             );
@@ -191,7 +193,7 @@ pub(crate) async fn reset(call: &Call) -> Result<Frame> {
         Ok(Commit { queue, topic_id, offset })
     };
 
-    let commits = each(places.into_iter().map(choose).collect::<Vec<_>>()).await?;
+    let commits = run_concurrently(places.into_iter().map(choose).collect::<Vec<_>>()).await?;
     for some in commits.chunks(COMMITS_MAX) {
         call.agent.move_group(group, some.to_vec(), call.time_left()).await.map_err(|error| match error.kind {
             Kind::BadGroup => Code::Illegal.because("Kafka consumers or RocketMQ 5 clients use this group; move it with walser group seek"),

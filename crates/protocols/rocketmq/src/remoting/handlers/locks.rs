@@ -31,15 +31,15 @@ struct Queue {
     queue_id: i32,
 }
 
-struct Locking {
+struct LockRequest {
     group: Arc<str>,
     client: Arc<str>,
     /// The requested queues that exist and that the caller may read.
     queues: Vec<(Place, Queue)>,
 }
 
-impl Locking {
-    fn read(call: &Call) -> Result<Locking> {
+impl LockRequest {
+    fn read(call: &Call) -> Result<LockRequest> {
         let Body { consumer_group, client_id, mq_set } = call.json()?;
         let group = call.group(&consumer_group, Action::Read)?;
         Code::Illegal.unless(
@@ -50,7 +50,7 @@ impl Locking {
         let place = |it: Queue| {
             Some((call.topic(&it.topic, Action::Read).ok()?.place(it.queue_id).ok()?, it))
         };
-        Ok(Locking {
+        Ok(LockRequest {
             group,
             client: client_id,
             queues: mq_set.into_iter().flatten().filter_map(place).collect(),
@@ -64,14 +64,10 @@ impl Locking {
 
 /// Asks the coordinator for the locks on some queues, and answers with those that were granted. Marks the client as an ordered consumer.
 pub(crate) async fn lock(call: &Call) -> Result<Frame> {
-    let locking = Locking::read(call)?;
-    call.client
-        .state
-        .lock()
-        .groups
-        .get_mut(&locking.group)
-        .into_iter()
-        .for_each(|it| it.is_orderly = true);
+    let locking = LockRequest::read(call)?;
+    if let Some(membership) = call.client.state.lock().groups.get_mut(&locking.group) {
+        membership.is_orderly = true;
+    }
 
     let asked = member_list::Call::Lock(locking.client.clone(), locking.places());
     let locked: HashSet<_> = call
@@ -81,13 +77,17 @@ pub(crate) async fn lock(call: &Call) -> Result<Frame> {
         .locked
         .into_iter()
         .collect();
-    let granted: Vec<_> =
-        locking.queues.iter().filter(|it| locked.contains(&it.0)).map(|it| &it.1).collect();
+    let granted: Vec<_> = locking
+        .queues
+        .iter()
+        .filter(|(place, _)| locked.contains(place))
+        .map(|(_, queue)| queue)
+        .collect();
     Ok(Frame::of(json!({"lockOKMQSet": granted})))
 }
 
 pub(crate) async fn unlock(call: &Call) -> Result<Frame> {
-    let locking = Locking::read(call)?;
+    let locking = LockRequest::read(call)?;
     // The next owner of the lock has to find the last offset. If that cannot be stored, the lock stays until it expires.
     offsets::store_for(call, &locking.group).await?;
     let asked = member_list::Call::Unlock(locking.client.clone(), locking.places());

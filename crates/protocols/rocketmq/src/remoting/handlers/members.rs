@@ -74,7 +74,7 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
         .unless(is_plain, "the client id is missing, too long, or has control characters")?;
     for group in producer_data_set.iter().flatten().filter(|it| it.group_name.len() <= ID_BYTES_MAX)
     {
-        call.client.produces(&call.agent, &group.group_name, false)?;
+        call.client.note_producer(&call.agent, &group.group_name, false)?;
     }
 
     let mut groups: Vec<_> =
@@ -117,6 +117,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
 
     let member =
         Member { id: id.clone(), host: client.host.as_str().into(), profile: profile.into() };
+
     let filter_bytes: usize =
         filters.iter().map(|(topic, filter)| topic.len() + filter.text.len() + 128).sum();
     let items = client.items(&call.agent, 2 * ITEM_BYTES + filter_bytes)?;
@@ -185,7 +186,7 @@ async fn attend(
     };
     let answer =
         agent.call_member_list(group, member_list::Call::Attend(attendance), within).await?;
-    client.members_are(group, answer.fingerprint);
+    client.note_members(group, answer.fingerprint);
     Ok(())
 }
 

@@ -100,7 +100,7 @@ async fn deliver(call: &Call, topic: &str, asked: &str, messages: &[Stored]) -> 
         topic,
         asked,
         host: call.client.endpoint.host,
-        has_letters: call.has_letters(topic),
+        is_dead_letter_topic: call.is_dead_letter_topic(topic),
     }
     .encode(messages, FRAME_BYTES_MAX / 4);
     let held = call.client.hold(Frame { body, ..Frame::default() }).await;

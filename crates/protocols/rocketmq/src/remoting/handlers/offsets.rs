@@ -69,7 +69,9 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
         }
         state.groups.get(&group).is_some_and(|it| it.starts_at_time)
     };
-    if let Some(offset) = call.agent.pulled_until(&group, place.clone(), call.time_left()).await? {
+    if let Some(offset) =
+        call.agent.committed_pull_offset(&group, place.clone(), call.time_left()).await?
+    {
         return Ok(found(offset));
     }
 
@@ -106,7 +108,7 @@ pub(crate) async fn store_for(call: &Call, group: &str) -> Result<()> {
 pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>, Refusal> {
     let until = client.directory.now() + within;
     let mut failures = HashMap::new();
-    for (group, Unstored { agent, commits: noted }) in take_unstored(client) {
+    for (group, UnstoredOffsets { agent, commits: noted }) in take_unstored(client) {
         let mut all = Vec::with_capacity(noted.len());
         for commit in noted {
             if Box::pin(is_from_before_recovery(client, &agent, &group, &commit, within)).await {
@@ -169,13 +171,15 @@ async fn is_from_before_recovery(
         return false;
     }
 
-    let Ok(cuts) = cuts_of(agent, &topic, *number).await else { return true };
-    let Ok(stored) = agent.pulled_until(group, queue.clone(), within).await else { return true };
-    stored.is_some_and(|stored| cuts.iter().any(|it| (stored..*offset).contains(it)))
+    let Ok(truncations) = truncation_offsets(agent, &topic, *number).await else { return true };
+    let Ok(stored) = agent.committed_pull_offset(group, queue.clone(), within).await else {
+        return true;
+    };
+    stored.is_some_and(|stored| truncations.iter().any(|it| (stored..*offset).contains(it)))
 }
 
 /// The offsets at which a partition's log was truncated by its first recovery and by its last.
-pub(super) async fn cuts_of(
+pub(super) async fn truncation_offsets(
     agent: &RocketAgent,
     topic: &broker::TopicImage,
     number: i32,
@@ -190,13 +194,13 @@ pub(super) async fn cuts_of(
 }
 
 /// The offsets of one group that a connection has yet to store.
-struct Unstored {
+struct UnstoredOffsets {
     agent: Arc<RocketAgent>,
     commits: Vec<Commit>,
 }
 
 /// Takes the offsets to store, by group, and marks their cursors as stored.
-fn take_unstored(client: &Client) -> HashMap<Arc<str>, Unstored> {
+fn take_unstored(client: &Client) -> HashMap<Arc<str>, UnstoredOffsets> {
     let mut state = client.state.lock();
     let image = client.directory.gateway.image();
     let mut groups = HashMap::new();
@@ -213,9 +217,10 @@ fn take_unstored(client: &Client) -> HashMap<Arc<str>, Unstored> {
         let Some(topic) = cursor.topic.and_then(|id| image.topic_by_id(id)) else { continue };
         let Some(offset) = cursor.committed else { continue };
         let commit = Commit { queue: queue.clone(), topic_id: topic.id.0.into_bytes(), offset };
-        let unstored = groups
-            .entry(group.clone())
-            .or_insert_with(|| Unstored { agent: cursor.agent.clone(), commits: Vec::new() });
+        let unstored = groups.entry(group.clone()).or_insert_with(|| UnstoredOffsets {
+            agent: cursor.agent.clone(),
+            commits: Vec::new(),
+        });
         unstored.commits.push(commit);
     }
     groups

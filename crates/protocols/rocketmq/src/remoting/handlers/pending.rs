@@ -8,7 +8,7 @@ use crate::driver::trace::Event;
 use crate::handles::HiddenHandle;
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
-use crate::remoting::incoming::{Field, Incoming, property};
+use crate::remoting::incoming::{Field, IncomingSend, property};
 use crate::remoting::outgoing::{sent, transaction_id};
 use crate::remoting::refusal::{Code, Result};
 
@@ -16,7 +16,11 @@ const COMMIT: i32 = 8;
 const ROLLBACK: i32 = 12;
 
 /// Stores a half message, and answers with its transaction id.
-pub(crate) async fn prepare(call: &Call, message: &Incoming, check_after_ms: i64) -> Result<Frame> {
+pub(crate) async fn prepare(
+    call: &Call,
+    message: &IncomingSend,
+    check_after_ms: i64,
+) -> Result<Frame> {
     let (topic, partition) = message.destination(call).await?;
     let hiding = Hiding::Half { check_after_ms };
     let offset =

@@ -16,7 +16,7 @@ use messages::{ID_HEADER, text};
 use super::filters;
 use crate::driver::trace::Event;
 use crate::remoting::call::{Call, Topic};
-use crate::remoting::client::{Cursor, Items};
+use crate::remoting::client::{Cursor, StateReservation};
 use crate::remoting::frame::Frame;
 use crate::remoting::limits::{
     CALL_TIME, PULL_BYTES_MAX, PULL_MESSAGES_MAX, PULL_READS_MAX, PULL_WAIT_MAX,
@@ -37,18 +37,18 @@ const WAITING_BYTES: usize = 3 << 10;
 const TOPIC_PAUSE: Duration = Duration::from_secs(1);
 
 /// A pull that has been checked.
-pub(crate) struct Pulling {
+pub(crate) struct CheckedPull {
     group: Arc<str>,
     topic: Topic,
     place: Place,
     offset: i64,
     flag: i32,
-    _items: Items,
+    _items: StateReservation,
     _memory: broker::budget::Grant,
 }
 
 /// Checks a pull, and notes its commit before that of any later request.
-pub(crate) fn begin(call: &Call) -> Result<Pulling> {
+pub(crate) fn begin(call: &Call) -> Result<CheckedPull> {
     let group = call.group(call.text("consumerGroup")?, Action::Read)?;
     let (topic, place) = call.queue(Action::Read)?;
     let offset = call.number::<i64>("queueOffset")?.max(0);
@@ -69,7 +69,7 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
     let bytes: usize =
         call.request.fields.iter().map(|(name, value)| name.len() + value.len()).sum();
     Code::Illegal.unless(call.request.body.is_empty(), "a pull has no body")?;
-    Ok(Pulling {
+    Ok(CheckedPull {
         group,
         topic,
         place,
@@ -81,8 +81,8 @@ pub(crate) fn begin(call: &Call) -> Result<Pulling> {
 }
 
 /// Answers a pull with messages, or with the offset to go on from. A move of the cursor ends its wait.
-pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
-    let Pulling { group, place, offset, .. } = &pulling;
+pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
+    let CheckedPull { group, place, offset, .. } = &pulling;
     call.client.until_room().await;
     let mut reading = pin!(read(call, &pulling));
     let pulled = loop {
@@ -122,7 +122,7 @@ pub(crate) async fn handle(call: &Call, pulling: Pulling) -> Result<Frame> {
         topic: &place.0,
         asked: call.text("topic")?,
         host: call.client.endpoint.host,
-        has_letters: call.has_letters(&place.0),
+        is_dead_letter_topic: call.is_dead_letter_topic(&place.0),
     };
 
     // Unpacked bodies can be much larger than their records.
@@ -156,8 +156,8 @@ fn answer_without_messages(offset: i64, pulled: Pulled) -> Frame {
 
 /// Moves a client's cursor back if its offset is from before the last recovery of the partition.
 /// Returns whether there was a recovery to check.
-async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
-    let Pulling { group, topic, place, offset, .. } = pulling;
+async fn follow_recovery(call: &Call, pulling: &CheckedPull) -> Result<bool> {
+    let CheckedPull { group, topic, place, offset, .. } = pulling;
     let Some(topic) = &topic.image else { return Ok(false) };
     let recovery = call.agent.last_recovery(topic.id, place.1);
     if recovery == 0 {
@@ -170,11 +170,12 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
         return Ok(false);
     };
 
-    let cuts @ [first, last] = super::offsets::cuts_of(&call.agent, topic, place.1).await?;
+    let truncations @ [first, last] =
+        super::offsets::truncation_offsets(&call.agent, topic, place.1).await?;
     // The coordinator has already moved the stored offset back to the first truncation after its commit.
-    let stored = call.agent.pulled_until(group, place.clone(), CALL_TIME).await?;
+    let stored = call.agent.committed_pull_offset(group, place.clone(), CALL_TIME).await?;
     call.client.with_cursor(&call.agent, group, place, |cursor| {
-        let right_until = match stored {
+        let valid_until = match stored {
             Some(stored) if is_outdated => Some(stored.min(last)),
             None if is_outdated => {
                 let knows_no_recovery =
@@ -182,13 +183,15 @@ async fn follow_recovery(call: &Call, pulling: &Pulling) -> Result<bool> {
                 Some(if knows_no_recovery { first } else { last })
             }
             // A new connection does not show where its offset is from. A group that has committed later records has followed already.
-            _ => stored.filter(|stored| cuts.iter().any(|it| (*stored..*offset).contains(it))),
+            _ => {
+                stored.filter(|stored| truncations.iter().any(|it| (*stored..*offset).contains(it)))
+            }
         };
 
         cursor.checked_recovery = recovery;
         cursor.is_outdated = false;
         cursor.read_ahead = None;
-        if let Some(end) = right_until.filter(|it| it < offset) {
+        if let Some(end) = valid_until.filter(|it| it < offset) {
             cursor.move_to(cursor.committed.map_or(end, |it| it.min(end)));
         }
     })?;
@@ -206,7 +209,7 @@ fn answer(code: i16, pulled: &Pulled) -> Frame {
 }
 
 /// Records a trace event for each delivered message, which are those before the offset `next`.
-fn trace(call: &Call, pulling: &Pulling, pulled: &Pulled, next: i64) {
+fn trace(call: &Call, pulling: &CheckedPull, pulled: &Pulled, next: i64) {
     if !call.gateway().config().rocketmq.traces {
         return;
     }
@@ -221,8 +224,8 @@ fn trace(call: &Call, pulling: &Pulling, pulled: &Pulled, next: i64) {
 }
 
 /// Reads the messages for a pull, and waits for the first if the pull allows it.
-async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
-    let Pulling { topic, place, offset, flag, .. } = pulling;
+async fn read(call: &Call, pulling: &CheckedPull) -> Result<Pulled> {
+    let CheckedPull { topic, place, offset, flag, .. } = pulling;
     let asked_wait_ms = call.optional("suspendTimeoutMillis")?.unwrap_or(0);
     let wait_ms = if flag & MAY_WAIT != 0 { asked_wait_ms } else { 0 };
     let until = call.client.directory.now() + Duration::from_millis(wait_ms).min(PULL_WAIT_MAX);
@@ -245,7 +248,7 @@ async fn read(call: &Call, pulling: &Pulling) -> Result<Pulled> {
     let bytes = limit_of(call, "maxMsgBytes", PULL_BYTES_MAX)?;
     let pull = Pull { place: place.clone(), offset: *offset, count, bytes, filter, wait: left() };
     match &topic.image {
-        // The right to each retry is checked when it is read.
+        // The permission for each retry is checked when it is read.
         Some(image) if !topic.is_retry => {
             read_with_read_ahead(call, &pulling.group, image.id, pull).await
         }
@@ -288,7 +291,7 @@ async fn read_with_read_ahead(
     };
 
     let pulled = read_ahead.take(limit);
-    let rest = read_ahead.kept(&directory.read_ahead_room);
+    let rest = read_ahead.into_retained(&directory.read_ahead_room);
     if let Some(cursor) = client.state.lock().cursors.get_mut(&key) {
         cursor.read_ahead = rest.map(Box::new);
     }

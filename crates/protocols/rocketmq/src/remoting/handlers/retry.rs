@@ -19,7 +19,7 @@ use crate::driver::trace::Event;
 use crate::pulling::retries::{RETRY_PREFIX, Retry, retry_topic_of};
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
-use crate::remoting::incoming::{Field, Incoming, level_ms, property};
+use crate::remoting::incoming::{Field, IncomingSend, level_ms, property};
 use crate::remoting::kept;
 use crate::remoting::outgoing::sent;
 use crate::remoting::refusal::{Code, Result};
@@ -87,7 +87,7 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
 }
 
 /// Handles a failed message that a consumer sends in full to its retry topic. It becomes a retry, or a dead letter.
-pub(crate) async fn send(call: &Call, message: &Incoming) -> Result<Frame> {
+pub(crate) async fn send(call: &Call, message: &IncomingSend) -> Result<Frame> {
     let group = message.topic.name.strip_prefix(RETRY_PREFIX).unwrap_or_default();
     let properties = Field::PROPERTIES.text(call);
     let asked = property(properties, "RETRY_TOPIC");
@@ -168,10 +168,9 @@ async fn store(
 
     if text(record, ID_HEADER).is_none() && !id.is_empty() {
         headers.push((ID_HEADER, Some(id.as_bytes())));
-        headers.extend(
-            (id != full_id && text(record, FIRST_ID).is_none())
-                .then_some((FIRST_ID, Some(full_id.as_bytes()))),
-        );
+        if id != full_id && text(record, FIRST_ID).is_none() {
+            headers.push((FIRST_ID, Some(full_id.as_bytes())));
+        }
         headers.extend(record.key.map(|key| (KEY_HEADER, Some(key))));
     }
 
@@ -180,9 +179,13 @@ async fn store(
     let copy = BatchBuilder::new(Codec::None).push(now, record.key, record.value, &headers).build();
     let copy = copy.map_err(|error| Code::Illegal.because(error))?;
     let (offset, event) = match level {
-        Some(_) => (call.agent.put_back(group, retry, copy, call.time_left()).await?, "postponed"),
+        Some(_) => {
+            (call.agent.store_retry(group, retry, copy, call.time_left()).await?, "postponed")
+        }
         None => (
-            call.agent.give_up(group, retry, &first_record(&copy)?, call.time_left()).await?,
+            call.agent
+                .store_dead_letter(group, retry, &first_record(&copy)?, call.time_left())
+                .await?,
             "rejected",
         ),
     };

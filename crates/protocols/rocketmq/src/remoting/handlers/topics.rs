@@ -7,7 +7,7 @@ use broker::is_internal;
 use serde_json::{Value, json};
 
 use super::messages::time_before;
-use super::{each, offset_table, offsets};
+use super::{offset_table, offsets, run_concurrently};
 use crate::names::{BROKER, DEAD_LETTER_PREFIX, new_topic};
 use crate::pulling::retries::{RETRY_PREFIX, retry_topic_of};
 use crate::remoting::call::{Call, spelled_topic};
@@ -55,7 +55,7 @@ pub(crate) fn cluster(call: &Call) -> Frame {
 }
 
 /// Answers with the runtime statistics that `clusterList` reads. That tool fails on a missing one, so most are reported as 0.
-pub(crate) fn figures() -> Frame {
+pub(crate) fn runtime_statistics() -> Frame {
     const ZEROS: &str = "putTps getTransferredTps getTransferedTps sendThreadPoolQueueSize pullThreadPoolQueueSize \
         sendThreadPoolQueueHeadWaitTimeMills pullThreadPoolQueueHeadWaitTimeMills pageCacheLockTimeMills commitLogDiskRatio \
         msgPutTotalYesterdayMorning msgPutTotalTodayMorning msgPutTotalTodayNow msgGetTotalYesterdayMorning \
@@ -110,7 +110,7 @@ pub(crate) async fn status(call: &Call) -> Result<Frame> {
     };
     Ok(Frame::of(offset_table(
         call,
-        each(topic.places()?.into_iter().map(row).collect::<Vec<_>>()).await?,
+        run_concurrently(topic.places()?.into_iter().map(row).collect::<Vec<_>>()).await?,
     )))
 }
 

@@ -35,11 +35,11 @@ fn a_read_ahead_serves_only_the_next_pull_with_its_filter_and_only_for_a_while()
 #[test]
 fn a_read_ahead_holds_room_while_it_has_messages() {
     let room = Arc::new(Semaphore::new(1_000));
-    let kept = || ReadAhead::new(origin("a"), read(&[(0, 600)], 1), NOW).kept(&room);
+    let kept = || ReadAhead::new(origin("a"), read(&[(0, 600)], 1), NOW).into_retained(&room);
     let mut read_ahead = kept().unwrap();
     assert!(kept().is_none());
     read_ahead.take(PullLimit { count: 1, bytes: 1 });
-    let empty = read_ahead.kept(&room);
+    let empty = read_ahead.into_retained(&room);
     assert_eq!((empty.is_some(), room.available_permits()), (true, 1_000));
 }
 
@@ -62,7 +62,7 @@ proptest! {
             let size: usize = messages.iter().map(|it| it.record.len()).sum();
             prop_assert!((1..=count).contains(&messages.len()) && (size <= bytes || messages.len() == 1));
             got.extend(messages.into_iter().map(|it| (it.offset, it.record)));
-            read_ahead = read_ahead.kept(&room).unwrap();
+            read_ahead = read_ahead.into_retained(&room).unwrap();
             prop_assert!(read_ahead.serves(origin("a"), next, NOW));
         }
         let expected: Vec<_> = read(&log, 0).messages.into_iter().map(|it| (it.offset, it.record)).collect();

@@ -2,8 +2,8 @@
 
 use gateway::{Error, Kind};
 
-use super::{ChannelState, Ended};
-use crate::driver::rpc::{DispatchedRecord, Terms, Tickets};
+use super::{ChannelState, FailedSubscription};
+use crate::driver::rpc::{DeliveredRange, DispatchedRecord, SubscriptionOptions};
 use crate::session::receiver::events::Subscription;
 use crate::session::receiver::subscription::{
     MailboxEntry, PartitionState, Phase, SharedPrefetch, SubscribedPartition, SubscriptionState,
@@ -28,7 +28,10 @@ impl ChannelState {
     }
 
     /// Resets a partition for a new member. Returns the consumer's options, and the messages that the member claims from the dispatcher.
-    pub fn begin_member(&mut self, source: SubscribedPartition) -> Option<(Terms, Vec<Tickets>)> {
+    pub fn begin_member(
+        &mut self,
+        source: SubscribedPartition,
+    ) -> Option<(SubscriptionOptions, Vec<DeliveredRange>)> {
         let SubscribedPartition { subscription: id, partition } = source;
         let subscription = self.subscriptions.get_mut(&id)?;
 
@@ -49,8 +52,8 @@ impl ChannelState {
             .values()
             .chain(self.unsent.iter().map(|unsent| &unsent.held))
             .filter(|held| held.subscription == id && held.partition == partition)
-            .map(|held| &held.tickets);
-        let settled = settlements.iter().map(|(tickets, _)| tickets);
+            .map(|held| &held.range);
+        let settled = settlements.iter().map(|(range, _)| range);
         let mut claims = Vec::from_iter(held.chain(settled).cloned());
         claims.dedup_by(|next, last| last.absorb(next));
 
@@ -64,8 +67,8 @@ impl ChannelState {
             ..PartitionState::default()
         };
 
-        let is_passing = subscription.terms.is_passing || subscription.is_stopped();
-        Some((Terms { is_passing, ..subscription.terms.clone() }, claims))
+        let is_transient = subscription.options.is_transient || subscription.is_stopped();
+        Some((SubscriptionOptions { is_transient, ..subscription.options.clone() }, claims))
     }
 
     /// Records that the dispatcher of a partition has accepted the member.
@@ -128,7 +131,7 @@ impl ChannelState {
         let is_reported = !subscription.is_getter() || subscription.phase == Phase::Draining;
         self.stop(id);
         if is_reported {
-            self.ended.push(Ended { id, error });
+            self.ended.push(FailedSubscription { id, error });
         }
         self.wake(id);
     }

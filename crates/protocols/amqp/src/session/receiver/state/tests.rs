@@ -1,13 +1,13 @@
 //! What a subscription tells its dispatcher, also a new one.
 
 use super::*;
-use crate::driver::rpc::{Terms, Tickets, Update};
+use crate::driver::rpc::{DeliveredRange, SubscriptionOptions, Update};
 use crate::limits::DELIVERY_WINDOW;
 use crate::session::receiver::subscription::PartitionState;
 
 fn subscribed(allowance: Allowance) -> (ChannelState, SubscribedPartition) {
     let mut state = ChannelState::default();
-    let mut subscription = SubscriptionState::new(None, Terms::default(), allowance);
+    let mut subscription = SubscriptionState::new(None, SubscriptionOptions::default(), allowance);
     subscription.partitions.push(PartitionState::default());
     let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(place);
@@ -33,12 +33,12 @@ fn update(state: &mut ChannelState, place: SubscribedPartition) -> Option<Arc<Up
     state.subscription(place.subscription).unwrap().update(0, shared)
 }
 
-fn tickets(offsets: std::ops::Range<i64>) -> Tickets {
-    Tickets { offsets, level: 0, epoch: 7 }
+fn range(offsets: std::ops::Range<i64>) -> DeliveredRange {
+    DeliveredRange { offsets, level: 0, epoch: 7 }
 }
 
-fn handed_out(state: &mut ChannelState, most: usize) -> usize {
-    std::iter::from_fn(|| state.next(Duration::ZERO)).take(most).count()
+fn handed_out(state: &mut ChannelState, max: usize) -> usize {
+    std::iter::from_fn(|| state.next(Duration::ZERO)).take(max).count()
 }
 
 #[test]
@@ -52,7 +52,7 @@ fn settlements_are_joined_and_raise_the_limit() {
 
     state.settle(0..=2, Outcome::Accept, None);
     let sent = update(&mut state, place).unwrap();
-    assert_eq!((sent.limit, &sent.settlements), (5, &vec![(tickets(10..12), Outcome::Accept)]));
+    assert_eq!((sent.limit, &sent.settlements), (5, &vec![(range(10..12), Outcome::Accept)]));
     assert!(!state.is_flushed());
 
     state.updated(place, 3, 0);
@@ -68,15 +68,12 @@ fn a_new_dispatcher_gets_the_claims_and_the_unanswered_settlements() {
     state.settle(1..=1, Outcome::Accept, None);
     update(&mut state, place).unwrap();
     state.settle(3..=3, Outcome::Reject, None);
-    assert_eq!(
-        state.begin_member(place).unwrap().1,
-        [tickets(11..12), tickets(10..11), tickets(12..13)]
-    );
+    assert_eq!(state.begin_member(place).unwrap().1, [range(11..12), range(10..11), range(12..13)]);
 
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.limit, &sent.settlements),
-        (3, &vec![(tickets(10..11), Outcome::Accept), (tickets(12..13), Outcome::Reject)])
+        (3, &vec![(range(10..11), Outcome::Accept), (range(12..13), Outcome::Reject)])
     );
     assert_eq!(handed_out(&mut state, 9), 0, "the new dispatcher delivers the fourth again");
 }
@@ -90,7 +87,7 @@ fn a_close_counts_only_the_deliveries_that_the_client_has_seen() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.leaves, &sent.settlements),
-        (true, &vec![(tickets(10..11), Outcome::Requeue), (tickets(11..13), Outcome::Release)])
+        (true, &vec![(range(10..11), Outcome::Requeue), (range(11..13), Outcome::Release)])
     );
 }
 
@@ -102,7 +99,7 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.limit, sent.drains, &sent.settlements),
-        (2, true, &vec![(tickets(10..12), Outcome::Release)])
+        (2, true, &vec![(range(10..12), Outcome::Release)])
     );
 
     state.updated(place, 3, 0);
@@ -117,14 +114,14 @@ fn a_stalled_subscription_gives_all_back_before_it_asks_again() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.limit, &sent.settlements),
-        (3 + u64::from(DELIVERY_WINDOW), &vec![(tickets(12..13), Outcome::Release)])
+        (3 + u64::from(DELIVERY_WINDOW), &vec![(range(12..13), Outcome::Release)])
     );
 }
 
 #[test]
 fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     let (mut state, place) = subscribed(Allowance::Prefetch(0));
-    state.subscription(place.subscription).unwrap().terms.is_settled = true;
+    state.subscription(place.subscription).unwrap().options.is_settled = true;
     arrive(&mut state, place, 10..14);
     for end in [100, 200, 300] {
         assert_eq!(handed_out(&mut state, 1), 1);
@@ -135,7 +132,7 @@ fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.leaves, &sent.settlements),
-        (false, &vec![(tickets(13..14), Outcome::Release), (tickets(10..11), Outcome::Accept)])
+        (false, &vec![(range(13..14), Outcome::Release), (range(10..11), Outcome::Accept)])
     );
     state.updated(place, 4, 0);
     assert!(state.is_flushed(), "a cancel does not wait for the socket");
@@ -144,7 +141,7 @@ fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.leaves, &sent.settlements),
-        (true, &vec![(tickets(11..12), Outcome::Accept), (tickets(12..13), Outcome::Release)])
+        (true, &vec![(range(11..12), Outcome::Accept), (range(12..13), Outcome::Release)])
     );
 }
 
@@ -177,7 +174,8 @@ fn an_acknowledgement_that_no_dispatcher_takes_is_reported() {
 #[test]
 fn consumers_that_hold_many_messages_share_their_entries() {
     let (mut state, one) = subscribed(Allowance::Prefetch(0));
-    let mut subscription = SubscriptionState::new(None, Terms::default(), Allowance::Prefetch(0));
+    let mut subscription =
+        SubscriptionState::new(None, SubscriptionOptions::default(), Allowance::Prefetch(0));
     subscription.partitions.push(PartitionState::default());
     let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(other);
@@ -195,7 +193,8 @@ fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
     arrive(&mut state, one, 0..6_000);
     assert_eq!(handed_out(&mut state, 6_000), 5_000);
 
-    let mut subscription = SubscriptionState::new(None, Terms::default(), Allowance::Prefetch(0));
+    let mut subscription =
+        SubscriptionState::new(None, SubscriptionOptions::default(), Allowance::Prefetch(0));
     subscription.partitions.push(PartitionState::default());
     let other = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(other);
@@ -210,7 +209,8 @@ fn a_consumer_that_holds_the_shared_prefetch_starves_no_other() {
 }
 
 fn another_consumer(state: &mut ChannelState) -> SubscribedPartition {
-    let mut subscription = SubscriptionState::new(None, Terms::default(), Allowance::Prefetch(0));
+    let mut subscription =
+        SubscriptionState::new(None, SubscriptionOptions::default(), Allowance::Prefetch(0));
     subscription.partitions.push(PartitionState::default());
     let place = SubscribedPartition { subscription: state.add(subscription), partition: 0 };
     state.attached(place);
@@ -255,7 +255,7 @@ fn the_messages_of_a_cancelled_consumer_go_back_before_the_others_leave() {
 
     assert!(state.requeue_without_consumer());
     let sent = update(&mut state, cancelled).unwrap();
-    assert_eq!(sent.settlements, [(tickets(0..1), Outcome::Requeue)]);
+    assert_eq!(sent.settlements, [(range(0..1), Outcome::Requeue)]);
     assert_eq!(state.tags_of(active.subscription), [2]);
 }
 
@@ -267,7 +267,7 @@ fn full_beside_no_ack_consumer() -> (ChannelState, SubscribedPartition) {
     assert_eq!(handed_out(&mut state, 9), 1);
 
     let no_ack = another_consumer(&mut state);
-    state.subscription(no_ack.subscription).unwrap().terms.is_settled = true;
+    state.subscription(no_ack.subscription).unwrap().options.is_settled = true;
     arrive(&mut state, no_ack, 10..20);
     (state, no_ack)
 }

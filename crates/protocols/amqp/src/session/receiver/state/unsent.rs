@@ -3,7 +3,7 @@
 
 use listeners::Handed;
 
-use super::{ChannelState, HeldDeliveries, Outcome, UNWRITTEN, Unsent};
+use super::{ChannelState, HeldDeliveries, Outcome, UNWRITTEN, UnsentDelivery};
 
 impl ChannelState {
     /// Turns an unsettled delivery into one that is done once the socket has it.
@@ -13,7 +13,7 @@ impl ChannelState {
         subscription.unsettled -= 1;
         subscription.partitions[held.partition].unsettled -= 1;
         subscription.unsent += 1;
-        self.unsent.push_back(Unsent { held, end: UNWRITTEN });
+        self.unsent.push_back(UnsentDelivery { held, end: UNWRITTEN });
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
@@ -29,7 +29,7 @@ impl ChannelState {
 
     /// Accepts the deliveries that the socket has got. If the connection is cut, releases all others.
     pub(crate) fn follow_output(&mut self, handed: Handed) {
-        while let Some(Unsent { held, end }) =
+        while let Some(UnsentDelivery { held, end }) =
             self.unsent.pop_front_if(|it| it.end <= handed.end || handed.is_cut)
         {
             // The client has not seen a delivery that was cut off, so that delivery does not count.
@@ -51,7 +51,7 @@ impl ChannelState {
     fn conclude(&mut self, held: HeldDeliveries, outcome: Outcome) {
         if let Some(subscription) = self.subscriptions.get_mut(&held.subscription) {
             subscription.unsent -= 1;
-            subscription.partitions[held.partition].settle(held.tickets, outcome);
+            subscription.partitions[held.partition].settle(held.range, outcome);
             subscription.wake();
         }
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crate::driver::rpc::Tickets;
+use crate::driver::rpc::DeliveredRange;
 use crate::session::receiver::events::Subscription;
 
 /// Deliveries share an entry only within this time. Their timeout may begin so much later.
@@ -17,14 +17,14 @@ const SHARING_TIME_MAX: Duration = Duration::from_millis(100);
 pub(super) struct HeldDeliveries {
     pub subscription: Subscription,
     pub partition: usize,
-    pub tickets: Tickets,
+    pub range: DeliveredRange,
     pub since: Duration,
     /// The deliveries came by `basic.get`.
     pub is_fetched: bool,
 }
 
 #[derive(Default)]
-pub(super) struct Unsettled {
+pub(super) struct UnsettledDeliveries {
     /// By the last tag. An entry has one tag for each of its offsets, and the time of its last delivery.
     entries: BTreeMap<u64, HeldDeliveries>,
     len: usize,
@@ -35,7 +35,7 @@ pub(super) struct Unsettled {
 
 impl HeldDeliveries {
     pub(super) fn len(&self) -> u32 {
-        self.tickets.len().try_into().unwrap_or(u32::MAX)
+        self.range.len().try_into().unwrap_or(u32::MAX)
     }
 
     /// The tags of the deliveries, given the last one.
@@ -46,13 +46,13 @@ impl HeldDeliveries {
     /// Keeps the deliveries before a tag, and returns the others.
     fn split_off(&mut self, last: u64, tag: u64) -> HeldDeliveries {
         let mut rest = self.clone();
-        self.tickets.offsets.end -= (last + 1 - tag).cast_signed();
-        rest.tickets.offsets.start = self.tickets.offsets.end;
+        self.range.offsets.end -= (last + 1 - tag).cast_signed();
+        rest.range.offsets.start = self.range.offsets.end;
         rest
     }
 }
 
-impl Unsettled {
+impl UnsettledDeliveries {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -87,9 +87,9 @@ impl Unsettled {
             && last.get().subscription == held.subscription
             && last.get().partition == held.partition
             && held.since < self.began_at + SHARING_TIME_MAX
-            && last.get_mut().tickets.absorb(&held.tickets)
+            && last.get_mut().range.absorb(&held.range)
         {
-            held.tickets = last.remove().tickets;
+            held.range = last.remove().range;
         } else {
             self.began_at = held.since;
         }
@@ -131,16 +131,16 @@ impl Unsettled {
 mod tests {
     use super::*;
 
-    fn holding(offsets: impl IntoIterator<Item = i64>) -> Unsettled {
-        let mut unsettled = Unsettled::default();
+    fn holding(offsets: impl IntoIterator<Item = i64>) -> UnsettledDeliveries {
+        let mut unsettled = UnsettledDeliveries::default();
         for (tag, offset) in (1..).zip(offsets) {
-            let tickets = Tickets { offsets: offset..offset + 1, level: 0, epoch: 0 };
+            let range = DeliveredRange { offsets: offset..offset + 1, level: 0, epoch: 0 };
             unsettled.push(
                 tag,
                 HeldDeliveries {
                     subscription: Subscription(1),
                     partition: 0,
-                    tickets,
+                    range,
                     since: Duration::ZERO,
                     is_fetched: false,
                 },
@@ -158,7 +158,7 @@ mod tests {
     #[test]
     fn every_range_of_tags_gives_its_own_offsets_and_leaves_the_others() {
         let offsets = [10, 11, 12, 13, 20, 5, 6];
-        let each = |it: &HeldDeliveries| it.tickets.offsets.clone();
+        let each = |it: &HeldDeliveries| it.range.offsets.clone();
         for (first, last) in (0..9).flat_map(|first| (first..9).map(move |last| (first, last))) {
             let mut unsettled = holding(offsets);
             let taken =
