@@ -1,4 +1,4 @@
-//! RabbitMQ's tags and permissions as rules, and back.
+//! Translates RabbitMQ's user tags and permissions to ACLs, and back.
 
 use std::collections::BTreeMap;
 
@@ -9,11 +9,11 @@ use gateway::{Accounts, Kind, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value as Json, json};
 
-use super::parameters::Limited;
+use super::parameters::LimitScope;
 use crate::agent::AmqpAgent;
 use crate::naming::escaped_host;
 
-/// The tags that Walser turns into rules.
+/// The user tags that Walser translates to ACLs.
 pub(crate) const TAGS: [&str; 4] = ["administrator", "monitoring", "policymaker", "management"];
 
 /// What a user may do in a virtual host: a regular expression for each action.
@@ -35,8 +35,8 @@ pub(crate) fn check_user(name: &str) -> Result<()> {
     Accounts::check_name(name).map_err(|it| Kind::Invalid.because(it))
 }
 
-/// The rules of a tag.
-pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
+/// The ACLs that give `user` the permissions of a RabbitMQ tag. An unknown tag has none.
+pub(crate) fn acls_of_tag(user: &str, tag: &str) -> Vec<Acl> {
     let api = Resource::topic(MANAGEMENT);
     let all = Resource::topic(WILDCARD);
     let sight = [(Action::Describe, Resource::CLUSTER), (Action::Describe, all)];
@@ -58,6 +58,7 @@ pub(crate) fn rules_of_tag(user: &str, tag: &str) -> Vec<Acl> {
 }
 
 impl Permission {
+    /// The three ACLs that stand for this permission. Fails for an invalid user name or regular expression.
     pub(crate) fn rules(&self) -> Result<Vec<Acl>> {
         check_user(&self.user)?;
         let rule = |(action, pattern): (Action, &String)| {
@@ -76,8 +77,8 @@ impl Permission {
     }
 }
 
-/// The rules with patterns that a user has in a virtual host.
-pub(crate) fn rules_in(policy: &Policy, user: &str, host: &str) -> Vec<Acl> {
+/// The ACLs of `user` that stand for its RabbitMQ permission in a virtual host. Each has a regular expression for names.
+pub(crate) fn permission_acls(policy: &Policy, user: &str, host: &str) -> Vec<Acl> {
     let host = escaped_host(host);
     policy
         .acls()
@@ -88,27 +89,28 @@ pub(crate) fn rules_in(policy: &Policy, user: &str, host: &str) -> Vec<Acl> {
 }
 
 impl AmqpAgent {
+    /// The RabbitMQ tags whose ACLs a user has in full. `monitoring` is left out for an administrator, because it is implied.
     pub(crate) fn tags_of(&self, user: &str) -> Vec<&'static str> {
         let policy = self.gateway().guard().policy();
         if self.is_super_user(user) {
             return vec![TAGS[0]];
         }
-        let has = |tag: &&str| rules_of_tag(user, tag).iter().all(|it| policy.acls().contains(it));
+        let has = |tag: &&str| acls_of_tag(user, tag).iter().all(|it| policy.acls().contains(it));
         let mut tags = Vec::from_iter(TAGS.into_iter().filter(has));
         tags.retain(|it| *it != "monitoring" || !has(&TAGS[0]));
         tags
     }
 
-    /// The rules that its present tags stand for.
-    pub(crate) fn rules_of_tags(&self, user: &str) -> Vec<Acl> {
-        self.tags_of(user).into_iter().flat_map(|it| rules_of_tag(user, it)).collect()
+    /// The ACLs that stand for the tags which `user` has now.
+    pub(crate) fn acls_of_tags(&self, user: &str) -> Vec<Acl> {
+        self.tags_of(user).into_iter().flat_map(|it| acls_of_tag(user, it)).collect()
     }
 
-    /// The users. Only a hash that came from RabbitMQ can go back there.
+    /// Lists the users in RabbitMQ's JSON. A password hash is included only if it was imported from RabbitMQ, which can read no other.
     pub(crate) fn users(&self) -> Result<Vec<Json>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();
-        let limits = self.limits(Limited::User);
+        let limits = self.limits(LimitScope::User);
         let users = policy.users().iter().map(|(name, all)| {
             let (hash, algorithm) =
                 all.values().find_map(|it| it.to_rabbitmq()).unwrap_or((String::new(), "rabbit_password_hashing_sha256"));
@@ -117,16 +119,16 @@ impl AmqpAgent {
         Ok(users.collect())
     }
 
-    /// The permissions of all users. Rules for one address are left out, because a permission would be wider.
+    /// Derives the RabbitMQ permissions of all users from their ACLs. ACLs that apply to only one client address are left out, because a
+    /// permission would apply to all addresses.
     pub(crate) fn permissions(&self) -> Result<Vec<Permission>> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.gateway().guard().policy();
         let image = self.gateway().image();
         let hosts = BTreeMap::from_iter(image.topology().hosts().map(|it| (escaped_host(it), it)));
         let mut all = BTreeMap::<_, Permission>::new();
-        for rule in policy.acls().iter().filter(|it| it.host == WILDCARD) {
-            let Some(((host, pattern), user)) =
-                rule.amqp().zip(rule.principal.strip_prefix("User:"))
+        for acl in policy.acls().iter().filter(|it| it.host == WILDCARD) {
+            let Some(((host, pattern), user)) = acl.amqp().zip(acl.principal.strip_prefix("User:"))
             else {
                 continue;
             };
@@ -138,13 +140,13 @@ impl AmqpAgent {
                 ..Permission::default()
             };
             let permission = all.entry((user, *host)).or_insert(new);
-            let known = match rule.action {
+            let patterns = match acl.action {
                 Action::Create => &mut permission.configure,
                 Action::Write => &mut permission.write,
                 _ => &mut permission.read,
             };
-            *known += if known.is_empty() || pattern.is_empty() { "" } else { "|" };
-            *known += pattern;
+            *patterns += if patterns.is_empty() || pattern.is_empty() { "" } else { "|" };
+            *patterns += pattern;
         }
         Ok(all.into_values().collect())
     }

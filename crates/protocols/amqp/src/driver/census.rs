@@ -1,6 +1,7 @@
-//! Asks all nodes about their clients, their counts and their process. It travels by position, so new variants go to the end.
+//! Asks all nodes about their clients, their message counts and their process. The encoding identifies variants by position, so new
+//! variants go to the end.
 //!
-//! All of it acts with a node's rights.
+//! All of it acts with the node's permissions, not a client's.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,21 +19,21 @@ use super::clients::{Client, ClientView};
 use super::routing::{OpenPort, Routing};
 use super::traffic::{Subject, Totals};
 
-/// How long a node may take. A new connection waits for this if it has a limit.
+/// How long a node may take to answer. A new connection waits for the answers if a connection limit applies to it.
 const ANSWER_WAIT: Duration = Duration::from_secs(2);
 const SUBJECTS_PER_QUESTION: usize = 4_096;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Question {
+pub(crate) enum CensusRequest {
     Usage(Limit),
-    /// Those with these ids, or all.
+    /// Lists the connections with these ids, or all connections.
     Clients(Option<BTreeSet<String>>),
     Totals(Vec<Subject>),
     Process,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Figures {
+pub(crate) enum CensusReply {
     Usage(usize),
     Clients(Vec<ClientView>),
     Totals(Vec<Option<Totals>>),
@@ -48,41 +49,49 @@ pub(crate) struct Process {
     pub memory_bytes_max: Option<u64>,
     pub open_files: Option<usize>,
     pub open_files_max: Option<usize>,
-    /// Requests wait for memory.
+    /// Some requests are waiting for room in the memory budget.
     pub lacks_memory: bool,
-    /// A disk takes no records once it has less room.
+    /// A disk accepts no records once its free space is below this.
     pub disk_reserve_bytes: Option<u64>,
     pub ports: Vec<OpenPort>,
 }
 
-impl Rpc for Question {
+impl Rpc for CensusRequest {
     const ID: &'static [u8] = &[19, 3];
     const LEVEL: Level = Level::STREAMS;
-    type Reply = Figures;
+    type Reply = CensusReply;
 }
 
-impl Reply for Figures {
+impl Reply for CensusReply {
     const ID: &'static [u8] = &[15];
 }
 
-pub(super) async fn answer(routing: Arc<Routing>, question: Question) -> Result<Figures> {
+/// Answers a census request about this node.
+pub(super) async fn answer(routing: Arc<Routing>, request: CensusRequest) -> Result<CensusReply> {
     let clients = || Vec::from_iter(routing.connections.lock().values().cloned());
-    Ok(match question {
-        Question::Usage(limit) => Figures::Usage(clients().iter().map(|it| it.usage(&limit)).sum()),
-        Question::Clients(ids) => {
+    Ok(match request {
+        CensusRequest::Usage(limit) => {
+            CensusReply::Usage(clients().iter().map(|it| it.usage(&limit)).sum())
+        }
+        CensusRequest::Clients(ids) => {
             let all = clients();
-            Figures::Clients(all.iter().filter_map(|it| view(&routing, it, ids.as_ref())).collect())
+            CensusReply::Clients(
+                all.iter().filter_map(|it| view(&routing, it, ids.as_ref())).collect(),
+            )
         }
-        Question::Totals(subjects) => {
-            Figures::Totals(subjects.iter().map(|it| routing.traffic.totals(it)).collect())
+        CensusRequest::Totals(subjects) => {
+            CensusReply::Totals(subjects.iter().map(|it| routing.traffic.totals(it)).collect())
         }
-        Question::Process => {
+        CensusRequest::Process => {
             let routing = routing.clone();
-            Figures::Process(env::blocking(move || process(&routing)).await.map_err(unavailable)?)
+            CensusReply::Process(
+                env::blocking(move || process(&routing)).await.map_err(unavailable)?,
+            )
         }
     })
 }
 
+/// Describes a connection. `None` if it has not finished its handshake, or its id is not among `ids`.
 fn view(routing: &Routing, client: &Client, ids: Option<&BTreeSet<String>>) -> Option<ClientView> {
     let number = client.number?;
     let id = format!("{}-{number}", routing.node().id);
@@ -99,7 +108,7 @@ fn view(routing: &Routing, client: &Client, ids: Option<&BTreeSet<String>>) -> O
     })
 }
 
-/// This blocks.
+/// Reads the figures of this process. It blocks, so it must not run on an async thread.
 fn process(routing: &Routing) -> Process {
     let env = &routing.node().env;
     let replicas = &routing.remote.replicas;
@@ -117,48 +126,51 @@ fn process(routing: &Routing) -> Process {
 }
 
 impl Routing {
-    /// The answer of each live node. It is `None` if the node is late, or is not upgraded yet.
-    async fn ask_all(&self, question: &Question) -> Vec<(NodeId, Option<Figures>)> {
+    /// Sends a request to every live node, and returns each node's answer. An answer is `None` if the node is late, or is not upgraded
+    /// yet.
+    async fn ask_all(&self, request: &CensusRequest) -> Vec<(NodeId, Option<CensusReply>)> {
         let image = self.node().image();
         let live = image.brokers().filter(|it| !it.fenced || it.id == self.node().id);
         let asking = live.map(|node| async move {
-            let answer = timeout(ANSWER_WAIT, self.remote.router.at_node(node.id, question)).await;
+            let answer = timeout(ANSWER_WAIT, self.remote.router.at_node(node.id, request)).await;
             (node.id, answer.and_then(Result::ok))
         });
         join_all(Vec::from_iter(asking)).await
     }
 
-    /// Returns the value of a limit that is exceeded. The caller is counted already, so callers at the same moment cannot all pass.
-    /// The highest value stands for no limit, and needs no count.
+    /// Counts the usage of a limit over all nodes. Returns the limit's value if the usage exceeds it.
+    ///
+    /// The caller's own connection or channel is counted already, so concurrent callers cannot all pass. `u64::MAX` stands for no limit,
+    /// and needs no count.
     pub(crate) async fn exceeded(&self, limit: Limit) -> Option<u64> {
-        let most = self
+        let max = self
             .node()
             .image()
             .topology()
             .parameters()
             .limit(&limit)
-            .filter(|most| *most < u64::MAX)?;
+            .filter(|max| *max < u64::MAX)?;
 
-        let answers = Box::pin(self.ask_all(&Question::Usage(limit))).await;
+        let answers = Box::pin(self.ask_all(&CensusRequest::Usage(limit))).await;
         let counts = answers.into_iter().map(|(_, answer)| match answer {
-            Some(Figures::Usage(count)) => count as u64,
+            Some(CensusReply::Usage(count)) => count as u64,
             _ => 0,
         });
-        (counts.sum::<u64>() > most).then_some(most)
+        (counts.sum::<u64>() > max).then_some(max)
     }
 }
 
 #[cfg_attr(not(all(feature = "amqp", feature = "http")), expect(dead_code))]
 impl Routing {
-    /// The connections with these ids, or all.
+    /// Lists the connections with these ids, or all connections, over all nodes. They are sorted by id.
     pub(crate) async fn clients(&self, ids: Option<BTreeSet<String>>) -> Vec<ClientView> {
         if ids.as_ref().is_some_and(BTreeSet::is_empty) {
             return Vec::new();
         }
 
         let mut all = Vec::new();
-        for (_, answer) in self.ask_all(&Question::Clients(ids)).await {
-            if let Some(Figures::Clients(some)) = answer {
+        for (_, answer) in self.ask_all(&CensusRequest::Clients(ids)).await {
+            if let Some(CensusReply::Clients(some)) = answer {
                 all.extend(some);
             }
         }
@@ -166,14 +178,15 @@ impl Routing {
         all
     }
 
-    /// The sums of all nodes. `None` if a live node does not answer, because a monitor takes a lower sum for a restart.
+    /// Sums the message counts of each subject over all nodes. Returns `None` if a live node does not answer, because monitoring would
+    /// take a lower sum for a restart.
     pub(crate) async fn totals(&self, subjects: &[Subject]) -> Option<Vec<Totals>> {
         let mut sums = vec![Totals::default(); subjects.len()];
         let parts =
             subjects.chunks(SUBJECTS_PER_QUESTION).zip(sums.chunks_mut(SUBJECTS_PER_QUESTION));
         for (subjects, sums) in parts {
-            for (_, answer) in self.ask_all(&Question::Totals(subjects.to_vec())).await {
-                let Figures::Totals(of_node) = answer? else { return None };
+            for (_, answer) in self.ask_all(&CensusRequest::Totals(subjects.to_vec())).await {
+                let CensusReply::Totals(of_node) = answer? else { return None };
                 for (sum, totals) in sums.iter_mut().zip(of_node) {
                     sum.add(&totals.unwrap_or_default());
                 }
@@ -184,9 +197,9 @@ impl Routing {
 
     /// The processes of the nodes that answer.
     pub(crate) async fn processes(&self) -> BTreeMap<NodeId, Process> {
-        let answers = self.ask_all(&Question::Process).await.into_iter();
+        let answers = self.ask_all(&CensusRequest::Process).await.into_iter();
         let known = answers.filter_map(|(node, answer)| match answer? {
-            Figures::Process(process) => Some((node, process)),
+            CensusReply::Process(process) => Some((node, process)),
             _ => None,
         });
         known.collect()

@@ -1,7 +1,7 @@
 //! What a node does for its queues: it passes requests to dispatchers, starts those that have work, and removes what has
 //! lost its owner.
 
-use super::rpc::{AskDispatcher, DirectReplies};
+use super::rpc::{DirectReplies, DispatcherRequest};
 use gateway::limits::COMMIT_TIMEOUT;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -16,8 +16,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::dispatcher::run;
 use super::routing::Routing;
-use super::rpc::{Answer, Ask, Depth};
-use super::slots::{IdleSummary, Key, Request, Slot, is_eager};
+use super::rpc::{Depth, QueueReply, QueueRequest};
+use super::slots::{IdleSummary, Key, Request, Slot, needs_running_dispatcher};
 use crate::limits::TAKE_WAIT;
 
 /// The longest and the shortest time between two patrols.
@@ -32,27 +32,29 @@ impl Routing {
         self.remote.router.serve(self, |it, replies| async move { Ok(it.take_replies(replies)) });
     }
 
-    fn take_replies(&self, DirectReplies(token, records): DirectReplies) -> Answer {
+    /// Passes direct replies to their consumer on this node, and answers how many it has accepted. An empty list cancels the consumer.
+    fn take_replies(&self, DirectReplies(token, records): DirectReplies) -> QueueReply {
         let receiver = self.repliers.lock().get(&token).and_then(Weak::upgrade);
-        let Some(receiver) = receiver else { return Answer::Unknown };
+        let Some(receiver) = receiver else { return QueueReply::Unknown };
         if records.is_empty() {
             self.repliers.lock().remove(&token);
             receiver.note_missed(token);
         }
         let taken = records.into_iter().take_while(|it| receiver.take_reply(token, it.clone()));
-        Answer::Updated { sent: taken.count() as u64, ready: 0 }
+        QueueReply::Updated { sent: taken.count() as u64, ready: 0 }
     }
 
-    async fn answer(self: Arc<Routing>, request: AskDispatcher) -> Result<Answer> {
-        let AskDispatcher((topic, id, number), ask) = request;
-        let is_take = matches!(ask, Ask::Take { .. });
+    /// Passes a request to a dispatcher on this node, and waits for its answer. Counts and purges also cover the delayed messages.
+    async fn answer(self: Arc<Routing>, request: DispatcherRequest) -> Result<QueueReply> {
+        let DispatcherRequest((topic, id, number), ask) = request;
+        let is_take = matches!(ask, QueueRequest::Take { .. });
         let (reply, answer) = oneshot::channel();
         let (delayed, delayed_bytes) = match &ask {
-            Ask::Count { .. } | Ask::CountAll => {
+            QueueRequest::Count { .. } | QueueRequest::CountAll => {
                 Box::pin(self.delayed((topic, id, number), false)).await?
             }
-            Ask::Purge => {
-                let partition = self.led(topic, number)?;
+            QueueRequest::Purge => {
+                let partition = self.led_partition(topic, number)?;
                 timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, until_stable(&partition)).await;
                 Box::pin(self.delayed((topic, id, number), true)).await?
             }
@@ -63,28 +65,30 @@ impl Routing {
         let answer = if is_take {
             timeout(TAKE_WAIT, answer)
                 .await
-                .unwrap_or(Ok(Answer::Taken { epoch: 0, messages: Vec::new() }))
+                .unwrap_or(Ok(QueueReply::Taken { epoch: 0, messages: Vec::new() }))
         } else {
             answer.await
         };
 
         let mut answer = answer.map_err(|_| unavailable("the queue is changing its leader"))?;
-        if let Answer::Counted(depth) = &mut answer {
+        if let QueueReply::Counted(depth) = &mut answer {
             depth.ready += delayed;
             depth.bytes += delayed_bytes;
         }
         Ok(answer)
     }
 
-    /// Counts or purges the messages that are not due yet, and returns their number and bytes. The dispatcher is asked afterwards,
-    /// so that none is missed when it becomes due. On a topic that existed before its queue, they belong to other readers too.
+    /// Counts the delayed messages of a partition that are not due yet, and with `purges` discards them. Returns their number and bytes.
+    ///
+    /// The dispatcher has to be asked afterwards, so that no message is missed when it becomes due. A topic that existed before its queue
+    /// is left alone, because its delayed messages belong to other consumers too.
     async fn delayed(&self, (topic, id, number): Key, purges: bool) -> Result<(i64, i64)> {
         let queue = self.node().image().topology().queue_of(topic).cloned();
         let Some(queue) = queue.filter(|it| it.id == id && it.owns_topic) else {
             return Ok((0, 0));
         };
 
-        let partition = self.led(topic, number)?;
+        let partition = self.led_partition(topic, number)?;
         let delays = &self.remote.drivers.delays;
         let waiting = match (partition.delays_delivery(), purges) {
             (false, _) => return Ok((0, 0)),
@@ -115,7 +119,7 @@ impl Routing {
                 served_at = self.now();
             }
 
-            // The others have taken this node's exclusive queues and deliveries away, or soon will.
+            // The other nodes have taken this node's exclusive queues and deliveries away, or soon will.
             if before.iter().any(|it| it.0 == node.id && !known.contains(it))
                 || self.now() > served_at + OBSTACLE_TIME_MAX
             {
@@ -147,7 +151,8 @@ impl Routing {
         }
     }
 
-    /// Whether it is this node's task to delete the queues of an owner.
+    /// Whether `owner` is a connection that has ended, and this node has to delete its exclusive queues. That is the task of the owner's
+    /// node, or of the controller if that node is gone.
     fn has_lost(&self, image: &Image, owner: Owner) -> bool {
         let is_registered =
             image.broker(owner.node).is_some_and(|it| it.epoch == owner.epoch && !it.fenced);
@@ -167,7 +172,8 @@ async fn until_stable(partition: &Partition) {
     }
 }
 
-/// Passes a request on, and starts the dispatcher if necessary.
+/// Passes a request to the dispatcher of a partition, and starts the dispatcher if necessary. Answers counts for an idle queue without
+/// starting one, where it can.
 fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request) -> Result<()> {
     let mut slots = routing.dispatchers.lock();
     let summary = match slots.get(&key) {
@@ -177,22 +183,22 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
         Some(Slot::Idle(summary)) => Some(summary.clone()),
         None => None,
     };
-    if let Some((Ask::Activity, reply)) = request {
-        drop(reply.send(Answer::Active([0.0; 2], Vec::new())));
+    if let Some((QueueRequest::Activity, reply)) = request {
+        drop(reply.send(QueueReply::Active([0.0; 2], Vec::new())));
         return Ok(());
     }
 
     let queue = routing.node().image().topology().queue_of(topic).filter(|it| it.id == id).cloned();
     let queue = queue.ok_or_else(|| unavailable("the leader does not know the queue"))?;
-    let partition = routing.led(topic, number)?;
+    let partition = routing.led_partition(topic, number)?;
     let summary = summary.filter(|it| it.epoch == partition.leader_epoch());
 
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
-    let may_stay_idle =
-        !is_eager(&queue) && (queue.owns_topic || queue.rules.is_stream() || summary.is_some());
+    let may_stay_idle = !needs_running_dispatcher(&queue)
+        && (queue.owns_topic || queue.rules.is_stream() || summary.is_some());
     match (request, idle_depth(routing, &partition, summary.as_ref()).filter(|_| may_stay_idle)) {
-        (Some((Ask::Count { .. }, reply)), Some(ready)) => {
-            drop(reply.send(Answer::Counted(Depth { ready, ..Depth::default() })));
+        (Some((QueueRequest::Count { .. }, reply)), Some(ready)) => {
+            drop(reply.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));
         }
         (request, _) => {
             let (requests, inbox) = mpsc::unbounded_channel();
@@ -225,7 +231,7 @@ fn review(routing: &Arc<Routing>, image: &Image, wakes_all: bool) {
         true
     });
 
-    for queue in image.topology().queues().filter(|it| is_eager(it)) {
+    for queue in image.topology().queues().filter(|it| needs_running_dispatcher(it)) {
         let partitions =
             (0..).zip(image.topic_by_id(queue.topic).into_iter().flat_map(|it| &it.partitions));
         let led = partitions

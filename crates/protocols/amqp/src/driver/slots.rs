@@ -8,13 +8,13 @@ use parking_lot::{Mutex, MutexGuard};
 use records::{LeaderEpoch, Offset};
 use tokio::sync::{mpsc, oneshot};
 
-use super::rpc::{Answer, Ask};
+use super::rpc::{QueueReply, QueueRequest};
 
-/// `None` asks the dispatcher to look at the metadata again.
-pub(crate) type Request = Option<(Ask, Reply)>;
-pub(crate) type Reply = oneshot::Sender<Answer>;
+/// A request with the channel for its answer. `None` asks the dispatcher to look at the metadata again.
+pub(crate) type Request = Option<(QueueRequest, Reply)>;
+pub(crate) type Reply = oneshot::Sender<QueueReply>;
 
-/// The topic and the id of a queue, and a partition.
+/// Identifies a dispatcher: the topic id, the queue id and the partition.
 pub(crate) type Key = (TopicId, u64, i32);
 
 #[derive(Default)]
@@ -37,12 +37,12 @@ pub(crate) struct IdleSummary {
     /// When the first message expires.
     pub expires_ms: Option<i64>,
     /// The tally saves the next dispatcher from reading the backlog again.
-    pub tally: Option<Box<Tally>>,
+    pub tally: Option<Box<BacklogCounts>>,
 }
 
-/// The counts of a backlog. They hold while the progress ends where it did.
+/// The counts of a backlog. They stay valid as long as the progress of each priority ends at `ends`.
 #[derive(Clone)]
-pub(crate) struct Tally {
+pub(crate) struct BacklogCounts {
     /// The end of each priority's progress.
     pub ends: Vec<Offset>,
     /// The records and the bytes of each priority from there on.
@@ -60,7 +60,8 @@ impl Dispatchers {
         self.0.lock().remove(&key);
     }
 
-    /// Replaces a running dispatcher with its summary. Returns false if a request has come.
+    /// Replaces a running dispatcher with its summary, unless a request has arrived. Returns whether it did. `has_no_request` is called
+    /// under the lock, so that no request is lost.
     pub(crate) fn mark_idle(
         &self,
         key: Key,
@@ -72,8 +73,8 @@ impl Dispatchers {
     }
 }
 
-/// Whether the queue has work that no request brings.
-pub(crate) fn is_eager(queue: &Queue) -> bool {
+/// Whether the queue needs a running dispatcher even without requests: for expiry, limits, dead letters or auto-delete.
+pub(crate) fn needs_running_dispatcher(queue: &Queue) -> bool {
     let rules = &queue.rules;
     rules.message_ttl_ms.or(rules.expires_ms).is_some()
         || rules.is_limited()

@@ -7,10 +7,11 @@ use http::error::{Result, invalid, no_such};
 use serde_json::json;
 
 use super::request::{Request, done, missing, ok, unknown};
-use crate::admin::accounts::{Permission, TAGS, check_user, rules_in, rules_of_tag};
+use crate::admin::accounts::{Permission, TAGS, acls_of_tag, check_user, permission_acls};
 use crate::admin::definitions::{read, tags_in};
 
 impl Request {
+    /// Serves the paths that begin with `whoami`, `users` or `permissions`.
     pub(super) async fn serve_accounts(&self, method: &str, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let permission = |host: &str, user: &str| -> Result<_> {
@@ -46,27 +47,30 @@ impl Request {
         }
     }
 
-    /// A broker without security lets `guest` log in, and test fixtures give it permissions.
+    /// Whether a user exists. On a broker without security `guest` counts too, because it can log in and test fixtures give it
+    /// permissions.
     pub(super) fn knows_user(&self, name: &str) -> bool {
         let guard = self.agent.gateway().guard();
         guard.policy().users().contains_key(name) || (name == "guest" && guard.is_open())
     }
 
     pub(super) fn require_host_and_user(&self, host: &str, user: &str) -> Result<()> {
-        match self.agent.require_host(Some(host)).is_ok() && self.knows_user(user) {
-            true => Ok(()),
-            false => Err(invalid("vhost_or_user_not_found")),
+        if self.agent.require_host(Some(host)).is_ok() && self.knows_user(user) {
+            Ok(())
+        } else {
+            Err(invalid("vhost_or_user_not_found"))
         }
     }
 
-    /// `kind` is `users` or `vhosts`.
+    /// Lists the permissions of the user or the virtual host `name`. `kind` says which: it is `users` or `vhosts`.
     pub(super) fn permissions_of(&self, kind: &str, name: &str) -> Result<Response> {
         let mut all = self.agent.permissions()?;
         all.retain(|it| name == if kind == "users" { &it.user } else { &it.vhost });
         Ok(ok(all))
     }
 
-    async fn replace_rules(&self, replaced: Vec<Acl>, rules: Vec<Acl>) -> Result<()> {
+    /// Replaces the ACLs in `replaced` with those in `rules`.
+    async fn replace_acls(&self, replaced: Vec<Acl>, rules: Vec<Acl>) -> Result<()> {
         Ok(self
             .agent
             .import_accounts(Accounts { rules, replaced, ..Accounts::default() })
@@ -74,19 +78,27 @@ impl Request {
             .map(drop)?)
     }
 
-    pub(super) async fn set_permission(&self, it: &Permission) -> Result<()> {
-        self.replace_rules(
-            rules_in(&self.agent.gateway().guard().policy(), &it.user, &it.vhost),
-            it.rules()?,
+    pub(super) async fn set_permission(&self, permission: &Permission) -> Result<()> {
+        self.replace_acls(
+            permission_acls(
+                &self.agent.gateway().guard().policy(),
+                &permission.user,
+                &permission.vhost,
+            ),
+            permission.rules()?,
         )
         .await
     }
 
     pub(super) async fn clear_permission(&self, user: &str, host: &str) -> Result<()> {
-        self.replace_rules(rules_in(&self.agent.gateway().guard().policy(), user, host), Vec::new())
-            .await
+        self.replace_acls(
+            permission_acls(&self.agent.gateway().guard().policy(), user, host),
+            Vec::new(),
+        )
+        .await
     }
 
+    /// Creates or updates a user: sets its password if the body has one, and replaces its tags.
     async fn put_user(&self, name: &str) -> Result<Response> {
         let agent = &self.agent;
         let text = |field: &str| self.body[field].as_str().filter(|it| !it.is_empty());
@@ -120,13 +132,13 @@ impl Request {
             agent.change_policy(changes).await?;
         }
 
-        let tags = tags_in(&self.body).into_iter().flat_map(|it| rules_of_tag(name, it));
-        self.replace_rules(self.agent.rules_of_tags(name), tags.collect())
+        let tags = tags_in(&self.body).into_iter().flat_map(|it| acls_of_tag(name, it));
+        self.replace_acls(self.agent.acls_of_tags(name), tags.collect())
             .await
             .map(|()| done(is_new))
     }
 
-    /// Its tags, permissions and limits go with it.
+    /// Deletes a user with its tags, permissions and limits.
     async fn delete_user(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.agent.gateway().guard().policy();
@@ -134,7 +146,7 @@ impl Request {
         let principal = principal_of(name);
         let rules = self
             .agent
-            .rules_of_tags(name)
+            .acls_of_tags(name)
             .into_iter()
             .chain(policy.acls().amqp_of(&principal).cloned());
         let rules =

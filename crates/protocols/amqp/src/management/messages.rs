@@ -29,27 +29,30 @@ struct Publish {
     properties: Json,
 }
 
-/// The properties that are texts.
-fn texts<'a, 'b>(it: &'b mut Properties<'a>) -> [(&'static str, &'b mut Option<&'a [u8]>); 10] {
+/// The string properties of a message, each with its name in the management API.
+fn texts<'a, 'b>(
+    properties: &'b mut Properties<'a>,
+) -> [(&'static str, &'b mut Option<&'a [u8]>); 10] {
     [
-        ("content_type", &mut it.content_type),
-        ("content_encoding", &mut it.content_encoding),
-        ("correlation_id", &mut it.correlation_id),
-        ("reply_to", &mut it.reply_to),
-        ("expiration", &mut it.expiration),
-        ("message_id", &mut it.message_id),
-        ("type", &mut it.kind),
-        ("user_id", &mut it.user_id),
-        ("app_id", &mut it.app_id),
-        ("cluster_id", &mut it.cluster_id),
+        ("content_type", &mut properties.content_type),
+        ("content_encoding", &mut properties.content_encoding),
+        ("correlation_id", &mut properties.correlation_id),
+        ("reply_to", &mut properties.reply_to),
+        ("expiration", &mut properties.expiration),
+        ("message_id", &mut properties.message_id),
+        ("type", &mut properties.kind),
+        ("user_id", &mut properties.user_id),
+        ("app_id", &mut properties.app_id),
+        ("cluster_id", &mut properties.cluster_id),
     ]
 }
 
-/// Older tools write numbers as texts.
+/// Reads a number. Also accepts a string, which is how older tools write numbers.
 fn number(json: &Json) -> Option<u64> {
     json.as_u64().or_else(|| json.as_str()?.parse().ok())
 }
 
+/// Describes a delivery in RabbitMQ's JSON. `left` is the number of messages behind it, and the body is truncated to `bytes_max`.
 fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> Json {
     let message = delivery.message();
     let mut parsed = message.parsed();
@@ -61,7 +64,9 @@ fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> J
         properties[name] = json!(text.map(String::from_utf8_lossy));
     }
 
-    properties.as_object_mut().into_iter().for_each(|all| all.retain(|_, it| !it.is_null()));
+    if let Some(present) = properties.as_object_mut() {
+        present.retain(|_, value| !value.is_null());
+    }
     let body = &message.body[..message.body.len().min(bytes_max)];
     let (payload, encoding) = match str::from_utf8(body) {
         Ok(text) if !is_base64 => (text.to_owned(), "string"),
@@ -74,6 +79,7 @@ fn shown(delivery: &Delivery, left: i64, is_base64: bool, bytes_max: usize) -> J
 }
 
 impl Request {
+    /// Publishes the message in the request's body to an exchange, and answers whether it was routed.
     pub(super) async fn publish(&self, host: &str, exchange: &str) -> Result<Response> {
         let Publish { routing_key: key, payload, payload_encoding, properties: given } =
             read(self.body.clone())?;
@@ -120,7 +126,7 @@ impl Request {
         Ok(ok(json!({ "routed": self.agent.send(host, &message).await? })))
     }
 
-    /// Messages that go back do not count against a delivery limit.
+    /// Takes messages from a queue, and settles them as `ackmode` says. Requeued messages do not count against a delivery limit.
     pub(super) async fn get(&self, host: &str, queue: &str) -> Result<Response> {
         let outcome = match self.body["ackmode"].as_str().unwrap_or_default() {
             "ack_requeue_true" | "reject_requeue_true" => Outcome::Release,
@@ -152,7 +158,7 @@ impl Request {
         }
 
         receiver.settle(0..=u64::MAX, outcome, None);
-        // The settlements may count although this fails, so the caller gets the messages in any case.
+        // The settlements may have taken effect even if closing fails, so the caller gets the messages in any case.
         drop(receiver.close().await);
         Ok(ok(all))
     }

@@ -1,6 +1,7 @@
 //! Routes the messages of one channel, and stores them in their order.
 //!
-//! One round is under way at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
+//! One [`Round`], a batch of messages, is in flight at a time, and the next collects what arrives meanwhile. So the order holds through a
+//! failover.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,11 +26,11 @@ use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
 use crate::driver::denials::RouteCheck;
-use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
+use crate::driver::round::{MissCause, Report, Round, check_keys, keys_of, replier, route};
 use crate::driver::traffic::Event;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
-use crate::metrics::{Dropped, FULL, PUBLISHED};
+use crate::metrics::{DropReason, FULL, PUBLISHED};
 
 /// Publishes messages, which it numbers from 1.
 pub struct Publisher {
@@ -136,7 +137,7 @@ impl Publisher {
         self.last = number;
         if !is_routed {
             let detail = format!("exchange '{}', key '{}'", message.exchange, message.key);
-            Dropped::Unroutable.count(1, About::detail(&detail));
+            DropReason::Unroutable.count(1, About::detail(&detail));
         }
         Ok(is_routed)
     }
@@ -169,12 +170,12 @@ impl Publisher {
             );
 
             // The misses that no full queue explains are direct replies.
-            let mut replies = report.missed.iter().filter(|it| it.cause == Miss::Full).count();
+            let mut replies = report.missed.iter().filter(|it| it.cause == MissCause::Full).count();
             for (queue, messages) in &report.full {
-                Dropped::count_refused(*messages, &queue.declared.name);
+                DropReason::count_refused(*messages, &queue.declared.name);
                 replies = replies.saturating_sub(*messages);
             }
-            Dropped::Full.count(replies, About::detail(FULL));
+            DropReason::Full.count(replies, About::detail(FULL));
 
             refused.sort_unstable();
             refused.dedup();
@@ -195,8 +196,8 @@ impl Publisher {
     }
 }
 
-/// Adds a message to a round, with its queues. Returns false if it has none, and asks for no round then.
-/// `round` learns how many records the message takes.
+/// Routes a message, and adds it to a round with its queues. `round` supplies that round, given the number of records that the message
+/// takes. Returns false if the message is unroutable, and does not call `round` then.
 pub(crate) fn route_into<'a>(
     connection: &HostConnection,
     flow: &Flow,
@@ -216,7 +217,7 @@ pub(crate) fn route_into<'a>(
     )?;
     flow.require_tenure()?;
 
-    let reply = replier(message.key).filter(|_| message.exchange.is_empty());
+    let reply = parse_reply_address(message.key).filter(|_| message.exchange.is_empty());
     let mut queues = route(image.topology(), exchange, &keys, &properties, message.jms);
     let is_on_compacted_topic = |queue: &Queue| {
         !queue.owns_topic
@@ -231,7 +232,7 @@ pub(crate) fn route_into<'a>(
 
     let for_mqtt = mqtt_copy(connection, &image, message);
     connection.traffic().count_message(exchange, &queues);
-    // The address of a direct reply is a secret.
+    // The address of a direct reply is a secret, so it must not show up in the activity of the connection.
     if reply.is_none() {
         connection.note_target(message.exchange, message.key);
         if queues.is_empty() && for_mqtt.is_none() {
@@ -340,10 +341,10 @@ fn admit<'a, 'b>(
     )?;
 
     match message.exchange {
-        // The address of a direct reply is a secret.
+        // The address of a direct reply is a secret, so knowing it is permission enough.
         "" => keys
             .iter()
-            .filter(|it| replier(it).is_none())
+            .filter(|it| parse_reply_address(it).is_none())
             .try_for_each(|it| connection.require_sending_to(it))?,
         exchange => connection.require_on_exchange(Action::Write, exchange)?,
     }

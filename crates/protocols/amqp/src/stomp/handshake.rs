@@ -50,6 +50,7 @@ pub fn listen(service: &Service, gateway: Arc<Gateway>, listener: Listener, tls:
     });
 }
 
+/// Makes the TLS and WebSocket handshakes where needed, and handles the first frame. A refused client gets an ERROR frame.
 async fn open(
     gateway: Arc<Gateway>,
     counts: Arc<Counts>,
@@ -102,6 +103,8 @@ async fn open(
     })
 }
 
+/// Handles CONNECT: negotiates the version and the heartbeats, authenticates the client, and writes CONNECTED. `proof` says where the
+/// client comes from, and what its certificate has proved.
 async fn connect(
     gateway: &Arc<Gateway>,
     counts: &Counts,
@@ -121,6 +124,7 @@ async fn connect(
         .rfind(|it| offered.split(',').any(|offer| offer.trim() == it.name()));
     let version =
         version.ok_or_else(|| error("Version mismatch", "Supported versions are 1.0,1.1,1.2."))?;
+
     let period = |text: &str| {
         text.trim().parse::<u32>().ok().map(|ms| {
             if ms == 0 {
@@ -156,6 +160,7 @@ async fn connect(
     if let Some(reason) = counts.refusal_of(&caller) {
         return Err(error("Too many connections", reason));
     }
+
     // Many clients send the address of the server.
     let host = frame
         .get("host")
@@ -166,6 +171,7 @@ async fn connect(
     let session = format!("session-{}", random_text(gateway.env()));
     let admitted = connection.admit(Greeting::new("STOMP", connection.user())).await;
     admitted.map_err(|it| error("Too many connections", it.message))?;
+
     duplex.outlet().write(|output| {
         let mut frame = Writer::new(output, Version::V10, "CONNECTED");
         frame

@@ -1,4 +1,4 @@
-//! What nodes ask of each other for RocketMQ. It travels by position, so new variants go to the end.
+//! The requests between nodes for RocketMQ. The encoding identifies variants by position, so new variants go to the end.
 
 use futures_util::future::BoxFuture;
 use gateway::rpc::{Effect, Reply, Rpc};
@@ -12,18 +12,18 @@ use serde::{Deserialize, Serialize};
 
 /// Passes a half message to a producer that is connected to the node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Check {
+pub(crate) struct CheckRequest {
     pub topic: Arc<str>,
     pub half: Stored,
     pub only_proven: bool,
 }
 
-impl Rpc for Check {
+impl Rpc for CheckRequest {
     const ID: &'static [u8] = &[4];
     type Reply = Response;
 }
 
-/// For consumers that pull. It is sent only after all nodes are upgraded.
+/// A request on behalf of consumers that pull. It is sent only after all nodes are upgraded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
     MemberList(Arc<str>, member_list::Call),

@@ -113,7 +113,7 @@ fn for_producer(call: &Call, publishing: Publishing) -> Result<Settings> {
     for name in &publishing.topics {
         // One forbidden topic must not stop the checks of the others. A send reports it.
         if let Ok(topic) = call.topic_name(name, Action::Describe) {
-            call.publishes(topic.into(), name, false)?;
+            call.note_published_topic(topic.into(), name, false)?;
         }
     }
 
@@ -134,6 +134,7 @@ fn for_producer(call: &Call, publishing: Publishing) -> Result<Settings> {
     })
 }
 
+/// The settings for a consumer, which follow from those of its group.
 fn for_consumer(call: &Call, subscription: Subscription) -> Result<Settings> {
     let settings = call.shared.gateway.group_settings(&call.group(&subscription.group)?);
     let attempts = settings.leases.delivery_count_limit;

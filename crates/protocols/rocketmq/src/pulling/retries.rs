@@ -1,6 +1,6 @@
 //! Stores a failed message for another attempt, or as a dead letter.
 //!
-//! The right to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
+//! The permission to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
 //! first needed.
 
 use crate::agent::RocketAgent;
@@ -34,7 +34,7 @@ pub struct Retry {
     pub place: Place,
     /// Its offset there, or -1 if that is not known.
     pub offset: i64,
-    /// The consumer's name of that topic.
+    /// The name of that first topic, as the consumer spells it.
     pub asked: String,
 }
 
@@ -67,7 +67,7 @@ impl fmt::Display for Retry {
 
 impl RocketAgent {
     /// Appends a delayed message to the retry topic of a group. Returns its offset.
-    pub async fn put_back(
+    pub async fn store_retry(
         &self,
         group: &str,
         retry: &Retry,
@@ -93,7 +93,7 @@ impl RocketAgent {
     }
 
     /// Writes a message to the dead-letter topic of a group. Returns its offset.
-    pub async fn give_up(
+    pub async fn store_dead_letter(
         &self,
         group: &str,
         retry: &Retry,
@@ -104,8 +104,8 @@ impl RocketAgent {
         let gateway = self.gateway();
         let Retry { place: (source, partition), offset, failures, .. } = retry;
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
-        let own = gateway.group_settings(group).leases.dead_letter_topic.clone();
-        let own = own.filter(|it| {
+        let configured = gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let configured = configured.filter(|it| {
             !broker::security::Decision::reveals_letters(
                 &gateway.config().security,
                 gateway.guard().policy().acls(),
@@ -115,7 +115,8 @@ impl RocketAgent {
             )
         });
 
-        let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
+        let name =
+            configured.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
         self.require_not_denied(Action::Write, &name)?;
         let replicas = &self.driver.remote.replicas;
         let topic =
@@ -177,6 +178,7 @@ impl RocketAgent {
         }
     }
 
+    /// Looks up a topic that was just created, and retries while this node does not know it yet.
     async fn await_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         insist(|| {
             std::future::ready(self.gateway().topic(name).map_err(|it| unavailable(it.message)))
@@ -184,6 +186,7 @@ impl RocketAgent {
         .await
     }
 
+    /// Appends a batch to a partition of a group's retry or dead-letter topic, within the caller's produce quota. Returns its offset.
     async fn store_for_group(
         &self,
         to: (&TopicImage, i32),

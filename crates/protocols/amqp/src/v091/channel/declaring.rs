@@ -12,7 +12,8 @@ use crate::session::connection::{NewExchange, NewQueue};
 use crate::v091::codec::{Field, Id, Method};
 use crate::v091::exception::Exception;
 
-/// RabbitMQ takes line breaks out of the names in these methods. An earlier release has kept them, so such a name may exist.
+/// Removes line breaks from a name, as RabbitMQ does in these methods. An earlier release of Walser has kept them, so the name stays as it
+/// is if something with that name `exists`.
 fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str> {
     if name.contains(['\r', '\n']) && !exists() {
         name.replace(['\r', '\n'], "").into()
@@ -23,11 +24,11 @@ fn without_line_breaks(name: &str, exists: impl FnOnce() -> bool) -> Cow<'_, str
 
 impl Channel {
     fn queue_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
-        without_line_breaks(name, || self.terms.connection.has_queue(name))
+        without_line_breaks(name, || self.setup.connection.has_queue(name))
     }
 
     fn exchange_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         without_line_breaks(name, || {
             connection
                 .agent()
@@ -39,12 +40,13 @@ impl Channel {
         })
     }
 
+    /// Performs a method that declares, binds, purges or deletes a queue or an exchange. `answer` is `None` with `no-wait`.
     pub(super) async fn declare(
         &mut self,
         method: Method<'_>,
         answer: Option<Id>,
     ) -> Result<(), Exception> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let count = match method {
             Method::DeclareExchange { exchange, is_passive: true } => {
                 let name = self.exchange_name(exchange.name);
@@ -112,7 +114,7 @@ impl Channel {
             return Ok(());
         }
 
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let (queue, is_new) = if is_passive {
             (connection.queue(&self.queue_named(new.name)?, Action::Describe)?, false)
         } else {

@@ -11,13 +11,13 @@ use serde_json::{Map, json};
 
 use super::messages::time_before;
 use super::offsets::{COMMITS_MAX, bounds};
-use super::{each, offset_table};
+use super::{offset_table, run_concurrently};
 use crate::names::spelled;
 use crate::remoting::call::{Call, spelled_topic};
 use crate::remoting::frame::Frame;
 use crate::remoting::refusal::{Code, Result};
 
-/// A group needs no setup, and its clients bring their own settings.
+/// Accepts `updateSubGroup` without storing anything: a group needs no setup, and its clients bring their own settings.
 pub(crate) fn update(call: &Call) -> Result<Frame> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -35,6 +35,7 @@ pub(crate) fn update(call: &Call) -> Result<Frame> {
     Ok(Frame::default())
 }
 
+/// Deletes a group with its retry topic. A group that does not exist counts as deleted.
 pub(crate) async fn delete(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("groupName")?, Action::Delete)?;
     match call.agent.delete_group(&group).await {
@@ -44,6 +45,7 @@ pub(crate) async fn delete(call: &Call) -> Result<Frame> {
     Ok(Frame::default())
 }
 
+/// Answers `consumerProgress`: the end offset and the group's offset for each queue, of one topic or of all that the group reads.
 pub(crate) async fn progress(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let committed = match call.agent.describe_group(&group).await {
@@ -87,11 +89,14 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
                 json!({"brokerOffset": end.end, "consumerOffset": offset, "lastTimestamp": time, "pullOffset": offset}),
             ))
         };
-        rows.extend(each(topic.places()?.into_iter().map(row).collect::<Vec<_>>()).await?);
+        rows.extend(
+            run_concurrently(topic.places()?.into_iter().map(row).collect::<Vec<_>>()).await?,
+        );
     }
     Ok(Frame::of(offset_table(call, rows)))
 }
 
+/// Answers `consumerConnection` with the members of a group and their subscriptions.
 pub(crate) async fn connections(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let members = call
@@ -103,7 +108,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
     let mut connections = Vec::new();
     let mut body = Map::new();
     for member in &members {
-        let [language, version, port, way, model, from] =
+        let [language, version, port, consume_type, model, from] =
             member.profile.split(' ').collect::<Vec<_>>()[..]
         else {
             continue;
@@ -113,7 +118,7 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
         let version = version.parse().unwrap_or(0);
         connections.push(json!({"clientAddr": address, "clientId": member.id, "language": language, "version": version}));
         body.extend(
-            [("consumeType", way), ("messageModel", model), ("consumeFromWhere", from)]
+            [("consumeType", consume_type), ("messageModel", model), ("consumeFromWhere", from)]
                 .map(|it| (it.0.to_owned(), it.1.into())),
         );
     }
@@ -155,7 +160,7 @@ pub(crate) async fn of_topic(call: &Call) -> Result<Frame> {
     Ok(Frame::of(json!({"groupList": groups.map(|it| spelled(&it.name)).collect::<Vec<_>>()})))
 }
 
-/// Running consumers learn of the new offsets from their next pulls.
+/// Moves a group's offsets in a topic to a time or an offset. Running consumers learn of the new offsets from their next pulls.
 pub(crate) async fn reset(call: &Call) -> Result<Frame> {
     let group = &call.group(call.text("group")?, Action::Read)?;
     let topic = &call.topic(call.text("topic")?, Action::Read)?;
@@ -180,7 +185,7 @@ pub(crate) async fn reset(call: &Call) -> Result<Frame> {
         if !may_skip {
             offset = offset.min(
                 call.agent
-                    .pulled_until(group, queue.clone(), call.time_left())
+                    .committed_pull_offset(group, queue.clone(), call.time_left())
                     .await?
                     .unwrap_or(offset),
             );
@@ -188,7 +193,7 @@ pub(crate) async fn reset(call: &Call) -> Result<Frame> {
         Ok(Commit { queue, topic_id, offset })
     };
 
-    let commits = each(places.into_iter().map(choose).collect::<Vec<_>>()).await?;
+    let commits = run_concurrently(places.into_iter().map(choose).collect::<Vec<_>>()).await?;
     for some in commits.chunks(COMMITS_MAX) {
         call.agent.move_group(group, some.to_vec(), call.time_left()).await.map_err(|error| match error.kind {
             Kind::BadGroup => Code::Illegal.because("Kafka consumers or RocketMQ 5 clients use this group; move it with walser group seek"),

@@ -64,7 +64,8 @@ impl Subscription {
     }
 }
 
-/// Notes a heartbeat before any later pull. Returns its groups: one that is refused does not harm the others.
+/// Records a heartbeat in the client's state, before any later pull starts. Returns one result for each consumer group, so that a refused
+/// group does not harm the others.
 pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
     let Heartbeat { client_id, producer_data_set, consumer_data_set } = call.json()?;
     let is_plain =
@@ -73,7 +74,7 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
         .unless(is_plain, "the client id is missing, too long, or has control characters")?;
     for group in producer_data_set.iter().flatten().filter(|it| it.group_name.len() <= ID_BYTES_MAX)
     {
-        call.client.produces(&call.agent, &group.group_name, false)?;
+        call.client.note_producer(&call.agent, &group.group_name, false)?;
     }
 
     let mut groups: Vec<_> =
@@ -116,6 +117,7 @@ fn note_group(call: &Call, id: &Arc<str>, data: &Group) -> Result<Arc<str>> {
 
     let member =
         Member { id: id.clone(), host: client.host.as_str().into(), profile: profile.into() };
+
     let filter_bytes: usize =
         filters.iter().map(|(topic, filter)| topic.len() + filter.text.len() + 128).sum();
     let items = client.items(&call.agent, 2 * ITEM_BYTES + filter_bytes)?;
@@ -184,7 +186,7 @@ async fn attend(
     };
     let answer =
         agent.call_member_list(group, member_list::Call::Attend(attendance), within).await?;
-    client.members_are(group, answer.fingerprint);
+    client.note_members(group, answer.fingerprint);
     Ok(())
 }
 
