@@ -81,7 +81,7 @@ mod tests {
     use clap::Parser;
 
     use super::explain;
-    use crate::cli::Cli;
+    use crate::cli::top_level::Cli;
 
     #[test]
     fn what_other_tools_take_leads_to_what_this_one_takes() {

@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use clap::Parser;
 
-use crate::cli::{Cli, Verb};
+use crate::cli::top_level::{Cli, Verb};
 use crate::failure::Failure;
 
 #[global_allocator]
@@ -53,15 +53,7 @@ fn run(cli: Cli) -> Result<(), Failure> {
         Verb::Schema(verb) => verbs::on_client_runtime(verbs::schema::run(verb)),
         Verb::Dlq(verb) => verbs::on_client_runtime(verbs::dlq::run(verb)),
         Verb::Group(verb) => verbs::on_client_runtime(verbs::group::run(verb)),
-        #[cfg(any(feature = "amqp", feature = "stomp"))]
-        Verb::Amqp(verb) => verbs::on_client_runtime(verbs::amqp::run(verb)),
-        #[cfg(feature = "mqtt")]
-        Verb::Mqtt(verb) => verbs::on_client_runtime(verbs::mqtt::run(verb)),
-        Verb::Notify(verb) => verbs::on_client_runtime(verbs::notify::run(verb)),
-        #[cfg(feature = "nats")]
-        Verb::Service(verb) => verbs::on_client_runtime(verbs::service::run(verb)),
-        #[cfg(feature = "nats")]
-        Verb::Nats(verb) => verbs::on_client_runtime(verbs::service::nats(verb)),
+        Verb::Protocol(verb) => verbs::on_client_runtime(verbs::protocols::run(verb)),
         Verb::User(verb) => verbs::on_client_runtime(verbs::user::run(verb)),
         Verb::Acl(verb) => verbs::on_client_runtime(verbs::acl::run(verb)),
         Verb::Quota(verb) => verbs::on_client_runtime(verbs::quota::run(verb)),

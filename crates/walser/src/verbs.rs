@@ -1,8 +1,6 @@
-//! One module per family of commands. [`crate::cli`] defines their arguments.
+//! One module per family of commands. [`crate::cli`] defines their arguments, except those of [`protocols`].
 
 pub(crate) mod acl;
-#[cfg(any(feature = "amqp", feature = "stomp"))]
-pub(crate) mod amqp;
 pub(crate) mod backup;
 mod balance;
 pub(crate) mod bench;
@@ -18,19 +16,15 @@ pub(crate) mod dump;
 pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod import;
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "stomp"))]
-mod importing;
 pub(crate) mod insight;
 pub(crate) mod message;
 #[cfg(feature = "mirror")]
 pub(crate) mod mirror;
-#[cfg(feature = "mqtt")]
-pub(crate) mod mqtt;
 mod new_folder;
-pub(crate) mod notify;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
 pub(crate) mod produce;
+pub(crate) mod protocols;
 pub(crate) mod quickstart;
 pub(crate) mod quota;
 mod ranges;
@@ -39,12 +33,8 @@ mod recover;
 pub(crate) mod reference;
 #[cfg(feature = "registry")]
 pub(crate) mod schema;
-#[cfg(feature = "nats")]
-pub(crate) mod service;
 mod similar;
 pub(crate) mod start;
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
-mod subscription;
 pub(crate) mod top;
 pub(crate) mod topic;
 mod topics;

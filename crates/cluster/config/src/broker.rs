@@ -19,6 +19,11 @@ use super::source::Source;
 use super::tables;
 use super::topic::TopicConfig;
 use crate::listeners::Listeners;
+use crate::protocols::amqp::AmqpConfig;
+use crate::protocols::mqtt::MqttConfig;
+use crate::protocols::nats::NatsConfig;
+use crate::protocols::notify::NotifyConfig;
+use crate::protocols::rocketmq::RocketMqConfig;
 use crate::reader::Reader;
 
 /// The settings in force for a broker.
@@ -150,15 +155,15 @@ pub struct BrokerConfig {
     /// `errors.deadletterqueue.topic.name.prefix`.
     pub dead_letter_topic_prefix: String,
     /// `rocketmq....`.
-    pub rocketmq: crate::rocketmq::RocketMqConfig,
+    pub rocketmq: RocketMqConfig,
     /// `mqtt....`.
-    pub mqtt: crate::mqtt::MqttConfig,
+    pub mqtt: MqttConfig,
     /// `amqp....` and `stomp....`.
-    pub amqp: crate::amqp::AmqpConfig,
+    pub amqp: AmqpConfig,
     /// `nats....` and `service....`.
-    pub nats: crate::nats::NatsConfig,
+    pub nats: NatsConfig,
     /// `notify....`.
-    pub notify: crate::notify::NotifyConfig,
+    pub notify: NotifyConfig,
     /// `balance....`, throttles, and reads from followers.
     pub balance: crate::balance::BalanceConfig,
     /// The bucket, and the uploads to it.
@@ -219,6 +224,12 @@ impl BrokerConfig {
         self.mqtt.rules().any(|it| *it.topic == *topic)
     }
 
+    /// Whether `logging.format` is `json`.
+    #[must_use]
+    pub fn logs_json(&self) -> bool {
+        Reader { settings: self.settings() }.text("logging.format").as_deref() == Some("json")
+    }
+
     /// Converts `settings`, or returns everything that is wrong with their combination.
     pub fn from_settings(settings: Settings) -> Result<BrokerConfig, Vec<ConfigError>> {
         let read = Reader { settings: &settings };
@@ -243,11 +254,11 @@ impl BrokerConfig {
             node_id_is_set,
             cluster_join,
             is_on_join_list,
-            rocketmq: crate::rocketmq::RocketMqConfig::read(read),
-            mqtt: crate::mqtt::MqttConfig::read(read, &mut errors),
-            amqp: crate::amqp::AmqpConfig::read(read),
-            nats: crate::nats::NatsConfig::read(read),
-            notify: crate::notify::NotifyConfig::read(read),
+            rocketmq: RocketMqConfig::read(read),
+            mqtt: MqttConfig::read(read, &mut errors),
+            amqp: AmqpConfig::read(read),
+            nats: NatsConfig::read(read),
+            notify: NotifyConfig::read(read),
             balance: crate::balance::BalanceConfig::read(read),
             remote: crate::remote::RemoteConfig::read(read),
             mirror_sources_dir: read.text("mirror.sources.dir").filter(|it| !it.is_empty()),

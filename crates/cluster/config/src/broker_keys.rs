@@ -10,33 +10,29 @@ use super::key::ConfigKey;
 use super::key::Valid::{Any, Directory, Id, Listeners, OneOf, Protocols, Range, RangeOrDefault};
 use super::key::ValueType::{Boolean, Int, List, Long, String as Text};
 use super::log_keys::LOG_KEYS;
+use super::protocols;
 use super::security_keys::SECURITY_KEYS;
 
 const INT_MAX: i64 = i32::MAX as i64;
 const LONG_MAX: i64 = i64::MAX;
 
-/// The tables of all subjects.
+/// The tables of all subjects but the protocols, whose tables are in [`protocols::KEY_TABLES`].
 #[rustfmt::skip]
 const TABLES: &[&[ConfigKey]] = &[
     GENERAL_KEYS,
     super::balance_keys::BALANCE_KEYS,
-    super::http_keys::HTTP_KEYS,
-    super::mqtt_keys::MQTT_KEYS,
-    super::nats_keys::NATS_KEYS,
-    super::notify_keys::NOTIFY_KEYS,
-    super::amqp_keys::AMQP_KEYS,
     crate::protocol_keys::PROTOCOL_KEYS,
     KEYS_FOR_GROUPS,
     LOG_KEYS,
     super::mirror_keys::MIRROR_KEYS,
     super::remote_keys::REMOTE_KEYS,
-    super::rocketmq_keys::ROCKETMQ_KEYS,
     SECURITY_KEYS,
 ];
 
 /// Every broker setting, sorted by name.
 pub static BROKER_KEYS: LazyLock<Vec<ConfigKey>> = LazyLock::new(|| {
     let mut all = TABLES.concat();
+    all.extend(protocols::KEY_TABLES.concat());
     all.sort_unstable_by_key(|key| key.name);
     all
 });
@@ -204,6 +200,14 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
     )
     .high()
     .differs("Kafka listens on every address unless told otherwise"),
+    ConfigKey::broker(
+        "logging.format",
+        Text,
+        Some("text"),
+        OneOf(&["text", "json"]),
+        "The format of the lines on standard error.",
+    )
+    .not_in_kafka("Kafka configures this in log4j"),
     ConfigKey::broker(
         "max.connections",
         Int,

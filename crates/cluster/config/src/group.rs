@@ -11,13 +11,13 @@ use std::time::Duration;
 use super::error::{At, ConfigError};
 use super::key::{ConfigKey, Scope};
 use super::list;
-use super::rocketmq_keys::LEASE_DEFAULTS;
 use super::settings::Settings;
 use super::source::Source;
 use super::value;
 use crate::offset_reset::OffsetReset;
+use crate::protocols::rocketmq::ConsumeOrder;
+use crate::protocols::rocketmq::keys::LEASE_DEFAULTS;
 use crate::reader::{Reader, inherited};
-use crate::rocketmq::ConsumeOrder;
 use crate::tables::lookup;
 
 type Overrides = BTreeMap<String, String>;

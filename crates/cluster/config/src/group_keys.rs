@@ -18,7 +18,7 @@ pub static GROUP_KEYS: &[ConfigKey] = &[
     ConfigKey::group("consumer.session.timeout.ms", Int, POSITIVE, &[same("group.consumer.session.timeout.ms")], "How long after its last heartbeat a member is removed from a consumer group."),
     ConfigKey::group("errors.deadletterqueue.copy.record.enable", Boolean, Any, &[], "Whether a dead letter has the key and value of its record. Otherwise it only says where the record is.").with_default("false"),
     ConfigKey::group("errors.deadletterqueue.topic.name", Text, TopicOrEmpty, &[], "The topic for records that a share group rejects or gives up. Without one, the group skips them.").with_default(""),
-    super::rocketmq_keys::CONSUME_ORDER,
+    crate::protocols::rocketmq::keys::CONSUME_ORDER,
     ConfigKey::group("share.assignment.interval.ms", Int, NOT_NEGATIVE, &[same("group.share.assignment.interval.ms")], "The shortest time between two assignments of a share group. Changes within it are assigned together."),
     ConfigKey::group("share.auto.offset.reset", Text, OffsetReset, &[], "Where a share group starts in a partition that it has not read yet.").with_default("latest"),
     ConfigKey::group("share.delivery.count.limit", Int, Range(2, 25), &[same("group.share.delivery.count.limit")], "How often a record is delivered before the group gives it up."),

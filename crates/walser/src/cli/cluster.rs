@@ -119,17 +119,6 @@ pub(crate) struct Consent {
     pub(crate) dry_run: bool,
 }
 
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "stomp"))]
-#[derive(Args, Debug)]
-pub(crate) struct ImportConsent {
-    /// Do not ask at a terminal if something is left out.
-    #[arg(short, long)]
-    pub(crate) yes: bool,
-    /// Show what is left out, and change nothing.
-    #[arg(long, conflicts_with = "yes")]
-    pub(crate) dry_run: bool,
-}
-
 #[derive(Args, Debug)]
 pub(crate) struct TokenArgs {
     /// How long the token lasts.

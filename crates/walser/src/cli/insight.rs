@@ -102,17 +102,3 @@ pub(crate) struct PageArgs {
     #[command(flatten)]
     pub(crate) remote: Remote,
 }
-
-/// How a subscription prints its messages, and when it ends.
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
-#[derive(Args, Debug)]
-pub(crate) struct ReceiveArgs {
-    /// Stop after this many messages.
-    #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
-    pub(crate) max: Option<u32>,
-    /// Print the name or key before each payload.
-    #[arg(short, long)]
-    pub(crate) verbose: bool,
-    #[command(flatten)]
-    pub(crate) remote: Remote,
-}

@@ -89,7 +89,7 @@ pub(crate) struct BenchConsumeArgs {
     pub(crate) remote: Remote,
 }
 
-pub(super) fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let positive = units::duration(text).filter(jiff::SignedDuration::is_positive);
     positive
         .map(|it| it.unsigned_abs())

@@ -2,6 +2,7 @@
 
 use clap::{CommandFactory, Parser};
 
+use super::top_level::{Cli, Verb};
 use super::*;
 
 fn parse(line: &str) -> Cli {

@@ -211,7 +211,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
         }
         None if let Some(subject) = resource.subjects() => {
             #[cfg(feature = "nats")]
-            let topic = super::service::topic_of(&args.of.remote, subject).await?;
+            let topic = super::protocols::nats::topic_of(&args.of.remote, subject).await?;
             #[cfg(not(feature = "nats"))]
             let topic = String::new();
             Decision::of_subjects(

@@ -11,7 +11,8 @@ use std::path::Path;
 use clap::CommandFactory;
 use env::{Disk, Env};
 
-use crate::cli::{Cli, CompletionsArgs, DocsArgs, ManArgs};
+use crate::cli::top_level::Cli;
+use crate::cli::{CompletionsArgs, DocsArgs, ManArgs};
 use crate::failure::Failure;
 use crate::output;
 

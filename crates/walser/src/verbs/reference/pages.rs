@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use broker::config::{ConfigKey, Scope, Update};
 use clap::{Arg, ArgAction, Command, CommandFactory};
 
-use crate::cli::Cli;
+use crate::cli::top_level::Cli;
 use crate::failure::ExitMeaning;
 
 /// Every generated page: its file name and its text.

@@ -5,7 +5,7 @@ use std::path::Path;
 use clap::CommandFactory;
 
 use super::{man_page, pages};
-use crate::cli::Cli;
+use crate::cli::top_level::Cli;
 
 #[test]
 fn committed_pages_are_up_to_date() {

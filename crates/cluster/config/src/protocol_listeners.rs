@@ -1,0 +1,102 @@
+//! Which protocols are switched on, and at which addresses they listen.
+
+use crate::broker::BrokerConfig;
+use crate::list;
+use crate::listener::Listener;
+use crate::protocols::Protocol;
+use crate::reader::Reader;
+
+impl BrokerConfig {
+    /// The items of `protocols`, in lower case.
+    #[must_use]
+    pub fn protocols(&self) -> Vec<String> {
+        let text = Reader { settings: self.settings() }.text("protocols").unwrap_or_default();
+        list::items(&text).flat_map(str::split_whitespace).map(str::to_ascii_lowercase).collect()
+    }
+
+    /// Whether the protocol's own `listeners` setting is given.
+    #[must_use]
+    pub fn has_listeners_of(&self, protocol: Protocol) -> bool {
+        !self.settings().explicit(&protocol.setting()).is_empty()
+    }
+
+    /// The addresses at which other machines can reach this node, each with its protocol, such as `mqtt 0.0.0.0:1883`.
+    #[must_use]
+    pub fn public_addresses(&self) -> Vec<String> {
+        let kafka = self.listeners.iter().filter(|it| !it.is_loopback());
+        let mut addresses = Vec::from_iter(kafka.map(ToString::to_string));
+
+        for protocol in Protocol::ALL.into_iter().chain([Protocol::NATS_WEBSOCKET]) {
+            let own = match self.beside_kafka(protocol) {
+                Some((listener, _)) => listener.host_and_port(),
+                None => Reader { settings: self.settings() }
+                    .text(&protocol.setting())
+                    .unwrap_or_default(),
+            };
+            for item in list::items(&own) {
+                let address = item.rsplit("://").next().unwrap_or(item).trim_end_matches('/');
+                if !Listener::parse(&format!("ANY://{address}")).is_some_and(|it| it.is_loopback())
+                {
+                    addresses.push(format!("{} {address}", protocol.name));
+                }
+            }
+        }
+        addresses
+    }
+
+    /// Where `protocols` puts a protocol, and whether it has TLS there. `None` if it does not decide that.
+    #[must_use]
+    pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
+        let is_in_all = !protocol.is_on_by_default && protocol != Protocol::AMQP_MANAGEMENT;
+        let is_meant = |name: &String| name == protocol.name || (name == "all" && is_in_all);
+        if protocol.port == 0
+            || self.has_listeners_of(protocol)
+            || !self.protocols().iter().any(is_meant)
+        {
+            return None;
+        }
+
+        let all = || self.listeners.iter().zip(&self.security.listeners);
+        let (kafka, security) = all().find(|it| it.0.name != self.node_listener).or(all().next())?;
+        let has_tls = security.protocol.has_tls();
+        let port = if has_tls { protocol.tls_port } else { protocol.port };
+        Some((Listener { port, ..kafka.clone() }, has_tls))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Protocol;
+    use crate::{BrokerConfig, Format, Settings};
+
+    #[test]
+    fn the_public_addresses_include_those_of_every_protocol() {
+        let file = "protocols=amqp\nmqtt.listeners=127.0.0.1:1,0.0.0.0:2\nhttp.listeners=https://[::]:3\nnats.listeners=[::1]:4";
+        let mut settings = Settings::new();
+        assert_eq!(settings.add_file("file", Format::Properties, file), []);
+
+        let addresses = BrokerConfig::from_settings(settings).unwrap().public_addresses();
+        assert_eq!(addresses, ["http [::]:3", "mqtt 0.0.0.0:2"]);
+    }
+
+    #[test]
+    fn a_named_protocol_gets_the_host_and_the_security_of_kafka() {
+        let later = Protocol { name: "later", port: 7, tls_port: 8, is_on_by_default: false };
+        let two = "listeners=NODES://127.0.0.1:1,SASL_SSL://a:2\ninter.broker.listener.name=NODES\n\
+                   listener.security.protocol.map=NODES:SASL_SSL,SASL_SSL:SASL_SSL\n";
+        for (file, protocol, expected) in [
+            ("", later, None),
+            ("protocols=ALL", later, Some(("127.0.0.1:7", false))),
+            ("protocols=all", Protocol::HTTP, None),
+            (&format!("{two}protocols=all"), later, Some(("a:8", true))),
+            (&format!("{two}protocols=rocketmq, http"), Protocol::HTTP, Some(("a:9644", true))),
+            ("protocols=http\nhttp.listeners=", Protocol::HTTP, None),
+        ] {
+            let mut settings = Settings::new();
+            assert_eq!(settings.add_file("file", Format::Properties, file), []);
+            let found = BrokerConfig::from_settings(settings).unwrap().beside_kafka(protocol);
+            let found = found.map(|(it, has_tls)| (it.host_and_port(), has_tls));
+            assert_eq!(found, expected.map(|(it, has_tls)| (it.to_owned(), has_tls)), "{file}");
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! Typed settings of MQTT, and the rules that map names to topics.
+
+pub(crate) mod keys;
+
+use std::sync::Arc;
+
+use crate::error::{At, ConfigError};
+use crate::list;
+use crate::reader::Reader;
+
+/// Each message is compared with the rules one by one.
+const RULES_MAX: usize = 1_000;
+
+/// Maps the names below a prefix to a topic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// Empty, or with a final slash.
+    pub prefix: Arc<str>,
+    /// The topic.
+    pub topic: Arc<str>,
+}
+
+/// The broker's `mqtt.*` settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MqttConfig {
+    /// `mqtt.listeners`.
+    pub listeners: Vec<String>,
+    /// `mqtt.max.connections`.
+    pub connections_max: usize,
+    /// `mqtt.max.inflight`.
+    pub in_flight_max: u16,
+    /// `mqtt.max.packet.bytes`.
+    pub packet_bytes_max: u32,
+    /// `mqtt.max.retained.bytes`.
+    pub retained_bytes_max: usize,
+    /// `mqtt.max.session.expiry.seconds`.
+    pub expiry_seconds_max: u32,
+    /// `mqtt.max.sessions`.
+    pub sessions_max: usize,
+    /// `mqtt.state.topic.num.partitions`.
+    pub state_partitions: i32,
+    /// `mqtt.max.subscriptions`.
+    pub subscriptions_max: usize,
+    /// `mqtt.drop.denied`.
+    pub drops_denied: bool,
+    /// `mqtt.amq.topic.filters`.
+    exchange_filters: Vec<String>,
+    /// `mqtt.rules`, the longest prefix first.
+    rules: Vec<Rule>,
+    /// `mqtt.topic`.
+    default_rule: Rule,
+}
+
+impl MqttConfig {
+    pub(crate) fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> MqttConfig {
+        let text = |name| read.text(name).unwrap_or_default();
+        let mut refuse = |key: &'static str, value: &str, expected: &str| {
+            if let Some(setting) = read.settings.explicit(key).first() {
+                let value = value.to_owned();
+                let expected = expected.to_owned();
+                let at = At::source(setting.source.clone());
+                errors.push(ConfigError::Value { key, value, expected, at });
+            }
+        };
+
+        let default_rule = Rule { prefix: "".into(), topic: text("mqtt.topic").into() };
+        if !is_topic(&default_rule.topic) {
+            refuse("mqtt.topic", &default_rule.topic, "a topic name that does not begin with '__'");
+        }
+
+        let mut rules = Vec::new();
+        for item in list::items(&text("mqtt.rules")) {
+            match parse(item, &rules, &default_rule) {
+                Ok(rule) => rules.push(rule),
+                Err(expected) => refuse("mqtt.rules", item, expected),
+            }
+        }
+
+        rules.sort_by_key(|it| std::cmp::Reverse(it.prefix.len()));
+        let exchange_filters =
+            Vec::from_iter(list::items(&text("mqtt.amq.topic.filters")).map(str::to_owned));
+        for filter in exchange_filters.iter().filter(|it| !names::is_filter(it)) {
+            refuse(
+                "mqtt.amq.topic.filters",
+                filter,
+                "filters such as plant/#, with commas between them",
+            );
+        }
+
+        MqttConfig {
+            listeners: list::items(&text("mqtt.listeners")).map(str::to_owned).collect(),
+            connections_max: read.parsed("mqtt.max.connections"),
+            in_flight_max: read.parsed("mqtt.max.inflight"),
+            packet_bytes_max: read.parsed("mqtt.max.packet.bytes"),
+            retained_bytes_max: read.parsed("mqtt.max.retained.bytes"),
+            expiry_seconds_max: read.parsed("mqtt.max.session.expiry.seconds"),
+            sessions_max: read.parsed("mqtt.max.sessions"),
+            state_partitions: read.parsed("mqtt.state.topic.num.partitions"),
+            subscriptions_max: read.parsed("mqtt.max.subscriptions"),
+            drops_denied: read.boolean("mqtt.drop.denied"),
+            exchange_filters,
+            rules,
+            default_rule,
+        }
+    }
+
+    /// All rules. The last one has the empty prefix.
+    pub fn rules(&self) -> impl Iterator<Item = &Rule> {
+        self.rules.iter().chain([&self.default_rule])
+    }
+
+    /// The rule of a name, or the narrowest one that has all names of a filter below it.
+    #[must_use]
+    pub fn rule_for(&self, name: &str) -> &Rule {
+        self.rules.iter().find(|it| name.starts_with(&*it.prefix)).unwrap_or(&self.default_rule)
+    }
+
+    /// The routing key at `amq.topic` of a name that is shared with it.
+    #[must_use]
+    pub fn routing_key_of(&self, name: &str) -> Option<String> {
+        let is_shared = self.exchange_filters.iter().any(|it| names::matches(it, name));
+        (is_shared && name.len() <= u8::MAX.into()).then(|| swap_separators(name))
+    }
+
+    /// The name of such a routing key.
+    #[must_use]
+    pub fn name_of_key(&self, key: &str) -> Option<String> {
+        self.exchange_filters.first()?;
+        let is_shared =
+            |name: &str| self.exchange_filters.iter().any(|it| names::matches(it, name));
+        Some(swap_separators(key)).filter(|it| names::is_name(it) && is_shared(it))
+    }
+}
+
+/// As in RabbitMQ.
+fn swap_separators(text: &str) -> String {
+    let swap = |it| match it {
+        '/' => '.',
+        '.' => '/',
+        other => other,
+    };
+    text.chars().map(swap).collect()
+}
+
+fn is_topic(name: &str) -> bool {
+    metadata::check_topic_name(name).is_ok() && !name.starts_with("__")
+}
+
+/// Whether the text after an equals sign is a topic and then something that people take for a separator.
+fn ends_a_rule(text: &str) -> bool {
+    let is_separator = |it: char| it.is_whitespace() || ";|，；、".contains(it);
+    text.trim_start().split_once(is_separator).is_some_and(|(topic, _)| is_topic(topic))
+}
+
+/// `orders`, `orders/` and `orders/#` are the same prefix. The error says what was expected.
+fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'static str> {
+    const FORM: &str = "PREFIX/=TOPIC, with no wildcard in the prefix and no '__' before the topic";
+    let (prefix, topic) = item.rsplit_once('=').ok_or(FORM)?;
+    let topic = topic.trim();
+    let stem = metadata::mqtt_stem(prefix);
+    if !names::is_name(stem) || !is_topic(topic) {
+        return Err(FORM);
+    }
+    if stem.split('=').skip(1).any(ends_a_rule) {
+        return Err("a comma between two rules");
+    }
+
+    let rule = Rule { prefix: format!("{stem}/").into(), topic: topic.into() };
+    let mut others = earlier.iter().chain([default_rule]);
+    if others.any(|it| it.prefix == rule.prefix || it.topic == rule.topic) {
+        return Err("a prefix and a topic that no other rule has, and not the topic of mqtt.topic");
+    }
+    if earlier.len() < RULES_MAX { Ok(rule) } else { Err("at most 1,000 rules") }
+}

@@ -1,0 +1,65 @@
+//! The settings of MQTT.
+
+use crate::key::ConfigKey;
+use crate::key::Valid::{Any, Range};
+use crate::key::ValueType::{Boolean, Int, List, Long, String as Text};
+
+const NO_MQTT: &str = "Kafka serves no MQTT clients";
+const INT_MAX: i64 = i32::MAX as i64;
+
+pub(crate) const KEYS: &[ConfigKey] = &[
+    ConfigKey::broker("mqtt.amq.topic.filters", List, Some(""), Any, "Filters of the names that MQTT shares with AMQP's exchange amq.topic, such as plant/#. Slashes and dots change places.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.drop.denied", Boolean, Some("false"), Any, "Whether denials are silent, as in Mosquitto: a denied message or will is dropped, and a filter that is wider than the rights delivers what is allowed.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.listeners", List, Some(""), Any, "Where MQTT clients connect: HOST:PORT. Each port takes TCP, TLS and WebSocket. Empty means nowhere, unless protocols names mqtt.").high().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.max.connections", Int, Some("1000000"), Range(0, INT_MAX), "The most MQTT connections of a node. They never take more than three quarters of its limit on open files.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.max.inflight", Int, Some("256"), Range(1, 4_096), "The most messages that a subscriber has not acknowledged yet. An MQTT 5 client can ask for fewer.").live().low().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.max.packet.bytes", Int, Some("1048576"), Range(1_024, 16 << 20), "The largest packet that a client may send. The max.message.bytes of a topic applies too.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.max.retained.bytes", Long, Some("1073741824"), Range(0, i64::MAX), "The memory for the retained messages of the cluster. Beyond it, a message is still stored and delivered, but not retained.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.max.session.expiry.seconds", Long, Some("4294967295"), Range(0, u32::MAX as i64), "The longest time that a session outlives its connection. The default means for ever.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.max.sessions", Int, Some("2000000"), Range(0, INT_MAX), "About how many sessions the cluster holds, with and without a connection.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.max.subscriptions", Int, Some("100000"), Range(1, 150_000), "The most subscriptions of one session.").live().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.rules", List, Some(""), Any, "Prefixes of names with their topics, such as orders/=orders,plant/=sensors. The longest prefix wins, and the rest of a name is the record's key.").live().high().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.state.topic.num.partitions", Int, Some("8"), Range(1, 256), "The partitions of __mqtt_state, which holds sessions and retained messages. It counts only when the topic is created.").low().not_in_kafka(NO_MQTT),
+    ConfigKey::broker("mqtt.topic", Text, Some("mqtt"), Any, "The topic for names that no rule maps.").live().not_in_kafka(NO_MQTT),
+];
+
+#[cfg(test)]
+mod tests {
+    use crate::{BrokerConfig, Format, Settings};
+
+    fn read(rules: &str) -> Option<BrokerConfig> {
+        let mut settings = Settings::new();
+        assert_eq!(
+            settings.add_file("file", Format::Properties, format!("mqtt.rules={rules}")),
+            []
+        );
+        BrokerConfig::from_settings(settings).ok()
+    }
+
+    #[test]
+    fn the_longest_prefix_wins_however_it_is_written() {
+        let config = read("a=one, a/b/# = two,c/=three").unwrap().mqtt;
+        for (name, topic) in
+            [("a/x", "one"), ("a/b/", "two"), ("a/b", "one"), ("a", "mqtt"), ("c/#", "three")]
+        {
+            assert_eq!(&*config.rule_for(name).topic, topic, "{name}");
+        }
+    }
+
+    #[test]
+    fn rules_with_another_separator_do_not_become_one() {
+        for separator in [";", " ", " ; ", "|", "，", "；", "、"] {
+            assert!(read(&format!("a/=one{separator}b/=two")).is_none(), "{separator}");
+        }
+        assert_eq!(&*read("site=a/=one").unwrap().mqtt.rule_for("site=a/x").topic, "one");
+    }
+
+    #[test]
+    fn ambiguous_rules_and_internal_topics_are_refused() {
+        for rules in
+            ["a", "=t", "a/+/=t", "a=__mqtt_state", "a=b c", "a=t,b=t", "a=t,a/=u", "a=mqtt"]
+        {
+            assert!(read(rules).is_none(), "{rules}");
+        }
+    }
+}

@@ -1,0 +1,58 @@
+//! Typed settings of NATS.
+
+pub(crate) mod keys;
+
+use std::time::Duration;
+
+use crate::list;
+use crate::reader::Reader;
+
+/// The broker's `nats.*` and `service.*` settings.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NatsConfig {
+    /// `nats.listeners`.
+    pub listeners: Vec<String>,
+    /// `nats.websocket.listeners`.
+    pub websocket_listeners: Vec<String>,
+    /// `nats.advertised.address`.
+    pub advertised: Option<String>,
+    /// `nats.lame.duck.ms`.
+    pub lame_duck: Duration,
+    /// `nats.max.connections`.
+    pub connections_max: usize,
+    /// `nats.max.payload.bytes`.
+    pub payload_bytes_max: usize,
+    /// `nats.max.pending.bytes`.
+    pub pending_bytes_max: usize,
+    /// `nats.max.subscriptions`.
+    pub subscriptions_max: usize,
+    /// `nats.ping.interval.ms`.
+    pub ping_interval: Duration,
+    /// `service.max.actors`.
+    pub actors_max: usize,
+    /// `service.max.state.bytes`.
+    pub state_bytes_max: usize,
+    /// `service.state.topic.num.partitions`.
+    pub actor_partitions: i32,
+}
+
+impl NatsConfig {
+    pub(crate) fn read(read: Reader<'_>) -> NatsConfig {
+        let list =
+            |name| list::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();
+        NatsConfig {
+            listeners: list("nats.listeners"),
+            websocket_listeners: list("nats.websocket.listeners"),
+            advertised: read.text("nats.advertised.address").filter(|it| !it.is_empty()),
+            lame_duck: Duration::from_millis(read.parsed("nats.lame.duck.ms")),
+            connections_max: read.parsed("nats.max.connections"),
+            payload_bytes_max: read.parsed("nats.max.payload.bytes"),
+            pending_bytes_max: read.parsed("nats.max.pending.bytes"),
+            subscriptions_max: read.parsed("nats.max.subscriptions"),
+            ping_interval: Duration::from_millis(read.parsed("nats.ping.interval.ms")),
+            actors_max: read.parsed("service.max.actors"),
+            state_bytes_max: read.parsed("service.max.state.bytes"),
+            actor_partitions: read.parsed("service.state.topic.num.partitions"),
+        }
+    }
+}

@@ -1,0 +1,247 @@
+//! The arguments of `walser amqp ...`
+
+use std::path::PathBuf;
+
+use clap::{Args, Subcommand};
+use serde_json::Value;
+
+use crate::cli::preview::Previewed;
+use crate::cli::remote::Remote;
+use crate::cli::values::text_header;
+use crate::verbs::protocols::importing::ImportConsent;
+use crate::verbs::protocols::subscription::ReceiveArgs;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum AmqpVerb {
+    /// List the queues, with their messages and consumers.
+    Queues(ListQueuesArgs),
+    /// List the exchanges.
+    Exchanges(HostsArgs),
+    /// List the bindings.
+    Bindings(HostsArgs),
+    /// List the consumers of queues.
+    Consumers(ListQueuesArgs),
+    /// Publish one message, and wait until its queues have it.
+    Publish(PublishMessageArgs),
+    /// Take the messages of a queue, and print them. 'backlog --peek' only looks.
+    Consume(ConsumeQueueArgs),
+    /// Declare, purge or delete a queue.
+    #[command(subcommand)]
+    Queue(QueueVerb),
+    /// Declare or delete an exchange.
+    #[command(subcommand)]
+    Exchange(ExchangeVerb),
+    /// Bind a queue, or another exchange, to an exchange.
+    Bind(BindArgs),
+    /// Remove a binding.
+    Unbind(BindArgs),
+    /// List, add or delete virtual hosts.
+    #[command(subcommand)]
+    Vhost(HostVerb),
+    /// List, set or delete policies.
+    #[command(subcommand)]
+    Policy(PolicyVerb),
+    /// Take over a definitions file of RabbitMQ, with its users, permissions and policies.
+    Import(ImportDefinitionsArgs),
+    /// Print such a file. It has the hashes of imported passwords.
+    Export(HostsArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum PolicyVerb {
+    /// List the policies.
+    List(HostsArgs),
+    /// Add a policy, or replace it. It changes the existing queues too.
+    Set(Previewed<SetPolicyArgs>),
+    /// Delete a policy.
+    Delete(Previewed<NameArgs>),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct SetPolicyArgs {
+    #[command(flatten)]
+    pub(crate) policy: NameArgs,
+    /// A regular expression for names, such as '^orders'.
+    pub(crate) pattern: String,
+    /// Its keys, such as dead-letter-exchange=dead.
+    #[arg(required = true, value_name = "KEY=VALUE", value_parser = argument)]
+    pub(crate) keys: Vec<(String, Value)>,
+    /// What it is for.
+    #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"])]
+    pub(crate) apply_to: String,
+    /// Only the matching policy with the highest one applies.
+    #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
+    pub(crate) priority: i64,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum QueueVerb {
+    /// Declare a durable queue. On the name of an existing topic, it reads that topic.
+    Declare(DeclareQueueArgs),
+    /// Drop the messages that wait for a consumer.
+    Purge(Previewed<NameArgs>),
+    /// Delete a queue with its messages. A topic that existed before the queue stays.
+    Delete(Previewed<NameArgs>),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ExchangeVerb {
+    /// Declare a durable exchange.
+    Declare(DeclareExchangeArgs),
+    /// Delete an exchange with its bindings.
+    Delete(NameArgs),
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum HostVerb {
+    /// List the virtual hosts.
+    List(Remote),
+    /// Add a virtual host.
+    Add {
+        #[command(flatten)]
+        host: HostArgs,
+        /// The type of new queues that name none. It also changes an existing virtual host.
+        #[arg(long, value_name = "TYPE", value_parser = ["classic", "quorum"])]
+        default_queue_type: Option<String>,
+    },
+    /// Delete a virtual host that has no queues.
+    Delete(HostArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct HostsArgs {
+    /// Only this virtual host.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) vhost: Option<String>,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ListQueuesArgs {
+    /// Only queues whose names begin with this.
+    #[arg(default_value = "", hide_default_value = true)]
+    pub(crate) prefix: String,
+    #[command(flatten)]
+    pub(crate) of: HostsArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct HostArgs {
+    /// Its name.
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct InHostArgs {
+    /// The virtual host.
+    #[arg(long, value_name = "NAME", default_value = "/")]
+    pub(crate) vhost: String,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct NameArgs {
+    /// Its name.
+    pub(crate) name: String,
+    #[command(flatten)]
+    pub(crate) of: InHostArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DeclareQueueArgs {
+    #[command(flatten)]
+    pub(crate) queue: NameArgs,
+    /// An argument, such as x-message-ttl=60000. A number, true or false in double quotes is a text. Can be repeated.
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
+    pub(crate) arguments: Vec<(String, Value)>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct DeclareExchangeArgs {
+    #[command(flatten)]
+    pub(crate) exchange: NameArgs,
+    /// How it routes.
+    #[arg(long = "type", value_name = "TYPE", default_value = "direct", value_parser = ["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"])]
+    pub(crate) kind: String,
+    /// An argument, such as alternate-exchange=rest. Can be repeated.
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
+    pub(crate) arguments: Vec<(String, Value)>,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct BindArgs {
+    /// The exchange.
+    pub(crate) source: String,
+    /// The queue.
+    pub(crate) destination: String,
+    /// The destination is an exchange.
+    #[arg(long)]
+    pub(crate) to_exchange: bool,
+    /// The routing key, or a pattern such as 'orders.#'.
+    #[arg(long, default_value = "", hide_default_value = true)]
+    pub(crate) key: String,
+    /// An argument, such as x-match=any. Can be repeated.
+    #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
+    pub(crate) arguments: Vec<(String, Value)>,
+    #[command(flatten)]
+    pub(crate) of: InHostArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ImportDefinitionsArgs {
+    /// What 'rabbitmqctl export_definitions' has written, or - for standard input.
+    pub(crate) file: PathBuf,
+    /// The virtual host for entries that name none.
+    #[arg(long, value_name = "NAME", default_value = "/")]
+    pub(crate) vhost: String,
+    /// Take only virtual hosts, exchanges, queues and bindings, and no users, permissions or policies.
+    #[arg(long)]
+    pub(crate) topology_only: bool,
+    #[command(flatten)]
+    pub(crate) consent: ImportConsent,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+fn argument(text: &str) -> Result<(String, Value), &'static str> {
+    let (name, value) =
+        text.split_once('=').filter(|it| !it.0.trim().is_empty()).ok_or("write NAME=VALUE")?;
+    Ok((
+        name.trim().to_owned(),
+        serde_json::from_str(value).unwrap_or_else(|_| value.trim().into()),
+    ))
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PublishMessageArgs {
+    /// The routing key, or the queue.
+    pub(crate) key: String,
+    /// The body.
+    pub(crate) body: String,
+    /// The exchange.
+    #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
+    pub(crate) exchange: String,
+    /// A header. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = text_header)]
+    pub(crate) header: Vec<(String, String)>,
+    #[command(flatten)]
+    pub(crate) of: InHostArgs,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct ConsumeQueueArgs {
+    /// The queue. With --exchange, a binding key such as 'orders.#'.
+    pub(crate) name: String,
+    /// Get copies from this exchange, through a temporary queue.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) exchange: Option<String>,
+    /// The virtual host.
+    #[arg(long, value_name = "NAME", default_value = "/")]
+    pub(crate) vhost: String,
+    #[command(flatten)]
+    pub(crate) receive: ReceiveArgs,
+}

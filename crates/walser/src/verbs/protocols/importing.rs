@@ -1,0 +1,72 @@
+//! What the imports from other brokers share: reading a person's file, and asking before anything changes.
+
+use std::io::Read;
+use std::path::Path;
+
+use clap::Args;
+
+use crate::failure::Failure;
+use crate::output;
+
+/// The largest file. One request has to hold it.
+const FILE_BYTES_MAX: u64 = 64 << 20;
+pub(super) const DRY_RUN: &str = "this was a dry run, so nothing was changed\n";
+
+#[derive(Args, Debug)]
+pub(crate) struct ImportConsent {
+    /// Do not ask at a terminal if something is left out.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
+    /// Show what is left out, and change nothing.
+    #[arg(long, conflicts_with = "yes")]
+    pub(crate) dry_run: bool,
+}
+
+/// Editors add a byte order mark, and PowerShell saves as UTF-16.
+fn text_of(bytes: &[u8], is_lossy: bool) -> Option<String> {
+    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        String::from_utf16(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit))).ok()
+    };
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => (is_lossy || str::from_utf8(rest).is_ok())
+            .then(|| String::from_utf8_lossy(rest).into_owned()),
+    }
+}
+
+/// The text of a file, or of standard input for `-`. With `is_lossy`, U+FFFD replaces invalid UTF-8.
+#[expect(clippy::disallowed_methods, reason = "a person's file is no part of the broker's disk")]
+pub(super) fn read(file: &Path, is_lossy: bool) -> Result<String, Failure> {
+    let unusable =
+        |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", file.display()));
+    let source: Box<dyn Read> = if file.as_os_str() == "-" {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(file).map_err(|it| unusable(&it))?)
+    };
+
+    let mut bytes = Vec::new();
+    if source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(|it| unusable(&it))? as u64
+        > FILE_BYTES_MAX
+    {
+        return Err(unusable(&"the file is larger than 64 MiB; split it"));
+    }
+    text_of(&bytes, is_lossy).ok_or_else(|| unusable(&"the file is neither UTF-8 nor UTF-16"))
+}
+
+/// Shows what is not carried over. A person at a terminal is then asked, and a script goes on.
+pub(super) fn may_begin(
+    consent: &ImportConsent,
+    notes: impl Iterator<Item = String>,
+) -> Result<bool, Failure> {
+    let count = notes.inspect(|it| eprintln!("note: {}", output::harmless(it))).count();
+    if count > 0
+        && !consent.yes
+        && !consent.dry_run
+        && crate::verbs::agrees("Import the rest?")? == Some(false)
+    {
+        return Err(Failure::failed("nothing was changed"));
+    }
+    Ok(!consent.dry_run)
+}

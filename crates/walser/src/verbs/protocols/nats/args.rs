@@ -1,0 +1,140 @@
+//! The arguments of `walser service ...` and `walser nats ...`
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::{ArgGroup, Args, Subcommand};
+
+use crate::cli::duration;
+use crate::cli::remote::Remote;
+use crate::verbs::protocols::subscription::ReceiveArgs;
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum ServiceVerb {
+    /// Make the subjects of a pattern actors, timed pushes or stored events, or change their options.
+    Declare(DeclareArgs),
+    /// List the declared services with their workers, rates and errors.
+    List(Remote),
+    /// List the running programs that use the services API of NATS.
+    Instances(Remote),
+    /// List the live actors of a service, the busiest first.
+    Actors {
+        /// The pattern of the service.
+        pattern: String,
+        /// Stop after so many; at most 10000.
+        #[arg(long, value_name = "N", default_value_t = 100)]
+        max: usize,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Show the state and the reminders that an actor has stored.
+    State {
+        /// A subject that reaches the actor.
+        subject: String,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Send a request, and print its reply.
+    Call(CallArgs),
+    /// Delete a declaration. The states and reminders of its actors stay, and so does its topic.
+    Delete {
+        /// The pattern of the service.
+        pattern: String,
+        /// Delete the states and reminders too. That cannot be undone.
+        #[arg(long)]
+        purge: bool,
+        #[command(flatten)]
+        remote: Remote,
+    },
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum NatsVerb {
+    /// Publish one message.
+    Publish {
+        /// The subject.
+        subject: String,
+        /// The payload.
+        #[arg(allow_negative_numbers = true)]
+        payload: OsString,
+        /// A header. Can be repeated.
+        #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
+        header: Vec<(String, String)>,
+        #[command(flatten)]
+        remote: Remote,
+    },
+    /// Print the new messages of a filter.
+    Subscribe {
+        /// A filter, such as 'prices.>'.
+        filter: String,
+        #[command(flatten)]
+        receive: ReceiveArgs,
+    },
+}
+
+#[derive(Args, Debug)]
+#[command(group = ArgGroup::new("kind").required(true).args(["keyed", "serial", "per_session", "every", "topic"]))]
+pub(crate) struct DeclareArgs {
+    /// The subjects, such as 'cart.*' or 'bids.>'. Quote it, or the shell reads the wildcards.
+    pub(crate) pattern: String,
+    /// One actor for each token at the pattern's first *.
+    #[arg(long)]
+    pub(crate) keyed: bool,
+    /// One actor for all subjects, so that no two calls overlap.
+    #[arg(long)]
+    pub(crate) serial: bool,
+    /// One actor for each connection that calls.
+    #[arg(long)]
+    pub(crate) per_session: bool,
+    /// Call a worker this often for each subject with subscribers, such as 1s, and push the result to them.
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    pub(crate) every: Option<Duration>,
+    /// Store the messages in this topic, and feed the subscribers from there.
+    #[arg(long, value_name = "NAME")]
+    pub(crate) topic: Option<String>,
+    /// Store the actors' states, reminders and replies.
+    #[arg(long, conflicts_with_all = ["per_session", "every", "topic"])]
+    pub(crate) durable: bool,
+    /// Deactivate an actor after this time without a call. 15m by default.
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with_all = ["every", "topic"])]
+    pub(crate) idle: Option<Duration>,
+    /// How long a call may wait for its actor, and how long it may run. 30s by default.
+    #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with_all = ["every", "topic"])]
+    pub(crate) timeout: Option<Duration>,
+    /// The most calls that wait for one actor. 1024 by default.
+    #[arg(long, value_name = "N", conflicts_with_all = ["every", "topic"])]
+    pub(crate) mailbox: Option<u32>,
+    /// Push no result that has no payload.
+    #[arg(long, conflicts_with_all = ["keyed", "serial", "per_session", "topic"])]
+    pub(crate) mute_empty: bool,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct CallArgs {
+    /// The subject, such as cart.ada.
+    pub(crate) subject: String,
+    /// The payload.
+    #[arg(default_value = "", hide_default_value = true, allow_negative_numbers = true)]
+    pub(crate) payload: OsString,
+    /// A header as NAME=VALUE or 'NAME: VALUE'. Can be repeated.
+    #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
+    pub(crate) header: Vec<(String, String)>,
+    /// Makes a repetition of the call safe, as the header Nats-Msg-Id.
+    #[arg(long)]
+    pub(crate) id: Option<String>,
+    /// How long to wait for the reply.
+    #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "10s")]
+    pub(crate) wait: Duration,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+fn header(text: &str) -> Result<(String, String), &'static str> {
+    let pair = text
+        .split_once(['=', ':'])
+        .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()));
+    pair.filter(|it| !it.0.is_empty() && it.0.bytes().all(|it| it.is_ascii_graphic()))
+        .ok_or("write NAME=VALUE, with a name of ASCII characters without a space")
+}
