@@ -22,7 +22,7 @@ const THREADS_END_WITHIN: Duration = Duration::from_secs(5);
 #[derive(Clone, Debug)]
 #[must_use]
 pub struct Options {
-    /// `None` for a temporary one.
+    /// The data directory. `None` for a temporary one.
     folder: Option<PathBuf>,
     settings: Vec<(String, String)>,
     patience: Duration,
@@ -54,7 +54,7 @@ struct Addresses {
 struct Temporary(PathBuf);
 
 impl Temporary {
-    /// Other users of the machine cannot look into it.
+    /// Creates the directory, so that only this user can read it.
     fn new(path: PathBuf) -> Result<Temporary, StartError> {
         match std::fs::DirBuilder::new().mode(0o700).create(&path) {
             Ok(()) => Ok(Temporary(path)),
@@ -116,6 +116,8 @@ impl Options {
         }
     }
 
+    /// Builds the broker's configuration: `folder` as the data directory and free ports on loopback, overridden by the caller's
+    /// settings.
     fn config(&self, folder: &str) -> Result<BrokerConfig, StartError> {
         if folder.contains(',') {
             return Err(StartError::Settings(format!(
@@ -215,7 +217,8 @@ impl Drop for Broker {
     }
 }
 
-/// Serves until the sender of `stopped` is dropped.
+/// Runs a broker on a new runtime, until the sender of `stopped` is dropped or the broker fails or is removed. Sends its addresses to
+/// `ready` once clients can connect. The start waits up to `cluster_wait` for other nodes.
 fn run(
     config: BrokerConfig,
     patience: Duration,
@@ -250,6 +253,7 @@ fn run(
     outcome
 }
 
+/// Waits for the broker's thread to end, and turns a panic into an error.
 fn outcome(thread: JoinHandle<Result<(), StartError>>) -> Result<(), StartError> {
     thread.join().unwrap_or_else(|_| Err(system("the broker has panicked")))
 }

@@ -28,6 +28,7 @@ pub(crate) fn explain(mut error: clap::Error) -> clap::Error {
     error
 }
 
+/// The tip for an option of Kafka's tools that this command line does not have.
 fn of_argument(given: &str) -> Option<&'static str> {
     Some(match given.split('=').next().unwrap_or(given) {
         "--topic" => "the topic is given without a flag: 'walser topic consume orders'",
@@ -64,6 +65,7 @@ fn of_amqp(given: &str) -> Option<&'static str> {
         .then_some("use 'walser amqp queues', 'walser amqp exchanges' or 'walser amqp bindings'")
 }
 
+/// The tip for a command that people often guess.
 fn of_subcommand(given: &str) -> Option<&'static str> {
     Some(match given {
         "produce" => "use 'walser topic produce'",

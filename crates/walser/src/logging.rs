@@ -44,8 +44,8 @@ pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Fai
     Ok(())
 }
 
-/// Silences a library that logs an error ten times a second while a node is away, unless the filter names it.
-/// The quorum itself reports what matters.
+/// Adds `openraft=off` to a log filter, unless the filter names that library. It logs an error ten times a second while a node is away,
+/// and the quorum itself reports what matters.
 fn with_quiet(filter: &str) -> String {
     const CHATTY: &str = "openraft";
     if filter.contains(CHATTY) { filter.to_owned() } else { format!("{CHATTY}=off,{filter}") }
@@ -68,7 +68,8 @@ const MOVED: [(&str, &[&str]); 3] = [
     ("walser_stomp", &["walser_amqp::stomp"]),
 ];
 
-/// Gives the level of an old target to its new ones, unless the filter names their crate.
+/// Extends a log filter, so that the level of each old target in [`MOVED`] also applies to its new targets. Skips a new target if the
+/// filter names its crate.
 fn with_moved(filter: &str) -> String {
     let mut directives = vec![filter.to_owned()];
     for (target, level) in filter.split(',').filter_map(|it| it.split_once('=')) {
@@ -80,6 +81,7 @@ fn with_moved(filter: &str) -> String {
     directives.join(",")
 }
 
+/// Formats log lines as text, or as JSON once [`set_json`] has asked for that.
 struct Lines(Format);
 
 impl<S, N> FormatEvent<S, N> for Lines
@@ -111,6 +113,7 @@ where
 struct Fields(Map<String, Value>);
 
 impl Fields {
+    /// Adds a field. If its name is taken, the name gets an underscore at its end.
     fn add(&mut self, name: &str, value: impl Into<Value>) {
         let suffix = if self.0.contains_key(name) { "_" } else { "" };
         self.0.insert([name, suffix].concat(), value.into());

@@ -96,12 +96,12 @@ fn cell_text(cell: &Value) -> String {
     }
 }
 
-/// Text for one line, with control characters as the escapes of JSON.
+/// Makes text safe to print as one line on a terminal: control characters become the escapes of JSON.
 pub(crate) fn harmless(text: &str) -> String {
     forms::text::harmless(text).into_owned()
 }
 
-/// A word of a command that people paste into a shell.
+/// Quotes text, if necessary, so that a shell takes it as one word. It is for commands that people copy.
 pub(crate) fn shell_word(text: &str) -> String {
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "_-+=.,:/@".contains(it);
     if text.chars().all(is_plain) {
@@ -152,7 +152,7 @@ pub(crate) fn clear_screen() -> io::Result<()> {
     io::stdout().write_all(b"\x1b[H\x1b[J")
 }
 
-/// Prints a value as JSON, or else a text.
+/// Prints `value` if the format is JSON, and `text` otherwise.
 pub(crate) fn report(format: OutputFormat, value: &Value, text: &str) -> io::Result<()> {
     match format {
         OutputFormat::Json => print_json(value),

@@ -20,8 +20,8 @@ pub(crate) fn duration(text: &str) -> Option<SignedDuration> {
     span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()
 }
 
-/// Parses a size such as `100 MB` (millions), `1GiB` (1024³) or `512 bytes`. `None` if the text is
-/// not a size.
+/// Parses a size such as `100 MB` (millions), `1GiB` (1024³) or `512 bytes`. `None` if the text is not a size, and an error if it is
+/// ambiguous or too large.
 pub(crate) fn bytes(text: &str) -> Option<Result<i64, String>> {
     let text = text.trim();
     let unit_at = text.find(|c: char| c.is_ascii_alphabetic())?;

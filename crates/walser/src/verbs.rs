@@ -59,7 +59,8 @@ pub(crate) fn on_client_runtime(
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// How to reach the broker given with `--bootstrap-server`, as a client with this id.
+/// Prepares a connection with the credentials in `remote`: returns the environment, with TLS if it is needed, and the client's options.
+/// It does not connect yet.
 fn dial(remote: &Remote, client_id: &'static str) -> Result<(Env, ClientOptions), Failure> {
     let (env, login) = credentials::resolve(&remote.credentials, credentials::password())?;
     Ok((
@@ -72,7 +73,7 @@ fn dial(remote: &Remote, client_id: &'static str) -> Result<(Env, ClientOptions)
     ))
 }
 
-/// Asks a person on the terminal. Returns `None` if there is no terminal.
+/// Asks a yes-or-no question on the terminal, and returns whether the answer is yes. `None` if there is no terminal.
 fn agrees(question: &str) -> std::io::Result<Option<bool>> {
     if !std::io::stdin().is_terminal() {
         return Ok(None);
@@ -83,7 +84,8 @@ fn agrees(question: &str) -> std::io::Result<Option<bool>> {
     Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
 }
 
-/// Whether to go on. Fails unless a person has agreed or only wanted to look.
+/// Decides whether a command may make its change. Returns true after `--yes` or a yes to `question`, and false for `--dry-run`. Fails if
+/// the user says no, or cannot be asked.
 fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
     if consent.yes || consent.dry_run {
         return Ok(consent.yes);

@@ -16,9 +16,9 @@ pub struct BalanceConfig {
     pub dead_after: Option<Duration>,
     /// `balance.disk.max.percent`.
     pub full_percent: u64,
-    /// The bytes a second that throttled replicas get from this node.
+    /// The bytes per second that this node sends to throttled replicas.
     pub send_rate: u64,
-    /// The bytes a second that throttled replicas on this node get.
+    /// The bytes per second that the throttled replicas on this node receive.
     pub receive_rate: u64,
     /// `log.check.reads.enable`.
     pub checks_reads: bool,
@@ -47,7 +47,7 @@ impl BalanceConfig {
     }
 }
 
-/// A list of throttled replicas: `*`, or pairs such as `0:1`, of a partition and a node. Other items name no replica.
+/// A list of throttled replicas: `*` for all, or items of the form `PARTITION:NODE`, such as `0:1`. Other items are ignored.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ThrottledReplicas {
     has_all: bool,
@@ -66,7 +66,7 @@ impl ThrottledReplicas {
         }
     }
 
-    /// Whether it names this replica.
+    /// Whether the list includes the replica of `partition` on `node`.
     #[must_use]
     pub fn contains(&self, partition: i32, node: i32) -> bool {
         self.has_all || self.listed.contains(&(partition, node))

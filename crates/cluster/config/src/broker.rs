@@ -54,7 +54,7 @@ pub struct BrokerConfig {
     /// For each of [`listeners`](Self::listeners), where its clients are told to connect. Port 0
     /// stands for the port the listener got.
     pub advertised_listeners: Vec<Listener>,
-    /// Listeners without a host, kept to the loopback address, as they were written.
+    /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
     pub listeners_kept_local: Vec<Listener>,
     /// TLS, logins and permissions.
     pub security: SecurityConfig,
@@ -218,7 +218,7 @@ impl BrokerConfig {
         format!("{}{group}", self.dead_letter_topic_prefix)
     }
 
-    /// Whether a setting stores messages with certain names in this topic.
+    /// Whether a topic mapping of MQTT stores its messages in `topic`.
     #[must_use]
     pub fn maps_names_to(&self, topic: &str) -> bool {
         self.mqtt.rules().any(|it| *it.topic == *topic)
@@ -236,7 +236,7 @@ impl BrokerConfig {
         let (Listeners { listeners, advertised, kept_local, security }, mut errors) =
             listeners::resolve(&settings);
 
-        // Kafka's older name counts where the newer is not set.
+        // `broker.id`, Kafka's older name, applies if `node.id` is not set.
         let broker_id = read.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
         let node_id_is_set = !settings.explicit("node.id").is_empty() || broker_id.is_some();
         let node_id = match settings.explicit("node.id") {
@@ -397,6 +397,7 @@ impl BrokerConfig {
         &self.settings
     }
 
+    /// Returns an error for each pair of settings that contradict each other, and for log directories that overlap.
     fn conflicts(&self, settings: &Settings) -> Vec<ConfigError> {
         let mut errors = Vec::new();
         let mut conflict = |key: &str, problem: String, fix: String| {

@@ -27,7 +27,7 @@ impl FrontEnd {
     const ALL: [FrontEnd; 5] =
         [FrontEnd::Http, FrontEnd::RocketMq, FrontEnd::Mqtt, FrontEnd::Amqp, FrontEnd::Nats];
 
-    /// The setting that frees it from the [`Demands`], if it has one.
+    /// The name of the setting that exempts this front end from the [`Demands`], if there is one.
     #[must_use]
     pub fn exemption(self) -> Option<&'static str> {
         Some(match self {
@@ -41,22 +41,24 @@ impl FrontEnd {
     }
 }
 
-/// The least that a Kafka client has to show when it logs in.
+/// The weakest authentication that the Kafka listeners accept. The other front ends must not accept less.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Demands {
-    /// A listener that demands a client certificate, unless another one lets clients log in without.
+    /// The name of a listener that requires a client certificate. `None` if any listener lets clients authenticate without one.
     pub certificate: Option<String>,
-    /// A listener on which a client certificate alone is a login.
+    /// The name of a listener on which a client certificate alone authenticates a client.
     pub certificate_login: Option<String>,
-    /// Whether passwords are refused: no listener takes one, or only with a certificate that others do not demand.
+    /// Whether clients need a token instead of a password: no listener accepts a password, or only together with a certificate that
+    /// other listeners do not require.
     pub token: bool,
-    /// The listener whose tokens are accepted. It demands no more than `certificate`.
+    /// The name of the listener whose OAuth tokens are accepted. It requires a certificate only if `certificate` is set.
     pub issuer: Option<String>,
-    /// The front ends that may ask for less.
+    /// The front ends that may accept weaker authentication.
     pub exempt: Vec<FrontEnd>,
 }
 
 impl Demands {
+    /// Derives the requirements from those Kafka listeners with authentication that the most clients can reach.
     pub(crate) fn read(
         read: Reader<'_>,
         listeners: &[ListenerSecurity],
@@ -77,7 +79,7 @@ impl Demands {
         };
         let certificate = public().next().filter(|_| public().all(|it| needs_certificate(&it)));
 
-        // A login has to be enough for one listener. Parts of what several take do not add up.
+        // A client's credentials must satisfy one listener completely. What different listeners accept is not combined.
         let takers = || with_sasl().filter(|it| certificate.is_some() || !needs_certificate(it));
         let takes_passwords =
             takers().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);

@@ -38,7 +38,7 @@ pub struct DescribedConfig {
 }
 
 impl DescribedConfig {
-    /// The release of this broker. The protocol has no better place for it than among the settings.
+    /// A read-only pseudo-setting with this broker's release. Kafka's protocol has no field for the release.
     pub fn release() -> DescribedConfig {
         DescribedConfig {
             name: "walser.version",
@@ -53,7 +53,7 @@ impl DescribedConfig {
         }
     }
 
-    /// When the first of this broker's certificates expires.
+    /// A read-only pseudo-setting with the time at which the first of this broker's certificates expires.
     #[must_use]
     pub fn certificate_expiry(at_ms: i64) -> DescribedConfig {
         DescribedConfig {
@@ -148,7 +148,8 @@ impl BrokerConfig {
             .collect()
     }
 
-    /// Describes a setting of a topic or group, which may have its `own` value.
+    /// Describes one setting of a topic or group. `override_value` is the value that the topic or group has set, if any. Otherwise it
+    /// inherits the broker's default.
     fn describe_key(
         &self,
         key: &'static ConfigKey,
@@ -197,6 +198,7 @@ impl BrokerConfig {
         }
     }
 
+    /// All values of a broker setting with their sources, from the strongest to the default. Secret values are hidden.
     fn synonyms_of(&self, key: &'static ConfigKey) -> Vec<DescribedSynonym> {
         let shown = |value: &str| (!key.is_sensitive()).then(|| value.to_owned());
         let mut synonyms: Vec<DescribedSynonym> = self

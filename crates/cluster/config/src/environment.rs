@@ -39,7 +39,7 @@ const OTHER_KAFKA_VARIABLES: &[&str] = &[
 /// Variables that give the id of a new cluster, in the images for KRaft.
 const CLUSTER_ID_VARIABLES: &[&str] = &["CLUSTER_ID", "KAFKA_CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"];
 
-/// Whose form a variable has, weakest first.
+/// The naming convention of an environment variable. Later variants override earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Form {
     /// `KAFKA_...`.
@@ -50,7 +50,7 @@ pub(crate) enum Form {
     Walser,
 }
 
-/// The setting that a variable gives a value to; `None` when it is none.
+/// Translates an environment variable into its naming convention and the name of its setting. `None` if the variable is not a setting.
 pub(crate) fn setting(variable: &str, value: &str) -> Option<(Form, String)> {
     if CLUSTER_ID_VARIABLES.contains(&variable) {
         return (!value.is_empty()).then(|| (Form::Kafka, "cluster.id".to_owned()));
@@ -74,13 +74,14 @@ pub(crate) fn setting(variable: &str, value: &str) -> Option<(Form, String)> {
     Some((form, dotted(name)))
 }
 
-/// `_` is a dot, `__` an underscore and `___` a dash, as in the images.
+/// Converts a variable's name, without its prefix, to a setting's name. As in Kafka's container images, `_` becomes a dot, `__` an
+/// underscore and `___` a dash.
 fn dotted(name: &str) -> String {
     name.to_lowercase().replace("___", "-").replace("__", "\0").replace('_', ".").replace('\0', "_")
 }
 
-/// Whether Kubernetes sets such a variable for a service. `name` is what follows the prefix; a service
-/// `walser-console` has `WALSER_CONSOLE_SERVICE_HOST`, hence the look at endings.
+/// Whether this is a variable that Kubernetes sets for a service. `name` is the variable's name without its prefix. The check looks at
+/// the end of the name, because a service `walser-console` gets `WALSER_CONSOLE_SERVICE_HOST`.
 fn is_of_kubernetes(name: &str, value: &str) -> bool {
     let ends = |ending: &str| {
         name.strip_suffix(ending).is_some_and(|rest| rest.is_empty() || rest.ends_with('_'))

@@ -5,7 +5,8 @@ use std::fmt;
 use super::key::Scope;
 use super::source::Source;
 
-/// Where a wrong setting was given. Values that came over the network have no place.
+/// The file, variable or flag that gave an invalid setting, as the prefix of an error message. Empty for values that came over the
+/// network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct At(Option<Source>);
 
@@ -98,6 +99,7 @@ pub enum ConfigError {
     },
 }
 
+/// The advice that ends the message about an unknown setting: its right scope, a similar name, or how to list all settings.
 fn way_out(nearest: Option<&str>, other_scope: Option<Scope>) -> String {
     match (nearest, other_scope) {
         (_, Some(Scope::Topic)) => {

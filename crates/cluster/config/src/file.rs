@@ -48,6 +48,7 @@ pub fn read_properties(path: &str, bytes: &[u8]) -> Result<BTreeMap<String, Stri
     Ok(entries.into_iter().map(|entry| (entry.name, entry.value.trim().to_owned())).collect())
 }
 
+/// Decodes a configuration file, and returns its entries in the order of their lines. `path` is the name for error messages.
 pub(crate) fn parse(
     path: &Arc<str>,
     format: Format,
@@ -61,7 +62,7 @@ pub(crate) fn parse(
     }
 }
 
-/// The text of a file without its byte-order mark, or the line and reason why it is no text.
+/// Decodes a file to text without a byte-order mark. The error has a line number and the reason.
 fn text_of(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let (pairs, rest) = bytes.as_chunks();
@@ -78,7 +79,7 @@ fn text_of(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         [0xef, 0xbb, 0xbf, rest @ ..] | rest => match std::str::from_utf8(rest) {
             Ok(text) => text.to_owned(),
-            // Not where other characters are UTF-8: then the file is damaged, or joined from two.
+            // Falls back to Latin-1, unless the file also has valid multi-byte UTF-8. Such a file is damaged, or joined from two.
             Err(_)
                 if format == Format::Properties
                     && rest.utf8_chunks().all(|chunk| chunk.valid().is_ascii()) =>
@@ -108,6 +109,7 @@ fn syntax(path: &Arc<str>, line: usize, problem: String) -> ConfigError {
 /// What Java takes for blanks.
 const BLANKS: [char; 3] = [' ', '\t', '\u{c}'];
 
+/// Parses Java properties: skips comments, joins continued lines, and resolves escapes.
 fn properties(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
     let mut entries = Vec::new();
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
@@ -160,6 +162,7 @@ fn split(line: &str) -> (&str, &str) {
     (name, rest.strip_prefix(['=', ':']).unwrap_or(rest).trim_start_matches(BLANKS))
 }
 
+/// Resolves the backslash escapes of Java properties. `None` if a `\u` is not followed by four hexadecimal digits.
 fn unescape(text: &str) -> Option<String> {
     // As in Java, `\u` gives a unit of UTF-16: a character beyond the first 65,536 is written as two.
     let mut units: Vec<u16> = Vec::with_capacity(text.len());
@@ -192,6 +195,7 @@ fn unescape(text: &str) -> Option<String> {
     Some(String::from_utf16_lossy(&units))
 }
 
+/// Parses TOML, and flattens nested tables into names with dots.
 fn toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
     let line_of = |position: usize| 1 + text.bytes().take(position).filter(|b| *b == b'\n').count();
     let document = toml::de::DeTable::parse(text).map_err(|error| {
@@ -225,6 +229,7 @@ fn toml(path: &Arc<str>, text: &str) -> Result<Vec<Entry>, ConfigError> {
     Ok(entries)
 }
 
+/// Formats a TOML value as the text of a setting. Arrays get commas. `None` for dates and tables.
 fn toml_text(value: &toml::de::DeValue<'_>) -> Option<String> {
     use toml::de::DeValue;
     Some(match value {

@@ -109,7 +109,8 @@ impl Migration {
     }
 }
 
-/// The short names of the assignors. Files written for Kafka may have the names of their classes.
+/// Reads `group.consumer.assignors` as short names. Files written for Kafka may have class names. Adds an error if an item is unknown,
+/// or if there is none.
 pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<String> {
     let key = "group.consumer.assignors";
     let value: String = read.parsed(key);
@@ -199,7 +200,7 @@ impl GroupSettings {
         GroupSettings::resolve(settings, after).check_heartbeats("")
     }
 
-    /// Refuses sessions that would end between two heartbeats. `prefix` begins the names in the message.
+    /// Fails if a heartbeat interval is not below its session timeout. `prefix` goes before the names of the settings in the error.
     pub(crate) fn check_heartbeats(&self, prefix: &str) -> Result<(), ConfigError> {
         for (kind, members) in
             [("consumer", self.consumer), ("share", self.share), ("streams", self.streams)]
@@ -225,11 +226,13 @@ impl GroupSettings {
 struct Values<'a> {
     settings: &'a Settings,
     overrides: &'a Overrides,
-    /// Replace the usual defaults.
+    /// Names and values that replace the usual defaults.
     defaults: &'a [(&'a str, &'a str)],
 }
 
 impl Values<'_> {
+    /// Parses the effective value of a group setting: the group's override, or else the entry in `defaults`, or else the broker's
+    /// default.
     fn get<T: FromStr>(&self, name: &str) -> T {
         let value = lookup(Scope::Group, name).and_then(|key| {
             let own = own_value(self.settings, key, self.overrides);
@@ -241,7 +244,7 @@ impl Values<'_> {
     }
 }
 
-/// The value that a group has set, within the broker's bounds.
+/// The value that a group has set for `key`, clamped to the broker's bounds. `None` if it has set none, or an invalid one.
 pub(crate) fn own_value(
     settings: &Settings,
     key: &'static ConfigKey,
@@ -252,7 +255,7 @@ pub(crate) fn own_value(
     Some(broken_bound(settings, key.name, &own).map_or(own, |(_, limit)| limit.to_string()))
 }
 
-/// The broker setting that forbids this value of a group setting, and its limit.
+/// If `value` is outside the broker's bounds for the group setting `name`, returns the name and the value of the violated bound.
 fn broken_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
     let value = value.parse::<i64>().ok()?;
     let (kind, rest) = name.split_once('.')?;

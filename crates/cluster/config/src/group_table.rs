@@ -36,7 +36,7 @@ impl GroupSettingsTable {
         self.own.read().get(group).cloned().unwrap_or_else(|| self.defaults.load_full())
     }
 
-    /// Follows a change of one group's settings.
+    /// Resolves the settings of `group` again, after its overrides in `image` have changed.
     pub fn update(&self, config: &BrokerConfig, image: &Image, group: &str) {
         let overrides = image.config(&ConfigResource::Group(group.to_owned()));
         match overrides.map(|overrides| GroupSettings::resolve(config.settings(), overrides)) {
@@ -45,7 +45,7 @@ impl GroupSettingsTable {
         };
     }
 
-    /// Follows a change of the broker's settings.
+    /// Resolves the defaults and the settings of all groups again, after the broker's settings have changed.
     pub fn update_all(&self, config: &BrokerConfig, image: &Image) {
         self.defaults.store(config.group_defaults.clone());
         image.configured_groups().for_each(|group| self.update(config, image, group));

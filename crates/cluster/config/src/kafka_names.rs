@@ -23,7 +23,7 @@ pub(crate) enum Verdict {
     Unmet(&'static str, &'static str),
 }
 
-/// What Walser makes of a broker setting; `None` when Kafka has no such setting either.
+/// Classifies a broker setting of Kafka that Walser does not have, by its name and value. `None` if Kafka has no such setting either.
 pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
     let own_name = ForListener::parse(name).map_or(name, |it| it.key);
     if let Ok(at) = GUARDED.binary_search_by(|guard| guard.name.cmp(own_name)) {
@@ -50,8 +50,8 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
     is_known.then_some(Verdict::WithoutEffect)
 }
 
-/// `listener.name.internal.plain.sasl.jaas.config` is `sasl.jaas.config` for one listener and one
-/// login mechanism.
+/// The parts of a setting's name that applies to one listener. For example, `listener.name.internal.plain.sasl.jaas.config` is the key
+/// `sasl.jaas.config` for the listener `internal` and the SASL mechanism `plain`.
 pub(crate) struct ForListener<'a> {
     pub(crate) listener: &'a str,
     pub(crate) mechanism: Option<&'a str>,
@@ -72,7 +72,7 @@ impl ForListener<'_> {
     }
 }
 
-/// A setting that must not be accepted in silence with any value.
+/// A Kafka setting that Walser does not have, and accepts only with certain values.
 pub(crate) struct Guard {
     pub(crate) name: &'static str,
     /// Whether Walser does what the value asks for.
@@ -104,7 +104,7 @@ fn is_never(_: &str) -> bool {
     false
 }
 
-/// Walser does the stricter thing either way.
+/// Accepts any value. It is for settings where Walser always has the stricter behaviour.
 fn is_moot(_: &str) -> bool {
     true
 }
@@ -117,14 +117,15 @@ fn is_up_to_three(value: &str) -> bool {
     !is_at_least(value, 4)
 }
 
-/// Walser does what the classes that come with Kafka do. Another one would decide differently, and nobody would notice.
+/// Whether the value is empty or names a Java class that comes with Kafka. Walser behaves like those classes. A custom class would
+/// decide differently, and nobody would notice.
 pub(crate) fn is_class_of_kafka(value: &str) -> bool {
     value.is_empty()
         || value.starts_with("org.apache.kafka.")
         || value.starts_with("kafka.security.")
 }
 
-/// The names of what Java's own TLS does by default.
+/// Whether the value names one of the defaults of Java's own TLS implementation.
 fn is_usual_in_java(value: &str) -> bool {
     const USUAL: [&str; 13] = [
         "",

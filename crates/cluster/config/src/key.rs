@@ -154,7 +154,7 @@ pub struct Synonym {
 }
 
 impl Synonym {
-    /// The topic key's value for a value of the broker key; negative numbers stand for "no limit" and stay.
+    /// Converts a value of the broker setting to the unit of the topic setting. Negative numbers mean "no limit", and stay as they are.
     #[must_use]
     pub fn scaled(&self, value: &str) -> String {
         match value.parse::<i64>() {
@@ -360,6 +360,7 @@ impl ConfigKey {
         }
     }
 
+    /// Whether `max` is the largest value of the key's type, so that the range has no upper limit worth naming.
     fn is_unbounded(&self, max: i64) -> bool {
         match self.value_type {
             ValueType::Int => max == i64::from(i32::MAX),

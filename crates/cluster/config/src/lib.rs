@@ -122,8 +122,8 @@ pub fn validate_group_override(name: &str, value: &str) -> Result<String, Config
     value::check(tables::find(Scope::Group, name, &at)?, value, &at)
 }
 
-/// Whether Kafka has such a topic setting in an older or newer release than the one that Walser follows.
-/// Topics that are mirrored from there bring it along; it is accepted and not kept, unless its value sets a limit.
+/// Whether `name` is a topic setting of an older or newer Kafka release than the one that Walser follows. Mirrored topics bring such
+/// settings along. They are accepted and not stored. Returns false if the value sets a limit that would be lost.
 #[must_use]
 pub fn is_of_other_release(name: &str, value: Option<&str>) -> bool {
     if name == "message.timestamp.difference.max.ms" {

@@ -15,7 +15,7 @@ use super::list;
 /// One listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Listener {
-    /// The name clients' connections are told apart by, in capitals.
+    /// The listener's name, in upper case.
     pub name: String,
     /// Host name or address; IPv6 without brackets; empty for every address of the machine.
     pub host: String,
@@ -59,14 +59,14 @@ impl Listener {
         ["localhost", "127.0.0.1", "::1"].iter().any(|name| self.host.eq_ignore_ascii_case(name))
     }
 
-    /// Whether it stands for every address of the machine, which is nothing a client can connect to.
+    /// Whether the host is empty or a wildcard address such as `0.0.0.0`. A client cannot connect to such an address.
     #[must_use]
     pub fn is_every_address(&self) -> bool {
         self.host.is_empty()
             || self.host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
     }
 
-    /// `HOST:PORT` as a resolver takes it; every address becomes `[::]`, which takes IPv4 as well.
+    /// Formats the address as `HOST:PORT` for a resolver. An empty host becomes `[::]`, which accepts IPv4 as well.
     #[must_use]
     pub fn host_and_port(&self) -> String {
         match self.host.as_str() {
@@ -87,7 +87,7 @@ impl fmt::Display for Listener {
     }
 }
 
-/// At least one listener, each name once.
+/// Parses listeners that are separated by commas. `None` if the list is empty, an item is invalid, or a name occurs twice.
 pub(crate) fn parse_list(text: &str) -> Option<Vec<Listener>> {
     let listeners: Vec<Listener> = list::items(text).map(Listener::parse).collect::<Option<_>>()?;
     let is_new = |(place, listener): (usize, &Listener)| {

@@ -22,13 +22,13 @@ pub struct ListenerSecurity {
     pub name: String,
     /// Its protocol.
     pub protocol: Security,
-    /// Its keys, and whom it trusts.
+    /// Its key store and trust store.
     pub tls: TlsSettings,
     /// `ssl.client.auth`.
     pub client_auth: ClientAuth,
     /// `ssl.principal.mapping.rules`.
     pub mapping_rules: Option<String>,
-    /// The ways to log in; empty without SASL.
+    /// The enabled SASL mechanisms; empty without SASL.
     pub mechanisms: Vec<Mechanism>,
     /// The users and passwords in `sasl.jaas.config`.
     pub plain_users: BTreeMap<String, Secret>,
@@ -67,7 +67,7 @@ pub struct OauthSettings {
 }
 
 impl ListenerSecurity {
-    /// Whether clients prove who they are.
+    /// Whether clients authenticate, with SASL or with a certificate.
     #[must_use]
     pub fn has_login(&self) -> bool {
         self.protocol.has_sasl() || self.client_auth != ClientAuth::None
@@ -79,6 +79,8 @@ impl ListenerSecurity {
         self.protocol.has_tls() && self.tls.keys.is_none()
     }
 
+    /// Reads the TLS and SASL settings of `listener`, including its `listener.name.NAME.` overrides. Adds what is invalid or unsafe to
+    /// `errors`.
     pub(crate) fn read(
         all: &Settings,
         listener: &Listener,
@@ -154,6 +156,7 @@ const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 impl OauthSettings {
+    /// Reads the settings for OAUTHBEARER. Adds an error if the issuer or the audience would go unchecked without an explicit opt-out.
     fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> OauthSettings {
         let audiences = read.text("sasl.oauthbearer.expected.audience").unwrap_or_default();
         let found = OauthSettings {
@@ -179,6 +182,8 @@ impl OauthSettings {
     }
 }
 
+/// The SASL mechanisms of a listener: those in `sasl.enabled.mechanisms`, or else all that can work there. Adds an error for each named
+/// mechanism that is unknown, unsafe or not configured.
 fn mechanisms(
     settings: &Settings,
     protocol: Security,
@@ -210,6 +215,7 @@ fn mechanisms(
     list::items(&named).filter_map(Mechanism::named).collect()
 }
 
+/// Builds a conflict error that points to where `key` was set.
 pub(crate) fn conflict(settings: &Settings, key: &str, problem: String, fix: &str) -> ConfigError {
     let source = settings.explicit(key).first().map_or(Source::Default, |it| it.source.clone());
     ConfigError::Conflict { problem, fix: fix.to_owned(), at: At::source(source) }

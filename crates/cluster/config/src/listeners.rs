@@ -55,7 +55,8 @@ fn is_for_controllers(names: &str, listener: &Listener) -> bool {
     list::items(names).any(|name| name.eq_ignore_ascii_case(&listener.name))
 }
 
-/// The name of the listener that the other brokers connect to.
+/// The name of the listener that other brokers connect to: `inter.broker.listener.name`, or else the listener named like
+/// `security.inter.broker.protocol`, or else the first. Adds an error if the setting names no listener.
 pub(crate) fn for_nodes(
     settings: &Settings,
     listeners: &[Listener],
@@ -131,7 +132,7 @@ pub(crate) fn members_to_join(
         }
     }
 
-    // Kafka's file for a single broker does not mean that there are others.
+    // Kafka's file for a single broker lists that broker alone. That does not make it a founder among several members.
     let is_listed = is_listed && (ours.is_some() || !members.is_empty());
     (members, is_listed)
 }
@@ -143,13 +144,14 @@ pub(crate) struct Listeners {
     pub(crate) listeners: Vec<Listener>,
     /// Where clients of each are told to connect, in the same order.
     pub(crate) advertised: Vec<Listener>,
-    /// Listeners without a host that are kept to the loopback address, as they were written.
+    /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
     pub(crate) kept_local: Vec<Listener>,
     /// How each of `listeners` is protected.
     pub(crate) security: Vec<ListenerSecurity>,
 }
 
-/// The listeners of `settings`, and everything that is wrong with them.
+/// Builds the listeners for clients, with their advertised addresses and their security. Also returns everything that is wrong with
+/// them, such as a public listener without TLS or authentication.
 pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
     let read = Reader { settings };
     let mut errors = Vec::new();

@@ -44,7 +44,10 @@ impl BrokerConfig {
         addresses
     }
 
-    /// Where `protocols` puts a protocol, and whether it has TLS there. `None` if it does not decide that.
+    /// The listener that the setting `protocols` gives `protocol`, and whether it has TLS. The listener has the host and the security of
+    /// Kafka's listener for clients, and the protocol's usual port.
+    ///
+    /// `None` if `protocols` does not name the protocol, or if the protocol has its own `listeners` setting or no usual port.
     #[must_use]
     pub fn beside_kafka(&self, protocol: Protocol) -> Option<(Listener, bool)> {
         let is_in_all = !protocol.is_on_by_default && protocol != Protocol::AMQP_MANAGEMENT;

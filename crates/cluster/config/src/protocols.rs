@@ -25,7 +25,7 @@ pub(crate) const KEY_TABLES: &[&[ConfigKey]] = &[
 /// A protocol beside Kafka's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Protocol {
-    /// Its name in `protocols`. Its settings begin with it, and have a dot for a dash.
+    /// Its name in the setting `protocols`. Its settings begin with that name, with a dot in place of each dash.
     pub name: &'static str,
     /// Its usual port.
     pub port: u16,
@@ -51,7 +51,7 @@ impl Protocol {
     /// AMQP 0-9-1 and 1.0.
     pub const AMQP: Protocol =
         Protocol { name: "amqp", port: 5672, tls_port: 5671, is_on_by_default: false };
-    /// RabbitMQ's management API. `all` leaves it off, so that an upgrade opens no new way to administer.
+    /// RabbitMQ's management API. `all` leaves it off, so that an upgrade opens no new interface for administration.
     pub const AMQP_MANAGEMENT: Protocol =
         Protocol { name: "amqp-management", port: 15672, tls_port: 15671, is_on_by_default: false };
     /// STOMP.
@@ -63,7 +63,7 @@ impl Protocol {
     /// NATS over WebSocket. It has no usual port, so only its own setting switches it on.
     pub const NATS_WEBSOCKET: Protocol =
         Protocol { name: "nats.websocket", port: 0, tls_port: 0, is_on_by_default: false };
-    /// Those that `protocols` can name.
+    /// The protocols that the setting `protocols` can name.
     pub const ALL: [Protocol; 8] = [
         Protocol::ROCKETMQ,
         Protocol::HTTP,

@@ -49,7 +49,8 @@ impl Reader<'_> {
     }
 }
 
-/// The default of a topic or group setting in its normal form, with the broker setting that gives it.
+/// The default of a topic or group setting: its value in normal form, the name of the setting that provides it, and the value's source.
+/// A broker setting that was set wins over one that only has a default.
 pub(crate) fn inherited(
     settings: &Settings,
     key: &key::ConfigKey,

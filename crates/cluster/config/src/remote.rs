@@ -7,7 +7,7 @@ use access::Secret;
 
 use crate::reader::Reader;
 
-/// Where the login for S3 comes from. No source falls back to another.
+/// Where the credentials for S3 come from. No source falls back to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BucketLogin {
     /// The id and the secret of an access key. Either may be empty.

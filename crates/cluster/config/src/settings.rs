@@ -68,7 +68,7 @@ impl Settings {
             }
 
             let own = self.of_listeners.entry(listener.to_lowercase()).or_default();
-            // The mechanisms of a listener share one row, and the shortest session counts.
+            // The SASL mechanisms of a listener share one value of `connections.max.reauth.ms`, and the shortest limit wins.
             let shorter = |known: &Setting| {
                 known.value.parse().is_ok_and(|known: i64| {
                     known > 0 && value.trim().parse().is_ok_and(|new: i64| new == 0 || new > known)
@@ -101,6 +101,7 @@ impl Settings {
         Ok(())
     }
 
+    /// Handles a Kafka setting that Walser does not store. Ignores it, remembers its name for the warning, or fails, as `verdict` says.
     fn take_note(
         &mut self,
         name: &str,
@@ -125,7 +126,7 @@ impl Settings {
         Ok(())
     }
 
-    /// The settings as they apply to one listener.
+    /// The broker's settings, with the `listener.name.NAME.` overrides of the listener `name` applied.
     pub(crate) fn of_listener(&self, name: &str) -> Settings {
         let mut values = self.values.clone();
         if let Some(own) = self.of_listeners.get(&name.to_lowercase()) {
@@ -188,7 +189,7 @@ impl Settings {
         };
         let mut found: Vec<_> = variables.into_iter().filter_map(setting).collect();
 
-        // What is set later replaces what was set before.
+        // A later value replaces an earlier one, so the strongest naming convention has to come last.
         found.sort();
         let mut errors = Vec::new();
         for (form, variable, name, value) in found {

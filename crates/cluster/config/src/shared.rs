@@ -10,7 +10,8 @@ use super::tables;
 use crate::reader::inherited;
 
 impl BrokerConfig {
-    /// This node's own values of the shared settings, and under [`LEFT_OUT`] those that are only defaults.
+    /// This node's own values of the settings that the whole cluster shares. The entry [`LEFT_OUT`] lists those that nobody has set
+    /// here.
     #[must_use]
     pub fn shared_values(&self) -> SharedValues {
         let own = |(name, _): (&str, _)| (name.to_owned(), own_value(self.settings(), name));
@@ -22,7 +23,8 @@ impl BrokerConfig {
         values
     }
 
-    /// These start settings under the metadata: with the changes at run time, and with the cluster's value of each shared setting.
+    /// Applies the cluster's metadata to the settings that this node started with: the changes made at run time, and the cluster's value
+    /// of each shared setting.
     ///
     /// A value that contradicts the start settings is left out, and the errors say why. The others still count, so that a
     /// conflict about a timeout cannot bring this node's own retention back.
@@ -40,7 +42,8 @@ impl BrokerConfig {
 
         let mut config = self.clone();
         let mut taken = Vec::new();
-        // Twice, because a value may fit only after another.
+        // Tries all shared settings together, and then each name alone. It goes through the names twice, because a value may be valid
+        // only once another has been applied.
         for more in [&shared[..]].into_iter().chain(names.chunks(1)).chain(names.chunks(1)) {
             if let Ok(next) =
                 self.with_values(image, |it| taken.contains(&it) || more.contains(&it))
@@ -52,11 +55,12 @@ impl BrokerConfig {
         (config, errors)
     }
 
+    /// The resources whose run-time settings apply to this node: the default for all brokers, and then this broker.
     fn resources(&self) -> [ConfigResource; 2] {
         [ConfigResource::ClusterDefault, ConfigResource::Broker(NodeId(self.node_id))]
     }
 
-    /// These start settings with some of the metadata's values.
+    /// Applies those run-time and shared settings of `image` whose names `includes` accepts to the settings that this node started with.
     fn with_values(
         &self,
         image: &Image,
@@ -74,10 +78,11 @@ impl BrokerConfig {
             let Some((key, shared)) = key.zip(image.shared_setting(name)) else { continue };
             let own = own_value(&settings, name);
 
-            // A running node cannot follow such a setting. It keeps at least as much as the cluster may agree on next.
+            // This setting needs a restart to change. So the node uses whichever value retains more, its own or the cluster's, because
+            // the cluster may agree on its own next.
             let value = match key.update {
                 Update::Restart => keeps.most(&[shared, &own]).unwrap_or(shared),
-                // One node can hold its retention before the others have agreed.
+                // One node can suspend its retention before the others have agreed.
                 Update::Live if name == "log.retention.hold" && own == "true" => &own,
                 Update::Live => shared,
             };
@@ -90,9 +95,10 @@ impl BrokerConfig {
     }
 }
 
-/// Its default depends on the number of replicas, so it has none here.
+/// The default of this setting depends on the number of replicas, so it counts as empty here unless it is set.
 const MIN_IN_SYNC: &str = "min.insync.replicas";
 
+/// Whether an operator has set `name`. `log.retention.ms` also counts as set if it was given in minutes or hours.
 fn is_given(settings: &Settings, name: &str) -> bool {
     let is_explicit = |name| !settings.explicit(name).is_empty();
     let has_other_unit =
@@ -100,6 +106,7 @@ fn is_given(settings: &Settings, name: &str) -> bool {
     is_explicit(name) || (name == "log.retention.ms" && has_other_unit())
 }
 
+/// This node's value of a shared setting, in a form that nodes can compare. Empty if the setting has no value.
 fn own_value(settings: &Settings, name: &str) -> String {
     let value = match name {
         MIN_IN_SYNC => settings.explicit(name).first().map(|it| it.value.clone()),

@@ -82,6 +82,7 @@ impl TopicConfig {
         TopicConfig::build(settings, &BTreeMap::new())
     }
 
+    /// Builds a topic's typed settings from its `overrides`, which must be checked already, and from the broker's defaults.
     pub(crate) fn build(
         settings: &Settings,
         overrides: &BTreeMap<&'static str, String>,
@@ -124,7 +125,8 @@ impl TopicConfig {
             }
         });
 
-        // The broker's default can change at any time, and must not make such a topic compacted.
+        // A topic with delayed delivery or tiered storage is compacted only by its own `cleanup.policy`, because the broker's default
+        // can change at any time.
         let may_compact =
             !(delivery_delay || tiering.is_some()) || overrides.contains_key("cleanup.policy");
         let compact = may_compact && has_item(text("cleanup.policy"), "compact");

@@ -98,7 +98,8 @@ impl TopicConfig {
     }
 }
 
-/// Returns the problem and its fix.
+/// Checks a topic with tiered storage: the broker needs a bucket, and local retention must not exceed total retention. The error has the
+/// problem and its fix.
 fn check_tiering(
     broker: &BrokerConfig,
     built: &TopicConfig,

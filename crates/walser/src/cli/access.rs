@@ -186,10 +186,11 @@ pub(crate) struct SetQuotaArgs {
     pub(crate) remote: Remote,
 }
 
-/// So much in a second, or no limit.
+/// A quota per second. `None` removes the limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit(pub(crate) Option<f64>);
 
+/// Parses a quota such as `10MB/s`, `50%`, `20` or `none`.
 fn limit(text: &str) -> Result<Limit, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("none") {
@@ -221,6 +222,8 @@ fn action(text: &str) -> Result<Action, String> {
     Action::named(text.trim()).ok_or_else(|| format!("the actions are {}", names.join(", ")))
 }
 
+/// Parses the resource of an ACL, such as `orders`, `group:billing` or `mqtt:plant/#`. The resources of protocols and applications are
+/// topics with a prefix.
 fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
     if let Some(app) = text.strip_prefix("notify:") {
         return Ok((ResourceKind::Topic, format!("{APPS}{app}")));

@@ -142,7 +142,7 @@ pub(crate) struct PruneArgs {
     pub(crate) dry_run: bool,
 }
 
-/// Refuses what would silently match no topic.
+/// Parses a pattern for topic names. Refuses characters that no topic name has, because the pattern would silently match nothing.
 fn pattern(text: &str) -> Result<String, &'static str> {
     let text = text.trim();
     match !text.is_empty()

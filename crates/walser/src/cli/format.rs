@@ -15,7 +15,7 @@ pub(crate) struct RecordFormat(Vec<Piece>);
 enum Piece {
     Text(String),
     Field(WriteField),
-    /// A field of the record as its schemas give it.
+    /// The key or the value, decoded with its schema if it has one.
     Readable(WriteField),
 }
 
@@ -67,7 +67,8 @@ impl FromStr for RecordFormat {
 }
 
 impl RecordFormat {
-    /// Writes one record. Sizes and hexadecimal digits are always those of the stored bytes.
+    /// Writes one record in this format. `readable` is the record with its key and value decoded. Sizes and hexadecimal digits are
+    /// always those of the stored bytes.
     pub(crate) fn write(
         &self,
         record: &ConsumedRecord,

@@ -82,6 +82,7 @@ pub(crate) struct ChoiceArgs {
     pub(crate) rate: Option<u64>,
 }
 
+/// Parses a rate in bytes per second. `none` becomes `u64::MAX`, which removes the limit.
 fn rate(text: &str) -> Result<u64, String> {
     if text.trim().eq_ignore_ascii_case("none") { Ok(u64::MAX) } else { large_size(text) }
 }

@@ -64,6 +64,7 @@ pub(crate) struct Place {
     pub(crate) version: Option<Which>,
 }
 
+/// Parses `SUBJECT[:VERSION]`. The text after the last colon is a version only if it is a number or `latest`.
 pub(super) fn place(text: &str) -> Result<Place, Refusal> {
     let is_version = |it: &str| it.parse::<i64>().is_ok() || it.eq_ignore_ascii_case("latest");
     Ok(match text.trim().rsplit_once(':').filter(|(_, end)| is_version(end)) {

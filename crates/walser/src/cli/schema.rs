@@ -223,11 +223,13 @@ pub(crate) struct ImportArgs {
     pub(crate) target: Target,
 }
 
+/// Parses `SUBJECT[:VERSION]`, and refuses an empty subject.
 fn named(text: &str) -> Result<Place, String> {
     let place = place(text).map_err(|it| it.message)?;
     if place.subject.is_empty() { Err("the subject needs a name".to_owned()) } else { Ok(place) }
 }
 
+/// Parses the id or the GUID of a schema.
 fn mark(text: &str) -> Result<Mark, &'static str> {
     let guid = || text.trim().parse().ok().map(Mark::Guid);
     text.trim().parse().ok().map(Mark::Id).or_else(guid).ok_or("write a number or a GUID")
@@ -241,7 +243,7 @@ fn format(text: &str) -> Result<Format, &'static str> {
     }
 }
 
-/// -1 stands for the latest version.
+/// Parses a schema reference, `NAME=SUBJECT[:VERSION]`. The version -1 in the result stands for the latest one.
 fn reference(text: &str) -> Result<Reference, String> {
     let (name, place) =
         text.rsplit_once('=').ok_or("write NAME=SUBJECT or NAME=SUBJECT:VERSION")?;

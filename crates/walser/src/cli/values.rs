@@ -106,7 +106,7 @@ fn in_unit_of(key: &str, value: &str) -> Result<Option<String>, String> {
     Ok(number.map(|number| number.to_string()))
 }
 
-/// A place in a partition.
+/// A position in a partition, as the user gives it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Position {
     /// The log start offset.
@@ -179,7 +179,7 @@ impl FromStr for Position {
     }
 }
 
-/// A machine without a zone is in UTC. But a zone that the user has named has to exist.
+/// The machine's time zone, or UTC if it has none. Fails if `TZ` names a zone that the machine does not know.
 fn local_zone() -> Result<TimeZone, String> {
     TimeZone::try_system().or_else(|_| match std::env::var("TZ") {
         Ok(name) if !["", "UTC", "Etc/UTC"].contains(&&*name) => Err(format!(
@@ -202,10 +202,10 @@ impl Position {
     }
 }
 
-/// Where a group moves.
+/// Where `group seek` moves the offsets of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Move {
-    /// To a place.
+    /// To a position.
     To(Position),
     /// By so many offsets from where it is.
     By(i64),
@@ -228,12 +228,13 @@ pub(crate) fn header(text: &str) -> Result<RecordHeader, String> {
     Ok(RecordHeader { name: name.to_owned(), value: Some(value.to_owned().into()) })
 }
 
-/// An isolation level by Kafka's name.
+/// Parses a header like [`header`], and returns its name and value as text.
 pub(crate) fn text_header(text: &str) -> Result<(String, String), String> {
     let RecordHeader { name, value } = header(text)?;
     Ok((name, String::from_utf8_lossy(&value.unwrap_or_default()).into_owned()))
 }
 
+/// Parses an isolation level by Kafka's name.
 pub(crate) fn isolation(text: &str) -> Result<Isolation, String> {
     match text.trim().to_lowercase().replace('-', "_").as_str() {
         "read_committed" => Ok(Isolation::ReadCommitted),
@@ -266,7 +267,7 @@ impl FromStr for GroupTarget {
     }
 }
 
-/// A user, also as Kafka's tools write it.
+/// Parses a user name, with or without the prefix `User:` of Kafka's tools.
 pub(super) fn user(text: &str) -> Result<String, &'static str> {
     let name = text.trim().strip_prefix("User:").unwrap_or(text.trim());
     if name.is_empty() { Err("a user needs a name") } else { Ok(name.to_owned()) }

@@ -53,6 +53,8 @@ pub(super) fn cannot_listen(listener: &Listener, error: &io::Error) -> StartErro
     }
 }
 
+/// Converts an error of the broker's start into one that tells the user what to do. `path` is the data directory to name if the error
+/// names none.
 pub(super) fn translate(path: PathBuf, error: broker::StartError) -> StartError {
     match error {
         broker::StartError::LogDir(error) => of_directory(path, error),

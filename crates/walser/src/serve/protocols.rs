@@ -41,7 +41,7 @@ const LIST: &[Row] = &[
     Row { entry: notify::ENTRY, attach_rank: 6 },
 ];
 
-/// The rank of a protocol that attaches nothing, or that needs no particular place.
+/// The rank of a protocol that attaches nothing, or for which the order does not matter.
 const LAST: u8 = u8::MAX;
 
 struct Row {

@@ -30,6 +30,8 @@ pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
     }
 }
 
+/// Creates an ACL for each resource and each action that applies to it, and prints them. They allow the actions if `allows` is true, and
+/// deny them otherwise.
 async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
     let actions = actions(args);
     let mut acls = Vec::new();
@@ -84,7 +86,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
     print(&acls, &args.of.remote, "added\n")
 }
 
-/// The pattern of a rule about purging the queues of some topics.
+/// Converts the pattern of some topics to the resource pattern that controls purging their queues. `None` for other resources.
 fn purge_pattern(
     kind: ResourceKind,
     name: &str,
@@ -95,6 +97,7 @@ fn purge_pattern(
         .then(|| (kind, format!("{}{name}", broker::access::PURGES), is_prefix))
 }
 
+/// Deletes the user's ACLs that match the arguments, and prints them. Without an action or a resource, all match.
 async fn remove(args: &RuleArgs) -> Result<(), Failure> {
     let actions = actions(args);
     let mut patterns = patterns(args)?;
@@ -104,7 +107,7 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
         if purges.is_empty() {
             return Err(Failure::usage("--no-purge needs --queue or --topic"));
         }
-        // Without an action, the user keeps its other rules.
+        // Without an action, only the ACLs about purging are removed.
         patterns.retain(|_| !actions.is_empty());
         patterns.extend(purges);
     }
@@ -124,7 +127,7 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
         return Err(Failure::not_found("there is no such rule; 'walser acl list' shows the rules"));
     }
 
-    // Taking a user's rules away must not give it the rights that all users have.
+    // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all users have.
     if patterns.is_empty() && everybody_has_rights {
         let denials = acls.extract_if(.., |acl| !acl.allows).map(|acl| acl.to_string()).collect();
         super::waiting::warn(
@@ -147,7 +150,8 @@ async fn list(args: &ListAclsArgs) -> Result<(), Failure> {
     print(&acls, &args.remote, "")
 }
 
-/// Decides with the broker's own code, from its rules and settings.
+/// Prints whether a user may perform an action, and fails with `Denied` if not. It fetches the cluster's ACLs and settings, and runs the
+/// broker's own authorizer on them.
 async fn test(args: &TestAclArgs) -> Result<(), Failure> {
     let cluster = connect(&args.of.remote).await?;
     let admin = Admin::new(&cluster);
@@ -306,6 +310,7 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
     patterns.chain(names).chain(subjects).chain(owned).chain(routed).collect()
 }
 
+/// Prints ACLs as JSON, or as a table below `title`.
 fn print(acls: &[Acl], remote: &Remote, title: &str) -> Result<(), Failure> {
     let mut rows = Rows::new(&["effect", "principal", "action", "kind", "name", "host"]);
     for acl in acls {
@@ -319,6 +324,7 @@ fn print(acls: &[Acl], remote: &Remote, title: &str) -> Result<(), Failure> {
     report(remote, &rows.json(), &format!("{title}{}", rows.table()))
 }
 
+/// Converts a client error, and explains the case of a broker without authentication.
 fn advise(error: ClientError) -> Failure {
     match error.code() {
         Some(ErrorCode::SecurityDisabled) => Failure::failed(
@@ -328,7 +334,7 @@ fn advise(error: ClientError) -> Failure {
     }
 }
 
-/// The resources of the queues and the exchanges of a rule.
+/// The resource patterns for `--queue` and `--exchange`. Refuses a prefix that would also cover other topics.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
     use amqp::naming::{exchange_resource, topic_of};
@@ -351,6 +357,7 @@ fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failur
     args.queue.iter().chain(&args.exchange).map(lacks).collect()
 }
 
+/// Whether `acl` is an AMQP permission pattern of the virtual host `host`.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn is_pattern_in(host: &str, acl: &Acl) -> bool {
     acl.amqp().is_some_and(|it| it.0 == amqp::naming::escaped_host(host))

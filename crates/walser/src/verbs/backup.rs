@@ -66,6 +66,7 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
     })
 }
 
+/// Adds a row with the [`COLUMNS`] of one backup.
 fn push(rows: &mut Rows, it: &Backup) {
     rows.push([
         json!(it.id),
@@ -128,6 +129,7 @@ async fn list(args: &ListArgs, bucket: &Bucket) -> Result<(), Failure> {
     Failure::all(failures)
 }
 
+/// Checks the metadata and every partition of one backup. Fails with a line for each part that is missing or damaged.
 async fn verify(args: &ChosenArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     let backup = choose(bucket, args.id.as_deref()).await?;
     match backup.image(password().as_deref()) {
@@ -159,6 +161,7 @@ async fn verify(args: &ChosenArgs, bucket: &Bucket, progress: &Progress) -> Resu
     report(args.list.output, &backup, &text)
 }
 
+/// Deletes the backups that no `--keep-...` option retains, and the objects that only they use.
 async fn prune(args: &PruneArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     let keep = Keep {
         last: args.keep_last,

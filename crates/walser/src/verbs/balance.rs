@@ -25,6 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// Moves that the table lists.
 const LISTED_MAX: usize = 50;
 
+/// Sends a command to the cluster's balancer.
 pub(super) async fn steer_balancer(
     remote: &Remote,
     command: BalanceCommand,
@@ -32,6 +33,8 @@ pub(super) async fn steer_balancer(
     Node::reach(remote).await?.ask(&Question::Balance(command)).await
 }
 
+/// Asks the first of `addresses` that answers for the balancer's state. With `as_if_asked`, the plan is the one that a rebalance would
+/// have.
 async fn overview(
     remote: &Remote,
     addresses: &str,
@@ -40,7 +43,7 @@ async fn overview(
     Node::reach_among(remote, addresses).await?.ask(&Question::Overview { as_if_asked }).await
 }
 
-/// The addresses of all nodes but `without`. Fails if the cluster has no such node.
+/// The addresses of all nodes but `without`, separated by commas, live nodes first. Fails if the cluster has no node `without`.
 pub(super) async fn addresses(admin: &Admin, without: Option<i32>) -> Result<String, Failure> {
     let mut nodes = admin.nodes().await?.brokers;
     if let Some(node) = without.filter(|node| nodes.iter().all(|(broker, _)| broker.id != *node)) {
@@ -53,7 +56,8 @@ pub(super) async fn addresses(admin: &Admin, without: Option<i32>) -> Result<Str
     Ok(Vec::from_iter(others.map(|(broker, _)| broker.address())).join(","))
 }
 
-/// Shows the progress of the moves until `is_done`. They go on whatever happens to this command.
+/// Polls the balancer and shows the progress of its replica moves, until `is_done` accepts the overview. Fails if the moves are blocked,
+/// or no node answers, for [`STALL_TIMEOUT`]. The moves continue whatever happens to this command.
 pub(super) async fn follow(
     remote: &Remote,
     addresses: &str,
@@ -78,7 +82,7 @@ pub(super) async fn follow(
             Ok(Overview {
                 running_count, planned_count, bytes_left, obstacle, running, ..
             }) => {
-                // Empty partitions take time too.
+                // Each move counts as 64 KiB more, because empty partitions take time too.
                 let left = bytes_left + (((running_count + planned_count) as u64) << 16);
                 let is_moving = !running.is_empty() && bar.position() != most.max(left) - left;
                 most = most.max(left);
@@ -110,6 +114,7 @@ pub(super) async fn follow(
     }
 }
 
+/// Drains a node or ends its drain, as `service` says, and prints the node's new state.
 pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failure> {
     let remote = &args.remote;
     let node = args.node;
@@ -155,12 +160,14 @@ pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     let overview = if args.dry_run || args.pause || args.resume || args.no_wait {
         overview(remote, &remote.bootstrap_server, args.dry_run).await?
     } else {
-        // The node that took the command knows of it.
+        // Asks the same node as before, because it already knows of the command.
         follow(remote, &remote.bootstrap_server, async |it| !it.is_evening).await?
     };
     Ok(print(&overview, remote.output)?)
 }
 
+/// Waits until every partition of the topic has `factor` replicas and none is moving, or the topic is deleted. Returns at once with
+/// `--no-wait`.
 pub(super) async fn await_factor(
     admin: &Admin,
     args: &AlterTopicArgs,

@@ -33,11 +33,13 @@ pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     }
 }
 
+/// Prints the nodes, the under-replicated partitions and the problems. Fails if the node waits for its cluster or reaches no majority.
 async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     let node = recover::Node::reach(&args.remote).await;
     let condition = match &node {
         Ok(node) => node.condition().await,
-        // The hint about a waiting node. Any other failure is better told by the usual way to connect.
+        // A failure with several lines has the hint about a waiting node. For any other, the usual connection below gives a better
+        // message.
         Err(failure) if failure.lines.len() > 1 => return node.map(drop),
         Err(_) => None,
     };
@@ -88,7 +90,7 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     }
 }
 
-/// Prints the tables, unless JSON is wanted. Returns that.
+/// Collects the state of the nodes and partitions, and returns it as JSON. Also prints it as tables, unless the output format is JSON.
 async fn describe(
     args: &ClusterStatusArgs,
     condition: Option<&Condition>,
@@ -100,7 +102,7 @@ async fn describe(
     let topics = admin.list_topics().await?;
     let cut_off = condition.filter(|it| !it.has_majority);
 
-    // Nodes that only count as alive would keep the command waiting.
+    // Without a majority, dead nodes still count as alive, and asking them would keep the command waiting.
     let log_dirs = if cut_off.is_some() { Vec::new() } else { admin.log_dirs().await? };
     quorum.leader = quorum.leader.filter(|_| cut_off.is_none());
     let versions = facts(&admin, &log_dirs, "walser.version").await;
@@ -141,7 +143,8 @@ async fn describe(
     }))
 }
 
-/// A setting of each node that has just described its log directories. Asking the others would only wait.
+/// The value of the setting `name` on each node that appears in `log_dirs`. The other nodes have just failed to answer, so asking them
+/// would only cost time.
 async fn facts(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, String> {
     let mut facts = BTreeMap::new();
     for node in log_dirs.iter().map(|dir| dir.broker).collect::<BTreeSet<_>>() {
@@ -153,6 +156,8 @@ async fn facts(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, 
     facts
 }
 
+/// A warning for each node whose certificate has expired or expires soon. `expiries` has the time of each node, in milliseconds since
+/// 1970.
 fn expiring(expiries: &BTreeMap<i32, String>, now_ms: i64) -> Vec<String> {
     let warning =
         |(node, at_ms): (&i32, &String)| match at_ms.parse::<i64>().ok()?.saturating_sub(now_ms) {
@@ -234,7 +239,7 @@ fn node_rows(
     rows
 }
 
-/// Partitions with replicas that are not in sync.
+/// A table of the partitions that have replicas out of sync.
 fn lacking(topics: &[Arc<Topic>]) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "leader", "replicas", "in sync"]);
     for topic in topics {

@@ -23,7 +23,7 @@ const BROKER: i8 = 4;
 /// The source of a value that nothing set.
 const DEFAULT: i8 = 5;
 
-/// The topic settings that say together what an acknowledgement means.
+/// The topic settings that together decide what an acknowledgement guarantees.
 const ACKNOWLEDGING: [&str; 3] = ["durability", "flush.messages", "flush.ms"];
 
 #[env::boxed(?Send)]
@@ -63,6 +63,7 @@ async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// Prints the documentation of a setting, and its value on the running broker or on the given topic or broker.
 async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
     let rows = config::rows(&args.key).map_err(|error| Failure::not_found(error.to_string()))?;
     let mut acknowledged = None;
@@ -117,11 +118,11 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
     }
 }
 
-/// The value that a running broker has for a setting, if there is a broker.
+/// What a running broker reports for the setting that is being explained.
 enum InForce {
     /// One value for each row that is explained.
     Known { broker: String, values: Vec<Found> },
-    /// Why there is none.
+    /// No broker has answered, for this reason.
     Unknown(String),
 }
 
@@ -158,6 +159,7 @@ impl InForce {
         })
     }
 
+    /// Appends each value to the explanation of its row. Without values, adds the reason as a paragraph.
     fn add_to(&self, rows: &mut Vec<String>) {
         match self {
             InForce::Known { broker, values } => {
@@ -172,12 +174,13 @@ impl InForce {
 }
 
 impl Found {
-    /// A topic setting has the value of the strongest of the broker's settings that give its default.
+    /// Finds the value of `key` among a broker's `entries`. A topic or group setting has the value of the strongest broker setting that
+    /// gives its default.
     fn of(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> Found {
         let entry = |name: &str| entries.iter().find(|entry| *entry.name == *name);
         if key.scope == Scope::Broker {
             let entry = entry(key.name);
-            // Such as log.retention.ms, for which log.retention.hours stands in.
+            // An unset key such as log.retention.ms takes its value from a synonym such as log.retention.hours.
             let is_first_default =
                 |it: &&ConfigKey| it.synonyms.len() > 1 && it.synonyms[0].name == key.name;
             if entry.is_some_and(|it| it.value.is_none())
@@ -214,7 +217,7 @@ impl Found {
     }
 }
 
-/// What an acknowledgement says about a record of this topic.
+/// Describes in words when a record of `topic` is acknowledged. `None` if the broker reports no known durability.
 async fn acknowledged_text(cluster: &Cluster, topic: &str) -> Result<Option<String>, Failure> {
     let mut values = Vec::new();
     for key in ACKNOWLEDGING {
@@ -227,6 +230,7 @@ async fn acknowledged_text(cluster: &Cluster, topic: &str) -> Result<Option<Stri
     })
 }
 
+/// The resource type and name that `--topic` or `--broker` selects, for `DescribeConfigs`.
 fn resource(args: &ResourceArgs) -> Option<(i8, String)> {
     match (&args.topic, args.broker) {
         (Some(topic), _) => Some((TOPIC, topic.clone())),
@@ -270,7 +274,7 @@ async fn ask(
         include_documentation: false,
     };
 
-    // A broker answers for itself; an unknown number is refused by whoever is asked.
+    // Only a broker itself can describe its settings.
     let connection = match names.first().filter(|_| kind == BROKER).and_then(|id| id.parse().ok()) {
         Some(id) => cluster.node(id).await.map_err(|error| match error {
             ClientError::UnknownNode { .. } => Failure::not_found(format!(
@@ -286,7 +290,7 @@ async fn ask(
     for result in response.results {
         match ErrorCode::from_wire(result.error_code) {
             ErrorCode::None => found.push((result.resource_name.to_string(), result.configs)),
-            // Of many, one may have been deleted in between.
+            // One of several topics may have been deleted meanwhile.
             _ if names.len() > 1 => {}
             ErrorCode::UnknownTopicOrPartition => {
                 let topic = result.resource_name.to_string();

@@ -93,6 +93,7 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
     Ok(left?)
 }
 
+/// The isolation level from `--isolation-level`, or else from `--command-config`. The default is `read_uncommitted`.
 fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
     match (
         args.isolation_level,
@@ -106,6 +107,8 @@ fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
     }
 }
 
+/// Prints and commits records until `--max`, a signal, or the end of the partitions unless it follows them. At the end, it waits up to
+/// [`TRANSACTION_WAIT`] for open transactions.
 async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), Failure> {
     let follow = printer.args.follow > 0 || printer.args.from == Some(Position::End);
     let mut signals = StopSignals::listen()?;
@@ -151,7 +154,8 @@ impl Reader {
         }
     }
 
-    /// Commits the printed records of each partition.
+    /// Commits the group's offsets. `printed` has the next offset to print for those partitions where that may be before the consumer's
+    /// position. Does nothing without a group.
     async fn commit(
         &mut self,
         printed: BTreeMap<TopicPartition, Offset>,
@@ -163,7 +167,8 @@ impl Reader {
         member.commit().await
     }
 
-    /// `None` while there is more to read.
+    /// Once all partitions are read as far as possible, returns those that an open transaction blocks, each with its offset. `None`
+    /// while there is more to read.
     fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         match self {
             Reader::Alone(consumer) => consumer.held_up(),
@@ -172,6 +177,7 @@ impl Reader {
     }
 }
 
+/// Creates a consumer without a group, for the selected partitions of `topics`, starting at `--from`.
 async fn assigned(
     args: &ConsumeArgs,
     cluster: &Cluster,
@@ -246,8 +252,8 @@ impl<'a> Printer<'a> {
         }
     }
 
-    /// Prints records up to `--max`. Returns the next offset of each partition that has printed or
-    /// unprinted records here.
+    /// Prints the records that pass `--grep`, up to `--max`. If `--max` is reached, returns the offset at which each partition of
+    /// `records` has to continue. Otherwise the map is empty.
     async fn print(
         &mut self,
         records: &[ConsumedRecord],

@@ -12,7 +12,7 @@ use gateway::dialing::{self, ClientFile, Given, Unusable};
 use crate::cli::Credentials;
 use crate::failure::Failure;
 
-/// The machine to connect with, and the login if there is one.
+/// Returns the environment to connect with, which has TLS if it is needed, and the SASL login if there is one.
 pub(crate) fn resolve(
     given: &Credentials,
     password: Option<Secret>,
@@ -38,7 +38,8 @@ impl From<Unusable> for Failure {
     }
 }
 
-/// The machine that shows `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that.
+/// An environment that presents `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that file. `None`
+/// without `--cert`, or with `--user`.
 pub(crate) fn as_node(given: &Credentials) -> Result<Option<Env>, Failure> {
     let Some(cert) = given.cert.as_ref().filter(|_| given.user.is_none()) else { return Ok(None) };
     let env = Env::system();

@@ -37,6 +37,7 @@ pub(crate) async fn run(verb: DlqVerb) -> Result<(), Failure> {
     }
 }
 
+/// Prints the number and the time span of the dead letters for each dead-letter topic, group and source topic.
 async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = Node::reach(&args.remote).await?;
@@ -83,6 +84,7 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// The names of all dead-letter topics: those behind AMQP's dead-letter exchanges, and those with [`ENABLED`].
 async fn dead_letter_topics(cluster: &Cluster, node: &Node) -> Result<Vec<String>, Failure> {
     let admin = Admin::new(cluster);
     let mut names = of_exchanges(node).await;
@@ -146,6 +148,7 @@ async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// A dead letter as JSON. `original` is the record that failed, or `None` if that is deleted.
 fn document(letter: &DeadLetter, original: Option<&ConsumedRecord>) -> Value {
     let record = original.map(|record| {
         let mut object = Map::new();
@@ -183,7 +186,8 @@ pub(super) fn preview(bytes: Option<&Bytes>) -> Value {
     json!(if chars.next().is_some() { shown + "..." } else { shown })
 }
 
-/// Another broker, or an older release, has no dead-letter exchanges and does not understand the question.
+/// The topics that get dead letters from AMQP's dead-letter exchanges. Empty for another broker or an older release, which does not
+/// understand the request.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 async fn of_exchanges(node: &Node) -> BTreeSet<String> {
     node.administer(amqp::admin::request::AmqpRequest::TopicsOfDeadLetters)

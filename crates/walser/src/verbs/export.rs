@@ -90,7 +90,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         bar.finish_and_clear();
     }
     if url.is_some() {
-        // It has only empty files.
+        // The temporary directory has only empty files by now, so a failure to delete it does not matter.
         let _ = cluster.env().disk.remove_dir_all(&options.to);
     }
 
@@ -169,6 +169,7 @@ fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<()
     Ok(output::report(args.remote.output, &value, &text)?)
 }
 
+/// Gives the export its schemas from a schema registry.
 struct Registry {
     source: Source,
     topic: String,

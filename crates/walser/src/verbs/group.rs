@@ -143,6 +143,7 @@ fn member_rows(group: &GroupDescription) -> Rows {
     rows
 }
 
+/// A table with the offset, the log end and the lag of `group` in each partition that it has an offset or a member for.
 async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Failure> {
     let standing = standing(admin, &group.id, group.kind).await?;
     let mut readers: BTreeMap<_, Vec<&str>> = standing.keys().map(|it| (it, Vec::new())).collect();
@@ -175,6 +176,7 @@ async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Fa
     Ok(rows)
 }
 
+/// Sets the offsets of a group without active members, and prints the old and the new ones.
 async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
@@ -232,6 +234,7 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The partitions to move: those that the arguments name, or else all in `before`, the group's current offsets.
 async fn targets(
     args: &SeekArgs,
     cluster: &Cluster,
@@ -272,7 +275,8 @@ async fn targets(
     Ok(places.into_iter().collect())
 }
 
-/// The new offset of each partition, limited to the offsets that the partition holds.
+/// Resolves `to` into a new offset for each partition, clamped to the offsets that the partition has. A relative move skips the
+/// partitions that have no current offset in `before`.
 async fn positions(
     to: Move,
     admin: &Admin,

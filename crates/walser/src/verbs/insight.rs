@@ -28,7 +28,7 @@ async fn ask<T: DeserializeOwned>(remote: &Remote, request: InsightRequest) -> R
     Node::reach(remote).await?.administer_within(request, VIEW_WITHIN).await
 }
 
-/// Prints a view as JSON or as a table, and says what it lacks.
+/// Prints `view` as JSON or `rows` as a table. Warns if the nodes `missing` have not answered.
 fn show(
     remote: &Remote,
     view: &impl Serialize,
@@ -42,6 +42,7 @@ fn show(
     Ok(output::report(remote.output, &json!(view), &rows.table())?)
 }
 
+/// Prints one page of a listing. Below a table, it says how to get the next page.
 fn show_page<T: Serialize>(
     page: &PageArgs,
     listing: &Listing<T>,
@@ -55,7 +56,7 @@ fn show_page<T: Serialize>(
     Ok(())
 }
 
-/// Such as `45s` or `3h`.
+/// Formats the time since `since_ms`, such as `45s` or `3h`.
 fn age(since_ms: Option<i64>, now_ms: i64) -> Value {
     json!(since_ms.map(|since| match now_ms.saturating_sub(since).max(0) / 1000 {
         seconds @ ..120 => format!("{seconds}s"),
@@ -65,6 +66,7 @@ fn age(since_ms: Option<i64>, now_ms: i64) -> Value {
     }))
 }
 
+/// The value as JSON, or null if it is its type's default, such as 0. A table shows null as a dash.
 fn some<T: Serialize + Default + PartialEq>(value: &T) -> Value {
     if *value == T::default() { Value::Null } else { json!(value) }
 }
@@ -180,6 +182,7 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prints the oldest messages that a consumer has not settled, for `backlog --peek`.
 async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure> {
     let listing: Listing<insight::Unsettled> = ask(remote, InsightRequest::Peek(wanted)).await?;
     let mut rows = Rows::new(&[
@@ -261,7 +264,7 @@ pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
     show_page(&page, &listing, &rows)
 }
 
-/// Its JSON is a list of events, like that of a recorded trace.
+/// Searches for a message, and prints its present state for each consumer. The JSON is a list of events, like that of a recorded trace.
 #[env::boxed(?Send)]
 pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     let remote = &args.span.remote;
@@ -328,6 +331,8 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     show(remote, &events, &rows, &found.missing_nodes)
 }
 
+/// Prints whether the cluster is healthy, or whether a node can stop, and fails if not. With `--wait`, it checks again until there is no
+/// problem or the time is up.
 #[env::boxed(?Send)]
 pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let until = Deadline::after(Duration::from_secs(args.wait));
@@ -373,11 +378,12 @@ struct Verdict {
     warnings: Vec<String>,
 }
 
+/// Asks a node once for the cluster's problems. With `--can-stop`, it asks for the reasons against stopping a node instead.
 async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     let node = Node::reach(&args.remote).await?;
     let condition = node.condition().await;
     let is_hung = |problem: &broker::Problem| problem.id == "hung_disk" && problem.is_critical;
-    // Such a node answers nothing else, or only after a long wait.
+    // A node that waits, has no majority or has a hung disk answers no other request, or only after a long wait.
     if let Some(condition) = condition.as_ref().filter(|it| {
         it.is_waiting
             || !it.has_majority

@@ -75,6 +75,8 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prints the recorded events of a message from the trace topic. Shows the message's present state instead with `--now` or `--topic`, or
+/// if no events can be read and no time span is given.
 async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     if args.now || args.topic.is_some() {
         return super::insight::trace(args).await;
@@ -111,7 +113,9 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     Ok(rows.print(args.span.remote.output)?)
 }
 
-/// The matching records in the order of their times. All of them have the term. Fails if there are none.
+/// Returns up to `max` records of `target` within `span` that `matches` accepts, ordered by time. Fails if there are none.
+///
+/// With a `term`, it tries the topic's index before a scan. So every record that `matches` accepts must have that term.
 async fn search(
     target: &GroupTarget,
     span: &SpanArgs,
@@ -159,6 +163,7 @@ async fn search(
     Ok(found)
 }
 
+/// The values of the record's headers with this name, as far as they are UTF-8.
 fn texts<'a>(record: &'a ConsumedRecord, name: &'a str) -> impl Iterator<Item = &'a str> {
     let named = record.headers.iter().filter(move |header| header.name == name);
     named.filter_map(|header| str::from_utf8(header.value.as_deref()?).ok())
@@ -168,6 +173,7 @@ fn has_key(record: &ConsumedRecord, key: &str) -> bool {
     record.key.as_deref() == Some(key.as_bytes())
 }
 
+/// The message id of a record: the one in its headers, or else the one that is derived from its partition, offset and time.
 fn id(record: &ConsumedRecord) -> String {
     let derived =
         || derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);

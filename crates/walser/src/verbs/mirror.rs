@@ -62,11 +62,12 @@ pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
     }
 }
 
+/// The name of the mirror's source: `--source`, or else the mirror's own name.
 fn source_of(args: &SourceArgs) -> String {
     args.source.clone().unwrap_or_else(|| args.mirror.name.clone())
 }
 
-/// What the options change of a choice.
+/// Applies the given options to `before`, the mirror's selection of what to copy. Options that are not given keep their value.
 fn chosen(args: ChoiceArgs, before: Choice) -> Choice {
     let list = |given: Option<Vec<String>>, before| {
         given.map_or(before, |all| {
@@ -92,6 +93,7 @@ pub(super) async fn of_topic(cluster: &Cluster, topic: &str) -> Option<String> {
     admin::read(&connection.ask_node(request, ANSWER_WITHIN).await.ok()?).ok()?
 }
 
+/// Sends a request that changes a mirror, and reports it with the past participle `done`.
 async fn change(mirror: &Named, request: MirrorRequest, done: &str) -> Result<(), Failure> {
     let status: Option<Status> = ask(&mirror.remote, request).await?;
     Ok(output::report(
@@ -101,6 +103,8 @@ async fn change(mirror: &Named, request: MirrorRequest, done: &str) -> Result<()
     )?)
 }
 
+/// Turns this former source into a mirror of the promoted cluster. First shows how many records of each partition were never copied and
+/// would be quarantined, and asks for consent.
 async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
     let Named { name, remote } = &args.of.mirror;
     let request = |is_meant| MirrorRequest::Reverse(name.clone(), source_of(&args.of), is_meant);

@@ -22,7 +22,7 @@ pub(super) struct NewFolder<'a> {
     pub work: Work,
 }
 
-/// The words for the work that builds a data directory.
+/// Whether an import or a restore builds the data directory, as the words for messages and paths.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Work {
     article: &'static str,
@@ -41,6 +41,7 @@ fn failed(error: impl std::fmt::Display) -> Failure {
 }
 
 impl NewFolder<'_> {
+    /// The path of `data` with the suffix of an unfinished directory, such as `data.importing`.
     fn beside(&self, data: &Path) -> PathBuf {
         PathBuf::from(format!(
             "{}.{}",
@@ -49,12 +50,12 @@ impl NewFolder<'_> {
         ))
     }
 
-    /// The path under which it is built.
+    /// The path under which the data directory is built, before it gets its final name.
     pub(super) fn unfinished(&self) -> Result<PathBuf, Failure> {
         Ok(self.beside(&self.resolved()?))
     }
 
-    /// The path of the directory itself, if the given one is a link.
+    /// The absolute path of the data directory, with symbolic links resolved if it exists.
     fn resolved(&self) -> std::io::Result<PathBuf> {
         self.data.canonicalize().or_else(|_| std::path::absolute(self.data))
     }
@@ -78,7 +79,7 @@ impl NewFolder<'_> {
         let data = self.data;
         let Work { article, noun, .. } = self.work;
 
-        // `start` would take it as a list, and found an empty cluster.
+        // `start` would take a path with a comma as a list of directories, and found an empty cluster there.
         if data.as_os_str().as_encoded_bytes().contains(&b',') {
             return Err(Failure::usage(format!(
                 "{article} {noun} creates one data directory, whose path has no comma; add others at the start"
@@ -101,20 +102,20 @@ impl NewFolder<'_> {
         Ok(())
     }
 
-    /// The free bytes on its volume.
+    /// The free bytes on the volume of the data directory.
     pub(super) fn room(&self, disk: &dyn Disk) -> Result<u64, Failure> {
         let data = std::path::absolute(self.data)?;
         let there = data.ancestors().find(|dir| disk.exists(dir)).unwrap_or(Path::new("/"));
         Ok(disk.space(there)?.available)
     }
 
-    /// Creates it under its unfinished name.
+    /// Creates or opens the data directory under its temporary name.
     pub(super) fn open(&self, env: &Env, cluster_id: &str) -> Result<LogDir, Failure> {
         LogDir::open_in_cluster(env, &self.unfinished()?, self.node, Some(cluster_id))
             .map_err(failed)
     }
 
-    /// Founds the cluster, carries out the operations, and gives the directory its name.
+    /// Founds a cluster of one in `dir`, applies `operations` to its metadata, and renames the directory to its final name.
     pub(super) async fn finish(
         &self,
         env: &Env,

@@ -57,7 +57,8 @@ fn address(args: &OutboxArgs) -> Result<Address, Failure> {
     Ok(Address::parse(&url, args.url.is_some(), variable)?)
 }
 
-/// `init --print` needs no URL, and reads one only for its schema.
+/// The outbox table. Its schema is `--schema`, or else the one in the URL, or else `public`. The URL is parsed only if it names a
+/// schema, because `init --print` needs none.
 fn table(args: &OutboxArgs) -> Result<Table, Failure> {
     let schema = match &args.schema {
         None if url(args).is_some_and(|url| url.to_lowercase().contains("schema=")) => {

@@ -54,6 +54,8 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     }
 }
 
+/// Sends each line of standard input as a record, and reports how many were acknowledged. Stops at the first invalid line, failure or
+/// signal.
 async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let clock = &cluster.env().clock;
@@ -161,12 +163,14 @@ fn report(args: &ProduceArgs, delivered: u64, bytes: u64, took: Duration) -> Res
     Ok(())
 }
 
-/// Things about lines sent byte for byte that the user may not have meant.
+/// What the user may not have meant in input that is sent byte for byte. It is printed at the end.
 #[derive(Default)]
 struct Oddities {
     lines: u64,
     not_utf8: u64,
+    /// Whether the input is a single line with carriage returns in it.
     returns: bool,
+    /// The number of blank lines at the end of the input, which are not sent.
     blank: usize,
 }
 
@@ -197,7 +201,8 @@ enum Problem {
     Sending(ClientError),
 }
 
-/// The exit code tells a script whether it may simply send the corrected input again.
+/// The failure for an invalid line, after `delivered` records were sent. Its exit code tells a script whether it may simply send the
+/// corrected input again.
 fn invalid_input(what: &str, delivered: u64) -> Failure {
     match delivered {
         0 => Failure::usage(format!("{what}; nothing was sent")),

@@ -44,7 +44,7 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
 
     let mut dir = args.data_dir.clone().unwrap_or(USUAL_DIR.into());
     let mut port = args.port.unwrap_or(USUAL_PORT);
-    // Only what the user has left open may change.
+    // After a failed start, tries another port or directory, unless the user has chosen it.
     loop {
         match alone(args, &dir, port)? {
             None => return Ok(()),
@@ -63,7 +63,8 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     }
 }
 
-/// Shows one broker. Returns the reason if it did not start.
+/// Runs the quickstart with one broker. Returns `Ok(Some(reason))` if the broker did not start, so that the caller can try another port
+/// or directory.
 fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>, Failure> {
     let env = Env::system();
     let began = env.clock.monotonic();
@@ -160,6 +161,7 @@ fn advise(port: u16, failure: Failure) -> Failure {
     Failure { lines, ..failure }
 }
 
+/// Creates the topic, sends `count` records, reads them back, and prints the speed of both.
 async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure> {
     let cluster = Cluster::connect(env, address, ClientOptions::named("walser-quickstart")).await?;
     let topic =
@@ -190,6 +192,7 @@ async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure
     Ok(())
 }
 
+/// Sends `count` records whose values begin with the id `run`, and waits for their acknowledgements.
 async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
     let producer = Producer::new(cluster, ProducerOptions::default());
     let mut text = String::with_capacity(VALUE_BYTES);
@@ -218,6 +221,7 @@ async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Consumes through the group until it has seen `count` records with the id `run`. Fails after [`READ_WITHIN`].
 async fn read_back(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
     let mut reader = GroupConsumer::new(cluster, &[TOPIC], GroupOptions::new(GROUP));
     let mark = format!("{run:016x}");
@@ -241,6 +245,7 @@ async fn read_back(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failur
     Ok(reader.close().await?)
 }
 
+/// The line that reports how fast `count` records were sent or read.
 fn speed(verb: &str, count: u64, took: Duration, how: &str) -> String {
     // At least a microsecond, to avoid a division by zero. The precision of a float suffices for display.
     let seconds = took.as_secs_f64().max(1e-6);

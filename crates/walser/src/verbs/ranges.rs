@@ -24,7 +24,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(60);
 /// A range of offsets for each partition.
 pub(super) type Ranges = BTreeMap<TopicPartition, Range<Offset>>;
 
-/// The offsets that each partition holds between two places.
+/// Resolves the positions `span` to a range of offsets in each partition, clamped to the offsets that the partition has.
 pub(super) async fn between(
     cluster: &Cluster,
     isolation: Isolation,
@@ -56,9 +56,10 @@ pub(super) async fn between(
     Ok(ranges.collect())
 }
 
+/// A consumer that reads a fixed range of offsets in each partition, and then ends.
 pub(super) struct RangeReader {
     consumer: Consumer,
-    /// Holds no empty range.
+    /// What is left to read. It has no empty range.
     unread: Ranges,
 }
 
@@ -81,7 +82,8 @@ impl RangeReader {
         self.unread.values().map(|range| (range.end - range.start).unsigned_abs()).sum()
     }
 
-    /// The records of the next round of fetches, which may be none. `None` at the end.
+    /// Fetches until some partition advances, and returns the records, which may be none. `None` once all ranges are read. Fails after
+    /// [`STUCK_AFTER`] without progress.
     pub(super) async fn next(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Failure> {
         let left = self.left();
         let deadline = Deadline::after(STUCK_AFTER);

@@ -25,10 +25,11 @@ pub(super) const ANSWER_WITHIN: Duration = Duration::from_secs(90);
 /// How long a node may take to report its condition, which it has in memory.
 const CONDITION_WITHIN: Duration = Duration::from_secs(5);
 
-/// The first node of `--bootstrap-server` that answers. It may still wait for its cluster.
+/// A connection to one node, for requests outside Kafka's protocol. The node may still wait for its cluster.
 pub(super) struct Node(Connection);
 
 impl Node {
+    /// Connects to the first node of `--bootstrap-server` that answers.
     pub(super) async fn reach(remote: &Remote) -> Result<Node, Failure> {
         Node::reach_among(remote, &remote.bootstrap_server).await
     }
@@ -63,12 +64,13 @@ impl Node {
         Err(failure)
     }
 
-    /// `None` if the broker does not tell: it is of an older release, or no Walser.
+    /// Asks for the node's view of the cluster's health. `None` if the broker does not tell: it is of an older release, or no Walser.
     pub(super) async fn condition(&self) -> Option<Condition> {
         read_answer(&self.0.ask_node(Question::Condition.encode(), CONDITION_WITHIN).await.ok()?)
             .ok()
     }
 
+    /// Sends an admin request to the node's gateway, and decodes the answer.
     pub(super) async fn administer<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,
@@ -86,7 +88,8 @@ impl Node {
             .map_err(failure_of)
     }
 
-    /// `None` if the broker does not understand the request: it is of an older release, or no Walser.
+    /// Like [`Self::administer`], but returns `None` if the broker does not understand the request: it is of an older release, or no
+    /// Walser.
     pub(super) async fn administer_if_known<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,
@@ -99,12 +102,14 @@ impl Node {
         }
     }
 
+    /// Sends a question about recovery or balancing to the broker itself, and decodes the answer.
     pub(super) async fn ask<T: DeserializeOwned>(&self, question: &Question) -> Result<T, Failure> {
         read_answer(&self.0.ask_node(question.encode(), ANSWER_WITHIN).await?)
             .map_err(Failure::failed)
     }
 }
 
+/// Converts an error of the gateway to a failure with the matching exit code.
 pub(super) fn failure_of(error: gateway::Error) -> Failure {
     match error.kind {
         Kind::Denied => Failure::new(ExitMeaning::Denied, error.message),
@@ -114,7 +119,7 @@ pub(super) fn failure_of(error: gateway::Error) -> Failure {
     }
 }
 
-/// "node 1", "nodes 1, 2" or "no node".
+/// Formats node ids as "node 1", "nodes 1, 2" or "no node".
 fn named(nodes: &[NodeId]) -> String {
     match nodes {
         [] => "no node".to_owned(),

@@ -53,7 +53,8 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
     let mut names = if args.deleted { subjects(Shown::All).await? } else { live.clone() };
     names.sort();
 
-    // Pages save calls. Not every registry has them, so what they leave out is fetched by itself.
+    // Fetching the latest versions in pages saves calls. Not every registry supports that, so the missing ones are fetched one by one
+    // below.
     let summary = |it: &Version| (it.version, it.definition.id, it.definition.schema_type);
     let mut latest = BTreeMap::new();
     for offset in (0..live.len()).step_by(PAGE_VERSIONS) {
@@ -154,6 +155,7 @@ async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     Ok(output::report(args.target.remote.output, &json!(it), &text)?)
 }
 
+/// Prints whether the schema in a file is compatible with a subject, and fails if it is not.
 async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let subject = args.place.subject.clone();
@@ -178,6 +180,7 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
     }
 }
 
+/// Deletes a subject or one version, softly or permanently, after the user has agreed.
 async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let name = &args.place.subject;
@@ -186,7 +189,7 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         return Err(no_subject(&server, name).await);
     }
 
-    // The person agrees to a number, whatever is the latest by then.
+    // Resolves `latest` now, so that the user agrees to a fixed version, even if another is registered meanwhile.
     let only = match args.place.version {
         None => None,
         which => Some(version(&server, name, which).await?.version),

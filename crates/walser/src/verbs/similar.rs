@@ -25,6 +25,7 @@ pub(super) async fn explain(cluster: &Cluster, error: ClientError) -> Failure {
     error.into()
 }
 
+/// The one of `names` that is most similar to `name`, ignoring case. `None` unless it differs in at most a third of the characters.
 pub(super) fn nearest<'a>(name: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let wanted = name.to_lowercase();
     let without_digits = |name: &str| name.replace(|c: char| c.is_ascii_digit(), "");

@@ -54,6 +54,7 @@ async fn watch(args: &TopArgs, cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
+/// The offsets and sizes of all shown partitions and groups at one moment.
 struct Sample {
     at: Duration,
     topics: Vec<Arc<Topic>>,
@@ -82,6 +83,7 @@ impl Sample {
     }
 }
 
+/// One screen of output, computed from two samples.
 struct Update<'a> {
     args: &'a TopArgs,
     before: &'a Sample,
@@ -162,7 +164,8 @@ impl Update<'_> {
         rows
     }
 
-    /// The growth per second. A number that fell, as after retention or a seek, adds nothing.
+    /// The growth per second from `before` to `now`, summed over the partitions. A number that fell, as after retention or a seek, adds
+    /// nothing. `None` if no partition is in both.
     fn rate(
         &self,
         places: impl Iterator<Item = TopicPartition>,

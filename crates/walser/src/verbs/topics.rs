@@ -8,6 +8,7 @@ use wire::ErrorCode;
 use super::similar;
 use crate::failure::Failure;
 
+/// Looks up a topic. If it does not exist, the failure suggests a similar name.
 pub(super) async fn existing(cluster: &Cluster, name: &str) -> Result<Arc<Topic>, Failure> {
     match cluster.topic(name).await {
         Ok(topic) => Ok(topic),

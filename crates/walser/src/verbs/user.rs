@@ -31,6 +31,8 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     }
 }
 
+/// Creates a user if `is_new`, and otherwise changes its password. Generates and prints a password unless one comes from standard input.
+/// With `disconnects`, it also ends the user's connections.
 async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
     let given = args.password_stdin.then(read_password).transpose()?;
@@ -90,7 +92,7 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     let admin = Admin::new(&connect(remote).await?);
     let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
 
-    // Before the deletion, because users can delete themselves.
+    // Asks for what the user leaves behind before the deletion, because users can delete themselves.
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
     waiting::Readers(remains.sessions).warn("this drops the messages of");
@@ -109,7 +111,8 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
 }
 
-/// A login tells the salt, and the key follows from that and the password.
+/// Prints the user's signing key. It logs in as the user with SCRAM, which reveals the salt, and derives the key from the salt and the
+/// password.
 async fn key(args: &PasswordArgs) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
     let password =

@@ -34,7 +34,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     answer.flatten()
 }
 
-/// The consumers that the user may see, those with the longest backlog first.
+/// The backlogs of the consumers that the user may see, the longest first.
 #[derive(Default)]
 pub(super) struct Readers(pub(super) Vec<Backlog>);
 
@@ -58,7 +58,7 @@ impl Readers {
         Readers::list(remote, Wanted { topic: Some(topic.to_owned()), ..Wanted::default() }).await
     }
 
-    /// The backlogs of one reader, in all its topics. `group` stands for both kinds of groups.
+    /// The backlogs of the consumer `name` of this `kind`, in all its topics. The kind `group` also matches share groups.
     pub(super) async fn named(remote: &Remote, kind: &str, name: &str) -> Readers {
         let similar =
             Readers::list(remote, Wanted { q: name.to_owned(), ..Wanted::default() }).await;
@@ -70,7 +70,7 @@ impl Readers {
         self
     }
 
-    /// Leaves out the readers for which nothing waits.
+    /// Leaves out the consumers that have no waiting, in-flight or delayed messages.
     pub(super) fn with_messages(self) -> Readers {
         self.filter(|it| it.waiting != Some(0) || it.in_flight > Some(0) || it.delayed > 0)
     }
@@ -96,7 +96,8 @@ pub(super) fn warn(heading: &str, lines: Vec<String>) {
     }
 }
 
-/// Whether a command ends after its warnings.
+/// Returns `is_dry_run`, and first prints that nothing was changed if it is true. Commands call it after their warnings, to decide
+/// whether to end there.
 pub(super) fn stops(is_dry_run: bool) -> bool {
     if is_dry_run {
         eprintln!("nothing was changed: --dry-run");
@@ -104,6 +105,7 @@ pub(super) fn stops(is_dry_run: bool) -> bool {
     is_dry_run
 }
 
+/// Keeps the first [`LINES_MAX`] lines, and counts the rest in a last line.
 fn shortened(mut lines: Vec<String>) -> Vec<String> {
     if lines.len() > LINES_MAX {
         let more = lines.split_off(LINES_MAX).len();
@@ -112,7 +114,7 @@ fn shortened(mut lines: Vec<String>) -> Vec<String> {
     lines
 }
 
-/// Such as `queue 'invoices' on topic invoices: 12 waiting, 1 in flight, 2 connected`.
+/// Describes one backlog, such as `queue 'invoices' on topic invoices: 12 waiting, 1 in flight, 2 connected`.
 fn line(backlog: &Backlog) -> String {
     let mut counts = vec![match backlog.waiting {
         Some(count) if backlog.estimated => {

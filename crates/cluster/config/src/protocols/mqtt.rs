@@ -1,4 +1,4 @@
-//! Typed settings of MQTT, and the rules that map names to topics.
+//! Typed settings of MQTT, and the rules that map MQTT topic names to Walser's topics.
 
 pub(crate) mod keys;
 
@@ -11,7 +11,7 @@ use crate::reader::Reader;
 /// Each message is compared with the rules one by one.
 const RULES_MAX: usize = 1_000;
 
-/// Maps the names below a prefix to a topic.
+/// A topic mapping: messages whose MQTT topic name begins with `prefix` are stored in `topic`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rule {
     /// Empty, or with a final slash.
@@ -52,6 +52,7 @@ pub struct MqttConfig {
 }
 
 impl MqttConfig {
+    /// Reads the `mqtt.*` settings. Adds invalid topic mappings and filters to `errors`.
     pub(crate) fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> MqttConfig {
         let text = |name| read.text(name).unwrap_or_default();
         let mut refuse = |key: &'static str, value: &str, expected: &str| {
@@ -104,25 +105,28 @@ impl MqttConfig {
         }
     }
 
-    /// All rules. The last one has the empty prefix.
+    /// All topic mappings, the longest prefix first. The last one is the default, with the empty prefix.
     pub fn rules(&self) -> impl Iterator<Item = &Rule> {
         self.rules.iter().chain([&self.default_rule])
     }
 
-    /// The rule of a name, or the narrowest one that has all names of a filter below it.
+    /// The mapping with the longest prefix that matches an MQTT topic name. For a topic filter, that is the narrowest mapping that
+    /// covers all names which the filter matches.
     #[must_use]
     pub fn rule_for(&self, name: &str) -> &Rule {
         self.rules.iter().find(|it| name.starts_with(&*it.prefix)).unwrap_or(&self.default_rule)
     }
 
-    /// The routing key at `amq.topic` of a name that is shared with it.
+    /// Converts an MQTT topic name to its routing key at AMQP's exchange `amq.topic`. `None` if `mqtt.amq.topic.filters` does not match
+    /// the name, or if it is too long for a routing key.
     #[must_use]
     pub fn routing_key_of(&self, name: &str) -> Option<String> {
         let is_shared = self.exchange_filters.iter().any(|it| names::matches(it, name));
         (is_shared && name.len() <= u8::MAX.into()).then(|| swap_separators(name))
     }
 
-    /// The name of such a routing key.
+    /// Converts a routing key at AMQP's exchange `amq.topic` to its MQTT topic name. `None` if that is no valid name, or if
+    /// `mqtt.amq.topic.filters` does not match it.
     #[must_use]
     pub fn name_of_key(&self, key: &str) -> Option<String> {
         self.exchange_filters.first()?;
@@ -132,7 +136,7 @@ impl MqttConfig {
     }
 }
 
-/// As in RabbitMQ.
+/// Swaps slashes and dots. RabbitMQ converts between MQTT topic names and routing keys in the same way.
 fn swap_separators(text: &str) -> String {
     let swap = |it| match it {
         '/' => '.',
@@ -146,13 +150,15 @@ fn is_topic(name: &str) -> bool {
     metadata::check_topic_name(name).is_ok() && !name.starts_with("__")
 }
 
-/// Whether the text after an equals sign is a topic and then something that people take for a separator.
+/// Whether `text`, which follows an equals sign, is a topic name and then a space, a semicolon or the like. That suggests two mappings
+/// with another separator than a comma.
 fn ends_a_rule(text: &str) -> bool {
     let is_separator = |it: char| it.is_whitespace() || ";|，；、".contains(it);
     text.trim_start().split_once(is_separator).is_some_and(|(topic, _)| is_topic(topic))
 }
 
-/// `orders`, `orders/` and `orders/#` are the same prefix. The error says what was expected.
+/// Parses one `PREFIX=TOPIC` of `mqtt.rules`. `orders`, `orders/` and `orders/#` are the same prefix. The prefix and the topic must
+/// differ from those of the `earlier` mappings and of the default. The error says what was expected.
 fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'static str> {
     const FORM: &str = "PREFIX/=TOPIC, with no wildcard in the prefix and no '__' before the topic";
     let (prefix, topic) = item.rsplit_once('=').ok_or(FORM)?;

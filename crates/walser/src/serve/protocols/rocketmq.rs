@@ -29,7 +29,8 @@ const REMOTING: ListenerSetting = ListenerSetting {
     addresses: |config| config.rocketmq.remoting_listeners.clone(),
 };
 
-/// RocketMQ leaves no mark in the metadata. But a transaction that nobody checks would stay open.
+/// Whether this node has transactional messages of RocketMQ to check. RocketMQ leaves no other trace in the metadata, and without its
+/// driver these transactions would stay open.
 fn has_transactions_to_check(broker: &Broker) -> bool {
     !broker.drivers().delays.partitions_to_check().is_empty()
 }

@@ -1,6 +1,6 @@
 //! `walser backup restore --data-dir`: writes the data directory of a new cluster.
 //!
-//! The unfinished directory has a note of its backup, so the same command goes on in it.
+//! The unfinished directory has a note that names its backup, so that the same command can resume an interrupted restore.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ const NOTE_FILE: &str = "restore.json";
 const NOTE_BYTES_MAX: u64 = 64 << 20;
 const REST_ADVICE: &str = "--incomplete restores all the rest";
 
-/// What a data directory was restored from. It stays there, so that an incomplete restore can be told later.
+/// Records which backup a data directory was restored from. The file stays there, so that an incomplete restore can be recognized later.
 #[derive(Serialize, Deserialize)]
 struct Note {
     backup: String,
@@ -35,6 +35,7 @@ struct Note {
     excluded: Vec<String>,
     /// Whether a run was allowed to skip lost objects.
     incomplete: bool,
+    /// A description of each part that could not be restored.
     lacks: Vec<String>,
 }
 
@@ -48,6 +49,7 @@ impl Note {
     }
 }
 
+/// Restores a backup into the data directory of a new cluster of one. Resumes an interrupted restore of the same backup.
 #[env::boxed(?Send)]
 pub(super) async fn restore(
     args: &RestoreArgs,
@@ -87,7 +89,7 @@ pub(super) async fn restore(
         None => check_new(&into, disk, &backup)?,
     }
     let image = backup.image(password().as_deref())?;
-    // The names become paths.
+    // Topic names become paths, so a damaged backup must not bring invalid ones.
     image
         .topics()
         .try_for_each(|it| metadata::check_topic_name(&it.name))
@@ -151,6 +153,7 @@ pub(super) async fn restore(
     )
 }
 
+/// Checks that a new restore overwrites nothing, and that the disk has room for the backup.
 fn check_new(into: &NewFolder<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(), Failure> {
     into.check_free(disk)?;
     match into.room(disk)? {
@@ -163,6 +166,7 @@ fn check_new(into: &NewFolder<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(
     }
 }
 
+/// Prints the first and the end offset of each partition in the backup.
 fn print_ends(format: OutputFormat, backup: &Backup) -> Result<(), Failure> {
     if backup.selection != backup::Selection::default() {
         eprintln!(
@@ -197,11 +201,11 @@ fn print_next_steps(args: &RestoreArgs, backup: &Backup, image: &Image) -> std::
     ))
 }
 
-/// The operations that give the new cluster its metadata.
+/// The operations that give the new cluster the backup's metadata. They also suspend retention, so that it deletes no restored records.
 fn founding(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
     let hold = ConfigChange::Incremental(vec![
         ("log.retention.hold".to_owned(), ConfigEdit::Set("true".to_owned())),
-        // The new cluster has a folder of its own in the bucket.
+        // The new cluster has its own prefix in the bucket, so it may write there.
         ("remote.storage.read.only".to_owned(), ConfigEdit::Delete),
     ]);
     let alterations =
@@ -222,7 +226,8 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes all partitions that it can, and fails afterwards if some have not worked. Returns what it has skipped.
+    /// Restores the logs of all partitions. Continues after a failed partition, and fails at the end. Returns a description of each lost
+    /// object that it has skipped.
     async fn write_all(&self, backup: &Backup) -> Result<Vec<String>, Failure> {
         let mut skipped = Vec::new();
         let mut failures = Vec::new();
@@ -242,6 +247,7 @@ impl Writer<'_> {
         require_none(&failures, &format!("the restore is not finished; {advice}")).map(|()| skipped)
     }
 
+    /// Restores the log of one partition. Returns a description of each lost object that it has skipped.
     async fn write(&self, saved: &Saved) -> Result<Vec<String>, BackupError> {
         let topic = self.image.topic(&saved.topic).filter(|it| it.id.0 == saved.topic_id);
         let topic = topic.ok_or_else(|| {
@@ -252,7 +258,7 @@ impl Writer<'_> {
             .config(&ConfigResource::Topic(saved.topic.clone()))
             .cloned()
             .unwrap_or_default();
-        // One sync at the end is enough. A journal would write all twice.
+        // One sync at the end is enough. The journal would write everything twice.
         let config = LogConfig {
             durability: Durability::Relaxed,
             uses_journal: false,

@@ -27,7 +27,7 @@ impl From<BackupError> for Failure {
     }
 }
 
-/// Whether a place is meant as a URL. One with a slash too few must not become a folder on this machine.
+/// Whether a location is meant as a URL. `s3:/bucket` counts too, so that a missing slash does not create a local directory.
 pub(crate) fn is_url(place: &str) -> bool {
     place.contains("://")
         || place
@@ -36,7 +36,8 @@ pub(crate) fn is_url(place: &str) -> bool {
             .is_some_and(|it| ["s3", "file"].contains(&&*it.0.to_ascii_lowercase()))
 }
 
-/// Opens a bucket with the settings that a node has for its own. A URL without a scheme is a directory.
+/// Opens the bucket at `url`, with the `remote.storage.*` settings from the environment and from `--set`. A URL without a scheme is a
+/// directory. Without configured credentials, it uses AWS's variables.
 pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     let url = if is_url(url) || url.is_empty() {
         url.to_owned()
@@ -66,6 +67,7 @@ pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     Ok(Bucket::open(&Env::system(), &config).map_err(Failure::usage)?.with_patience(args.retry_for))
 }
 
+/// The backup's password from `WALSER_BACKUP_PASSWORD`, without a final line end. `None` if it is unset or empty.
 pub(super) fn password() -> Option<String> {
     let text = std::env::var_os("WALSER_BACKUP_PASSWORD")?
         .to_string_lossy()
@@ -78,7 +80,7 @@ pub(super) fn time(ms: Option<i64>) -> Value {
     json!(ms.and_then(|it| jiff::Timestamp::from_millisecond(it).ok()).map(|it| format!("{it:.0}")))
 }
 
-/// The order of the patterns does not matter, also for `prune`.
+/// Builds a selection of topics with sorted, unique patterns. So equal selections compare equal, which `prune` relies on.
 pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
     let sorted = |patterns: &[String]| {
         Vec::from_iter(std::collections::BTreeSet::from_iter(patterns.iter().cloned()))
@@ -86,7 +88,7 @@ pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
     Selection { topics: sorted(topics), excluded: sorted(excluded) }
 }
 
-/// Fails with these lines and a last one, if there are any.
+/// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then `summary`.
 pub(super) fn require_none(lacks: &[String], last: &str) -> Result<(), Failure> {
     let mut lines = Vec::from_iter(lacks.iter().take(LACKS_SHOWN_MAX).map(Failure::failed));
     if lacks.len() > lines.len() {
@@ -96,7 +98,8 @@ pub(super) fn require_none(lacks: &[String], last: &str) -> Result<(), Failure> 
     Failure::all(lines)
 }
 
-/// The backup with this id, or else the newest.
+/// Reads the backup with the id `requested_id`, or else the newest. Warns if the newest differs from the one before it in its cluster or
+/// its topics.
 pub(super) async fn choose(bucket: &Bucket, wanted: Option<&str>) -> Result<Backup, Failure> {
     let ids = Backup::ids(bucket).await.map_err(BackupError::from)?;
     let id = ids.iter().rfind(|id| wanted.is_none_or(|it| it.trim() == *id));
@@ -115,7 +118,8 @@ pub(super) async fn choose(bucket: &Bucket, wanted: Option<&str>) -> Result<Back
     Ok(backup)
 }
 
-/// After the failure of one partition, fails if the others would wait for the bucket in vain too.
+/// Checks that the bucket still answers, after one partition has failed with `error`. Otherwise each remaining partition would wait for
+/// it in vain. A lost object needs no check.
 pub(super) async fn require_answers(
     bucket: &Bucket,
     error: &BackupError,
@@ -126,7 +130,7 @@ pub(super) async fn require_answers(
     Ok(())
 }
 
-/// The first line of a restore.
+/// The first line that a restore prints.
 pub(super) fn headline(backup: &Backup) -> String {
     let time = time(Some(backup.time_ms()));
     format!(

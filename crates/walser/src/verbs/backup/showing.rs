@@ -11,7 +11,7 @@ use crate::output::{self, size};
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 const LINE_EVERY: Duration = Duration::from_secs(30);
 
-/// Does the work. `total` is the size that the progress will reach.
+/// Awaits `work`, and shows `progress` meanwhile. `total` is the number of bytes that it will reach, if that is known.
 pub(super) async fn with_progress<T>(
     progress: &Progress,
     total: Option<u64>,
@@ -39,7 +39,7 @@ pub(super) async fn with_progress<T>(
     outcome
 }
 
-/// Prints why requests are repeated, and never returns.
+/// Prints a warning with the cause while requests are being retried, at most once in [`LINE_EVERY`]. Never returns.
 pub(crate) async fn warn_of_waits<T>(bucket: &Bucket, progress: &Progress) -> T {
     let mut next_line = Deadline::after(Duration::ZERO);
     loop {

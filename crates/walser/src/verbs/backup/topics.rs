@@ -79,7 +79,8 @@ fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
     })
 }
 
-/// Prefers the running cluster's own backups, because those of a trial may be newer.
+/// Finds the backup to restore topics from. Prefers backups of the running cluster, `cluster_id`, because those of a trial cluster may
+/// be newer. Fails if no backup has the topics.
 async fn find(
     bucket: &Bucket,
     options: &TopicOptions,
@@ -103,7 +104,8 @@ async fn find(
     )))
 }
 
-/// The newest backup that has the topics. With a time, the first one after it, from which retention has taken least.
+/// The newest backup that has the selected topics, and is of the cluster `cluster_id` if that is given. With `--until`, it is the first
+/// backup after that time, from which retention has deleted least.
 async fn find_of(
     bucket: &Bucket,
     options: &TopicOptions,
@@ -133,7 +135,8 @@ async fn find_of(
     Ok(found)
 }
 
-/// A producer often creates a deleted topic again, and the newest backup then has only that one.
+/// Warns of each selected topic that the `earlier` backup has and the `chosen` one lacks, by topic id. A producer often creates a
+/// deleted topic again, and the newest backup then has only the new topic.
 fn warn_of_namesakes(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
     let firsts =
         earlier.partitions.iter().filter(|it| it.partition == 0 && !broker::is_internal(&it.topic));

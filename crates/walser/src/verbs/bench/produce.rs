@@ -23,7 +23,7 @@ const POOL_BYTES: usize = 4 << 20;
 /// Unacknowledged records of one partition.
 const PENDING_MAX: usize = 1 << 16;
 
-/// A record on its way, and when its latency began.
+/// An unacknowledged record, and the time from which its latency counts.
 type Pending = (Delivery, Duration);
 
 pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
@@ -67,6 +67,8 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     all.print("record", time, args.remote.output)
 }
 
+/// Sends the run's records, at `--rate` if that is given. Their values are slices of `pool`. Adds a task to `waiters` for each
+/// partition, which measures the acknowledgements.
 async fn send(
     args: &BenchProduceArgs,
     producer: &Producer,
@@ -113,6 +115,7 @@ async fn send(
     Ok(())
 }
 
+/// Waits for the acknowledgement of each record in `queue`, and measures its latency. Each record has `size` bytes.
 async fn wait(
     mut queue: mpsc::Receiver<Pending>,
     clock: Arc<dyn Clock>,

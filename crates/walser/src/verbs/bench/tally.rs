@@ -19,7 +19,7 @@ const LATENCY_MICROS_MAX: u64 = 3_600_000_000;
 /// What a run has measured.
 pub(super) struct Tally {
     pub(super) records: u64,
-    /// Of keys and values, before compression.
+    /// The bytes of keys and values, before compression.
     pub(super) bytes: u64,
     /// In microseconds, with a precision of 1 %.
     latencies: Histogram<u64>,

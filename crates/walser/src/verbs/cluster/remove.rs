@@ -14,6 +14,7 @@ use crate::verbs::recover::Node;
 /// How long all nodes may take to learn of a removal.
 const KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
+/// Removes a node from the cluster. A live node first hands its replicas to the others, unless `--force` is given.
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = args.node;
@@ -72,13 +73,14 @@ fn print(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> 
     }?)
 }
 
+/// Unregisters a node without moving its replicas. Without `--force`, fails if a partition has no other in-sync replica.
 async fn at_once(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let node = args.node;
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
 
-    // Without an in-sync replica, this one may be the last that is eligible, or the longest.
+    // A partition without any in-sync replica counts too: this node's replica may be the last eligible one, or the longest.
     let only_there: Vec<_> = partitions
         .filter(|(_, it)| it.replicas.contains(&node) && it.isr.iter().all(|other| *other == node))
         .collect();

@@ -6,7 +6,7 @@ use insight::Backlog;
 use crate::cli::remote::Remote;
 use crate::verbs::waiting::Readers;
 
-/// Settings that keep less when they get lower. A negative value sets no limit.
+/// Settings with which a lower value retains fewer messages. A negative value sets no limit.
 const LIMITS: [&str; 8] = [
     "retention.ms",
     "retention.bytes",
@@ -18,7 +18,7 @@ const LIMITS: [&str; 8] = [
     "share.delivery.count.limit",
 ];
 
-/// Prints the readers whose messages the changes put at risk.
+/// For each of `changes` that can drop messages, prints the consumers of `resource` that still have such messages waiting.
 #[env::boxed(?Send)]
 pub(crate) async fn warn(
     remote: &Remote,
@@ -67,7 +67,8 @@ pub(crate) async fn warn(
     }
 }
 
-/// `new` is `None` for a return to a default, which may be any value.
+/// Whether changing the setting `entry` to `new` can retain fewer messages than now. `new` is `None` for a return to the default, which
+/// may be any value.
 fn keeps_less(entry: &ConfigEntry, new: Option<&str>) -> bool {
     let old = entry.value.as_deref().unwrap_or_default();
     let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);

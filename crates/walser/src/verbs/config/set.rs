@@ -70,7 +70,7 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// A broker's entry for a shared setting, if the cluster's value has replaced the broker's own.
+/// The broker's entry for `key`, if that is a setting of the whole cluster and the cluster's value has replaced the broker's own.
 fn overruled<'a>(entries: &'a [ConfigEntry], key: &str) -> Option<&'a ConfigEntry> {
     // Kafka has no shared settings, and can describe the old value for a moment.
     let is_walser = entries.iter().any(|it| it.name == "walser.version");

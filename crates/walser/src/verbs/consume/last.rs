@@ -43,6 +43,7 @@ pub(super) async fn newest(
     Ok(newest)
 }
 
+/// Reads the reader's ranges to their end, and returns the last `count` records that match `grep`, oldest first.
 async fn last_matches(
     reader: &mut RangeReader,
     count: usize,

@@ -41,6 +41,8 @@ pub(super) async fn topics(
     Ok(found)
 }
 
+/// The topics whose whole name matches the regular expression `pattern`, without internal ones. Fails if there is none. `given` is the
+/// user's text, for error messages.
 async fn matching(
     cluster: &Cluster,
     given: &str,

@@ -23,11 +23,11 @@ pub(crate) struct Part {
     pub(crate) json: Box<RawValue>,
 }
 
-/// The JSON of a record, and then what is decoded of it.
+/// A record for output as JSON: its plain fields, followed by its decoded key and value.
 pub(crate) struct Document(pub(crate) Map<String, Value>, pub(crate) Decoded);
 
 impl Decoded {
-    /// The record with JSON in place of what is decoded.
+    /// The record with its key and value replaced by their JSON, as far as they were decoded.
     pub(crate) fn readable<'a>(&self, record: &'a ConsumedRecord) -> Cow<'a, ConsumedRecord> {
         let text = |it: &Part| Bytes::from(crate::output::harmless(it.json.get()));
         let mut record = Cow::Borrowed(record);

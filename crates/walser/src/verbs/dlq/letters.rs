@@ -1,4 +1,4 @@
-//! Reads the letters that the filters select.
+//! Reads the dead letters that the filters select.
 
 use std::cmp::Ordering;
 
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 use crate::verbs::recover::Node;
 use crate::verbs::topics::existing;
 
-/// The selected letters of one topic.
+/// A reader of those dead letters of one topic that pass the command's filters.
 pub(super) struct Letters<'a> {
     pub all: dead_letters::Letters,
     topic: String,
@@ -40,6 +40,7 @@ impl<'a> Letters<'a> {
         })
     }
 
+    /// The next dead letter that passes the filters. `None` at the end of the topic. Warns once of records that are no dead letters.
     pub async fn next(&mut self) -> Result<Option<DeadLetter>, Failure> {
         while let Some(letter) = self.all.read().await? {
             let topic = &self.topic;
@@ -57,6 +58,7 @@ impl<'a> Letters<'a> {
     }
 }
 
+/// Whether a dead letter passes all filters of the command line.
 fn matches(letter: &DeadLetter, filters: &LetterArgs, now_ms: i64) -> bool {
     let compare = |place: Position| match place {
         Position::Start => Ordering::Greater,

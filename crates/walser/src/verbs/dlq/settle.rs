@@ -18,7 +18,7 @@ use crate::verbs::{StopSignals, connect};
 /// How often the ledger is written and the progress is printed.
 const SAVE_EACH: Duration = Duration::from_secs(1);
 
-/// After a stall, the rate limit lets at most the letters of this time through at once.
+/// After a stall, the rate limit lets through at once only as many dead letters as fit into this time.
 const BURST: Duration = Duration::from_millis(20);
 
 struct Run<'a> {
@@ -44,6 +44,7 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
 }
 
 impl Run<'_> {
+    /// Redrives or discards the selected dead letters, within `--max` and `--rate`. Saves and prints the progress every [`SAVE_EACH`].
     async fn take_all(&mut self) -> Result<(), Failure> {
         let mut signals = StopSignals::listen()?;
         let clock = self.cluster.env().clock.clone();
@@ -86,6 +87,8 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Asks the broker whether a dead letter can really come from the source that it names. A broker that cannot tell is trusted only if
+    /// the command has no credentials.
     async fn trust(&mut self, claim: &Claim) -> Result<Trust, Failure> {
         let Credentials { user, cert, command_config, .. } = &self.args.remote.credentials;
         match self.node.administer_if_known(claim.clone()).await? {
@@ -108,6 +111,7 @@ impl Run<'_> {
         format!("{} {noun} {would}{}", thousands(self.settlement.settled), self.action.outcome())
     }
 
+    /// Prints how many dead letters were settled. Fails if some stay open, because their record is deleted or their source is in doubt.
     fn report(&self) -> Result<(), Failure> {
         match self.args.remote.output {
             OutputFormat::Table => output::print(&(self.summary() + "\n"))?,

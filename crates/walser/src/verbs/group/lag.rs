@@ -23,7 +23,7 @@ const PARTITIONS_PER_REQUEST: usize = 1000;
 /// A number for each partition.
 pub(in crate::verbs) type ByPartition = BTreeMap<TopicPartition, i64>;
 
-/// Where one group stands in one topic.
+/// The offsets of one group in the partitions of one topic.
 pub(in crate::verbs) struct Reading {
     pub group: GroupListing,
     pub topic: Arc<str>,
@@ -35,6 +35,7 @@ impl Reading {
         self.offsets.iter().map(|(place, (offset, _))| (place.clone(), *offset)).collect()
     }
 
+    /// The group's lag, summed over the topic's partitions. `None` if the lag of any partition is unknown.
     pub fn lag(&self, Bounds { starts, ends }: &Bounds) -> Option<u64> {
         let lags = self.offsets.iter().map(|(place, (offset, reported))| {
             reported
@@ -44,7 +45,7 @@ impl Reading {
     }
 }
 
-/// The lag of an offset. Deleted records do not count.
+/// The lag of `offset` in a partition with the offsets from `start` to `end`. Records that are deleted already do not count.
 pub(super) fn behind(offset: i64, start: Option<i64>, end: i64) -> i64 {
     end.saturating_sub(offset.max(start.unwrap_or(0))).max(0)
 }
@@ -110,6 +111,7 @@ pub(in crate::verbs) async fn readings(
     Ok(all)
 }
 
+/// Fetches the offsets of one group, and splits them by topic.
 async fn of_group(admin: Admin, group: GroupListing) -> Result<Vec<Reading>, Failure> {
     let is_shared = group.kind.as_ref().is_some_and(|kind| kind.eq_ignore_ascii_case("share"));
     let kind = if is_shared { GroupKind::Share } else { GroupKind::Classic };
@@ -121,7 +123,7 @@ async fn of_group(admin: Admin, group: GroupListing) -> Result<Vec<Reading>, Fai
     Ok(by_topic.into_iter().map(reading).collect())
 }
 
-/// The starts and ends of those partitions that answer now.
+/// The log start and log end offsets of those partitions that answer now.
 pub(in crate::verbs) struct Bounds {
     starts: ByPartition,
     pub ends: ByPartition,
@@ -134,6 +136,7 @@ impl Bounds {
     }
 }
 
+/// Looks up the offset `spec` in each partition, without retries. Partitions that do not answer are left out.
 async fn list(
     admin: &Admin,
     places: impl Iterator<Item = TopicPartition>,

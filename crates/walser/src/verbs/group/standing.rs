@@ -1,4 +1,4 @@
-//! Where a group stands in its partitions.
+//! Fetches the offsets of a group.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use crate::failure::Failure;
 /// The offset of a group in each partition, and its lag if the broker reports that.
 pub(super) type Standing = BTreeMap<TopicPartition, (i64, Option<i64>)>;
 
+/// Fetches the committed offsets of the group `name`. For a share group, these are its start offsets, with their lags.
 pub(super) async fn standing(
     admin: &Admin,
     name: &str,
@@ -22,6 +23,7 @@ pub(super) async fn standing(
     Ok(offsets.map(|it| (it.place, (it.offset.0, None))).collect())
 }
 
+/// Replaces a "not found" failure by one that says that the group `name` does not exist. Other failures stay.
 pub(super) fn unknown(name: &str, failure: Failure) -> Failure {
     match failure.meaning {
         crate::failure::ExitMeaning::NotFound => Failure::not_found(format!(

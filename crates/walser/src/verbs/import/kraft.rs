@@ -97,6 +97,7 @@ fn snapshot_end(name: &str) -> Option<Offset> {
     Some(Offset(end.parse().ok()?))
 }
 
+/// Applies the records of one snapshot or segment to `kraft`. Skips batches that end at or before `from`, and aborted transactions.
 fn replay_file(
     disk: &dyn Disk,
     path: &Path,
@@ -192,6 +193,7 @@ impl Kraft {
         self.apply_fields(key, version, &mut reader).map_err(failed)
     }
 
+    /// Decodes the fields of a record with the API key `key`, and applies them. ACLs, credentials, tokens and quotas are only counted.
     fn apply_fields(
         &mut self,
         key: u32,
@@ -283,6 +285,7 @@ pub(super) const ACLS: &str = "access control entries";
 pub(super) const SCRAM: &str = "SCRAM credentials";
 const TOKENS: &str = "delegation tokens";
 
+/// Sets one setting of `resource`, or removes it if `value` is `None`.
 fn set(
     configs: &mut BTreeMap<String, BTreeMap<String, String>>,
     resource: String,

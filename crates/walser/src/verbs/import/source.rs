@@ -86,7 +86,8 @@ impl Plan {
         self.partitions().map(|partition| partition.bytes).sum()
     }
 
-    /// Reads every batch. Fails at the first one that is damaged or in an unsupported format.
+    /// Reads every batch, and fails at the first one that is damaged or in an unsupported format. Calls `done` with the size of each
+    /// checked partition. Notes open transactions in `left_out`.
     pub fn check(&mut self, disk: &dyn Disk, done: &dyn Fn(u64)) -> Result<(), Failure> {
         for topic in &mut self.topics {
             let mut open = 0;
@@ -107,7 +108,8 @@ impl Plan {
 }
 
 impl Partition {
-    /// Returns whether a transaction is open.
+    /// Checks every batch of the partition, and fills in `log_end`, `records` and `gaps`. Returns whether a transaction is still open at
+    /// the end.
     fn check(&mut self, disk: &dyn Disk) -> Result<bool, Failure> {
         let mut open = BTreeSet::new();
         let epochs = disk.read(&self.dir.join(names::EPOCHS), SMALL_FILE_MAX);
@@ -177,7 +179,8 @@ impl Partition {
     }
 }
 
-/// Plans the import.
+/// Reads Kafka's metadata, and finds each of its partitions in the log directories `from`. Fails if a partition is missing, or if the
+/// directories are of different clusters.
 pub(super) fn plan(
     disk: &dyn Disk,
     from: &[PathBuf],
@@ -260,7 +263,7 @@ pub(super) fn plan(
     Ok(plan)
 }
 
-/// The cluster id of a log directory, if it may be imported.
+/// Checks that `dir` is a log directory of a Kafka broker that has shut down cleanly. Returns its cluster id.
 fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
     let shown = dir.display();
     let Ok(meta) = disk.read(&dir.join(META), SMALL_FILE_MAX) else {
@@ -290,6 +293,7 @@ fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
     Ok(cluster.trim().to_owned())
 }
 
+/// Lists the files to copy from the directory of one partition. Fails unless the directory belongs to the topic with the id `topic`.
 fn partition(
     disk: &dyn Disk,
     dir: PathBuf,
@@ -349,7 +353,8 @@ fn read_log_starts(disk: &dyn Disk, dir: &Path) -> BTreeMap<(String, i32), Offse
     String::from_utf8_lossy(&bytes).lines().skip(2).filter_map(entry).collect()
 }
 
-/// The settings of a topic that are supported here.
+/// Returns those settings of a topic that Walser supports on one node, as text and typed. Adds a description of each other one to
+/// `left_out`.
 fn topic_configs(
     topic: &str,
     configs: Option<&BTreeMap<String, String>>,
@@ -381,6 +386,8 @@ fn topic_configs(
     (kept, resolved)
 }
 
+/// Copies the supported settings for all brokers into `plan`. Lists the other broker settings, and the kinds of metadata that are not
+/// imported, in `plan.left_out`.
 fn leave_out(kraft: &Kraft, plan: &mut Plan) {
     for (node, configs) in &kraft.broker_configs {
         for (key, value) in configs {

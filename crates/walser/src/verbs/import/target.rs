@@ -19,7 +19,8 @@ use super::source::{Gap, Plan, Topic};
 use crate::failure::Failure;
 use crate::verbs::new_folder::NewFolder;
 
-/// Writes the directory.
+/// Copies the planned partitions into a new data directory, checks the copies, and founds the cluster there. Calls `done` with the size
+/// of each partition twice: after its copy and after its check.
 pub(super) async fn write(
     env: &Env,
     target: &NewFolder<'_>,
@@ -114,7 +115,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
     Ok(())
 }
 
-/// What gives the new cluster the topics and the settings.
+/// The metadata operations that give the new cluster its topics and settings.
 fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
     let adopt = |topic: &Topic| {
         // The new epoch must exceed that of the last Kafka leader, which is in the records.

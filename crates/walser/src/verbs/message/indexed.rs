@@ -12,13 +12,14 @@ use crate::cli::remote::Remote;
 use crate::verbs::ranges::Ranges;
 use crate::verbs::recover::Node;
 
-/// A partition gives at least this many records to a page, because `matches` may refuse most of them.
+/// Each page has room for at least this many records per partition, because the caller's filter may reject most of them.
 const PAGE_RECORDS_MIN: usize = 100;
 
 /// With a key that so many other records have, a scan is faster.
 const PAGED_RECORDS_MAX: usize = 20_000;
 
-/// The oldest matches, and one more than `max` if there are more.
+/// Looks `term` up in the topic's index, and returns the oldest records in `ranges` that `matches` accepts. Returns up to `max + 1`, so
+/// that the caller can tell whether there are more.
 ///
 /// `None` if the caller has to scan: the topic has no index, the broker is of an older release or no Walser, the key is too frequent, or something
 /// has failed. The scan then reports the failure.
@@ -63,6 +64,7 @@ pub(super) async fn search(
     Some(found)
 }
 
+/// Converts a message of an index look-up to the record that a consumer would get.
 fn consumed(topic: &Arc<str>, stored: &Stored) -> ConsumedRecord {
     let entry = stored.entry();
     let record = entry.record();

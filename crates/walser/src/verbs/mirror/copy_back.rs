@@ -1,7 +1,8 @@
 //! `walser mirror copy-back`: sends what has happened since a promotion back to the former source, which is the *target* here.
 //!
-//! The records get other offsets there. Each has a header with its offset here, so the target's log says where a second run goes on, and
-//! where each group belongs. The target may compact or delete those copies later, so a group here also remembers how far they went.
+//! The records get other offsets at the target. Each copy has a header with its local offset, so the target's log shows where a second
+//! run resumes, and which offset each group gets. The target may compact or delete those copies later, so a local consumer group also
+//! stores how far the copy went.
 
 mod clusters;
 mod deletions;
@@ -30,9 +31,9 @@ use crate::verbs::{connect, credentials, has_consent};
 
 /// What a run has to do.
 struct Work {
-    /// The committed offsets here.
+    /// The range of offsets that each local partition has, up to its last stable offset.
     held: Ranges,
-    /// Those that the target lacks.
+    /// The part of each range that the target lacks.
     missing: Ranges,
     groups: Vec<Group>,
     notes: Vec<String>,
@@ -77,7 +78,7 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
 }
 
 impl Work {
-    /// Fails while consumers run that would process a record twice.
+    /// Reads both clusters, and finds the records and groups to copy. Fails while consumers run that would process a record twice.
     async fn find(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<Work, Failure> {
         let mut notes = clusters.read_target().await?;
         let held = clusters.held(Isolation::ReadCommitted).await?;
@@ -99,6 +100,7 @@ impl Work {
     }
 }
 
+/// Connects to the former source, with `--target-server` and `--target-config`.
 async fn target(args: &CopyBackArgs) -> Result<Cluster, Failure> {
     let credentials =
         Credentials { command_config: args.target_config.clone(), ..Credentials::default() };
@@ -134,7 +136,7 @@ async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Fail
     let mut copied = copy(clusters, &mut sender, missing).await?;
     let tombstones = deletions::missing(clusters, &held).await?;
 
-    // Otherwise a group could be ahead of the copy, and a key could only seem deleted.
+    // No local partition may have grown meanwhile. Otherwise a group could be ahead of the copy, and a key could wrongly seem deleted.
     let now = clusters.held(Isolation::ReadUncommitted).await?;
     let moved =
         now.iter().find(|(place, range)| held.get(*place).is_none_or(|it| it.end < range.end));
@@ -176,7 +178,7 @@ async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Fail
     ))
 }
 
-/// Returns the number of records.
+/// Sends the committed records in the ranges `missing` to the target. Returns the number of records.
 async fn copy(clusters: &Clusters, sender: &mut Sender, missing: Ranges) -> Result<u64, Failure> {
     // If retention deletes records before they are read, the copy fails instead of having a gap.
     let options = ConsumerOptions {

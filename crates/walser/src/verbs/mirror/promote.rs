@@ -20,7 +20,7 @@ const TELL_EVERY: Duration = Duration::from_secs(5);
 const UNSEEN: &str = "topics and partitions that the mirror has not seen yet stay at the source\n\
                       each group keeps what it has committed here, also in a trial\n";
 
-/// What a forced promotion gives up.
+/// A line for each partition that can lose something in a forced promotion.
 fn risks(status: &Status) -> String {
     lines(status.partitions.iter().filter(|it| it.state != "promoted").filter_map(|it| {
         let unseen = it.lag_seconds.filter(|seconds| *seconds > 0 || it.state != "copying");
@@ -43,7 +43,7 @@ fn risks(status: &Status) -> String {
     }))
 }
 
-/// What a promotion waits for.
+/// Describes each problem and each partition that a promotion still waits for.
 fn obstacles(status: &Status) -> impl Iterator<Item = String> {
     let open = status
         .partitions
@@ -60,7 +60,7 @@ fn obstacles(status: &Status) -> impl Iterator<Item = String> {
     }))
 }
 
-/// A node of an earlier release has no checklist, and a user who may only look gets none.
+/// Fetches the checklist for a promotion. If the node is of an earlier release, or the user is no super user, the list only says so.
 async fn checklist(mirror: &Named) -> Result<Vec<Check>, Failure> {
     let node = Box::pin(Node::reach(&mirror.remote)).await?;
     let reason = match node.administer_if_known(MirrorRequest::Checklist(mirror.name.clone())).await
@@ -126,6 +126,8 @@ pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
     wait(args, before.stage == Stage::Promoted).await
 }
 
+/// Waits up to `--wait` for the promotion to finish, and prints what it waits for. Also fails if records stayed at the source, unless
+/// the promotion was forced, or `was_promoted` before this command.
 async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
     let mirror = &args.mirror;
     let until = Deadline::after(args.wait);

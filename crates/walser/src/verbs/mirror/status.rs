@@ -10,7 +10,7 @@ use crate::failure::Failure;
 use crate::output::{Rows, harmless};
 use crate::verbs::recover::Node;
 
-/// Lines with reasons. JSON has all.
+/// The most lines of one list in the text output. JSON has all.
 const REASONS_MAX: usize = 20;
 
 pub(super) async fn ask<T: DeserializeOwned>(
@@ -31,6 +31,8 @@ pub(super) async fn status(mirror: &Named) -> Result<Status, Failure> {
     all.pop().ok_or_else(|| Failure::not_found("the mirror was deleted"))
 }
 
+/// Formats a mirror's status: a heading, a table and its problems. The table has a row for each partition if `has_partitions`, and
+/// otherwise for each topic.
 pub(super) fn describe(status: &Status, has_partitions: bool) -> String {
     let mut rows = Rows::new(match has_partitions {
         true => &["topic", "partition", "state", "lag", "lag_seconds"],
@@ -68,6 +70,7 @@ pub(super) fn place(it: &PartitionStatus) -> String {
     format!("{}-{}", it.topic, it.partition)
 }
 
+/// Joins up to [`REASONS_MAX`] lines for a terminal, and counts the rest in a last line.
 pub(super) fn lines(all: impl Iterator<Item = String>) -> String {
     let all = Vec::from_iter(all);
     let more = (all.len() > REASONS_MAX)

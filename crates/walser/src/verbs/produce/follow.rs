@@ -34,7 +34,8 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 const POSITION_BYTES_MAX: u64 = 1 << 20;
 
-/// Runs until it is interrupted. Returns the number of records and their bytes.
+/// Sends the lines of `file` as it grows, and saves the position after each acknowledged chunk. Runs until it is interrupted. Returns
+/// the number of records and their bytes.
 pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), Failure> {
     let mut signals = StopSignals::listen()?;
     let (file, cluster, encoder) = tokio::select! {
@@ -107,7 +108,8 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
     Ok((records, bytes))
 }
 
-/// A machine that boots may start this command first. Returns the path in one spelling, the cluster and the schemas.
+/// Waits until the file's directory exists and the cluster answers, because a machine that boots may start this command first. Returns
+/// the file's path with a canonical directory, the cluster and the encoder.
 async fn wait_for_both(
     args: &ProduceArgs,
     file: &Path,
@@ -142,7 +144,8 @@ async fn wait_for_both(
     }
 }
 
-/// Returns once the lines are acknowledged. An invalid line is left out, or it would stop every restart too.
+/// Sends lines as records, and returns how many were acknowledged. Skips an invalid or refused line with a warning, because it would
+/// otherwise stop every restart too.
 async fn send(
     args: &ProduceArgs,
     encoder: &Encoder,
@@ -180,12 +183,13 @@ async fn send(
     Ok(count)
 }
 
+/// Whether `error` is caused by the content of single lines, so that skipping them helps.
 fn is_fault_of_a_line(args: &ProduceArgs, error: &ClientError) -> bool {
     use ErrorCode::{InvalidRecord, InvalidTimestamp, MessageTooLarge, RecordListTooLarge};
     match error {
         ClientError::RecordTooLarge { .. } => true,
         ClientError::UnknownPartition { partition, .. } => args.partition != Some(*partition),
-        // Plain lines are all invalid in the same way, such as without a key.
+        // Without `--json`, an invalid record means that all lines are invalid in the same way, such as by lacking a key.
         _ => error.code().is_some_and(|code| {
             matches!(code, MessageTooLarge | RecordListTooLarge)
                 || (args.json && matches!(code, InvalidRecord | InvalidTimestamp))
@@ -193,7 +197,7 @@ fn is_fault_of_a_line(args: &ProduceArgs, error: &ClientError) -> bool {
     }
 }
 
-/// One for each file, cluster and topic.
+/// The default path for the saved position, in the user's state directory. It differs for each file, cluster and topic.
 fn usual_position_file(file: &Path, cluster: &Cluster, topic: &str) -> Result<PathBuf, Failure> {
     let folder = |name| std::env::var_os(name).filter(|it| !it.is_empty()).map(PathBuf::from);
     let state = folder("XDG_STATE_HOME").or_else(|| Some(folder("HOME")?.join(".local/state")));
@@ -203,6 +207,7 @@ fn usual_position_file(file: &Path, cluster: &Cluster, topic: &str) -> Result<Pa
     Ok(state.join(format!("walser/{name:.40}-{:08x}.json", records::crc::crc32c(whole.as_bytes()))))
 }
 
+/// Reads the saved position. `None` if the file does not exist.
 fn load(disk: &dyn Disk, path: &Path) -> Result<Option<Position>, Failure> {
     if !disk.exists(path) {
         return Ok(None);

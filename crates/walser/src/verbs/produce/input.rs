@@ -66,7 +66,7 @@ impl<'a> Lines<'a> {
         Ok(Lines { input: BufReader::with_capacity(CHUNK_BYTES, decoded(input)?), blank: 0 })
     }
 
-    /// Returns the lines that are available, at least one, without waiting for more.
+    /// Reads the lines that are available, at least one, without waiting for more. The flag is true if this is the last chunk.
     fn chunk(&mut self) -> (Chunk, bool) {
         let mut chunk = Chunk::default();
         let mut bytes = 0;

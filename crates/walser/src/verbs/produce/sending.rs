@@ -1,4 +1,4 @@
-//! What both ways to produce need: the topic, the producer, and a line as a record.
+//! What producing from standard input and from a followed file share: the topic, the producer, and a line as a record.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::failure::Failure;
 pub(super) use crate::verbs::schema::encoder::Encoder;
 use crate::verbs::{record_json, similar};
 
-/// A follower outlasts any outage: its lines wait in their file.
+/// With `--follow`, records are retried through any outage, because their lines wait in their file.
 const FOLLOW_RETRIES_FOR: Duration = Duration::from_secs(365 * 86_400);
 
 pub(super) fn producer(args: &ProduceArgs, cluster: &Cluster) -> Producer {
@@ -51,6 +51,8 @@ pub(super) async fn find_or_create(cluster: &Cluster, name: &str) -> Result<(), 
     Ok(())
 }
 
+/// Converts a line of input to a record: parses it as JSON or splits it at the key separator, encodes it with its schemas, and adds the
+/// partition and headers of the arguments.
 pub(super) fn record(
     args: &ProduceArgs,
     encoder: &Encoder,
@@ -100,6 +102,7 @@ impl Encoder {
     }
 }
 
+/// The position of the first occurrence of `wanted` in `bytes`.
 pub(super) fn find(bytes: &[u8], wanted: &[u8]) -> Option<usize> {
     bytes.windows(wanted.len()).position(|window| window == wanted)
 }

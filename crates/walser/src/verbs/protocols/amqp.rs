@@ -154,6 +154,7 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
     }
 }
 
+/// Sends a request that changes the topology. Prints the past participle `outcome`, or that there was nothing to change.
 async fn change(remote: &Remote, request: AmqpRequest, outcome: &str) -> Result<(), Failure> {
     let has_changed =
         Node::reach(remote).await?.administer::<Option<bool>>(request).await?.unwrap_or(true);
@@ -164,6 +165,7 @@ async fn change(remote: &Remote, request: AmqpRequest, outcome: &str) -> Result<
     )?)
 }
 
+/// Sends a request that purges or deletes a queue, and prints `outcome` with the number of dropped messages.
 async fn drop_messages(
     remote: &Remote,
     request: AmqpRequest,
@@ -189,10 +191,12 @@ fn shown(arguments: Arguments) -> Value {
     if arguments.is_empty() { Value::Null } else { arguments.into() }
 }
 
+/// The names of the flags that are set, as a JSON array.
 fn flags<const N: usize>(flags: [(&str, bool); N]) -> Value {
     flags.into_iter().filter(|it| it.1).map(|it| it.0).collect()
 }
 
+/// Fetches all queues that match the arguments, page by page.
 async fn all_queues(
     ListQueuesArgs { prefix, of }: &ListQueuesArgs,
 ) -> Result<Vec<QueueView>, Failure> {
@@ -383,7 +387,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
     }
 }
 
-/// Whether the pattern of a policy selects a reader. Another policy may still take precedence.
+/// Whether `reader` is the backlog of a queue that the policy's pattern matches. Another policy may still take precedence.
 fn covers(definition: &PolicyDefinition, reader: &insight::Backlog) -> bool {
     let prefix =
         if definition.vhost == "/" { String::new() } else { format!("{}/", definition.vhost) };
@@ -394,7 +398,7 @@ fn covers(definition: &PolicyDefinition, reader: &insight::Backlog) -> bool {
     name.is_some_and(|name| definition.policy().is_ok_and(|it| it.pattern.is_match(name)))
 }
 
-/// A limit of a policy also applies to the messages that wait already.
+/// Warns of the queues whose messages the limits in `policies` can drop. A limit also applies to the messages that already wait.
 async fn warn_of_limits(remote: &Remote, policies: &[PolicyDefinition]) {
     const LIMITS: [&str; 5] =
         ["delivery-limit", "expires", "max-length", "max-length-bytes", "message-ttl"];
@@ -417,7 +421,7 @@ async fn warn_of_limits(remote: &Remote, policies: &[PolicyDefinition]) {
     }
 }
 
-/// Leaves out users, permissions, policies and default queue types.
+/// Removes users, permissions, policies and default queue types from a definitions file.
 fn keep_topology(definitions: &mut Value) {
     let Some(sections) = definitions.as_object_mut() else { return };
     sections
@@ -440,6 +444,7 @@ fn policies_in(definitions: &Value, vhost: &str) -> Vec<PolicyDefinition> {
     entries.filter_map(read).collect()
 }
 
+/// Imports a definitions file of RabbitMQ. A dry run comes first, so that the user sees what would be left out before anything changes.
 async fn import(
     ImportDefinitionsArgs { file, vhost, topology_only, consent, remote }: ImportDefinitionsArgs,
 ) -> Result<(), Failure> {

@@ -22,7 +22,8 @@ pub(crate) struct ImportConsent {
     pub(crate) dry_run: bool,
 }
 
-/// Editors add a byte order mark, and PowerShell saves as UTF-16.
+/// Decodes UTF-8 or UTF-16, without a byte order mark. Editors add that mark, and PowerShell saves as UTF-16. `None` for invalid text,
+/// but with `is_lossy`, U+FFFD replaces invalid UTF-8.
 fn text_of(bytes: &[u8], is_lossy: bool) -> Option<String> {
     let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
         String::from_utf16(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit))).ok()
@@ -55,7 +56,8 @@ pub(super) fn read(file: &Path, is_lossy: bool) -> Result<String, Failure> {
     text_of(&bytes, is_lossy).ok_or_else(|| unusable(&"the file is neither UTF-8 nor UTF-16"))
 }
 
-/// Shows what is not carried over. A person at a terminal is then asked, and a script goes on.
+/// Prints `notes` on what an import leaves out, and returns whether to import, which is false for a dry run. If there are notes, a user
+/// at a terminal is asked, and a no is a failure. A script goes on.
 pub(super) fn may_begin(
     consent: &ImportConsent,
     notes: impl Iterator<Item = String>,

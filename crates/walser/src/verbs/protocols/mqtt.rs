@@ -54,6 +54,7 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
     }
 }
 
+/// Sends a request without a result, and prints the past participle `outcome`.
 async fn change(remote: &Remote, request: MqttRequest, outcome: &str) -> Result<(), Failure> {
     Node::reach(remote).await?.administer::<()>(request).await?;
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
@@ -131,6 +132,7 @@ async fn clients(args: &ListClientsArgs) -> Result<(), Failure> {
     Ok(rows_of(first(&all, args.max)).print(args.remote.output)?)
 }
 
+/// The first `max` items. Tells the user if there are more.
 fn first<T>(all: &[T], max: usize) -> &[T] {
     if all.len() > max {
         eprintln!("there are more than {max}; raise --max to see them");
@@ -163,7 +165,7 @@ async fn describe(args: &ClientArgs) -> Result<(), Failure> {
     )?)
 }
 
-/// Bytes that are not UTF-8 become U+FFFD. `walser topic consume` shows records exactly.
+/// The payload of a retained message as text. Bytes that are not UTF-8 become U+FFFD. `walser topic consume` shows records exactly.
 fn payload(kept: &Kept) -> Value {
     json!(String::from_utf8_lossy(&kept.message.payload))
 }

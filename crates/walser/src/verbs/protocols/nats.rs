@@ -72,7 +72,7 @@ pub(crate) async fn run(verb: NatsVerb) -> Result<(), Failure> {
     }
 }
 
-/// The topic in which all subjects of a filter are stored, or else the empty name.
+/// The topic that stores all subjects of `filter`. Empty if no declaration binds them to a topic.
 pub(crate) async fn topic_of(remote: &Remote, filter: &str) -> Result<String, Failure> {
     let all = Node::reach(remote).await?.administer::<Vec<Service>>(NatsRequest::List).await?;
     let mode = all.into_iter().find(|it| subjects::covers(&it.pattern, filter)).map(|it| it.mode);
@@ -99,7 +99,7 @@ fn mode_of(args: &DeclareArgs) -> Mode {
     }
 }
 
-/// The options of a declaration, as its flags say them.
+/// Formats the options of a declaration as the flags of `service declare`.
 fn options_of(mode: &Mode) -> String {
     let time = |ms: u64| {
         format!("{:#}", jiff::SignedDuration::from_millis(ms.cast_signed())).replace(' ', "")
@@ -120,6 +120,7 @@ fn options_of(mode: &Mode) -> String {
     }
 }
 
+/// Sends a request without a result, and prints the past participle `outcome`.
 async fn change(remote: &Remote, request: NatsRequest, outcome: &str) -> Result<(), Failure> {
     Node::reach(remote).await?.administer::<()>(request).await?;
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
@@ -199,6 +200,7 @@ async fn state(subject: String, remote: &Remote) -> Result<(), Failure> {
     Ok(output::report(remote.output, &document.into(), &format!("{text}\n{table}"))?)
 }
 
+/// Sends a request to a subject, and prints the reply. Fails if the reply has an error code in its headers.
 async fn call(
     CallArgs { subject, payload, mut header, id, wait, remote }: CallArgs,
 ) -> Result<(), Failure> {

@@ -33,12 +33,14 @@ pub(crate) struct ReceiveArgs {
     pub(crate) remote: Remote,
 }
 
-/// `request` subscribes, and is answered with a token.
+/// Subscribes with `request`, which the node answers with a token, and prints the messages.
 pub(super) async fn run(request: impl AdminRequest, args: &ReceiveArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
     follow(&node, node.administer(request).await?, args).await
 }
 
+/// Fetches and prints the messages of the subscription `token`, until `--max` or a signal. If printing fails, it abandons the
+/// subscription instead of finishing it.
 #[env::boxed(?Send)]
 async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Failure> {
     let ask = |next| node.administer::<Vec<Received>>(InsightRequest::Receive(token.clone(), next));

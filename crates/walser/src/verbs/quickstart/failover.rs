@@ -62,6 +62,7 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     nodes.stop_all().await
 }
 
+/// Writes records while it kills their leader, checks that every acknowledged record can be read, and starts the node again.
 async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
     let options = ClientOptions::named("walser-quickstart");
     let cluster = Cluster::connect(env, &nodes.addresses(), options).await?;
@@ -148,7 +149,7 @@ async fn in_sync(env: &Env, admin: &Admin, nodes: usize) -> Result<(i32, usize),
     }
 }
 
-/// Reads the topic from its start. Returns how many of the records are missing.
+/// Reads the topic from its start. Returns how many of the `sent` records that begin with `mark` are missing.
 async fn missing(env: &Env, cluster: &Cluster, mark: &str, sent: u64) -> Result<u64, Failure> {
     let mut consumer = Consumer::new(cluster, ConsumerOptions::default());
     consumer.assign_topic(TOPIC, OffsetSpec::Earliest).await?;

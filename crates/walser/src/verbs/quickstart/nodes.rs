@@ -34,7 +34,7 @@ pub(super) struct Nodes {
     nodes: Vec<Node>,
 }
 
-/// One broker. Its node id is its place, counted from 1.
+/// One broker. Its node id is its index plus 1.
 struct Node {
     process: Option<Child>,
     address: SocketAddr,
@@ -136,7 +136,7 @@ impl Nodes {
         self.data_dir.join(format!("node-{}.log", place + 1))
     }
 
-    /// The receiver gets the listeners once the broker is ready.
+    /// Starts the process of the broker at `index`. The returned channel gets its listeners once it is ready.
     fn spawn(&mut self, place: usize) -> Result<oneshot::Receiver<Listeners>, Failure> {
         let number = place + 1;
         let log = self.env.disk.open(&self.log_of(place), OpenMode::Create)?;
@@ -184,7 +184,7 @@ impl Nodes {
         Ok(ready)
     }
 
-    /// Why a broker did not start.
+    /// The failure for a broker that did not start, with the last error in its log file.
     fn failure(&self, place: usize) -> Failure {
         let path = self.log_of(place);
         let log = self.env.disk.read(&path, u64::from(u32::MAX)).unwrap_or_default();

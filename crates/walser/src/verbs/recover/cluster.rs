@@ -57,6 +57,7 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Waits until a node answers and reports no critical problem. Fails after [`WORKS_WITHIN`].
 async fn until_working(remote: &Remote) -> Result<(), Failure> {
     let until = Deadline::after(WORKS_WITHIN);
     while !until.has_passed() {
@@ -73,6 +74,7 @@ async fn until_working(remote: &Remote) -> Result<(), Failure> {
     ))
 }
 
+/// A table with the node that keeps each partition, and what the partition may lose.
 fn rows(plan: &ClusterPlan) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
     for PartitionRisk { topic, partition, kept_by, kept_end, risk, .. } in &plan.partitions {

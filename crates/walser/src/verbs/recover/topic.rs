@@ -83,7 +83,7 @@ fn failure(plan: &PartitionPlan, reason: &str) -> Failure {
     Failure::failed(format!("{}-{} is not recovered: {reason}", plan.topic, plan.of.partition))
 }
 
-/// What each replica holds.
+/// Describes the state of each replica of a partition, in one line.
 fn replicas(plan: &PartitionPlan) -> String {
     let told = plan.replicas.iter().map(|(node, state)| match state {
         ReplicaState::Holds { last_epoch: ..0, log_end, .. } => {
@@ -100,7 +100,8 @@ fn replicas(plan: &PartitionPlan) -> String {
     told.collect::<Vec<_>>().join("; ")
 }
 
-/// What the election of `leader` may lose, or why there can be none.
+/// Describes which records the election of `leader` may lose. The error says why there can be no election. Known acknowledged records
+/// are discarded only if the user has named the leader, which `is_chosen` tells.
 fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result<String, String> {
     let nodes = |is_meant: fn(&ReplicaState) -> bool| -> Vec<NodeId> {
         plan.replicas.iter().filter(|(_, state)| is_meant(state)).map(|(node, _)| *node).collect()

@@ -69,6 +69,7 @@ fn leaves(command: &Command) -> Vec<&Command> {
     Some(Vec::from_iter(inner)).filter(|it| !it.is_empty()).unwrap_or_else(|| vec![command])
 }
 
+/// A row for each visible argument of `command`: for its global arguments if `is_global`, and otherwise for the others.
 fn rows(command: &Command, is_global: bool) -> Vec<Row> {
     let is_shown =
         |arg: &&Arg| !arg.is_hide_set() && !["help", "version"].contains(&arg.get_id().as_str());
@@ -77,7 +78,7 @@ fn rows(command: &Command, is_global: bool) -> Vec<Row> {
     arguments.map(|it| (argument_name(it), argument_help(it))).collect()
 }
 
-/// The rows that most commands have.
+/// The rows that more than half of the commands have. Those are the options for connecting to a broker.
 fn connection_rows(leaves: &[&Command]) -> Vec<Row> {
     let all = Vec::from_iter(leaves.iter().flat_map(|it| rows(it, false)));
     let mut common = Vec::new();
@@ -89,7 +90,8 @@ fn connection_rows(leaves: &[&Command]) -> Vec<Row> {
     common
 }
 
-/// `seen` has the first command with each row. Later ones link to it.
+/// Appends the section of `command`, whose full name is `path`, and those of its subcommands. It leaves out the `connection` options.
+/// `seen` has the first command with each row, and later commands link to that one.
 fn write_command(
     page: &mut String,
     command: &Command,
@@ -279,6 +281,7 @@ fn write_key(page: &mut String, key: &ConfigKey) {
     );
 }
 
+/// Escapes text for a cell of a Markdown table.
 fn cell(text: &str) -> String {
     text.replace('|', "\\|").replace('\n', " ")
 }

@@ -1,6 +1,7 @@
 //! Decodes the keys and values of records that name a schema.
 //!
-//! Other bytes can look like a mark, so what has no schema or does not fit it stays as it is.
+//! A *mark* is the schema id or GUID in a record. Other bytes can look like one, so a key or value stays as it is if it has no schema or
+//! does not fit it.
 
 use std::collections::HashSet;
 use std::io::IsTerminal;
@@ -16,7 +17,7 @@ use crate::failure::{ExitMeaning, Failure};
 use crate::output::harmless;
 use crate::verbs::decoded::parts::{Decoded, Part};
 
-/// The marks that get a warning each.
+/// The most schemas that get a warning.
 const WARNINGS_MAX: usize = 10;
 /// After so many failed look-ups, a terminal shows all records as they are.
 const FAILURES_MAX: usize = 100;
@@ -53,6 +54,8 @@ impl Decoder {
         Ok(Decoded { key, value: self.part(record, Side::Value, record.value.as_deref()).await? })
     }
 
+    /// Decodes the key or the value of `record`, whose content is `bytes`. `None` if it names no schema or cannot be decoded. Warns once
+    /// for each schema.
     async fn part(
         &mut self,
         record: &ConsumedRecord,

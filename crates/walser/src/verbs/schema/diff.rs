@@ -58,6 +58,7 @@ pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
     report(args.target.remote.output, &stored(old).await?, &new)
 }
 
+/// Parses one of the two schemas with its references, and formats it for the comparison.
 async fn side(
     server: &Server,
     args: &DiffArgs,
@@ -97,6 +98,7 @@ fn unified(old: &Side, new: &Side) -> String {
     if text.is_empty() { text } else { format!("--- {}\n+++ {}\n{text}", old.name, new.name) }
 }
 
+/// Prints the difference of the schemas, and whether they are backward and forward compatible.
 fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
     let diff = unified(old, new);
     let mut value = json!({"old": old.name, "new": new.name, "diff": diff});
@@ -125,6 +127,7 @@ fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
     Ok(output::print(&verdicts)?)
 }
 
+/// The ANSI colour for a line of a diff that begins with `sign`.
 fn colour(sign: char) -> Option<u8> {
     [('-', 31), ('+', 32), ('@', 36)].into_iter().find(|it| it.0 == sign).map(|it| it.1)
 }

@@ -57,12 +57,13 @@ impl Encoder {
         Ok(Encoder(writers))
     }
 
-    /// Whether every line holds JSON.
+    /// Whether values are encoded with a schema, in which case every line of input holds JSON.
     pub(in crate::verbs) fn has_values(&self) -> bool {
         self.0.iter().any(|it| it.side == Side::Value)
     }
 
-    /// Replaces the key and the value. `object` is the line that `--json` has made the record of.
+    /// Replaces the JSON in the record's key and value by their encoded form. With `--json`, `object` is the line that the record was
+    /// parsed from.
     pub(in crate::verbs) fn encode(
         &self,
         record: &mut NewRecord,
@@ -101,7 +102,7 @@ impl Encoder {
                 }
             };
             *bytes = Some(Bytes::from(writer.mark.before(&payload?)));
-            // Readers would prefer an old mark in a header to the new one.
+            // Removes an old schema id in a header, because consumers would prefer it to the new one in the payload.
             record.headers.retain(|it| it.name != writer.side.header());
         }
         Ok(())
@@ -109,6 +110,7 @@ impl Encoder {
 }
 
 impl Writer {
+    /// Encodes JSON text with the writer's schema, without the prefix that names the schema.
     fn payload(&self, json: &str) -> Result<Vec<u8>, String> {
         let side = self.side.name();
         let value: Value = serde_json::from_str(json).map_err(|error| {

@@ -15,7 +15,8 @@ use crate::verbs::produce::decoded;
 /// Room for the largest schema in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 * TEXT_BYTES_MAX as u64;
 
-/// Its references have numbers, because not every registry takes "latest" there.
+/// Reads a schema from `file`, and builds what the registry needs to register or check it. References to the latest version get its
+/// number, because not every registry accepts "latest" there.
 pub(super) async fn submission(
     server: &Server,
     file: &Path,
@@ -62,7 +63,8 @@ fn read(file: &Path) -> io::Result<String> {
     io::read_to_string(decoded(bytes.as_slice())?)
 }
 
-/// `None` for a text such as `{"type": "string"}`, which is valid in two languages. Both use `.json`.
+/// Guesses the language of a schema from its file's extension and its text. `None` for a text such as `{"type": "string"}`, which is
+/// valid as Avro and as JSON Schema. Both use `.json`.
 fn format_of(file: &Path, text: &str) -> Option<Format> {
     match file.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
         Some("avsc" | "avro") => return Some(Format::Avro),

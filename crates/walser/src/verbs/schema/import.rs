@@ -37,7 +37,7 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     }
 
     if !args.dry_run {
-        // Records may name the ids that are not copied, or not yet.
+        // Reserves all ids of the source, because records may name ids that are not copied, or not yet.
         if target.is_own() {
             target
                 .get::<Value>(Call::Reserve { id: last_id.max(args.last_id.unwrap_or(0)) })

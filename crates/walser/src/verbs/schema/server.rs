@@ -14,7 +14,7 @@ use crate::cli::remote::Remote;
 use crate::failure::{ExitMeaning, Failure};
 use crate::verbs::credentials;
 
-/// Checks the arguments, and does not connect yet.
+/// Chooses the registry: the one at `--registry`, or else the broker's own. It checks the arguments, and does not connect yet.
 ///
 /// The registry in `--command-config` counts only for a broker without one. A file from before a move still names the old registry.
 pub(super) fn open(remote: &Remote, args: &RegistryArgs) -> Result<Server, Failure> {
@@ -40,7 +40,8 @@ pub(super) fn open(remote: &Remote, args: &RegistryArgs) -> Result<Server, Failu
     })
 }
 
-/// Fills in what the options leave out, if the file names the same registry. Its login goes to no other.
+/// Completes `given` with the credentials and TLS settings of the client `file`, if that names the same registry. The file's credentials
+/// go to no other registry.
 pub(super) fn with_login_of(
     file: &ClientFile,
     given: RegistryAccess,
@@ -61,7 +62,8 @@ pub(super) fn with_login_of(
     Ok(RegistryAccess { tls, ..login })
 }
 
-/// The registry that an option names. Its password or token comes from the environment.
+/// Builds the access to the registry that the command-line `option` names. Its password or token comes from the environment variables
+/// for that option.
 pub(super) fn access(
     option: &str,
     url: &str,

@@ -52,7 +52,8 @@ pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     report(&args.target, args.subject.as_deref(), "mode", mode.name(), own == Some(mode))
 }
 
-/// The settings of a subject or of the registry, without inherited ones.
+/// Prints that `setting`, the level or the mode, has the value `name` for a subject or for the registry. `is_own` is false if a subject
+/// inherits the value.
 fn report(
     target: &Target,
     subject: Option<&str>,

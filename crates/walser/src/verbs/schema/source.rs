@@ -17,12 +17,12 @@ use crate::failure::Failure;
 /// The texts of the schemas in memory. A parsed schema takes a small multiple of its text.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 const SCHEMAS_MAX: usize = 4_096;
-/// Binary data that only looks marked can name any number of ids.
+/// The most unknown ids that are remembered. Binary data that only looks as if it had a schema id can name any number of them.
 const MISSES_MAX: usize = 65_536;
-/// An import can bring a schema later.
+/// How long an id counts as unknown. An import can bring its schema later.
 const MISS_LASTS: Duration = Duration::from_millis(500);
 
-/// Schemas by their marks.
+/// Looks up schemas by their id or GUID in a registry, and caches them.
 pub(crate) struct Source {
     server: Server,
     /// Held during a call, so that a schema is fetched once.
@@ -64,6 +64,8 @@ impl Source {
         self.server.is_absent()
     }
 
+    /// The schema with the id or GUID `mark`, from the cache or else from the registry. `None` if there is no such schema, or no
+    /// registry.
     pub(super) async fn find(&self, mark: Mark) -> Result<Option<Found>, Failure> {
         if matches!(mark, Mark::Id(..0)) {
             return Ok(None);
@@ -92,6 +94,7 @@ impl Source {
 }
 
 impl Cache {
+    /// Parses a fetched schema and adds it to the cache. A full cache is emptied first.
     fn keep(&mut self, mark: Mark, bundle: &Bundle) -> Result<Found, Failure> {
         let Bundle { definition, imports } = bundle;
         let schema = Schema::parse(definition.schema_type, &definition.schema, imports)

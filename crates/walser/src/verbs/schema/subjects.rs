@@ -34,6 +34,7 @@ pub(super) async fn version(
     }
 }
 
+/// The failure for a subject that does not exist. It suggests a similar subject if there is one.
 pub(super) async fn no_subject(server: &Server, subject: &str) -> Failure {
     // This is only a hint, so a failure to list the subjects does not matter.
     let call = Call::Subjects { prefix: String::new(), shown: Shown::Live };

@@ -80,6 +80,8 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Appends the reader's records that pass `--grep` to `target`, and counts them in `copied`. Without a target, in a dry run, it only
+/// counts.
 async fn copy(
     args: &CopyArgs,
     mut reader: RangeReader,
@@ -106,6 +108,7 @@ struct Target {
 }
 
 impl Target {
+    /// Creates a producer for the target topic in the cluster `to`. A missing topic is created like `source`.
     async fn open(
         args: &CopyArgs,
         from: &Cluster,
@@ -138,7 +141,8 @@ impl Target {
         })
     }
 
-    /// Waits for every record that it sent, also after a failure.
+    /// Sends `records` to the target topic, and adds the acknowledged ones to `copied`. Waits for every record that it sent, also after
+    /// a failure.
     async fn append(&self, records: Vec<ConsumedRecord>, copied: &mut u64) -> Result<(), Failure> {
         let mut deliveries = Vec::with_capacity(records.len());
         let mut result = Ok(());

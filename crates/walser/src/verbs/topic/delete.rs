@@ -52,6 +52,7 @@ async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, 
     Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
 }
 
+/// Prints the topics and queues that would be deleted, for `--dry-run`. Fails if a topic does not exist.
 async fn preview(
     cluster: &Cluster,
     names: &[String],

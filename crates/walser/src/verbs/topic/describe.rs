@@ -166,7 +166,8 @@ async fn offsets(
     found.into_iter().map(|listed| Ok(listed?.offset.map(|offset| offset.0))).collect()
 }
 
-/// Why a partition is not online.
+/// Explains why a partition is not online. Names the failed log directory among `dirs` if there is one, and otherwise quotes the
+/// broker's `refusal`.
 fn reason(
     topic: &Topic,
     partition: &Partition,

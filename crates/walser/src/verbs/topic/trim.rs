@@ -114,6 +114,8 @@ fn rows(plan: &Ranges) -> Rows {
     rows
 }
 
+/// Converts the error of a trim, and adds the possible causes of a policy violation. `knows_policy` tells whether the topic's
+/// `cleanup.policy` was checked already.
 fn explain(error: ClientError, knows_policy: bool) -> Failure {
     let is_policy = error.code() == Some(ErrorCode::PolicyViolation);
     let mut failure = Failure::from(error);

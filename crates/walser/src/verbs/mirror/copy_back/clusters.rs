@@ -25,12 +25,13 @@ pub(super) struct Clusters {
     pub(super) own: Cluster,
     pub(super) target: Cluster,
     pub(super) partitions: BTreeMap<TopicPartition, Origins>,
-    /// The group here that remembers how far the records are copied.
+    /// The local consumer group whose offsets store how far the records are copied.
     own_group: String,
 }
 
 impl Clusters {
-    /// Refuses a target that does not continue the promoted logs.
+    /// Pairs the promoted partitions of both clusters. Fails unless `target` is the mirror's former source, and still has each topic
+    /// with as many partitions.
     pub(super) async fn open(
         own: Cluster,
         target: Cluster,
@@ -80,12 +81,13 @@ impl Clusters {
         self.partitions.keys().cloned().collect()
     }
 
-    /// The offsets that each partition has here.
+    /// The range of offsets that each promoted partition has in the local cluster.
     pub(super) async fn held(&self, isolation: Isolation) -> Result<Ranges, Failure> {
         ranges::between(&self.own, isolation, &self.places(), Position::Start..Position::End).await
     }
 
-    /// A forced promotion can follow a source that has replaced records. The logs then differ up to the promotion.
+    /// Compares the last records before the promotion in both clusters, and fails if they differ. That can happen after a forced
+    /// promotion, if the source had replaced records.
     pub(super) async fn require_same_history(&self) -> Result<(), Failure> {
         let mut ours = self.last_shared(&self.own).await?;
         for (at, theirs) in self.last_shared(&self.target).await? {
@@ -128,7 +130,7 @@ impl Clusters {
         Ok(hashes)
     }
 
-    /// What stays here.
+    /// Describes what copy-back does not copy: new topics, delayed records and schemas.
     pub(super) async fn notes(&self, promotion: &Promotion) -> Result<Vec<String>, Failure> {
         let mut notes = Vec::new();
         let promoted = Vec::from_iter(promotion.topics.iter().map(|topic| topic.name.as_str()));
@@ -160,7 +162,8 @@ impl Clusters {
         Ok(notes)
     }
 
-    /// Reads the target's logs from where the last reading has ended. Returns notes on what it cannot read any more.
+    /// Reads the target's logs from where the last call ended, and updates `partitions` with the copies that it finds. Returns a note
+    /// for each partition where the target has deleted records that might have shown an earlier copy.
     pub(super) async fn read_target(&mut self) -> Result<Vec<String>, Failure> {
         let all = Position::Start..Position::End;
         let mut ranges =
@@ -213,7 +216,8 @@ impl Clusters {
         Ok(trimmed.into_iter().map(note).collect())
     }
 
-    /// Notes that the target has all of these offsets. Its logs have to be read up to their copies.
+    /// Stores in a local consumer group that the target has all offsets in `local_ranges`. [`Self::read_target`] must have read their
+    /// copies before.
     pub(super) async fn remember(&self, held: &Ranges) -> Result<(), Failure> {
         let offsets = self.partitions.iter().filter_map(|(place, origins)| {
             let offset = held.get(place)?.end;
@@ -228,7 +232,8 @@ impl Clusters {
             .await?)
     }
 
-    /// The offsets here that the target lacks. Also returns notes on those that are deleted here.
+    /// The part of each of `local_ranges` that the target lacks. Also returns a note for each partition whose uncopied records are
+    /// already deleted locally.
     pub(super) fn missing(&self, held: &Ranges) -> (Ranges, Vec<String>) {
         let mut missing = Ranges::new();
         let mut notes = Vec::new();
@@ -248,7 +253,8 @@ impl Clusters {
     }
 }
 
-/// Fails if the leader has records that no reader gets yet. They may come from a run that was killed.
+/// Fails if the target's leader has records beyond `end`, the high watermark. Consumers cannot see them yet, and they may be copies from
+/// a run that was killed.
 async fn require_settled(
     target: &Cluster,
     place: &TopicPartition,

@@ -14,7 +14,8 @@ use crate::failure::Failure;
 use crate::verbs::config;
 use crate::verbs::ranges::{self, RangeReader, Ranges};
 
-/// A tombstone for each such key. It reads all of each compacted partition in both clusters. `held` has the offsets here.
+/// Builds a tombstone for each key that the target still has, but whose tombstone compaction has removed locally. Reads each compacted
+/// partition completely in both clusters.
 pub(super) async fn missing(
     clusters: &Clusters,
     held: &Ranges,
@@ -49,13 +50,15 @@ pub(super) async fn missing(
     Ok(tombstones)
 }
 
+/// The keys of one partition whose latest value at the target came from the local cluster, which no longer has the key. `has_retention`
+/// tells whether the topic also deletes by age or size.
 async fn deleted_keys(
     clusters: &Clusters,
     place: &TopicPartition,
     origins: &Origins,
     has_retention: bool,
 ) -> Result<BTreeSet<Bytes>, Failure> {
-    // Two keys with one hash would only leave a deletion out, once in billions of runs.
+    // Hashes save memory. A collision would only miss a deletion, once in billions of runs.
     let hasher = RandomState::new();
     let mut own_keys = HashSet::new();
     let own_start = read(&clusters.own, place, |record| {
@@ -66,7 +69,7 @@ async fn deleted_keys(
     let mut deleted = BTreeSet::new();
     read(&clusters.target, place, |record| {
         let Some(key) = &record.key else { return };
-        // Below the start here, retention has deleted the value, and no program.
+        // A value below the local log start was deleted by retention, and not by a tombstone.
         let was_here =
             origins.origin_of(&record).is_some_and(|origin| origin >= own_start || !has_retention);
         if was_here && record.value.is_some() && !own_keys.contains(&hasher.hash_one(key)) {
@@ -79,7 +82,7 @@ async fn deleted_keys(
     Ok(deleted)
 }
 
-/// Passes all committed records of a partition to `take`. Returns its start.
+/// Passes all committed records of a partition to `take`. Returns the log start offset.
 async fn read(
     cluster: &Cluster,
     place: &TopicPartition,

@@ -21,7 +21,8 @@ pub(super) struct Group {
     has_members_there: bool,
 }
 
-/// All such groups that are not excluded.
+/// Fetches the offsets of each group that has some in the promoted `partitions`, from both clusters. Skips the groups that match a
+/// pattern in `excluded`.
 pub(super) async fn read(
     own: &Cluster,
     target: &Cluster,
@@ -82,7 +83,8 @@ struct Moves {
 }
 
 impl Group {
-    /// Why the copy cannot begin. Members at the target may go on if they would get nothing that was processed here.
+    /// The reason why this group's members prevent the copy, if they do. Local members always do. Members at the target may keep running
+    /// if they would get no record that the group has processed locally.
     pub(super) fn obstacle(&self, missing: &Ranges, partitions: &Partitions) -> Option<String> {
         let id = &self.id;
         let has_read_missing = self.ours.iter().any(|it| {
@@ -103,8 +105,8 @@ impl Group {
         }
     }
 
-    /// Translates the offsets that the group has committed here, `ours`, into those of the target. Returns the ones that differ
-    /// from what it has committed there.
+    /// Translates the group's locally committed offsets into offsets of the target. Returns those that differ from what the group has
+    /// committed there.
     fn moves(&self, ours: &[CommittedOffset], partitions: &Partitions) -> Moves {
         let theirs =
             HashMap::<_, _>::from_iter(self.theirs.iter().map(|it| (&it.place, it.offset)));
@@ -127,7 +129,7 @@ impl Group {
         moves
     }
 
-    /// Commits at the target what the group has here now. Returns notes for a person.
+    /// Fetches the group's current local offsets, translates them, and commits them at the target. Returns notes for the user.
     pub(super) async fn carry(
         &self,
         own: &Cluster,

@@ -20,7 +20,7 @@ struct Lease<'a> {
     token: u64,
 }
 
-/// Does some work while no other run does any. It drops the work if it loses the lease.
+/// Runs `work` under the mirror's copy-back lease, so that no other run copies at the same time. Cancels `work` if the lease is lost.
 pub(super) async fn alone(
     env: &Env,
     mirror: &Named,
@@ -29,7 +29,7 @@ pub(super) async fn alone(
     let lease = Lease { mirror, token: env.random.next_u64() };
     let safe_until = lease.take().await?;
 
-    // After a pause of the process, the lease is looked at before the work goes on.
+    // `biased` checks the lease before the work continues, which matters after a pause of the process.
     let outcome = tokio::select! {
         biased;
         lost = lease.keep(safe_until) => Err(lost),
@@ -43,7 +43,8 @@ pub(super) async fn alone(
 }
 
 impl Lease<'_> {
-    /// Returns until when the run may work, if it has the lease.
+    /// Requests or renews the lease, or releases it if `is_wanted` is false. If it is granted, returns until when the run may safely
+    /// work.
     async fn claim(&self, is_wanted: bool) -> Result<Option<Deadline>, Failure> {
         let safe_until = Deadline::after(LEASE_TIME.saturating_sub(MARGIN));
         let claim = Claim { name: self.mirror.name.clone(), token: self.token, is_wanted };
@@ -51,7 +52,8 @@ impl Lease<'_> {
         Ok(is_granted.then_some(safe_until))
     }
 
-    /// Waits for the lease of a run that has died.
+    /// Acquires the lease, and returns until when the run may safely work. Waits long enough for the lease of a dead run to expire, and
+    /// then fails.
     async fn take(&self) -> Result<Deadline, Failure> {
         let until = Deadline::after(LEASE_TIME + MARGIN);
         let mut has_told = false;
@@ -73,7 +75,7 @@ impl Lease<'_> {
         }
     }
 
-    /// Returns once the lease may be lost.
+    /// Renews the lease again and again. Returns the reason once another run has it, or `safe_until` passes without a renewal.
     async fn keep(&self, mut safe_until: Deadline) -> Failure {
         loop {
             let mut timer = Timer::at(safe_until);

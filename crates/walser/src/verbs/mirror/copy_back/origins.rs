@@ -1,4 +1,4 @@
-//! Which records of one partition at the target are copies, and which offsets they have here. No I/O.
+//! Tracks which records of one partition at the target are copies, and which offsets they have in the local cluster. No I/O.
 
 use std::ops::Range;
 
@@ -12,7 +12,7 @@ pub(super) const HEADER: &str = "walser-origin";
 /// The offset in that header of a tombstone that compaction has removed here.
 pub(super) const NO_ORIGIN: Offset = Offset(-1);
 
-/// Copies that follow each other in both logs.
+/// Copied records whose offsets are consecutive in both logs.
 struct Run {
     own: Range<Offset>,
     target_start: Offset,
@@ -29,15 +29,15 @@ pub(super) struct Origins {
     foreign: Vec<Range<Offset>>,
     /// The target's log is read below this offset.
     read_below: Offset,
-    /// An earlier run has copied all records below this offset here.
+    /// An earlier run has stored that it copied all local records below this offset.
     remembered: Offset,
 }
 
-/// Where a group belongs at the target.
+/// The offset that a group gets at the target.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Placement {
     pub(super) offset: Offset,
-    /// Whether it stays before a record that only the target has, and so gets later copies a second time.
+    /// Whether the offset is before a record that only the target has, so that the group gets later copies a second time.
     pub(super) repeats: bool,
 }
 
@@ -71,22 +71,24 @@ impl Origins {
         self.copied_below() > self.promoted_at
     }
 
-    /// The target has got all records below this offset here.
+    /// The local offset below which all records are copied, by the target's log or by what an earlier run has stored.
     pub(super) fn copied_below(&self) -> Offset {
         self.found_below().max(self.remembered)
     }
 
-    /// The offset here below which the target has got all records, as far as its log still shows.
+    /// The local offset below which all records are copied, as far as the target's log still shows.
     fn found_below(&self) -> Offset {
         self.runs.last().map_or(self.promoted_at, |run| run.own.end)
     }
 
-    /// The text beside a remembered offset. It names this promotion, and the end of the target.
+    /// The metadata to commit with the offset that stores the copy's progress. It identifies this promotion, and has the target's log
+    /// end.
     pub(super) fn reminder(&self) -> String {
         format!("{} {}", self.header(self.promoted_at), self.read_below)
     }
 
-    /// Takes a remembered offset, unless it is of another promotion, or the target has lost records since. Its log has to be read.
+    /// Adopts the progress that an earlier run has stored: `offset`, with its metadata `reminder`. Ignores it if it is of another
+    /// promotion, or if the target has lost records since. The target's log must have been read before.
     pub(super) fn recall(&mut self, offset: Offset, reminder: &str) {
         let Some((promotion, target_end)) = reminder.split_once(' ') else { return };
         if promotion == self.header(self.promoted_at)
@@ -96,7 +98,7 @@ impl Origins {
         }
     }
 
-    /// The offset here of a record of the target. `None` if this cluster has never had it.
+    /// The local offset of a record of the target. `None` if the local cluster has never had the record.
     pub(super) fn origin_of(&self, record: &ConsumedRecord) -> Option<Offset> {
         if record.offset < self.promoted_at {
             return Some(record.offset);
@@ -106,7 +108,7 @@ impl Origins {
         (label == self.label).then_some(Offset(offset.parse().ok()?))
     }
 
-    /// Takes the next record of the target.
+    /// Registers the next record of the target's log, as a copy or as a foreign record. Ignores rebuilt tombstones.
     pub(super) fn add(&mut self, record: &ConsumedRecord) {
         match self.origin_of(record) {
             Some(NO_ORIGIN) => {}
@@ -114,8 +116,9 @@ impl Origins {
         }
     }
 
+    /// Registers the target's record at the offset `at`. `origin` is the local offset that its header names.
     fn add_at(&mut self, at: Offset, origin: Option<Offset>) {
-        // A program that sends a record again keeps its header.
+        // A record with an origin that was seen before is foreign too: a program has sent it again, with its header.
         let Some(origin) = origin.filter(|origin| *origin >= self.found_below()) else {
             match self.foreign.last_mut().filter(|range| range.end == at) {
                 Some(range) => range.end = at.plus(1),
@@ -135,7 +138,8 @@ impl Origins {
         self.read_below = end;
     }
 
-    /// For a group that has the offset `own` here, and `theirs` at the target. It skips no record, and never moves back.
+    /// Translates a group's local offset into the offset that it gets at the target, where it has `target_offset` now. The group skips
+    /// no record that only the target has, and never moves back.
     pub(super) fn place(&self, own: Offset, theirs: Option<Offset>) -> Placement {
         let translated = match self.runs.iter().find(|run| run.own.end > own) {
             _ if own < self.promoted_at => own,

@@ -64,7 +64,8 @@ impl Sender {
         })
     }
 
-    /// Waits for all partitions, also after a failure.
+    /// Appends copies of `records` to their partitions at the target, all partitions at once. Waits for all of them, also after a
+    /// failure.
     pub(super) async fn send(
         &mut self,
         records: Vec<ConsumedRecord>,
@@ -90,6 +91,7 @@ impl Sender {
             .collect()
     }
 
+    /// Builds the batches with copies of `records` for one partition, and advances its sequence number.
     fn encode(
         &mut self,
         place: &TopicPartition,
@@ -118,6 +120,7 @@ impl Sender {
         Ok(batches)
     }
 
+    /// Appends the batches to one partition, each after the one before is acknowledged. Retries each for up to [`RETRIES_FOR`].
     async fn append(&self, place: &TopicPartition, batches: &[Bytes]) -> Result<(), Failure> {
         for batch in batches {
             let mut backoff = Backoff::new(self.target.env(), PAUSE_MIN, PAUSE_MAX, RETRIES_FOR);
@@ -133,13 +136,15 @@ impl Sender {
     }
 }
 
+/// Estimates the bytes that the copy of a record takes in a batch.
 fn size(record: &ConsumedRecord) -> usize {
     let len = |bytes: &Option<Bytes>| bytes.as_ref().map_or(0, Bytes::len);
     let headers: usize = record.headers.iter().map(|it| it.name.len() + len(&it.value)).sum();
     len(&record.key) + len(&record.value) + headers + RECORD_OVERHEAD_BYTES
 }
 
-/// The copy keeps the record's id, so that an inbox knows it at its other offset.
+/// Adds a copy of `record` to `batch`, with a header that names its origin. The copy also keeps the record's id, so that a consumer's
+/// inbox recognizes it at its new offset.
 fn push_copy(batch: &mut BatchBuilder, record: &ConsumedRecord, origins: &Origins) {
     let as_bytes = || record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref()));
     let first_id = (record.offset != NO_ORIGIN && !as_bytes().any(is_id)).then(|| {

@@ -8,17 +8,17 @@ use env::File;
 use env::disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
-/// Only the first two can be unpacked.
+/// The endings of compressed files. Only the first two can be unpacked.
 pub(super) const COMPRESSED: [&str; 5] = [".gz", ".zst", ".xz", ".bz2", ".zip"];
 
 /// A read of a compressed file may start this far before the last one without unpacking it all again.
 pub(super) const LOOK_BACK_BYTES: u64 = 1024;
 
-/// Stays the same when a file is renamed.
+/// Identifies a file, also after it is renamed.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileId {
     inode: u64,
-    /// Not every file system knows it.
+    /// The time of the file's creation. Not every file system knows it.
     pub born_ns: Option<i128>,
 }
 
@@ -39,6 +39,7 @@ struct Unpacked {
     rest: Box<dyn Read + Send>,
 }
 
+/// Reads a file sequentially, from a position on.
 struct Stream(Arc<dyn File>, u64);
 
 impl Read for Stream {
@@ -48,7 +49,7 @@ impl Read for Stream {
 }
 
 impl LogFile {
-    /// `None` if there is no such file.
+    /// Opens one file of a log. `is_current` is false for a rotated file. `None` if there is no such file.
     pub fn open(disk: &dyn Disk, path: &Path, is_current: bool) -> io::Result<Option<LogFile>> {
         // Opening a pipe would wait for its writer.
         if path.metadata().is_ok_and(|it| !it.is_file()) {
@@ -73,7 +74,7 @@ impl LogFile {
         COMPRESSED.iter().any(|it| self.ends_with(it))
     }
 
-    /// Returns fewer bytes only at the end.
+    /// Reads `len` bytes of the file's uncompressed text from the position `start`. Returns fewer only at the end.
     pub fn read(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
         if self.is_compressed() {
             return self.unpack(start, len);
@@ -83,6 +84,8 @@ impl LogFile {
         Ok(bytes)
     }
 
+    /// Reads `len` bytes of a compressed file's text from the position `start`. Continues with the decoder of the last read, unless
+    /// `start` is before the text that is still in memory.
     fn unpack(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
         let mut it = match self.unpacked.take().filter(|it| it.start <= start) {
             Some(unpacked) => unpacked,

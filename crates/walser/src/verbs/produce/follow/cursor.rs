@@ -1,4 +1,4 @@
-//! How far one file is read. Checksums of its content find the place again in a copy of the file.
+//! How far one file is read. Checksums of its content find the position again in a copy of the file.
 
 use std::io;
 
@@ -20,7 +20,7 @@ pub(super) struct Cursor {
     head: (u64, u32),
     /// The checksum of the last bytes that were read.
     last: u32,
-    /// Whether the place is inside a line that is left out.
+    /// Whether the position is inside an overlong line, which is skipped.
     skips: bool,
     /// Whether the file is rotated, and read to its end.
     pub is_done: bool,
@@ -36,16 +36,17 @@ impl Cursor {
         Cursor { is_done: true, ..Cursor::at_start(file) }
     }
 
+    /// Whether `file` begins with the same first line as the file that this cursor has read.
     pub fn starts(&self, file: &mut LogFile) -> io::Result<bool> {
         Ok(crc32c(&file.read(0, self.head.0)?) == self.head.1)
     }
 
-    /// Whether the file has what was read.
+    /// Whether `file` has the content that this cursor has read, judged by its first line and by the bytes before the position.
     pub fn fits(&self, file: &mut LogFile) -> io::Result<bool> {
         Ok(self.starts(file)? && checksum_before(file, self.bytes)? == Some(self.last))
     }
 
-    /// Returns false if the file ends earlier.
+    /// Moves the cursor to the position `end` of `file`, and updates its checksums. Returns false if the file ends earlier.
     pub fn move_to(&mut self, file: &mut LogFile, end: u64) -> io::Result<bool> {
         if self.bytes == 0 {
             let start = file.read(0, end.min(LOOK_BACK_BYTES))?;
@@ -58,8 +59,8 @@ impl Cursor {
         Ok(true)
     }
 
-    /// Moves past the next lines, and returns those that are not blank. A line needs an end, unless the file
-    /// `is_finished`.
+    /// Reads the next chunk of lines, moves past them, and returns those that are not blank. A last line without a line end is read only
+    /// if the file `is_finished`. Skips lines longer than [`LINE_BYTES_MAX`].
     pub fn read(&mut self, file: &mut LogFile, is_finished: bool) -> io::Result<Vec<Vec<u8>>> {
         let start = self.bytes;
         let mut bytes = file.read(start, CHUNK_BYTES)?;
@@ -100,7 +101,7 @@ impl Cursor {
     }
 }
 
-/// `None` if the file ends earlier.
+/// The checksum of up to [`LOOK_BACK_BYTES`] before the position `end`. `None` if the file ends earlier.
 fn checksum_before(file: &mut LogFile, end: u64) -> io::Result<Option<u32>> {
     let len = end.min(LOOK_BACK_BYTES);
     let bytes = file.read(end - len, len)?;

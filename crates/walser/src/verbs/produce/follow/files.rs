@@ -9,7 +9,7 @@ use super::content::{COMPRESSED, LogFile};
 
 /// The files of a log, oldest first. The current one is the last, if there is one.
 pub(super) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
-    // In this order, a rotation in between shows the same file twice instead of never.
+    // The current file is opened first. A rotation in between then shows the same file twice instead of never.
     let current = LogFile::open(disk, log, true)?;
     let mut files = Vec::new();
     let target = log.canonicalize().ok().filter(|it| it != log);

@@ -75,7 +75,8 @@ impl Tail {
         Position { done_before_ms: self.done_before_ms, files }
     }
 
-    /// Opens the files that have appeared. Returns false if the log changed meanwhile.
+    /// Lists the log's files, and gives each new one a cursor: a new cursor, or that of the file it was copied from. Returns false if a
+    /// file was truncated meanwhile, so that the caller has to look again.
     pub fn look(&mut self) -> io::Result<bool> {
         self.drop_truncated()?;
         let found = files::list(&*self.env.disk, &self.path)?;
@@ -169,7 +170,7 @@ impl Tail {
         Ok(found)
     }
 
-    /// Gives a file back to its cursor. Returns the file if it has none.
+    /// Attaches `file` to the cursor that has its id. Returns the file if there is no such cursor, or if the content has changed.
     fn reopen(&mut self, mut file: LogFile) -> io::Result<Option<LogFile>> {
         let entry = self.entries.iter_mut().find(|it| it.cursor.id == Some(file.id));
         let Some(entry) = entry else { return Ok(Some(file)) };
@@ -185,6 +186,8 @@ impl Tail {
         Ok(None)
     }
 
+    /// Finds out by its content whether a file without a cursor is new, a copy of an open file, or the successor of a file that is gone
+    /// or truncated. Prepares the original's cursor for the takeover.
     fn place_of(&mut self, file: &mut LogFile) -> io::Result<Place> {
         if file.is_current {
             return Ok(Place::New);
@@ -210,7 +213,7 @@ impl Tail {
                         continue;
                     }
 
-                    // A line can be read between the copy and the truncation.
+                    // The cursor can be past the end of the copy, if a line was read between the copy and the truncation.
                     let is_shorter = cursor.id.is_none() && file.read(cursor.bytes, 1)?.is_empty();
                     if is_shorter && !file.is_compressed() {
                         let len = file.file.len()?;
@@ -226,7 +229,7 @@ impl Tail {
         Ok(Place::New)
     }
 
-    /// The current file stays the last.
+    /// Adds an entry before that of the current file, which stays the last.
     fn add(&mut self, cursor: Cursor, file: Option<LogFile>) {
         let is_current = |it: &Entry| it.file.as_ref().is_some_and(|it| it.is_current);
         let at = self.entries.iter().position(is_current).unwrap_or(self.entries.len());
@@ -267,7 +270,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Whether the writer has gone on to a later file.
+    /// Whether the writer has moved on from the entry at the index `at`: a later file has content.
     fn is_left(&self, at: usize) -> io::Result<bool> {
         for later in self.entries.iter().skip(at + 1).filter_map(|it| it.file.as_ref()) {
             if !later.file.is_empty()? {
@@ -277,6 +280,7 @@ impl Tail {
         Ok(false)
     }
 
+    /// Whether nobody has written to `file` for `for_ms` milliseconds.
     fn is_quiet(&self, file: &LogFile, for_ms: u64) -> io::Result<bool> {
         Ok(self.env.clock.wall_ms().abs_diff(file.file.modified_ms()?) >= for_ms)
     }
@@ -286,7 +290,7 @@ impl Tail {
 enum Place {
     /// A copy of an open file.
     Copy,
-    /// It continues the cursor of the entry at this place.
+    /// The file takes over the cursor of the entry at this index.
     Heir(usize),
     New,
 }

@@ -13,12 +13,12 @@ use crate::output;
 use crate::verbs::protocols::importing::{self, ImportConsent};
 use crate::verbs::recover::Node;
 
-/// The folder of `mosquitto.conf`.
+/// The directory of `mosquitto.conf`, in which the files that it names are looked up.
 struct Beside<'a>(&'a Path);
 
 impl Beside<'_> {
-    /// The files often come from a container or another machine. So this tries each suffix of the path below the folder, longest
-    /// first, before it tries the path itself.
+    /// Finds a file that `mosquitto.conf` names. The files often come from a container or another machine. So this tries each suffix of
+    /// `path` below the directory, longest first, before it tries `path` itself. A path inside the directory is tried first.
     fn find(&self, path: &str) -> Result<PathBuf, String> {
         let path = path.trim_matches('"');
         let parts = Vec::from_iter(path.split(['/', '\\']).filter(|it| !it.is_empty()));
@@ -48,6 +48,7 @@ impl Files for Beside<'_> {
     }
 }
 
+/// Imports the users and ACLs of a Mosquitto configuration, and prints the flags that give a node the same listeners.
 pub(super) async fn import(
     file: &Path,
     consent: &ImportConsent,
@@ -94,7 +95,8 @@ pub(super) async fn import(
     Ok(output::report(remote.output, &report, &text)?)
 }
 
-/// Raises `max.message.bytes` of the topics that MQTT has already. Later ones follow `mqtt.max.packet.bytes` by themselves.
+/// Raises `max.message.bytes` to `bytes` on the existing topics that MQTT maps to. Topics that are created later follow
+/// `mqtt.max.packet.bytes` by themselves.
 async fn widen_topics(remote: &Remote, bytes: u32) -> Result<(), Failure> {
     const LIMIT: &str = "max.message.bytes";
     let cluster = crate::verbs::connect(remote).await?;

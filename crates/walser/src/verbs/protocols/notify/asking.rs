@@ -19,6 +19,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     Node::reach(remote).await?.administer(request).await
 }
 
+/// Sends a request, and prints the answer as JSON or as `text` formats it.
 pub(super) async fn show<T: DeserializeOwned + Serialize>(
     remote: &Remote,
     request: NotifyRequest,
@@ -28,6 +29,7 @@ pub(super) async fn show<T: DeserializeOwned + Serialize>(
     Ok(output::report(remote.output, &json!(answer), &text(&answer))?)
 }
 
+/// Sends a request without a result, and prints the past participle `outcome`.
 pub(super) async fn change(
     remote: &Remote,
     request: NotifyRequest,
@@ -37,7 +39,8 @@ pub(super) async fn change(
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
 }
 
-/// Reads pages until there are `max` items.
+/// Fetches pages and prints up to `max` items, as JSON or as `table` formats them. `request` builds the request for a page from its
+/// cursor.
 pub(super) async fn list<T: DeserializeOwned + Serialize>(
     remote: &Remote,
     max: usize,
@@ -76,6 +79,7 @@ pub(super) fn time(ms: i64) -> Value {
     json!(jiff::Timestamp::from_millisecond(ms).map(|it| format!("{it:.0}")).ok())
 }
 
+/// Converts `FIELD=VALUE` pairs to the data of a message. Fails if a field occurs twice.
 pub(super) fn data(values: &[(String, String)]) -> Result<Data, Failure> {
     let mut data = Data::new();
     for (name, value) in values {
