@@ -55,12 +55,12 @@ pub(crate) use message::{FindMessagesArgs, MessageVerb, SpanArgs, TraceMessageAr
 pub(crate) use rates::{BenchConsumeArgs, BenchProduceArgs, BenchVerb, TopArgs, duration};
 pub(crate) use registry::DecodeArgs;
 #[cfg(feature = "registry")]
-pub(crate) use registry::{Place, RegistryArgs};
+pub(crate) use registry::{RegistryArgs, SubjectVersion};
 pub(crate) use topic::{
     AlterTopicArgs, ConsumeArgs, CopyArgs, CreateTopicArgs, DeleteTopicsArgs, DescribeTopicsArgs,
     ListTopicsArgs, ProduceArgs, RecoverTopicArgs, TopicVerb, TrimArgs,
 };
-pub(crate) use values::{Assignment, GroupTarget, Move, OutputFormat, Position, isolation};
+pub(crate) use values::{Assignment, OutputFormat, Position, SeekTarget, TopicSelector, isolation};
 
 #[derive(Args, Debug)]
 pub(crate) struct QuickstartArgs {

@@ -10,9 +10,9 @@ pub(crate) fn raise(connections: usize) {
     let before = getrlimit(Resource::Nofile);
     let set = |current| setrlimit(Resource::Nofile, Rlimit { current, maximum: before.maximum });
     // macOS has no hard limit, but refuses a soft one beyond a setting of its kernel. This is the second attempt for that case.
-    let some_more = before.current.max(Some(10_240));
+    let fallback = before.current.max(Some(10_240));
     if before.current != before.maximum
-        && let Err(error) = set(before.maximum).or_else(|_| set(some_more))
+        && let Err(error) = set(before.maximum).or_else(|_| set(fallback))
     {
         tracing::warn!(%error, "the limit on open files cannot be raised");
     }

@@ -25,7 +25,7 @@ pub struct Options {
     /// The data directory. `None` for a temporary one.
     folder: Option<PathBuf>,
     settings: Vec<(String, String)>,
-    patience: Duration,
+    cluster_wait: Duration,
 }
 
 /// A running broker. Dropping it stops it.
@@ -34,7 +34,7 @@ pub struct Broker {
     addresses: Addresses,
     stop: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<Result<(), StartError>>>,
-    _folder: Option<Temporary>,
+    _folder: Option<TempDir>,
 }
 
 #[derive(Debug)]
@@ -51,19 +51,19 @@ struct Addresses {
 
 /// A folder that is deleted when this is dropped.
 #[derive(Debug)]
-struct Temporary(PathBuf);
+struct TempDir(PathBuf);
 
-impl Temporary {
+impl TempDir {
     /// Creates the directory, so that only this user can read it.
-    fn new(path: PathBuf) -> Result<Temporary, StartError> {
+    fn new(path: PathBuf) -> Result<TempDir, StartError> {
         match std::fs::DirBuilder::new().mode(0o700).create(&path) {
-            Ok(()) => Ok(Temporary(path)),
+            Ok(()) => Ok(TempDir(path)),
             Err(error) => Err(StartError::DataDir { path, reason: error.to_string() }),
         }
     }
 }
 
-impl Drop for Temporary {
+impl Drop for TempDir {
     fn drop(&mut self) {
         let _ = Env::system().disk.remove_dir_all(&self.0);
     }
@@ -77,7 +77,7 @@ impl Options {
 
     /// Keeps the data in a new temporary folder, which is deleted when the broker stops.
     pub fn temporary() -> Options {
-        Options { folder: None, settings: Vec::new(), patience: Duration::from_secs(60) }
+        Options { folder: None, settings: Vec::new(), cluster_wait: Duration::from_secs(60) }
     }
 
     /// Adds a setting, as `walser start --set` does. A wrong one fails the start.
@@ -87,8 +87,8 @@ impl Options {
     }
 
     /// How long the start waits for the other nodes of a cluster. A minute by default.
-    pub fn wait_for_cluster(self, patience: Duration) -> Options {
-        Options { patience, ..self }
+    pub fn wait_for_cluster(self, cluster_wait: Duration) -> Options {
+        Options { cluster_wait, ..self }
     }
 
     /// Starts the broker, and blocks until clients can connect.
@@ -97,14 +97,14 @@ impl Options {
             let name = u128::from_be_bytes(Env::system().random.id());
             std::env::temp_dir().join(format!("walser-{name:032x}"))
         });
-        let temporary =
-            self.folder.is_none().then(|| Temporary::new(folder.clone())).transpose()?;
+        let temporary = self.folder.is_none().then(|| TempDir::new(folder.clone())).transpose()?;
         let config = self.config(&folder.to_string_lossy())?;
         let (ready, started) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let thread = std::thread::Builder::new().name("walser".to_owned());
-        let thread =
-            thread.spawn(move || run(config, self.patience, &ready, stopped)).map_err(system)?;
+        let thread = thread
+            .spawn(move || run(config, self.cluster_wait, &ready, stopped))
+            .map_err(system)?;
 
         match started.recv() {
             Ok(addresses) => {
@@ -125,17 +125,20 @@ impl Options {
             )));
         }
 
-        let mut own = vec![("log.dirs", folder), ("listeners", "PLAINTEXT://127.0.0.1:0")];
+        let mut defaults = vec![("log.dirs", folder), ("listeners", "PLAINTEXT://127.0.0.1:0")];
         // `protocols` would have no effect on a protocol with its own listeners.
         if self.settings.iter().all(|(name, _)| name != "protocols") {
-            own.extend(cfg!(feature = "http").then_some(("http.listeners", "127.0.0.1:0")));
-            own.extend(cfg!(feature = "rocketmq").then_some(("rocketmq.listeners", "127.0.0.1:0")));
+            defaults.extend(cfg!(feature = "http").then_some(("http.listeners", "127.0.0.1:0")));
+            defaults.extend(
+                cfg!(feature = "rocketmq").then_some(("rocketmq.listeners", "127.0.0.1:0")),
+            );
         }
 
         let mut settings = Settings::new();
         let source = Source::Flag(Arc::from("Options::set"));
-        for (name, value) in
-            own.into_iter().chain(self.settings.iter().map(|(name, value)| (&**name, &**value)))
+        for (name, value) in defaults
+            .into_iter()
+            .chain(self.settings.iter().map(|(name, value)| (&**name, &**value)))
         {
             settings
                 .set(name, value, source.clone())
@@ -221,13 +224,13 @@ impl Drop for Broker {
 /// `ready` once clients can connect. The start waits up to `cluster_wait` for other nodes.
 fn run(
     config: BrokerConfig,
-    patience: Duration,
+    cluster_wait: Duration,
     ready: &mpsc::Sender<Addresses>,
     stopped: oneshot::Receiver<()>,
 ) -> Result<(), StartError> {
     let runtime = serve::runtime(&config).map_err(system)?;
     let outcome = runtime.block_on(async {
-        let running = Box::pin(serve::serve(config, sleep(patience))).await?;
+        let running = Box::pin(serve::serve(config, sleep(cluster_wait))).await?;
         let running = running
             .ok_or_else(|| system("the other nodes of the cluster did not answer in time"))?;
         let _ = ready.send(Addresses {

@@ -39,7 +39,7 @@ pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Fai
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(output::has_colour(std::io::stderr().is_terminal()))
-        .event_format(Lines(Format::default()));
+        .event_format(LogFormat(Format::default()));
     tracing_subscriber::registry().with(filter).with(lines).init();
     Ok(())
 }
@@ -82,9 +82,9 @@ fn with_moved(filter: &str) -> String {
 }
 
 /// Formats log lines as text, or as JSON once [`set_json`] has asked for that.
-struct Lines(Format);
+struct LogFormat(Format);
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for LogFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -99,7 +99,7 @@ where
             return self.0.format_event(context, line, event);
         }
 
-        let mut fields = Fields(Map::new());
+        let mut fields = JsonFields(Map::new());
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         fields.add("time", time);
@@ -110,9 +110,9 @@ where
     }
 }
 
-struct Fields(Map<String, Value>);
+struct JsonFields(Map<String, Value>);
 
-impl Fields {
+impl JsonFields {
     /// Adds a field. If its name is taken, the name gets an underscore at its end.
     fn add(&mut self, name: &str, value: impl Into<Value>) {
         let suffix = if self.0.contains_key(name) { "_" } else { "" };
@@ -120,7 +120,7 @@ impl Fields {
     }
 }
 
-impl Visit for Fields {
+impl Visit for JsonFields {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         self.add(field.name(), format!("{value:?}"));
     }

@@ -112,12 +112,12 @@ pub(crate) fn shell_word(text: &str) -> String {
 }
 
 /// Writes bytes that a client has chosen. A pipe gets them as they are, and a terminal gets control characters as text.
-pub(crate) struct Untrusted<'a> {
+pub(crate) struct EscapingWriter<'a> {
     pub(crate) out: &'a mut dyn Write,
     pub(crate) is_terminal: bool,
 }
 
-impl Write for Untrusted<'_> {
+impl Write for EscapingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.is_terminal {
             true => self.out.write_all(

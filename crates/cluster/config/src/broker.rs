@@ -445,8 +445,8 @@ impl BrokerConfig {
             directories.push(&self.metadata_log_dir);
         }
 
-        for (place, directory) in directories.iter().enumerate() {
-            for other in directories.iter().skip(place + 1) {
+        for (index, directory) in directories.iter().enumerate() {
+            for other in directories.iter().skip(index + 1) {
                 let (directory, other) = if other.starts_with(directory) {
                     (directory, other)
                 } else if directory.starts_with(other) {

@@ -72,21 +72,22 @@ impl Demands {
         };
         let with_login = || listeners.iter().filter(|it| it.has_login());
         let widest = with_login().map(reach).max();
-        let public = || with_login().filter(|it| Some(reach(it)) == widest);
-        let with_sasl = || public().filter(|it| it.protocol.has_sasl());
+        let reachable = || with_login().filter(|it| Some(reach(it)) == widest);
+        let with_sasl = || reachable().filter(|it| it.protocol.has_sasl());
         let needs_certificate = |it: &&ListenerSecurity| {
             it.client_auth == ClientAuth::Required || !it.protocol.has_sasl()
         };
-        let certificate = public().next().filter(|_| public().all(|it| needs_certificate(&it)));
+        let certificate =
+            reachable().next().filter(|_| reachable().all(|it| needs_certificate(&it)));
 
         // A client's credentials must satisfy one listener completely. What different listeners accept is not combined.
-        let takers = || with_sasl().filter(|it| certificate.is_some() || !needs_certificate(it));
+        let usable = || with_sasl().filter(|it| certificate.is_some() || !needs_certificate(it));
         let takes_passwords =
-            takers().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);
-        let issuer = takers().find(|it| it.mechanisms.contains(&Mechanism::OauthBearer));
+            usable().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);
+        let issuer = usable().find(|it| it.mechanisms.contains(&Mechanism::OauthBearer));
         Demands {
             certificate: certificate.map(|it| it.name.clone()),
-            certificate_login: public()
+            certificate_login: reachable()
                 .find(|it| !it.protocol.has_sasl())
                 .map(|it| it.name.clone()),
             token: with_sasl().next().is_some() && !takes_passwords,

@@ -83,20 +83,21 @@ impl BrokerConfig {
     #[must_use]
     pub fn describe_topic(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
         let at = At::source(Source::DynamicTopic);
-        let own = |key: &'static ConfigKey| value::check(key, overrides.get(key.name)?, &at).ok();
+        let override_of =
+            |key: &'static ConfigKey| value::check(key, overrides.get(key.name)?, &at).ok();
         TOPIC_KEYS
             .iter()
-            .map(|key| self.describe_key(key, own(key), &Source::DynamicTopic))
+            .map(|key| self.describe_key(key, override_of(key), &Source::DynamicTopic))
             .collect()
     }
 
     /// Describes every setting of a group with `overrides`.
     #[must_use]
     pub fn describe_group(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
-        let own = |key| group::own_value(self.settings(), key, overrides);
+        let override_of = |key| group::own_value(self.settings(), key, overrides);
         GROUP_KEYS
             .iter()
-            .map(|key| self.describe_key(key, own(key), &Source::DynamicGroup))
+            .map(|key| self.describe_key(key, override_of(key), &Source::DynamicGroup))
             .collect()
     }
 
@@ -153,20 +154,20 @@ impl BrokerConfig {
     fn describe_key(
         &self,
         key: &'static ConfigKey,
-        own: Option<String>,
-        own_source: &Source,
+        override_value: Option<String>,
+        override_source: &Source,
     ) -> DescribedConfig {
         let (default, _, default_source) = inherited(self.settings(), key);
-        let (value, source) = match &own {
-            Some(value) => (value.clone(), own_source.clone()),
+        let (value, source) = match &override_value {
+            Some(value) => (value.clone(), override_source.clone()),
             None => (default, default_source),
         };
-        let mut synonyms: Vec<DescribedSynonym> = own
+        let mut synonyms: Vec<DescribedSynonym> = override_value
             .into_iter()
             .map(|value| DescribedSynonym {
                 name: key.name,
                 value: Some(value),
-                source: own_source.clone(),
+                source: override_source.clone(),
             })
             .collect();
 

@@ -41,7 +41,7 @@ const CLUSTER_ID_VARIABLES: &[&str] = &["CLUSTER_ID", "KAFKA_CLUSTER_ID", "KAFKA
 
 /// The naming convention of an environment variable. Later variants override earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Form {
+pub(crate) enum NamingConvention {
     /// `KAFKA_...`.
     Kafka,
     /// `KAFKA_CFG_...`.
@@ -51,27 +51,29 @@ pub(crate) enum Form {
 }
 
 /// Translates an environment variable into its naming convention and the name of its setting. `None` if the variable is not a setting.
-pub(crate) fn setting(variable: &str, value: &str) -> Option<(Form, String)> {
+pub(crate) fn setting(variable: &str, value: &str) -> Option<(NamingConvention, String)> {
     if CLUSTER_ID_VARIABLES.contains(&variable) {
-        return (!value.is_empty()).then(|| (Form::Kafka, "cluster.id".to_owned()));
+        return (!value.is_empty()).then(|| (NamingConvention::Kafka, "cluster.id".to_owned()));
     }
 
-    let (form, name) = if let Some(name) = variable.strip_prefix("WALSER_") {
-        (Form::Walser, name)
+    let (convention, name) = if let Some(name) = variable.strip_prefix("WALSER_") {
+        (NamingConvention::Walser, name)
     } else if let Some(name) = variable.strip_prefix("KAFKA_CFG_") {
-        (Form::Bitnami, name)
+        (NamingConvention::Bitnami, name)
     } else {
-        (Form::Kafka, variable.strip_prefix("KAFKA_")?)
+        (NamingConvention::Kafka, variable.strip_prefix("KAFKA_")?)
     };
     if RESERVED_VARIABLES.contains(&variable) || is_of_kubernetes(name, value) {
         return None;
     }
 
     let is_for_scripts = name.ends_with("_OPTS") || name == "OPTS" || name.starts_with("LOG4J_");
-    if form == Form::Kafka && (is_for_scripts || OTHER_KAFKA_VARIABLES.contains(&variable)) {
+    if convention == NamingConvention::Kafka
+        && (is_for_scripts || OTHER_KAFKA_VARIABLES.contains(&variable))
+    {
         return None;
     }
-    Some((form, dotted(name)))
+    Some((convention, dotted(name)))
 }
 
 /// Converts a variable's name, without its prefix, to a setting's name. As in Kafka's container images, `_` becomes a dot, `__` an

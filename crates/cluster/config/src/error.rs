@@ -36,7 +36,7 @@ impl fmt::Display for At {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There is no such key.
-    #[error("{at}there is no {} setting '{name}'{}", .scope.name(), way_out(*.nearest, *.other_scope))]
+    #[error("{at}there is no {} setting '{name}'{}", .scope.name(), advice(*.nearest, *.other_scope))]
     Unknown {
         /// Where keys were looked for.
         scope: Scope,
@@ -100,7 +100,7 @@ pub enum ConfigError {
 }
 
 /// The advice that ends the message about an unknown setting: its right scope, a similar name, or how to list all settings.
-fn way_out(nearest: Option<&str>, other_scope: Option<Scope>) -> String {
+fn advice(nearest: Option<&str>, other_scope: Option<Scope>) -> String {
     match (nearest, other_scope) {
         (_, Some(Scope::Topic)) => {
             "; it is a topic setting: give it with 'walser topic create --config' or 'walser topic alter'"

@@ -189,7 +189,7 @@ impl GroupSettings {
         after: &Overrides,
     ) -> Result<(), ConfigError> {
         for (name, value) in after.iter().filter(|(name, value)| before.get(*name) != Some(value)) {
-            if let Some((bound, limit)) = broken_bound(settings, name, value) {
+            if let Some((bound, limit)) = violated_bound(settings, name, value) {
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={value} is beyond the broker's {bound}={limit}"),
                     fix: "change that setting first".to_owned(),
@@ -252,11 +252,11 @@ pub(crate) fn own_value(
 ) -> Option<String> {
     let own =
         value::check(key, overrides.get(key.name)?, &At::source(Source::DynamicGroup)).ok()?;
-    Some(broken_bound(settings, key.name, &own).map_or(own, |(_, limit)| limit.to_string()))
+    Some(violated_bound(settings, key.name, &own).map_or(own, |(_, limit)| limit.to_string()))
 }
 
 /// If `value` is outside the broker's bounds for the group setting `name`, returns the name and the value of the violated bound.
-fn broken_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
+fn violated_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
     let value = value.parse::<i64>().ok()?;
     let (kind, rest) = name.split_once('.')?;
     let bound = |side: &str| {

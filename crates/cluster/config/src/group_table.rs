@@ -17,7 +17,7 @@ use crate::group::GroupSettings;
 pub struct GroupSettingsTable {
     defaults: ArcSwap<GroupSettings>,
     /// The groups that have set something.
-    own: RwLock<HashMap<String, Arc<GroupSettings>>>,
+    overridden: RwLock<HashMap<String, Arc<GroupSettings>>>,
 }
 
 impl GroupSettingsTable {
@@ -26,22 +26,22 @@ impl GroupSettingsTable {
     pub fn new(config: &BrokerConfig) -> GroupSettingsTable {
         GroupSettingsTable {
             defaults: ArcSwap::new(config.group_defaults.clone()),
-            own: RwLock::default(),
+            overridden: RwLock::default(),
         }
     }
 
     /// The settings of a group, which need not exist.
     #[must_use]
     pub fn of(&self, group: &str) -> Arc<GroupSettings> {
-        self.own.read().get(group).cloned().unwrap_or_else(|| self.defaults.load_full())
+        self.overridden.read().get(group).cloned().unwrap_or_else(|| self.defaults.load_full())
     }
 
     /// Resolves the settings of `group` again, after its overrides in `image` have changed.
     pub fn update(&self, config: &BrokerConfig, image: &Image, group: &str) {
         let overrides = image.config(&ConfigResource::Group(group.to_owned()));
         match overrides.map(|overrides| GroupSettings::resolve(config.settings(), overrides)) {
-            Some(settings) => self.own.write().insert(group.to_owned(), Arc::new(settings)),
-            None => self.own.write().remove(group),
+            Some(settings) => self.overridden.write().insert(group.to_owned(), Arc::new(settings)),
+            None => self.overridden.write().remove(group),
         };
     }
 

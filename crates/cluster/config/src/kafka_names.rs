@@ -25,13 +25,13 @@ pub(crate) enum Verdict {
 
 /// Classifies a broker setting of Kafka that Walser does not have, by its name and value. `None` if Kafka has no such setting either.
 pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
-    let own_name = ForListener::parse(name).map_or(name, |it| it.key);
+    let own_name = ListenerKey::parse(name).map_or(name, |it| it.key);
     if let Ok(at) = GUARDED.binary_search_by(|guard| guard.name.cmp(own_name)) {
         let guard = GUARDED.get(at)?;
         return Some(match (guard.is_met)(value.trim()) {
             true if guard.asks_for == MORE_COPIES => Verdict::WithoutEffect,
             true => Verdict::Met,
-            false => Verdict::Unmet(guard.asks_for, guard.way_out),
+            false => Verdict::Unmet(guard.asks_for, guard.advice),
         });
     }
 
@@ -52,19 +52,19 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
 
 /// The parts of a setting's name that applies to one listener. For example, `listener.name.internal.plain.sasl.jaas.config` is the key
 /// `sasl.jaas.config` for the listener `internal` and the SASL mechanism `plain`.
-pub(crate) struct ForListener<'a> {
+pub(crate) struct ListenerKey<'a> {
     pub(crate) listener: &'a str,
     pub(crate) mechanism: Option<&'a str>,
     pub(crate) key: &'a str,
 }
 
-impl ForListener<'_> {
-    pub(crate) fn parse(name: &str) -> Option<ForListener<'_>> {
+impl ListenerKey<'_> {
+    pub(crate) fn parse(name: &str) -> Option<ListenerKey<'_>> {
         let (listener, rest) = name.strip_prefix("listener.name.")?.split_once('.')?;
         let split = rest
             .split_once('.')
             .filter(|(_, key)| key.starts_with("sasl.") || *key == "connections.max.reauth.ms");
-        Some(ForListener {
+        Some(ListenerKey {
             listener,
             mechanism: split.map(|it| it.0),
             key: split.map_or(rest, |it| it.1),
@@ -73,23 +73,23 @@ impl ForListener<'_> {
 }
 
 /// A Kafka setting that Walser does not have, and accepts only with certain values.
-pub(crate) struct Guard {
+pub(crate) struct GuardedSetting {
     pub(crate) name: &'static str,
     /// Whether Walser does what the value asks for.
     is_met: fn(&str) -> bool,
     /// What other values ask for.
     asks_for: &'static str,
     /// What to do about them.
-    way_out: &'static str,
+    advice: &'static str,
 }
 
 const fn guard(
     name: &'static str,
     is_met: fn(&str) -> bool,
     asks_for: &'static str,
-    way_out: &'static str,
-) -> Guard {
-    Guard { name, is_met, asks_for, way_out }
+    advice: &'static str,
+) -> GuardedSetting {
+    GuardedSetting { name, is_met, asks_for, advice }
 }
 
 fn is_empty(value: &str) -> bool {
@@ -168,7 +168,7 @@ const OLD_ADDRESS: &str = "an address in the form that Kafka 3.0 removed";
 
 /// Settings that are accepted only with a value that asks for nothing, sorted.
 #[rustfmt::skip]
-pub(crate) static GUARDED: &[Guard] = &[
+pub(crate) static GUARDED: &[GuardedSetting] = &[
     guard("advertised.host.name", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("advertised.port", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("alter.config.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),

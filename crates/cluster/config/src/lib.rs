@@ -144,7 +144,7 @@ pub fn is_without_effect(name: &str, value: &str) -> bool {
 pub fn validate_broker_override(name: &str, value: &str) -> Result<String, ConfigError> {
     let at = At::source(Source::DynamicBroker);
     let of_listener =
-        kafka_names::ForListener::parse(name).and_then(|it| lookup(Scope::Broker, it.key));
+        kafka_names::ListenerKey::parse(name).and_then(|it| lookup(Scope::Broker, it.key));
     let key = match of_listener.filter(|key| key.update == Update::Restart) {
         Some(key) => key,
         None => tables::find(Scope::Broker, name, &at)?,

@@ -90,8 +90,8 @@ impl fmt::Display for Listener {
 /// Parses listeners that are separated by commas. `None` if the list is empty, an item is invalid, or a name occurs twice.
 pub(crate) fn parse_list(text: &str) -> Option<Vec<Listener>> {
     let listeners: Vec<Listener> = list::items(text).map(Listener::parse).collect::<Option<_>>()?;
-    let is_new = |(place, listener): (usize, &Listener)| {
-        listeners.iter().take(place).all(|other| other.name != listener.name)
+    let is_new = |(index, listener): (usize, &Listener)| {
+        listeners.iter().take(index).all(|other| other.name != listener.name)
     };
     (!listeners.is_empty() && listeners.iter().enumerate().all(is_new)).then_some(listeners)
 }

@@ -190,7 +190,7 @@ fn mechanisms(
     errors: &mut Vec<ConfigError>,
 ) -> Vec<Mechanism> {
     let read = Reader { settings };
-    let lack = |mechanism| match mechanism {
+    let problem_with = |mechanism| match mechanism {
         None => Some((
             "is not a mechanism of Walser",
             "use SCRAM-SHA-512, SCRAM-SHA-256, PLAIN or OAUTHBEARER",
@@ -204,11 +204,11 @@ fn mechanisms(
         Some(_) => None,
     };
     let Some(named) = read.text(MECHANISMS).filter(|it| !it.is_empty()) else {
-        return Mechanism::ALL.into_iter().filter(|it| lack(Some(*it)).is_none()).collect();
+        return Mechanism::ALL.into_iter().filter(|it| problem_with(Some(*it)).is_none()).collect();
     };
 
     for name in list::items(&named) {
-        if let Some((problem, fix)) = lack(Mechanism::named(name)) {
+        if let Some((problem, fix)) = problem_with(Mechanism::named(name)) {
             errors.push(conflict(settings, MECHANISMS, format!("{name} {problem}"), fix));
         }
     }

@@ -91,13 +91,15 @@ pub(crate) fn members_to_join(
     settings: &Settings,
     errors: &mut Vec<ConfigError>,
 ) -> (Vec<String>, bool) {
-    let ours = settings.explicit("cluster.join").first();
+    let join_setting = settings.explicit("cluster.join").first();
     let token = settings.explicit("cluster.join.token").first().filter(|it| it.value.contains('@'));
-    let kafkas = settings.explicit("controller.quorum.bootstrap.servers").first();
-    let Some(setting) = ours.or(token).or(kafkas) else { return (Vec::new(), false) };
+    let kafka_setting = settings.explicit("controller.quorum.bootstrap.servers").first();
+    let Some(setting) = join_setting.or(token).or(kafka_setting) else {
+        return (Vec::new(), false);
+    };
     let read = Reader { settings };
     let list = |key: &str| read.text(key).and_then(|text| parse_list(&text)).unwrap_or_default();
-    let own: Vec<Listener> =
+    let own_listeners: Vec<Listener> =
         list("listeners").into_iter().chain(list("advertised.listeners")).collect();
     let mut members = Vec::new();
     let mut is_listed = false;
@@ -126,14 +128,15 @@ pub(crate) fn members_to_join(
             same_host && listener.port == member.port
         };
 
-        match own.iter().any(is_own) {
-            true => is_listed = true,
-            false => members.push(member.host_and_port()),
+        if own_listeners.iter().any(is_own) {
+            is_listed = true;
+        } else {
+            members.push(member.host_and_port());
         }
     }
 
     // Kafka's file for a single broker lists that broker alone. That does not make it a founder among several members.
-    let is_listed = is_listed && (ours.is_some() || !members.is_empty());
+    let is_listed = is_listed && (join_setting.is_some() || !members.is_empty());
     (members, is_listed)
 }
 
@@ -168,10 +171,10 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         .filter_map(|item| item.split_once(':'))
         .map(|(name, protocol)| (name.trim().to_uppercase(), protocol.trim().to_uppercase()))
         .collect();
-    let is_open = read.boolean("allow.insecure.listeners");
+    let allows_insecure = read.boolean("allow.insecure.listeners");
 
-    let mut found = Listeners::default();
-    let mut of_security = Vec::new();
+    let mut resolved = Listeners::default();
+    let mut security_errors = Vec::new();
     for mut listener in list("listeners").into_iter().filter(is_served) {
         let protocol = protocols.get(&listener.name).and_then(|name| Security::named(name));
         if protocol.is_none() {
@@ -186,7 +189,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         }
 
         let protocol = protocol.unwrap_or(Security::Plaintext);
-        let security = ListenerSecurity::read(settings, &listener, protocol, &mut of_security);
+        let security = ListenerSecurity::read(settings, &listener, protocol, &mut security_errors);
         let lack = match (protocol.has_tls(), security.has_login()) {
             (true, true) => None,
             (true, false) => Some("no login"),
@@ -194,10 +197,10 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
             (false, false) => Some("neither encryption nor login"),
         };
 
-        let lack = lack.filter(|_| !is_open);
-        found.security.push(security);
+        let lack = lack.filter(|_| !allows_insecure);
+        resolved.security.push(security);
         if lack.is_some() && listener.host.is_empty() {
-            found.kept_local.push(listener.clone());
+            resolved.kept_local.push(listener.clone());
             listener.host = "127.0.0.1".to_owned();
         } else if let Some(lack) = lack
             && !listener.is_loopback()
@@ -211,12 +214,12 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
                     .to_owned(),
             );
         }
-        found.listeners.push(listener);
+        resolved.listeners.push(listener);
     }
-    for (place, listener) in found.listeners.iter().enumerate() {
+    for (index, listener) in resolved.listeners.iter().enumerate() {
         let is_same =
             |other: &Listener| (&other.host, other.port) == (&listener.host, listener.port);
-        if listener.port != 0 && found.listeners.iter().take(place).any(is_same) {
+        if listener.port != 0 && resolved.listeners.iter().take(index).any(is_same) {
             refuse(
                 "listeners",
                 format!("{listener} has the address of another listener"),
@@ -224,7 +227,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
             );
         }
     }
-    if found.listeners.is_empty() {
+    if resolved.listeners.is_empty() {
         refuse(
             "listeners",
             "all listeners are for controllers, which leaves none for clients".to_owned(),
@@ -234,7 +237,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
 
     let advertised = list("advertised.listeners");
     for listener in advertised.iter().filter(|listener| is_served(listener)) {
-        if !found.listeners.iter().any(|other| other.name == listener.name) {
+        if !resolved.listeners.iter().any(|other| other.name == listener.name) {
             refuse(
                 "advertised.listeners",
                 format!("{listener} is advertised, and listeners has no {}", listener.name),
@@ -242,7 +245,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
             );
         }
     }
-    for listener in &found.listeners {
+    for listener in &resolved.listeners {
         let named = advertised.iter().find(|other| other.name == listener.name);
         let advertised = named.unwrap_or(listener).clone();
         if advertised.is_every_address() {
@@ -255,10 +258,10 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
                 ),
             );
         }
-        found.advertised.push(advertised);
+        resolved.advertised.push(advertised);
     }
-    errors.extend(of_security);
-    (found, errors)
+    errors.extend(security_errors);
+    (resolved, errors)
 }
 
 impl Settings {

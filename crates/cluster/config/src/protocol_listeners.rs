@@ -27,13 +27,13 @@ impl BrokerConfig {
         let mut addresses = Vec::from_iter(kafka.map(ToString::to_string));
 
         for protocol in Protocol::ALL.into_iter().chain([Protocol::NATS_WEBSOCKET]) {
-            let own = match self.beside_kafka(protocol) {
+            let listeners = match self.beside_kafka(protocol) {
                 Some((listener, _)) => listener.host_and_port(),
                 None => Reader { settings: self.settings() }
                     .text(&protocol.setting())
                     .unwrap_or_default(),
             };
-            for item in list::items(&own) {
+            for item in list::items(&listeners) {
                 let address = item.rsplit("://").next().unwrap_or(item).trim_end_matches('/');
                 if !Listener::parse(&format!("ANY://{address}")).is_some_and(|it| it.is_loopback())
                 {

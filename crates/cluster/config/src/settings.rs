@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::environment::{self, Form};
+use super::environment::{self, NamingConvention};
 use super::error::{At, ConfigError};
 use super::file::{self, Format};
-use super::kafka_names::{self, ForListener, Verdict};
+use super::kafka_names::{self, ListenerKey, Verdict};
 use super::key::{ConfigKey, Scope};
 use super::security_keys::{CLASS_KEYS, SECURITY_KEYS};
 use super::source::Source;
@@ -48,7 +48,7 @@ impl Settings {
     pub fn set(&mut self, name: &str, value: &str, source: Source) -> Result<(), ConfigError> {
         let at = At::source(source.clone());
         let name = name.trim();
-        if let Some(ForListener { listener, mechanism, key }) = ForListener::parse(name)
+        if let Some(ListenerKey { listener, mechanism, key }) = ListenerKey::parse(name)
             && SECURITY_KEYS.iter().any(|row| row.name == key)
         {
             // Only PLAIN has users in its JAAS line.
@@ -58,16 +58,16 @@ impl Settings {
                 .iter()
                 .any(|it| key.starts_with(it));
             if is_other_jaas {
-                return self.take_note(name, value, Verdict::WithoutEffect, at);
+                return self.apply_verdict(name, value, Verdict::WithoutEffect, at);
             }
 
             if !is_per_listener {
                 let verdict =
                     Verdict::Unmet("a value for one listener", "set it for the whole broker");
-                return self.take_note(name, value, verdict, at);
+                return self.apply_verdict(name, value, verdict, at);
             }
 
-            let own = self.of_listeners.entry(listener.to_lowercase()).or_default();
+            let listener_settings = self.of_listeners.entry(listener.to_lowercase()).or_default();
             // The SASL mechanisms of a listener share one value of `connections.max.reauth.ms`, and the shortest limit wins.
             let shorter = |known: &Setting| {
                 known.value.parse().is_ok_and(|known: i64| {
@@ -75,22 +75,22 @@ impl Settings {
                 })
             };
             let is_session = mechanism.is_some() && key == "connections.max.reauth.ms";
-            if is_session && own.explicit(key).iter().any(shorter) {
+            if is_session && listener_settings.explicit(key).iter().any(shorter) {
                 return Ok(());
             }
-            return own.set(key, value, source);
+            return listener_settings.set(key, value, source);
         }
 
         if tables::lookup(Scope::Broker, name).is_none()
             && let Some(verdict) = kafka_names::judge(name, value)
         {
-            return self.take_note(name, value, verdict, at);
+            return self.apply_verdict(name, value, verdict, at);
         }
 
         let key = tables::find(Scope::Broker, name, &at)?;
         if CLASS_KEYS.contains(&key.name) && !kafka_names::is_class_of_kafka(value.trim()) {
             let verdict = Verdict::Unmet(kafka_names::OWN_CLASS, kafka_names::LEAVE_OUT);
-            return self.take_note(name, value, verdict, at);
+            return self.apply_verdict(name, value, verdict, at);
         }
 
         let value = value::check(key, value, &at)?;
@@ -102,7 +102,7 @@ impl Settings {
     }
 
     /// Handles a Kafka setting that Walser does not store. Ignores it, remembers its name for the warning, or fails, as `verdict` says.
-    fn take_note(
+    fn apply_verdict(
         &mut self,
         name: &str,
         value: &str,
@@ -114,11 +114,11 @@ impl Settings {
             Verdict::WithoutEffect => {
                 self.without_effect.insert(name.to_owned());
             }
-            Verdict::Unmet(asks_for, way_out) => {
+            Verdict::Unmet(asks_for, advice) => {
                 let shown = if may_be_secret(name) { "(hidden)" } else { value.trim() };
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={shown} asks for {asks_for}"),
-                    fix: way_out.to_owned(),
+                    fix: advice.to_owned(),
                     at,
                 });
             }
@@ -184,15 +184,15 @@ impl Settings {
         variables: impl IntoIterator<Item = (String, String)>,
     ) -> Vec<ConfigError> {
         let setting = |(variable, value): (String, String)| {
-            let (form, name) = environment::setting(&variable, &value)?;
-            Some((form, variable, name, value))
+            let (convention, name) = environment::setting(&variable, &value)?;
+            Some((convention, variable, name, value))
         };
         let mut found: Vec<_> = variables.into_iter().filter_map(setting).collect();
 
         // A later value replaces an earlier one, so the strongest naming convention has to come last.
         found.sort();
         let mut errors = Vec::new();
-        for (form, variable, name, value) in found {
+        for (convention, variable, name, value) in found {
             let source = Source::Environment(Arc::from(variable.as_str()));
             match self.set(&name, &value, source) {
                 // Programs that use Kafka have variables of this form as well.
@@ -200,7 +200,7 @@ impl Settings {
                     nearest: None,
                     other_scope: None | Some(Scope::Group),
                     ..
-                }) if form != Form::Walser => {
+                }) if convention != NamingConvention::Walser => {
                     self.without_effect.insert(variable);
                 }
                 done => errors.extend(done.err()),

@@ -41,15 +41,15 @@ impl BrokerConfig {
         );
 
         let mut config = self.clone();
-        let mut taken = Vec::new();
+        let mut applied = Vec::new();
         // Tries all shared settings together, and then each name alone. It goes through the names twice, because a value may be valid
         // only once another has been applied.
         for more in [&shared[..]].into_iter().chain(names.chunks(1)).chain(names.chunks(1)) {
             if let Ok(next) =
-                self.with_values(image, |it| taken.contains(&it) || more.contains(&it))
+                self.with_values(image, |it| applied.contains(&it) || more.contains(&it))
             {
                 config = next;
-                taken.extend(more);
+                applied.extend(more);
             }
         }
         (config, errors)
@@ -64,16 +64,16 @@ impl BrokerConfig {
     fn with_values(
         &self,
         image: &Image,
-        takes: impl Fn(&str) -> bool,
+        includes: impl Fn(&str) -> bool,
     ) -> Result<BrokerConfig, Vec<ConfigError>> {
         let [every_broker, this_broker] = self.resources().map(|resource| {
             let mut changes = image.config(&resource).map(|it| (**it).clone()).unwrap_or_default();
-            changes.retain(|name, _| takes(name));
+            changes.retain(|name, _| includes(name));
             changes
         });
 
         let mut settings = self.dynamic_settings(&every_broker, &this_broker)?;
-        for (name, keeps) in SHARED_SETTINGS.into_iter().filter(|it| takes(it.0)) {
+        for (name, keeps) in SHARED_SETTINGS.into_iter().filter(|it| includes(it.0)) {
             let key = tables::lookup(Scope::Broker, name);
             let Some((key, shared)) = key.zip(image.shared_setting(name)) else { continue };
             let own = own_value(&settings, name);

@@ -20,9 +20,10 @@ impl TopicConfig {
         let mut config = TopicConfig::with_overrides(broker, overrides);
         let min = config.log.min_compaction_lag_ms;
         let max = config.log.max_compaction_lag_ms;
-        match overrides.contains_key("min.compaction.lag.ms") {
-            true => config.log.max_compaction_lag_ms = max.max(min),
-            false => config.log.min_compaction_lag_ms = min.min(max),
+        if overrides.contains_key("min.compaction.lag.ms") {
+            config.log.max_compaction_lag_ms = max.max(min);
+        } else {
+            config.log.min_compaction_lag_ms = min.min(max);
         }
         config
     }

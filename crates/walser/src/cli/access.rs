@@ -24,7 +24,7 @@ pub(crate) enum UserVerb {
     /// List the users.
     List(Remote),
     /// Delete a user and its tokens, and end its connections. Its ACLs and quotas stay.
-    Delete(super::preview::Previewed<UserArgs>),
+    Delete(super::preview::WithDryRun<UserArgs>),
     /// Print the secret key with which a user's RocketMQ clients sign requests. This needs its password.
     #[command(mut_arg("password_stdin", |it| it.help("Read the user's password from standard input").long_help(None)))]
     Key(PasswordArgs),

@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use clap::{Args, Subcommand};
 
 use super::remote::Remote;
-use super::values::{GroupTarget, Position};
+use super::values::{Position, TopicSelector};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DlqVerb {
@@ -38,7 +38,7 @@ pub(crate) struct ListLettersArgs {
 pub(crate) struct ShowLettersArgs {
     /// The dead-letter topic, or one partition of it.
     #[arg(value_name = "TOPIC[:PARTITION]")]
-    pub(crate) target: GroupTarget,
+    pub(crate) target: TopicSelector,
     #[command(flatten)]
     pub(crate) letters: LetterArgs,
     /// Print at most this many letters.
@@ -61,7 +61,7 @@ pub(crate) struct RedriveArgs {
 pub(crate) struct SettleArgs {
     /// The dead-letter topic, or one partition of it.
     #[arg(value_name = "TOPIC[:PARTITION]")]
-    pub(crate) target: GroupTarget,
+    pub(crate) target: TopicSelector,
     #[command(flatten)]
     pub(crate) letters: LetterArgs,
     /// Stop after this many letters.
@@ -85,7 +85,7 @@ pub(crate) struct LetterArgs {
     pub(crate) group: Option<String>,
     /// Only letters about records of this topic or partition.
     #[arg(long, value_name = "TOPIC[:PARTITION]")]
-    pub(crate) source: Option<GroupTarget>,
+    pub(crate) source: Option<TopicSelector>,
     /// Only letters whose reason contains this text.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,

@@ -73,7 +73,7 @@ impl RecordFormat {
         &self,
         record: &ConsumedRecord,
         readable: &ConsumedRecord,
-        out: &mut crate::output::Untrusted<'_>,
+        out: &mut crate::output::EscapingWriter<'_>,
     ) -> io::Result<()> {
         self.0.iter().try_for_each(|piece| match piece {
             Piece::Text(text) => out.out.write_all(text.as_bytes()),

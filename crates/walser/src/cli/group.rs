@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 
 use super::remote::Remote;
-use super::values::{GroupTarget, Move};
+use super::values::{SeekTarget, TopicSelector};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupVerb {
@@ -24,7 +24,7 @@ pub(crate) enum GroupVerb {
     ///
     /// The groups must have no members, so stop their consumers first.
     #[command(visible_alias = "rm")]
-    Delete(super::preview::Previewed<DeleteGroupsArgs>),
+    Delete(super::preview::WithDryRun<DeleteGroupsArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -49,11 +49,11 @@ pub(crate) struct SeekArgs {
     /// Topics, or single partitions as TOPIC:PARTITION. Without them, every topic with a committed
     /// offset.
     #[arg(value_name = "TOPIC[:PARTITION]")]
-    pub(crate) targets: Vec<GroupTarget>,
+    pub(crate) targets: Vec<TopicSelector>,
     /// Where to: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a zone, or
     /// @1769860800 in seconds since 1970), an age (15m, 7d), or a distance from the group's offset (+1, -100).
     #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
-    pub(crate) to: Move,
+    pub(crate) to: SeekTarget,
     /// Show the changes without making them.
     #[arg(long)]
     pub(crate) dry_run: bool,

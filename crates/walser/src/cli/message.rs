@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use super::registry::DecodeArgs;
 use super::remote::Remote;
-use super::values::{GroupTarget, Position};
+use super::values::{Position, TopicSelector};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MessageVerb {
@@ -25,7 +25,7 @@ pub(crate) enum MessageVerb {
 pub(crate) struct FindMessagesArgs {
     /// The topic, or one partition of it.
     #[arg(value_name = "TOPIC[:PARTITION]")]
-    pub(crate) target: GroupTarget,
+    pub(crate) target: TopicSelector,
     /// Only messages with this RocketMQ key, message group or Kafka key.
     #[arg(long)]
     pub(crate) key: Option<String>,

@@ -21,7 +21,7 @@ pub(crate) enum MirrorVerb {
     /// Change what a mirror copies, or its rate. Topics that it has already go on.
     Set(SetArgs),
     /// Stop copying for now.
-    Pause(Named),
+    Pause(MirrorArgs),
     /// Go on after a pause, try stopped partitions again, or take back a promotion that still waits.
     Resume(ResumeArgs),
     /// Copy the rest, and make the topics writable. Stop the source's producers and consumers first.
@@ -37,11 +37,11 @@ pub(crate) enum MirrorVerb {
     /// Run it at the former source. Records that were not copied are set aside.
     Reverse(ReverseArgs),
     /// Forget a promoted mirror. Its topics, offsets, rules and schemas stay.
-    Delete(Named),
+    Delete(MirrorArgs),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Named {
+pub(crate) struct MirrorArgs {
     /// The name of the mirror.
     pub(crate) name: String,
     #[command(flatten)]
@@ -51,7 +51,7 @@ pub(crate) struct Named {
 #[derive(Args, Debug)]
 pub(crate) struct SourceArgs {
     #[command(flatten)]
-    pub(crate) mirror: Named,
+    pub(crate) mirror: MirrorArgs,
     /// The name of the source's file, without .properties. The default is the name of the mirror.
     #[arg(long, value_name = "NAME")]
     pub(crate) source: Option<String>,
@@ -99,7 +99,7 @@ pub(crate) struct CreateArgs {
 #[derive(Args, Debug)]
 pub(crate) struct SetArgs {
     #[command(flatten)]
-    pub(crate) mirror: Named,
+    pub(crate) mirror: MirrorArgs,
     #[command(flatten)]
     pub(crate) choice: ChoiceArgs,
 }
@@ -118,7 +118,7 @@ pub(crate) struct StatusArgs {
 #[derive(Args, Debug)]
 pub(crate) struct ResumeArgs {
     #[command(flatten)]
-    pub(crate) mirror: Named,
+    pub(crate) mirror: MirrorArgs,
     /// Let stopped partitions go on without the records or tombstones that the source has deleted.
     #[arg(long)]
     pub(crate) skip_missing: bool,
@@ -127,7 +127,7 @@ pub(crate) struct ResumeArgs {
 #[derive(Args, Debug)]
 pub(crate) struct PromoteArgs {
     #[command(flatten)]
-    pub(crate) mirror: Named,
+    pub(crate) mirror: MirrorArgs,
     /// Do not wait for the source. What is not copied yet is missing, and open transactions are aborted.
     #[arg(long)]
     pub(crate) force: bool,
@@ -150,7 +150,7 @@ pub(crate) struct ReverseArgs {
 #[command(group = clap::ArgGroup::new("target").required(true).multiple(true))]
 pub(crate) struct CopyBackArgs {
     #[command(flatten)]
-    pub(crate) mirror: Named,
+    pub(crate) mirror: MirrorArgs,
     /// A broker of the former source. The default is bootstrap.servers in --target-config.
     #[arg(long, value_name = "HOST:PORT", group = "target")]
     pub(crate) target_server: Option<String>,

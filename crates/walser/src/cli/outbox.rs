@@ -40,7 +40,7 @@ pub(crate) struct OutboxArgs {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct ShownOutbox {
+pub(crate) struct OutboxOutputArgs {
     #[command(flatten)]
     pub(crate) outbox: OutboxArgs,
     /// The output format.
@@ -51,7 +51,7 @@ pub(crate) struct ShownOutbox {
 #[derive(Args, Debug)]
 pub(crate) struct InitArgs {
     #[command(flatten)]
-    pub(crate) shown: ShownOutbox,
+    pub(crate) shown: OutboxOutputArgs,
     /// Print the SQL for a migration, and connect to nothing.
     #[arg(long)]
     pub(crate) print: bool,
@@ -98,7 +98,7 @@ pub(crate) struct RelayArgs {
 #[derive(Args, Debug)]
 pub(crate) struct StatusArgs {
     #[command(flatten)]
-    pub(crate) shown: ShownOutbox,
+    pub(crate) shown: OutboxOutputArgs,
     /// List at most so many refused rows.
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) limit: u32,
@@ -107,7 +107,7 @@ pub(crate) struct StatusArgs {
 #[derive(Args, Debug)]
 pub(crate) struct RetryArgs {
     #[command(flatten)]
-    pub(crate) shown: ShownOutbox,
+    pub(crate) shown: OutboxOutputArgs,
     /// Also send the rows that an earlier attempt may have stored.
     #[arg(long)]
     pub(crate) all: bool,
@@ -116,7 +116,7 @@ pub(crate) struct RetryArgs {
 #[derive(Args, Debug)]
 pub(crate) struct DiscardArgs {
     #[command(flatten)]
-    pub(crate) shown: ShownOutbox,
+    pub(crate) shown: OutboxOutputArgs,
     /// The number of a row, as 'walser outbox status' shows it. Commas separate several.
     #[arg(long, value_name = "NUMBER", required = true, value_delimiter = ',')]
     pub(crate) row: Vec<i64>,

@@ -42,11 +42,11 @@ pub(crate) struct DecodeArgs {
 pub(crate) struct EncodeArgs {
     /// Take each value as JSON, and encode it with this schema. The default subject is TOPIC-value,
     /// and the default version the latest.
-    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = place)]
-    pub(crate) value_schema: Option<Place>,
+    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
+    pub(crate) value_schema: Option<SubjectVersion>,
     /// The same for keys, which come from --json or --key-separator. The default subject is TOPIC-key.
-    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = place)]
-    pub(crate) key_schema: Option<Place>,
+    #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
+    pub(crate) key_schema: Option<SubjectVersion>,
     /// The Protobuf message of the values. The default is the first of the schema.
     #[arg(long, value_name = "NAME", requires = "value_schema")]
     pub(crate) message: Option<String>,
@@ -59,16 +59,18 @@ pub(crate) struct EncodeArgs {
 
 /// `SUBJECT[:VERSION]`. The subject can be empty, and can have colons of its own.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct SubjectVersion {
     pub(crate) subject: String,
     pub(crate) version: Option<Which>,
 }
 
 /// Parses `SUBJECT[:VERSION]`. The text after the last colon is a version only if it is a number or `latest`.
-pub(super) fn place(text: &str) -> Result<Place, Refusal> {
+pub(super) fn subject_version(text: &str) -> Result<SubjectVersion, Refusal> {
     let is_version = |it: &str| it.parse::<i64>().is_ok() || it.eq_ignore_ascii_case("latest");
     Ok(match text.trim().rsplit_once(':').filter(|(_, end)| is_version(end)) {
-        Some((subject, end)) => Place { subject: subject.to_owned(), version: Some(end.parse()?) },
-        None => Place { subject: text.trim().to_owned(), version: None },
+        Some((subject, end)) => {
+            SubjectVersion { subject: subject.to_owned(), version: Some(end.parse()?) }
+        }
+        None => SubjectVersion { subject: text.trim().to_owned(), version: None },
     })
 }

@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use registry::{Format, Level, Mark, Mode, Reference, Which};
 
 use super::cluster::Consent;
-use super::registry::{Place, RegistryArgs, place};
+use super::registry::{RegistryArgs, SubjectVersion, subject_version};
 use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
@@ -43,7 +43,7 @@ pub(crate) enum SchemaVerb {
 
 /// The registry that a command works on.
 #[derive(Args, Debug)]
-pub(crate) struct Target {
+pub(crate) struct RegistryTarget {
     #[command(flatten)]
     pub(crate) registry: RegistryArgs,
     #[command(flatten)]
@@ -58,19 +58,19 @@ pub(crate) struct ListArgs {
     #[arg(long)]
     pub(crate) deleted: bool,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ShowArgs {
     /// The subject. The default version is the latest.
     #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named, required_unless_present = "id")]
-    pub(crate) place: Option<Place>,
+    pub(crate) place: Option<SubjectVersion>,
     /// The schema with this id or GUID.
     #[arg(long, conflicts_with = "place", value_parser = mark)]
     pub(crate) id: Option<Mark>,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
@@ -81,7 +81,7 @@ pub(crate) struct VersionsArgs {
     #[arg(long)]
     pub(crate) deleted: bool,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 /// How to read a schema in a file.
@@ -109,21 +109,21 @@ pub(crate) struct RegisterArgs {
     #[command(flatten)]
     pub(crate) how: FileArgs,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
     /// The subject. With a version, the check is against that one alone.
     #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named)]
-    pub(crate) place: Place,
+    pub(crate) place: SubjectVersion,
     /// The file with the schema; - is standard input.
     #[arg(default_value = "-")]
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) how: FileArgs,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
@@ -140,14 +140,14 @@ pub(crate) struct DiffArgs {
     #[command(flatten)]
     pub(crate) how: FileArgs,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
     /// The subject. Without a version, all its versions go.
     #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named)]
-    pub(crate) place: Place,
+    pub(crate) place: SubjectVersion,
     /// Also remove the schemas. Records with their ids become unreadable, unless another version
     /// has the same schema.
     #[arg(long)]
@@ -155,7 +155,7 @@ pub(crate) struct DeleteArgs {
     #[command(flatten)]
     pub(crate) consent: Consent,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
@@ -169,7 +169,7 @@ pub(crate) struct LevelArgs {
     #[arg(long, conflicts_with = "set")]
     pub(crate) unset: bool,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
@@ -187,7 +187,7 @@ pub(crate) struct ModeArgs {
     #[arg(long, conflicts_with = "set")]
     pub(crate) unset: bool,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 #[derive(Args, Debug)]
@@ -220,12 +220,12 @@ pub(crate) struct ImportArgs {
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) target: Target,
+    pub(crate) target: RegistryTarget,
 }
 
 /// Parses `SUBJECT[:VERSION]`, and refuses an empty subject.
-fn named(text: &str) -> Result<Place, String> {
-    let place = place(text).map_err(|it| it.message)?;
+fn named(text: &str) -> Result<SubjectVersion, String> {
+    let place = subject_version(text).map_err(|it| it.message)?;
     if place.subject.is_empty() { Err("the subject needs a name".to_owned()) } else { Ok(place) }
 }
 
@@ -247,7 +247,7 @@ fn format(text: &str) -> Result<Format, &'static str> {
 fn reference(text: &str) -> Result<Reference, String> {
     let (name, place) =
         text.rsplit_once('=').ok_or("write NAME=SUBJECT or NAME=SUBJECT:VERSION")?;
-    let Place { subject, version } = named(place)?;
+    let SubjectVersion { subject, version } = named(place)?;
     let version = if let Some(Which::Number(number)) = version { number } else { -1 };
     Ok(Reference { name: name.trim().to_owned(), subject, version })
 }

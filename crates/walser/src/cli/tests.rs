@@ -109,10 +109,10 @@ fn settings_accept_units_and_separators_accept_escapes() {
 
 #[test]
 fn group_targets_are_parsed() {
-    let target = |topic: &str, partition| GroupTarget { topic: topic.to_owned(), partition };
+    let target = |topic: &str, partition| TopicSelector { topic: topic.to_owned(), partition };
     assert_eq!("t".parse(), Ok(target("t", None)));
     assert_eq!("t:3".parse(), Ok(target("t", Some(3))));
-    assert!("t:x".parse::<GroupTarget>().is_err());
+    assert!("t:x".parse::<TopicSelector>().is_err());
 }
 
 #[test]

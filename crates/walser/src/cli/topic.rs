@@ -22,7 +22,7 @@ pub(crate) enum TopicVerb {
     /// Show a topic: its settings, its partitions and where they end.
     Describe(DescribeTopicsArgs),
     /// Change a topic's settings or add partitions.
-    Alter(super::preview::Previewed<AlterTopicArgs>),
+    Alter(super::preview::WithDryRun<AlterTopicArgs>),
     /// Delete topics and their records.
     #[command(visible_alias = "rm")]
     Delete(DeleteTopicsArgs),

@@ -204,20 +204,20 @@ impl Position {
 
 /// Where `group seek` moves the offsets of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Move {
+pub(crate) enum SeekTarget {
     /// To a position.
     To(Position),
     /// By so many offsets from where it is.
     By(i64),
 }
 
-impl FromStr for Move {
+impl FromStr for SeekTarget {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         match text.trim().parse() {
-            Ok(distance) if text.trim().starts_with(['+', '-']) => Ok(Move::By(distance)),
-            _ => text.parse().map(Move::To),
+            Ok(distance) if text.trim().starts_with(['+', '-']) => Ok(SeekTarget::By(distance)),
+            _ => text.parse().map(SeekTarget::To),
         }
     }
 }
@@ -245,21 +245,21 @@ pub(crate) fn isolation(text: &str) -> Result<Isolation, String> {
 
 /// A topic, or one partition of it: `TOPIC` or `TOPIC:PARTITION`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct GroupTarget {
+pub(crate) struct TopicSelector {
     pub(crate) topic: String,
     pub(crate) partition: Option<i32>,
 }
 
-impl FromStr for GroupTarget {
+impl FromStr for TopicSelector {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         // A topic's name has no colon.
         match text.split_once(':') {
-            None => Ok(GroupTarget { topic: text.to_owned(), partition: None }),
+            None => Ok(TopicSelector { topic: text.to_owned(), partition: None }),
             Some((topic, partition)) => match partition.parse::<u16>() {
                 Ok(number) => {
-                    Ok(GroupTarget { topic: topic.to_owned(), partition: Some(number.into()) })
+                    Ok(TopicSelector { topic: topic.to_owned(), partition: Some(number.into()) })
                 }
                 Err(_) => Err(format!("'{partition}' is not the number of a partition")),
             },

@@ -47,7 +47,7 @@ pub(super) trait Adapter: Send + Sync {
     }
 
     /// Answers clients while the node waits for its cluster. `None` leaves their connections waiting.
-    fn serve_waiting<'a>(&'a mut self, _waiting: &'a Waiting) -> Option<Endless<'a>> {
+    fn serve_waiting<'a>(&'a mut self, _waiting: &'a Waiting) -> Option<EndlessFuture<'a>> {
         None
     }
 
@@ -98,10 +98,10 @@ pub(super) enum StopPhase {
 }
 
 /// Work that goes on until its future is dropped.
-pub(super) type Endless<'a> = Pin<Box<dyn Future<Output = Infallible> + Send + 'a>>;
+pub(super) type EndlessFuture<'a> = Pin<Box<dyn Future<Output = Infallible> + Send + 'a>>;
 
 /// Polls all `futures` in their order, until the returned future is dropped.
-pub(super) async fn run_all(mut futures: Vec<Endless<'_>>) -> Infallible {
+pub(super) async fn run_all(mut futures: Vec<EndlessFuture<'_>>) -> Infallible {
     std::future::poll_fn(|context| {
         for future in &mut futures {
             let Poll::Pending = future.as_mut().poll(context);

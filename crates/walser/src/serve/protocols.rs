@@ -57,10 +57,10 @@ pub(super) fn entries() -> impl Iterator<Item = &'static Entry> {
 
 /// The adapters of this build, in the order of the list. Each method runs one step for all of them.
 pub(super) struct Protocols {
-    built: Vec<Built>,
+    built: Vec<BuiltAdapter>,
 }
 
-struct Built {
+struct BuiltAdapter {
     adapter: Box<dyn Adapter>,
     attach_rank: u8,
 }
@@ -70,7 +70,7 @@ impl Protocols {
         let mut built = Vec::new();
         for row in LIST {
             if let Some(new_adapter) = row.entry.adapter {
-                built.push(Built { adapter: new_adapter(), attach_rank: row.attach_rank });
+                built.push(BuiltAdapter { adapter: new_adapter(), attach_rank: row.attach_rank });
             }
         }
         Protocols { built }
@@ -82,7 +82,7 @@ impl Protocols {
         config: &BrokerConfig,
     ) -> Result<Addresses, StartError> {
         let mut binder = Binder { env, config, addresses: Addresses::default() };
-        for Built { adapter, .. } in &mut self.built {
+        for BuiltAdapter { adapter, .. } in &mut self.built {
             adapter.bind(&mut binder).await?;
         }
         Ok(binder.addresses)
@@ -98,7 +98,7 @@ impl Protocols {
     pub(super) fn attach(&mut self, gateway: &Gateway, plain: &Env) {
         let mut ranked = Vec::from_iter(&mut self.built);
         ranked.sort_by_key(|it| it.attach_rank);
-        for Built { adapter, .. } in ranked {
+        for BuiltAdapter { adapter, .. } in ranked {
             adapter.attach(gateway, plain);
         }
     }
@@ -111,13 +111,13 @@ impl Protocols {
             #[cfg(feature = "http")]
             additions: self.additions(),
         };
-        for Built { adapter, .. } in &mut self.built {
+        for BuiltAdapter { adapter, .. } in &mut self.built {
             adapter.serve(&node);
         }
     }
 
     pub(super) async fn stop(&mut self, phase: StopPhase, gateway: &Gateway) {
-        for Built { adapter, .. } in &mut self.built {
+        for BuiltAdapter { adapter, .. } in &mut self.built {
             adapter.stop(phase, gateway).await;
         }
     }
@@ -126,7 +126,7 @@ impl Protocols {
     #[cfg(feature = "http")]
     fn additions(&self) -> ::http::routes::Additions {
         let mut additions = ::http::routes::Additions::default();
-        for Built { adapter, .. } in &self.built {
+        for BuiltAdapter { adapter, .. } in &self.built {
             adapter.add_routes(&mut additions);
         }
         additions

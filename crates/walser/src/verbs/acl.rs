@@ -102,8 +102,11 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
     let actions = actions(args);
     let mut patterns = patterns(args)?;
     if args.no_purge {
-        let purges =
-            Vec::from_iter(patterns.iter().filter_map(|it| purge_pattern(it.0, &it.1, it.2)));
+        let purges = Vec::from_iter(
+            patterns
+                .iter()
+                .filter_map(|(kind, name, is_prefix)| purge_pattern(*kind, name, *is_prefix)),
+        );
         if purges.is_empty() {
             return Err(Failure::usage("--no-purge needs --queue or --topic"));
         }
@@ -157,7 +160,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
     let admin = Admin::new(&cluster);
     let mut config = BrokerConfig::default().security;
     let mut acls = Acls::default();
-    let mut rules = Settings::new();
+    let mut mqtt_settings = Settings::new();
     match admin.acls().await {
         Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {}
         found => {
@@ -172,7 +175,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             for (name, value) in
                 ["mqtt.rules", "mqtt.topic"].into_iter().filter_map(|it| Some((it, value(it)?)))
             {
-                rules
+                mqtt_settings
                     .set(name, value, Source::DynamicBroker)
                     .map_err(|error| Failure::settings(&[error]))?;
             }
@@ -207,7 +210,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
     let principal = principal_of(&args.of.name);
     let decision = match resource.names() {
         Some(name) => {
-            let mqtt = BrokerConfig::from_settings(rules)
+            let mqtt = BrokerConfig::from_settings(mqtt_settings)
                 .map_err(|errors| Failure::settings(&errors))?
                 .mqtt;
             let who = (&*principal, address, &*args.client_id);

@@ -13,7 +13,7 @@ use serde_json::json;
 #[cfg(feature = "export")]
 pub(super) use self::place::is_url;
 pub(super) use self::place::open;
-use self::place::{choose, password, require_none, selection, time};
+use self::place::{choose, fail_on_problems, password, selection, time};
 pub(super) use self::showing::warn_of_waits;
 use self::showing::with_progress;
 use crate::cli::OutputFormat;
@@ -67,17 +67,17 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
 }
 
 /// Adds a row with the [`COLUMNS`] of one backup.
-fn push(rows: &mut Rows, it: &Backup) {
+fn push(rows: &mut Rows, backup: &Backup) {
     rows.push([
-        json!(it.id),
-        time(Some(it.began_ms)),
-        json!(it.cluster_id),
-        json!(it.partitions.len()),
-        json!(it.bytes()),
-        json!(it.new_bytes),
-        json!(it.is_encrypted()),
-        json!(it.lacks().is_empty()),
-        json!(it.selection.to_string()),
+        json!(backup.id),
+        time(Some(backup.began_ms)),
+        json!(backup.cluster_id),
+        json!(backup.partitions.len()),
+        json!(backup.bytes()),
+        json!(backup.new_bytes),
+        json!(backup.is_encrypted()),
+        json!(backup.lacks().is_empty()),
+        json!(backup.selection.to_string()),
     ]);
 }
 
@@ -112,7 +112,7 @@ async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Resu
         size(backup.new_bytes)
     );
     let reported = report(args.remote.output, &backup, &text);
-    require_none(&backup.lacks(), "the backup is incomplete; the next one goes on from here")
+    fail_on_problems(&backup.lacks(), "the backup is incomplete; the next one goes on from here")
         .and(reported)
 }
 
@@ -143,7 +143,7 @@ async fn verify(args: &ChosenArgs, bucket: &Bucket, progress: &Progress) -> Resu
     let checking = async {
         for saved in &backup.partitions {
             if let Err(error) = backup::verify(bucket, saved, progress).await {
-                place::require_answers(bucket, &error).await?;
+                place::require_bucket_answers(bucket, &error).await?;
                 lacks.push(error.to_string());
             }
         }
@@ -194,7 +194,7 @@ async fn prune(args: &PruneArgs, bucket: &Bucket, progress: &Progress) -> Result
         &json!({ "backups": rows.json(), "objects": pruned.objects, "dry_run": args.dry_run }),
         &text,
     )?;
-    require_none(
+    fail_on_problems(
         &pruned.problems,
         "a kept backup is damaged; 'walser backup verify --id ID' checks one",
     )

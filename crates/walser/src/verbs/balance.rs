@@ -17,10 +17,10 @@ use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 /// The shortest time between two looks at the moves.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// How long the command waits while nothing can move, or no node answers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Moves that the table lists.
 const LISTED_MAX: usize = 50;
@@ -69,9 +69,9 @@ pub(super) async fn follow(
         ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::stderr()).with_style(style);
     let clock = env::Env::system().clock;
 
-    let mut patience = Deadline::after(PATIENCE);
-    let mut most = 1;
-    let mut told = None;
+    let mut stall_deadline = Deadline::after(STALL_TIMEOUT);
+    let mut work_total = 1;
+    let mut last_warning = None;
     loop {
         let begun = clock.monotonic();
         let obstacle = match overview(remote, addresses, false).await {
@@ -84,20 +84,21 @@ pub(super) async fn follow(
             }) => {
                 // Each move counts as 64 KiB more, because empty partitions take time too.
                 let left = bytes_left + (((running_count + planned_count) as u64) << 16);
-                let is_moving = !running.is_empty() && bar.position() != most.max(left) - left;
-                most = most.max(left);
-                bar.set_length(most);
-                bar.set_position(most - left);
+                let is_moving =
+                    !running.is_empty() && bar.position() != work_total.max(left) - left;
+                work_total = work_total.max(left);
+                bar.set_length(work_total);
+                bar.set_position(work_total - left);
                 bar.set_message(format!(
                     "{} partitions and {} left",
                     running_count + planned_count,
                     output::size(bytes_left)
                 ));
-                if let Some(text) = obstacle.as_ref().filter(|_| obstacle != told) {
+                if let Some(text) = obstacle.as_ref().filter(|_| obstacle != last_warning) {
                     bar.suspend(|| eprintln!("warning: {text}"));
                 }
 
-                told.clone_from(&obstacle);
+                last_warning.clone_from(&obstacle);
                 obstacle.filter(|_| !is_moving).map(|it| {
                     Failure::failed(format!("{it} The cluster goes on by itself once it can."))
                 })
@@ -106,11 +107,11 @@ pub(super) async fn follow(
         };
 
         match obstacle {
-            Some(failure) if patience.has_passed() => return Err(failure),
+            Some(failure) if stall_deadline.has_passed() => return Err(failure),
             Some(_) => {}
-            None => patience = Deadline::after(PATIENCE),
+            None => stall_deadline = Deadline::after(STALL_TIMEOUT),
         }
-        env::clock::sleep(LOOK_EVERY.max(clock.monotonic().saturating_sub(begun) * 4)).await;
+        env::clock::sleep(POLL_INTERVAL.max(clock.monotonic().saturating_sub(begun) * 4)).await;
     }
 }
 

@@ -9,7 +9,7 @@ mod tally;
 use bytes::Bytes;
 use client::ConsumerOptions;
 
-use self::tally::Tally;
+use self::tally::Measurements;
 use super::ranges::{self, RangeReader};
 use super::{StopSignals, connect, topics};
 use crate::cli::{BenchConsumeArgs, BenchVerb, Position};
@@ -28,10 +28,10 @@ pub(crate) async fn run(verb: BenchVerb) -> Result<(), Failure> {
 async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let topic = topics::existing(&cluster, &args.topic).await?;
-    let places: Vec<_> = topics::places(&topic).collect();
+    let topic_partitions: Vec<_> = topics::topic_partitions(&topic).collect();
     let options = ConsumerOptions::default();
     let whole = Position::Start..Position::End;
-    let extents = ranges::between(&cluster, options.isolation, &places, whole).await?;
+    let extents = ranges::between(&cluster, options.isolation, &topic_partitions, whole).await?;
     let mut reader = RangeReader::new(&cluster, options);
     reader.assign(extents).await?;
 
@@ -43,7 +43,7 @@ async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
         )));
     }
 
-    let mut tally = Tally::new()?;
+    let mut tally = Measurements::new()?;
     let mut signals = StopSignals::listen()?;
     let bar = output::progress(Some(total));
     let clock = &cluster.env().clock;

@@ -105,8 +105,8 @@ async fn describe(
     // Without a majority, dead nodes still count as alive, and asking them would keep the command waiting.
     let log_dirs = if cut_off.is_some() { Vec::new() } else { admin.log_dirs().await? };
     quorum.leader = quorum.leader.filter(|_| cut_off.is_none());
-    let versions = facts(&admin, &log_dirs, "walser.version").await;
-    let expiries = facts(&admin, &log_dirs, "walser.certificate.expires.ms").await;
+    let versions = setting_by_node(&admin, &log_dirs, "walser.version").await;
+    let expiries = setting_by_node(&admin, &log_dirs, "walser.certificate.expires.ms").await;
     let mut warnings = expiring(&expiries, cluster.env().clock.wall_ms());
     warnings.extend(log_dirs.iter().filter(|dir| dir.error.is_some()).map(|dir| {
         let path = dir.path.replace(char::is_control, " ");
@@ -117,7 +117,7 @@ async fn describe(
     }));
 
     let rows = node_rows(&nodes, condition, &quorum, &topics, &log_dirs, &versions);
-    let lacking = lacking(&topics);
+    let under_replicated = under_replicated(&topics);
     if args.remote.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
         let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
@@ -126,8 +126,10 @@ async fn describe(
             Some(_) => {
                 "without a majority, this node cannot tell which replicas are in sync\n".to_owned()
             }
-            None if lacking.is_empty() && partitions.any(|it| it.leader.is_none()) => String::new(),
-            None => lacking_text(&lacking),
+            None if under_replicated.is_empty() && partitions.any(|it| it.leader.is_none()) => {
+                String::new()
+            }
+            None => under_replicated_text(&under_replicated),
         };
         output::print(&format!("{text}{}\n{partitions}", rows.table()))?;
         warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
@@ -138,22 +140,22 @@ async fn describe(
         "controller": quorum.leader,
         "voters": quorum.voters,
         "nodes": rows.json(),
-        "under_replicated_partitions": lacking.json(),
+        "under_replicated_partitions": under_replicated.json(),
         "warnings": warnings,
     }))
 }
 
 /// The value of the setting `name` on each node that appears in `log_dirs`. The other nodes have just failed to answer, so asking them
 /// would only cost time.
-async fn facts(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, String> {
-    let mut facts = BTreeMap::new();
+async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTreeMap<i32, String> {
+    let mut values = BTreeMap::new();
     for node in log_dirs.iter().map(|dir| dir.broker).collect::<BTreeSet<_>>() {
         let broker = ConfigResource::broker(node);
         let described = admin.describe_configs(&broker, Some(&[name]), false).await;
         let value = described.into_iter().flatten().find_map(|entry| entry.value);
-        facts.extend(value.map(|value| (node, value)));
+        values.extend(value.map(|value| (node, value)));
     }
-    facts
+    values
 }
 
 /// A warning for each node whose certificate has expired or expires soon. `expiries` has the time of each node, in milliseconds since
@@ -240,7 +242,7 @@ fn node_rows(
 }
 
 /// A table of the partitions that have replicas out of sync.
-fn lacking(topics: &[Arc<Topic>]) -> Rows {
+fn under_replicated(topics: &[Arc<Topic>]) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "leader", "replicas", "in sync"]);
     for topic in topics {
         for partition in topic.partitions.iter().filter(|it| it.isr.len() < it.replicas.len()) {
@@ -256,11 +258,11 @@ fn lacking(topics: &[Arc<Topic>]) -> Rows {
     rows
 }
 
-fn lacking_text(lacking: &Rows) -> String {
-    match lacking.len() {
+fn under_replicated_text(under_replicated: &Rows) -> String {
+    match under_replicated.len() {
         0 => "every partition has all its replicas in sync\n".to_owned(),
         count if count <= LISTED_MAX => {
-            format!("partitions with replicas that are not in sync:\n{}", lacking.table())
+            format!("partitions with replicas that are not in sync:\n{}", under_replicated.table())
         }
         count => format!(
             "{} partitions have replicas that are not in sync; -o json lists them\n",

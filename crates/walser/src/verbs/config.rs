@@ -70,7 +70,7 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
     let mut in_force = None;
     let live = match resource(&args.resource) {
         None => {
-            in_force = Some(InForce::ask(args, &rows).await);
+            in_force = Some(LiveValues::ask(args, &rows).await);
             None
         }
         Some((kind, name)) => {
@@ -98,7 +98,7 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
                 }
             }
 
-            if let Some(InForce::Known { values, .. }) = &in_force {
+            if let Some(LiveValues::Known { values, .. }) = &in_force {
                 for (document, found) in documents.iter_mut().zip(values) {
                     document["value"] = json!(found.value);
                     document["from"] = json!(found.from);
@@ -119,64 +119,67 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
 }
 
 /// What a running broker reports for the setting that is being explained.
-enum InForce {
+enum LiveValues {
     /// One value for each row that is explained.
-    Known { broker: String, values: Vec<Found> },
+    Known { broker: String, values: Vec<LiveValue> },
     /// No broker has answered, for this reason.
     Unknown(String),
 }
 
 /// A value and where it comes from.
-struct Found {
+struct LiveValue {
     value: Option<String>,
     from: String,
 }
 
-impl InForce {
-    async fn ask(args: &ExplainArgs, rows: &[&'static ConfigKey]) -> InForce {
-        match InForce::try_ask(args, rows).await {
+impl LiveValues {
+    async fn ask(args: &ExplainArgs, rows: &[&'static ConfigKey]) -> LiveValues {
+        match LiveValues::try_ask(args, rows).await {
             Ok(known) => known,
             Err(failure) if failure.meaning == ExitMeaning::Unreachable => {
-                InForce::Unknown(format!(
+                LiveValues::Unknown(format!(
                     "no broker answers at {}, which would say what is in force",
                     args.remote.bootstrap_server
                 ))
             }
-            Err(failure) => InForce::Unknown(failure.lines.join("; ")),
+            Err(failure) => LiveValues::Unknown(failure.lines.join("; ")),
         }
     }
 
-    async fn try_ask(args: &ExplainArgs, rows: &[&'static ConfigKey]) -> Result<InForce, Failure> {
+    async fn try_ask(
+        args: &ExplainArgs,
+        rows: &[&'static ConfigKey],
+    ) -> Result<LiveValues, Failure> {
         let cluster = connect(&args.remote).await?;
         let info = cluster.info();
         let node =
             info.brokers.first().ok_or_else(|| Failure::failed("the cluster has no broker"))?;
         let found = ask(&cluster, BROKER, &[&node.id.to_string()], None).await?;
         let entries: Vec<_> = found.into_iter().flat_map(|(_, entries)| entries).collect();
-        Ok(InForce::Known {
+        Ok(LiveValues::Known {
             broker: format!("broker {} at {}:{}", node.id, node.host, node.port),
-            values: rows.iter().map(|key| Found::of(key, &entries)).collect(),
+            values: rows.iter().map(|key| LiveValue::of(key, &entries)).collect(),
         })
     }
 
     /// Appends each value to the explanation of its row. Without values, adds the reason as a paragraph.
     fn add_to(&self, rows: &mut Vec<String>) {
         match self {
-            InForce::Known { broker, values } => {
+            LiveValues::Known { broker, values } => {
                 for (row, found) in rows.iter_mut().zip(values) {
                     let value = found.value.as_deref().unwrap_or("not set");
                     row.push_str(&format!("  in force     {value} ({}; {broker})\n", found.from));
                 }
             }
-            InForce::Unknown(why) => rows.push(format!("{why}\n")),
+            LiveValues::Unknown(why) => rows.push(format!("{why}\n")),
         }
     }
 }
 
-impl Found {
+impl LiveValue {
     /// Finds the value of `key` among a broker's `entries`. A topic or group setting has the value of the strongest broker setting that
     /// gives its default.
-    fn of(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> Found {
+    fn of(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> LiveValue {
         let entry = |name: &str| entries.iter().find(|entry| *entry.name == *name);
         if key.scope == Scope::Broker {
             let entry = entry(key.name);
@@ -186,11 +189,11 @@ impl Found {
             if entry.is_some_and(|it| it.value.is_none())
                 && let Some(of_topics) = Scope::Topic.keys().iter().find(is_first_default)
             {
-                return Found::of(of_topics, entries);
+                return LiveValue::of(of_topics, entries);
             }
 
             let from = entry.map_or("unknown", |entry| source_text(entry.config_source));
-            return Found {
+            return LiveValue {
                 value: entry.and_then(|entry| entry.value.as_deref().map(str::to_owned)),
                 from: from.to_owned(),
             };
@@ -205,11 +208,11 @@ impl Found {
 
         let set = candidates().find(|(_, entry, _)| entry.config_source != DEFAULT);
         match set.or_else(|| candidates().next()) {
-            Some((synonym, entry, value)) => Found {
+            Some((synonym, entry, value)) => LiveValue {
                 value: Some(synonym.scaled(value)),
                 from: format!("{}={value}, {}", synonym.name, source_text(entry.config_source)),
             },
-            None => Found {
+            None => LiveValue {
                 value: key.default.map(str::to_owned),
                 from: source_text(DEFAULT).to_owned(),
             },
@@ -252,7 +255,8 @@ pub(super) async fn topic_values(
     Ok(found.into_iter().filter_map(|(name, entries)| Some((name, value(entries)?))).collect())
 }
 
-/// Settings of resources with their synonyms; with one resource a refusal is an error.
+/// Describes the resources `names` of the type `kind`: the setting `key` or all settings, with their synonyms.
+/// With one name, a refusal is an error. With several, the refused ones are left out.
 async fn ask(
     cluster: &Cluster,
     kind: i8,

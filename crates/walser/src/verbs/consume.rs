@@ -64,9 +64,10 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             Reader::Member(Box::new(GroupConsumer::new(&cluster, &names, options)))
         }
         (None, Some(count)) => {
-            let places = select::partitions(&topics, args.partition)?;
+            let topic_partitions = select::partitions(&topics, args.partition)?;
             let whole = Position::Start..Position::End;
-            let extents = ranges::between(&cluster, consumer.isolation, &places, whole).await?;
+            let extents =
+                ranges::between(&cluster, consumer.isolation, &topic_partitions, whole).await?;
             let reader = RangeReader::new(&cluster, consumer.clone());
             let grep = args.grep.as_ref();
             let newest = last::newest(reader, &extents, count, grep, &mut printer.decoder).await?;
@@ -76,21 +77,23 @@ pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
             }
 
             let mut consumer = Consumer::new(&cluster, consumer);
-            let ends = extents.into_iter().map(|(place, it)| (place, OffsetSpec::Exact(it.end)));
+            let ends = extents
+                .into_iter()
+                .map(|(topic_partition, it)| (topic_partition, OffsetSpec::Exact(it.end)));
             consumer.assign(ends).await?;
             Reader::Alone(consumer)
         }
-        (None, None) => Reader::Alone(assigned(args, &cluster, &topics, consumer).await?),
+        (None, None) => Reader::Alone(assigned_consumer(args, &cluster, &topics, consumer).await?),
     };
 
     let printing = print_all(printer, &mut reader).await;
     // Leave even after a failure, so that other members get the partitions at once.
-    let left = match reader {
+    let leaving = match reader {
         Reader::Alone(_) => Ok(()),
         Reader::Member(member) => member.close().await,
     };
     printing?;
-    Ok(left?)
+    Ok(leaving?)
 }
 
 /// The isolation level from `--isolation-level`, or else from `--command-config`. The default is `read_uncommitted`.
@@ -112,7 +115,7 @@ fn isolation(args: &ConsumeArgs) -> Result<Isolation, Failure> {
 async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), Failure> {
     let follow = printer.args.follow > 0 || printer.args.from == Some(Position::End);
     let mut signals = StopSignals::listen()?;
-    let mut patience = None;
+    let mut transaction_deadline = None;
     while printer.left > 0 {
         let records = tokio::select! {
             records = reader.poll() => records?,
@@ -121,17 +124,17 @@ async fn print_all(mut printer: Printer<'_>, reader: &mut Reader) -> Result<(), 
         let printed = printer.print(&records).await?;
         reader.commit(printed).await?;
 
-        if !follow && let Some(places) = reader.held_up() {
-            if !places.is_empty()
-                && !patience
+        if !follow && let Some(topic_partitions) = reader.held_up() {
+            if !topic_partitions.is_empty()
+                && !transaction_deadline
                     .get_or_insert_with(|| env::clock::Deadline::after(TRANSACTION_WAIT))
                     .has_passed()
             {
                 continue;
             }
-            for (place, offset) in places {
+            for (topic_partition, offset) in topic_partitions {
                 eprintln!(
-                    "warning: {place} has more records behind an open transaction at offset {offset}"
+                    "warning: {topic_partition} has more records behind an open transaction at offset {offset}"
                 );
             }
             break;
@@ -161,8 +164,8 @@ impl Reader {
         printed: BTreeMap<TopicPartition, Offset>,
     ) -> Result<(), ClientError> {
         let Reader::Member(member) = self else { return Ok(()) };
-        for (place, next) in printed {
-            member.seek(&place, next);
+        for (topic_partition, next) in printed {
+            member.seek(&topic_partition, next);
         }
         member.commit().await
     }
@@ -178,18 +181,18 @@ impl Reader {
 }
 
 /// Creates a consumer without a group, for the selected partitions of `topics`, starting at `--from`.
-async fn assigned(
+async fn assigned_consumer(
     args: &ConsumeArgs,
     cluster: &Cluster,
     topics: &[Arc<Topic>],
     options: ConsumerOptions,
 ) -> Result<Consumer, Failure> {
-    let places = select::partitions(topics, args.partition)?;
+    let topic_partitions = select::partitions(topics, args.partition)?;
     let from = match args.from.unwrap_or(Position::Start) {
         Position::Start => OffsetSpec::Earliest,
         Position::End => OffsetSpec::Latest,
         Position::Offset(offset) => {
-            return at_offset(cluster, options, &places, offset).await;
+            return at_offset(cluster, options, &topic_partitions, offset).await;
         }
         time => {
             let now = Env::system().clock.wall_ms();
@@ -197,7 +200,9 @@ async fn assigned(
         }
     };
     let mut consumer = Consumer::new(cluster, options);
-    consumer.assign(places.into_iter().map(|place| (place, from))).await?;
+    consumer
+        .assign(topic_partitions.into_iter().map(|topic_partition| (topic_partition, from)))
+        .await?;
     Ok(consumer)
 }
 
@@ -208,20 +213,22 @@ const LOOKS_LIKE_TIME: i64 = 1_000_000_000;
 async fn at_offset(
     cluster: &Cluster,
     options: ConsumerOptions,
-    places: &[TopicPartition],
+    topic_partitions: &[TopicPartition],
     offset: i64,
 ) -> Result<Consumer, Failure> {
     let admin = Admin::new(cluster);
-    let starts = offsets(&admin, places, OffsetSpec::Earliest).await?;
-    let ends = offsets(&admin, places, OffsetSpec::Latest).await?;
+    let starts = offsets(&admin, topic_partitions, OffsetSpec::Earliest).await?;
+    let ends = offsets(&admin, topic_partitions, OffsetSpec::Latest).await?;
     if offset >= LOOKS_LIKE_TIME && ends.iter().flatten().all(|end| *end < offset) {
         eprintln!("offset {offset} is past the last record; for a time, use --from @{offset}");
     }
 
-    let inside = places.iter().zip(starts.into_iter().zip(ends)).map(|(place, (start, end))| {
-        let inside = offset.min(end.unwrap_or(i64::MAX)).max(start.unwrap_or(0));
-        (place.clone(), OffsetSpec::Exact(Offset(inside)))
-    });
+    let inside = topic_partitions.iter().zip(starts.into_iter().zip(ends)).map(
+        |(topic_partition, (start, end))| {
+            let inside = offset.min(end.unwrap_or(i64::MAX)).max(start.unwrap_or(0));
+            (topic_partition.clone(), OffsetSpec::Exact(Offset(inside)))
+        },
+    );
     let mut consumer = Consumer::new(cluster, options);
     consumer.assign(inside).await?;
     Ok(consumer)
@@ -273,10 +280,11 @@ impl<'a> Printer<'a> {
                 last = Some(record);
             }
 
-            let place = |it: &ConsumedRecord| TopicPartition::new(it.topic.clone(), it.partition);
-            next.extend(last.map(|it| (place(it), it.offset.next())));
+            let topic_partition =
+                |it: &ConsumedRecord| TopicPartition::new(it.topic.clone(), it.partition);
+            next.extend(last.map(|it| (topic_partition(it), it.offset.next())));
             if let Some(unprinted) = rest.next() {
-                next.entry(place(unprinted)).or_insert(unprinted.offset);
+                next.entry(topic_partition(unprinted)).or_insert(unprinted.offset);
             }
         }
 
@@ -290,7 +298,7 @@ impl<'a> Printer<'a> {
 
     fn print_one(&mut self, record: &ConsumedRecord, decoded: Decoded) -> std::io::Result<()> {
         let mut out =
-            crate::output::Untrusted { out: &mut self.out, is_terminal: self.is_terminal };
+            crate::output::EscapingWriter { out: &mut self.out, is_terminal: self.is_terminal };
         if let Some(format) = &self.args.format {
             return format.write(record, &decoded.readable(record), &mut out);
         }

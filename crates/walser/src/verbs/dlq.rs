@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use self::letters::Letters;
 use super::recover::Node;
 use super::{connect, record_json};
-use crate::cli::{DlqVerb, GroupTarget, ListLettersArgs, OutputFormat, ShowLettersArgs};
+use crate::cli::{DlqVerb, ListLettersArgs, OutputFormat, ShowLettersArgs, TopicSelector};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
@@ -48,7 +48,7 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
 
     let mut rows = Rows::new(&["topic", "group", "source", "letters", "oldest", "newest"]);
     for topic in topics {
-        let target = GroupTarget { topic, partition: None };
+        let target = TopicSelector { topic, partition: None };
         let mut letters = Letters::open(&cluster, &node, &target, &args.letters).await?;
         let mut counts = BTreeMap::new();
         while let Some(DeadLetter { group, source, record, .. }) = letters.next().await? {

@@ -27,7 +27,7 @@ pub(crate) fn run(args: &DumpArgs) -> Result<(), Failure> {
     let mut buffer = BufWriter::new(std::io::stdout().lock());
     let is_terminal = std::io::IsTerminal::is_terminal(buffer.get_ref());
 
-    let mut out = crate::output::Untrusted { out: &mut buffer, is_terminal };
+    let mut out = crate::output::EscapingWriter { out: &mut buffer, is_terminal };
     let mut damaged = 0;
     for entry in entries {
         damaged += usize::from(entry.is_damage());

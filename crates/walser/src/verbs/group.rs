@@ -11,14 +11,14 @@ use records::{Offset, Timestamp};
 use serde_json::{Value, json};
 use wire::ErrorCode;
 
-use self::standing::{Standing, standing, unknown};
+use self::standing::{OffsetsAndLags, standing, unknown};
 use super::topic::delete::print_deleted;
 use super::topics::offsets;
 use super::{connect, similar};
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::{
-    DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, Move, OutputFormat, Position,
-    SeekArgs,
+    DeleteGroupsArgs, DescribeGroupsArgs, GroupVerb, ListGroupsArgs, OutputFormat, Position,
+    SeekArgs, SeekTarget,
 };
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -30,7 +30,7 @@ pub(crate) async fn run(verb: GroupVerb) -> Result<(), Failure> {
         GroupVerb::Describe(args) => describe(&args).await,
         GroupVerb::Lag(args) => lag::run(&args).await,
         GroupVerb::Seek(args) => seek(&args).await,
-        GroupVerb::Delete(Previewed { args, dry_run }) => delete(&args, dry_run).await,
+        GroupVerb::Delete(WithDryRun { args, dry_run }) => delete(&args, dry_run).await,
     }
 }
 
@@ -146,9 +146,9 @@ fn member_rows(group: &GroupDescription) -> Rows {
 /// A table with the offset, the log end and the lag of `group` in each partition that it has an offset or a member for.
 async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Failure> {
     let standing = standing(admin, &group.id, group.kind).await?;
-    let mut readers: BTreeMap<_, Vec<&str>> = standing.keys().map(|it| (it, Vec::new())).collect();
+    let mut members: BTreeMap<_, Vec<&str>> = standing.keys().map(|it| (it, Vec::new())).collect();
     for member in &group.members {
-        member.partitions.iter().for_each(|it| readers.entry(it).or_default().push(&member.id));
+        member.partitions.iter().for_each(|it| members.entry(it).or_default().push(&member.id));
     }
 
     let is_shared = group.kind == GroupKind::Share;
@@ -157,20 +157,21 @@ async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Fa
         false => &["topic", "partition", "committed", "end", "lag", "member"],
     });
 
-    for (place, readers) in readers {
+    for (topic_partition, members) in members {
         // The topic may be deleted while its committed offsets remain.
-        let find =
-            async |spec| *offsets(admin, std::slice::from_ref(place), spec).await.ok()?.first()?;
+        let find = async |spec| {
+            *offsets(admin, std::slice::from_ref(topic_partition), spec).await.ok()?.first()?
+        };
         let end = find(OffsetSpec::Latest).await;
         let start = if end.is_some() { find(OffsetSpec::Earliest).await } else { None };
-        let (at, lag) = standing.get(place).copied().unzip();
+        let (at, lag) = standing.get(topic_partition).copied().unzip();
         rows.push([
-            json!(*place.topic),
-            json!(place.partition),
+            json!(*topic_partition.topic),
+            json!(topic_partition.partition),
             json!(at),
             json!(end),
-            json!(lag.flatten().or(at.zip(end).map(|(at, end)| lag::behind(at, start, end)))),
-            if is_shared { json!(readers.len()) } else { json!(readers.last()) },
+            json!(lag.flatten().or(at.zip(end).map(|(at, end)| lag::lag_of(at, start, end)))),
+            if is_shared { json!(members.len()) } else { json!(members.last()) },
         ]);
     }
     Ok(rows)
@@ -198,8 +199,8 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     };
 
     let before = standing(&admin, &args.group, kind).await?;
-    let places = targets(args, &cluster, &before).await?;
-    let to = positions(args.to, &admin, &places, &before).await?;
+    let topic_partitions = targets(args, &cluster, &before).await?;
+    let to = positions(args.to, &admin, &topic_partitions, &before).await?;
     if to.is_empty() {
         return Err(Failure::not_found(format!(
             "group '{}' has no offset there to move from; give a place instead of a distance",
@@ -208,14 +209,20 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
     }
 
     let mut rows = Rows::new(&["topic", "partition", "from", "to"]);
-    for (place, offset) in &to {
-        let from = before.get(place).map(|(offset, _)| offset);
-        rows.push([json!(*place.topic), json!(place.partition), json!(from), json!(offset.0)]);
+    for (topic_partition, offset) in &to {
+        let from = before.get(topic_partition).map(|(offset, _)| offset);
+        rows.push([
+            json!(*topic_partition.topic),
+            json!(topic_partition.partition),
+            json!(from),
+            json!(offset.0),
+        ]);
     }
 
-    if to.iter().any(|(place, offset)| before.get(place).is_some_and(|(from, _)| *from < offset.0))
-    {
-        crate::verbs::waiting::Readers::named(&args.remote, "group", &args.group)
+    if to.iter().any(|(topic_partition, offset)| {
+        before.get(topic_partition).is_some_and(|(from, _)| *from < offset.0)
+    }) {
+        crate::verbs::waiting::Backlogs::named(&args.remote, "group", &args.group)
             .await
             .with_messages()
             .warn("this skips messages of");
@@ -238,7 +245,7 @@ async fn seek(args: &SeekArgs) -> Result<(), Failure> {
 async fn targets(
     args: &SeekArgs,
     cluster: &Cluster,
-    before: &Standing,
+    before: &OffsetsAndLags,
 ) -> Result<Vec<TopicPartition>, Failure> {
     if args.targets.is_empty() {
         if before.is_empty() {
@@ -250,18 +257,18 @@ async fn targets(
         return Ok(before.keys().cloned().collect());
     }
 
-    let mut places = BTreeSet::new();
+    let mut topic_partitions = BTreeSet::new();
     for target in &args.targets {
         let topic = match cluster.topic(&target.topic).await {
             Ok(topic) => topic,
             Err(error) => return Err(similar::explain(cluster, error).await),
         };
         match target.partition {
-            None => places.extend(
+            None => topic_partitions.extend(
                 topic.partitions.iter().map(|p| TopicPartition::new(topic.name.clone(), p.id)),
             ),
             Some(partition) if topic.partition(partition).is_some() => {
-                places.insert(TopicPartition::new(topic.name.clone(), partition));
+                topic_partitions.insert(TopicPartition::new(topic.name.clone(), partition));
             }
             Some(partition) => {
                 let count = topic.partitions.len();
@@ -272,50 +279,51 @@ async fn targets(
             }
         }
     }
-    Ok(places.into_iter().collect())
+    Ok(topic_partitions.into_iter().collect())
 }
 
 /// Resolves `to` into a new offset for each partition, clamped to the offsets that the partition has. A relative move skips the
 /// partitions that have no current offset in `before`.
 async fn positions(
-    to: Move,
+    to: SeekTarget,
     admin: &Admin,
-    places: &[TopicPartition],
-    before: &Standing,
+    topic_partitions: &[TopicPartition],
+    before: &OffsetsAndLags,
 ) -> Result<Vec<(TopicPartition, Offset)>, Failure> {
-    let starts = offsets(admin, places, OffsetSpec::Earliest).await?;
-    let ends = offsets(admin, places, OffsetSpec::Latest).await?;
+    let starts = offsets(admin, topic_partitions, OffsetSpec::Earliest).await?;
+    let ends = offsets(admin, topic_partitions, OffsetSpec::Latest).await?;
     let time = match to {
-        Move::To(position) => position.timestamp_ms(Env::system().clock.wall_ms()),
-        Move::By(_) => None,
+        SeekTarget::To(position) => position.timestamp_ms(Env::system().clock.wall_ms()),
+        SeekTarget::By(_) => None,
     };
     let by_time = match time {
-        Some(ms) => offsets(admin, places, OffsetSpec::At(Timestamp(ms.max(0)))).await?,
-        None => vec![None; places.len()],
+        Some(ms) => offsets(admin, topic_partitions, OffsetSpec::At(Timestamp(ms.max(0)))).await?,
+        None => vec![None; topic_partitions.len()],
     };
 
     let mut moves = Vec::new();
-    for (place, ((start, end), at)) in places.iter().zip(starts.into_iter().zip(ends).zip(by_time))
+    for (topic_partition, ((start, end), at)) in
+        topic_partitions.iter().zip(starts.into_iter().zip(ends).zip(by_time))
     {
         let start = start.unwrap_or(0);
         let end = end.unwrap_or(0);
-        let wanted = match (to, before.get(place)) {
-            (Move::To(Position::Start), _) => start,
-            (Move::To(Position::End), _) => end,
-            (Move::To(Position::Offset(offset)), _) => offset,
+        let wanted = match (to, before.get(topic_partition)) {
+            (SeekTarget::To(Position::Start), _) => start,
+            (SeekTarget::To(Position::End), _) => end,
+            (SeekTarget::To(Position::Offset(offset)), _) => offset,
             // A time after the last record means the end.
-            (Move::To(Position::Time(_) | Position::Ago(_)), _) => at.unwrap_or(end),
-            (Move::By(distance), Some((offset, _))) => offset.saturating_add(distance),
-            (Move::By(_), None) => continue,
+            (SeekTarget::To(Position::Time(_) | Position::Ago(_)), _) => at.unwrap_or(end),
+            (SeekTarget::By(distance), Some((offset, _))) => offset.saturating_add(distance),
+            (SeekTarget::By(_), None) => continue,
         };
 
         let inside = wanted.min(end).max(start);
         if inside != wanted {
             eprintln!(
-                "{place} holds offsets {start} to {end}: set to {inside} instead of {wanted}"
+                "{topic_partition} holds offsets {start} to {end}: set to {inside} instead of {wanted}"
             );
         }
-        moves.push((place.clone(), Offset(inside)));
+        moves.push((topic_partition.clone(), Offset(inside)));
     }
     Ok(moves)
 }
@@ -326,12 +334,12 @@ async fn delete(args: &DeleteGroupsArgs, dry_run: bool) -> Result<(), Failure> {
     let mut deleted = Vec::new();
     let mut failures = Vec::new();
     for name in &args.names {
-        crate::verbs::waiting::Readers::named(&args.remote, "group", name)
+        crate::verbs::waiting::Backlogs::named(&args.remote, "group", name)
             .await
             .with_messages()
             .warn("a new group with this name may skip the messages of");
     }
-    if super::waiting::stops(dry_run) {
+    if super::waiting::ends_as_dry_run(dry_run) {
         return Ok(());
     }
 

@@ -20,7 +20,7 @@ use env::{Disk, Env};
 use serde_json::json;
 
 use self::source::Plan;
-use super::new_folder::{NewFolder, Work};
+use super::new_folder::{BuildKind, NewDataDir};
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
@@ -28,12 +28,12 @@ use crate::output::{self, thousands};
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
     crate::descriptors::raise(0);
-    let into = NewFolder { data: &args.data_dir, node: args.node_id, work: Work::IMPORT };
-    into.check_free(&*env.disk)?;
+    let new_dir = NewDataDir { data: &args.data_dir, node: args.node_id, work: BuildKind::IMPORT };
+    new_dir.check_free(&*env.disk)?;
 
     let from = listed(&*env.disk, &args.from);
     let plan = source::plan(&*env.disk, &from, args.metadata.as_deref())?;
-    let room = into.room(&*env.disk)?;
+    let room = new_dir.room(&*env.disk)?;
     if args.output == OutputFormat::Table {
         eprintln!(
             "{} topics with {} partitions, {} MiB; {} MiB are free",
@@ -60,7 +60,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     if !args.dry_run {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(target::write(&env, &into, &mut plan, &|bytes| bar.inc(bytes)))?;
+        runtime.block_on(target::write(&env, &new_dir, &mut plan, &|bytes| bar.inc(bytes)))?;
     }
 
     bar.finish_and_clear();

@@ -67,7 +67,7 @@ fn age(since_ms: Option<i64>, now_ms: i64) -> Value {
 }
 
 /// The value as JSON, or null if it is its type's default, such as 0. A table shows null as a dash.
-fn some<T: Serialize + Default + PartialEq>(value: &T) -> Value {
+fn unless_default<T: Serialize + Default + PartialEq>(value: &T) -> Value {
     if *value == T::default() { Value::Null } else { json!(value) }
 }
 
@@ -109,8 +109,8 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
             since,
             received,
             sent,
-            some(&it.reads),
-            some(&it.writes),
+            unless_default(&it.reads),
+            unless_default(&it.writes),
         ]);
     }
     show_page(&page, &listing, &rows)
@@ -161,7 +161,7 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
             json!(it.topic),
             waiting,
             json!(it.in_flight),
-            some(&it.delayed),
+            unless_default(&it.delayed),
             oldest,
             json!(it.consumers),
             letters,
@@ -245,11 +245,11 @@ pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
         Rows::new(&["age", "protocol", "reason", "count", "topic", "user", "client", "detail"]);
 
     for it in &listing.items {
-        let place = it.partition.zip(it.offsets).map(|(partition, [first, last])| {
+        let location = it.partition.zip(it.offsets).map(|(partition, [first, last])| {
             format!("partition {partition}, offsets {first} to {last}")
         });
         let since = age(Some(it.time), listing.as_of);
-        let detail = some(place.as_ref().unwrap_or(&it.detail));
+        let detail = unless_default(location.as_ref().unwrap_or(&it.detail));
         rows.push([
             since,
             json!(it.protocol),
@@ -324,7 +324,7 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
             json!(it.reader),
             json!(it.attempt),
             json!(it.client),
-            some(&detail),
+            unless_default(&detail),
         ]);
         events.push_mut(json!(it))["time"] = json!(time);
     }

@@ -16,7 +16,8 @@ use super::ranges::{RangeReader, between};
 use super::topics::existing;
 use super::{connect, record_json};
 use crate::cli::{
-    FindMessagesArgs, GroupTarget, MessageVerb, OutputFormat, Position, SpanArgs, TraceMessageArgs,
+    FindMessagesArgs, MessageVerb, OutputFormat, Position, SpanArgs, TopicSelector,
+    TraceMessageArgs,
 };
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
@@ -82,7 +83,7 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
         return super::insight::trace(args).await;
     }
 
-    let target = GroupTarget { topic: TRACE_TOPIC.to_owned(), partition: None };
+    let target = TopicSelector { topic: TRACE_TOPIC.to_owned(), partition: None };
     let term = Some(Term::Key(args.id.clone().into()));
     let found =
         search(&target, &args.span, term, EVENTS_MAX, |record| has_key(record, &args.id)).await;
@@ -117,7 +118,7 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
 ///
 /// With a `term`, it tries the topic's index before a scan. So every record that `matches` accepts must have that term.
 async fn search(
-    target: &GroupTarget,
+    target: &TopicSelector,
     span: &SpanArgs,
     term: Option<Term>,
     max: usize,
@@ -128,9 +129,10 @@ async fn search(
     let options =
         ConsumerOptions { isolation: Isolation::ReadCommitted, ..ConsumerOptions::default() };
     let chosen = topic.partitions.iter().filter(|it| target.partition.is_none_or(|id| id == it.id));
-    let places: Vec<_> = chosen.map(|it| TopicPartition::new(topic.name.clone(), it.id)).collect();
+    let topic_partitions: Vec<_> =
+        chosen.map(|it| TopicPartition::new(topic.name.clone(), it.id)).collect();
     let whole = span.from.unwrap_or(Position::Start)..span.until.unwrap_or(Position::End);
-    let ranges = between(&cluster, Isolation::ReadCommitted, &places, whole).await?;
+    let ranges = between(&cluster, Isolation::ReadCommitted, &topic_partitions, whole).await?;
     let looked_up = match term {
         Some(term) => indexed::search(&span.remote, &ranges, term, max, &matches).await,
         None => None,
@@ -194,12 +196,13 @@ fn shown(text: &str) -> Value {
 }
 
 fn document(record: &ConsumedRecord, decoded: Decoded) -> Document {
-    let place = [
+    let coordinates = [
         ("partition", record.partition.into()),
         ("offset", record.offset.0),
         ("timestamp", record.timestamp.0),
     ];
-    let mut object = Map::from_iter(place.map(|(name, number)| (name.to_owned(), json!(number))));
+    let mut object =
+        Map::from_iter(coordinates.map(|(name, number)| (name.to_owned(), json!(number))));
     object.insert("id".to_owned(), json!(id(record)));
     record_json::put_bytes(&mut object, "key", record.key.as_deref());
     record_json::put_bytes(&mut object, "value", record.value.as_deref());

@@ -13,7 +13,7 @@ use self::status::{ask, describe, status};
 use super::has_consent;
 use super::recover::ANSWER_WITHIN;
 use crate::cli::OutputFormat;
-use crate::cli::mirror::{ChoiceArgs, MirrorVerb, Named, ReverseArgs, SourceArgs};
+use crate::cli::mirror::{ChoiceArgs, MirrorArgs, MirrorVerb, ReverseArgs, SourceArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows, harmless};
 
@@ -22,7 +22,7 @@ pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
     match verb {
         MirrorVerb::Create(args) => {
             let name = args.of.mirror.name.clone();
-            let choice = chosen(args.choice, Choice::default());
+            let choice = updated_choice(args.choice, Choice::default());
             change(
                 &args.of.mirror,
                 MirrorRequest::Create(name, source_of(&args.of), choice),
@@ -40,7 +40,7 @@ pub(crate) async fn run(verb: MirrorVerb) -> Result<(), Failure> {
             Ok(output::report(args.remote.output, &value, text)?)
         }
         MirrorVerb::Set(args) => {
-            let choice = chosen(args.choice, status(&args.mirror).await?.choice);
+            let choice = updated_choice(args.choice, status(&args.mirror).await?.choice);
             change(&args.mirror, MirrorRequest::Choose(args.mirror.name.clone(), choice), "changed")
                 .await
         }
@@ -68,7 +68,7 @@ fn source_of(args: &SourceArgs) -> String {
 }
 
 /// Applies the given options to `before`, the mirror's selection of what to copy. Options that are not given keep their value.
-fn chosen(args: ChoiceArgs, before: Choice) -> Choice {
+fn updated_choice(args: ChoiceArgs, before: Choice) -> Choice {
     let list = |given: Option<Vec<String>>, before| {
         given.map_or(before, |all| {
             all.iter().map(|it| it.trim().to_owned()).filter(|it| !it.is_empty()).collect()
@@ -94,7 +94,7 @@ pub(super) async fn of_topic(cluster: &Cluster, topic: &str) -> Option<String> {
 }
 
 /// Sends a request that changes a mirror, and reports it with the past participle `done`.
-async fn change(mirror: &Named, request: MirrorRequest, done: &str) -> Result<(), Failure> {
+async fn change(mirror: &MirrorArgs, request: MirrorRequest, done: &str) -> Result<(), Failure> {
     let status: Option<Status> = ask(&mirror.remote, request).await?;
     Ok(output::report(
         mirror.remote.output,
@@ -106,12 +106,12 @@ async fn change(mirror: &Named, request: MirrorRequest, done: &str) -> Result<()
 /// Turns this former source into a mirror of the promoted cluster. First shows how many records of each partition were never copied and
 /// would be quarantined, and asks for consent.
 async fn reverse(args: &ReverseArgs) -> Result<(), Failure> {
-    let Named { name, remote } = &args.of.mirror;
+    let MirrorArgs { name, remote } = &args.of.mirror;
     let request = |is_meant| MirrorRequest::Reverse(name.clone(), source_of(&args.of), is_meant);
     let cuts: Vec<(String, i32, i64)> = ask(remote, request(false)).await?;
-    let wanted = Vec::from_iter(
-        cuts.iter().map(|it| (TopicPartition::new(&*it.0, it.1), OffsetSpec::Latest)),
-    );
+    let wanted = Vec::from_iter(cuts.iter().map(|(topic, partition, _)| {
+        (TopicPartition::new(&**topic, *partition), OffsetSpec::Latest)
+    }));
     let ends = Admin::new(&super::connect(remote).await?)
         .list_offsets(Isolation::ReadUncommitted, &wanted)
         .await?;

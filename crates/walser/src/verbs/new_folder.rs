@@ -16,33 +16,35 @@ use crate::failure::Failure;
 
 /// The new data directory and its node id.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NewFolder<'a> {
+pub(super) struct NewDataDir<'a> {
     pub data: &'a Path,
     pub node: i32,
-    pub work: Work,
+    pub work: BuildKind,
 }
 
 /// Whether an import or a restore builds the data directory, as the words for messages and paths.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Work {
+pub(super) struct BuildKind {
     article: &'static str,
     noun: &'static str,
     /// Ends the name of the unfinished directory.
     suffix: &'static str,
 }
 
-impl Work {
-    pub(super) const IMPORT: Work = Work { article: "an", noun: "import", suffix: "importing" };
-    pub(super) const RESTORE: Work = Work { article: "a", noun: "restore", suffix: "restoring" };
+impl BuildKind {
+    pub(super) const IMPORT: BuildKind =
+        BuildKind { article: "an", noun: "import", suffix: "importing" };
+    pub(super) const RESTORE: BuildKind =
+        BuildKind { article: "a", noun: "restore", suffix: "restoring" };
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
     Failure::failed(error.to_string())
 }
 
-impl NewFolder<'_> {
+impl NewDataDir<'_> {
     /// The path of `data` with the suffix of an unfinished directory, such as `data.importing`.
-    fn beside(&self, data: &Path) -> PathBuf {
+    fn with_suffix(&self, data: &Path) -> PathBuf {
         PathBuf::from(format!(
             "{}.{}",
             data.display().to_string().trim_end_matches('/'),
@@ -52,7 +54,7 @@ impl NewFolder<'_> {
 
     /// The path under which the data directory is built, before it gets its final name.
     pub(super) fn unfinished(&self) -> Result<PathBuf, Failure> {
-        Ok(self.beside(&self.resolved()?))
+        Ok(self.with_suffix(&self.resolved()?))
     }
 
     /// The absolute path of the data directory, with symbolic links resolved if it exists.
@@ -77,7 +79,7 @@ impl NewFolder<'_> {
     /// Checks that the data directory can be created. An unfinished one may exist, so that work can go on in it.
     pub(super) fn check_target(&self, disk: &dyn Disk) -> Result<(), Failure> {
         let data = self.data;
-        let Work { article, noun, .. } = self.work;
+        let BuildKind { article, noun, .. } = self.work;
 
         // `start` would take a path with a comma as a list of directories, and found an empty cluster there.
         if data.as_os_str().as_encoded_bytes().contains(&b',') {

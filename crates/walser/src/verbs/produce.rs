@@ -73,7 +73,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     let mut chunks = input::read_lines();
     let mut progress = Progress::new(args, clock.monotonic());
     let mut line_number = 0_u64;
-    let mut oddities = Oddities::default();
+    let mut warnings = InputWarnings::default();
     let mut bytes = 0_u64;
     let mut problem = None;
     let mut signals = StopSignals::listen()?;
@@ -92,7 +92,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
                 continue;
             }
             if !is_json {
-                oddities.see(&line);
+                warnings.see(&line);
             }
 
             let record = match record(args, &encoder, line) {
@@ -114,7 +114,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
         }
 
         if !is_json {
-            oddities.blank = chunk.blank;
+            warnings.blank = chunk.blank;
         }
 
         let unread = if chunk.is_unreadable { Problem::Reading } else { Problem::Input };
@@ -132,7 +132,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
         .await
         .map_err(|error| Failure::failed(format!("counting acknowledgements failed: {error}")))?;
     progress.finish();
-    oddities.print();
+    warnings.print();
     report(args, delivered, bytes, clock.monotonic().saturating_sub(progress.began))?;
     match (failed, problem, flushed) {
         (Some(error), _, _)
@@ -165,7 +165,7 @@ fn report(args: &ProduceArgs, delivered: u64, bytes: u64, took: Duration) -> Res
 
 /// What the user may not have meant in input that is sent byte for byte. It is printed at the end.
 #[derive(Default)]
-struct Oddities {
+struct InputWarnings {
     lines: u64,
     not_utf8: u64,
     /// Whether the input is a single line with carriage returns in it.
@@ -174,7 +174,7 @@ struct Oddities {
     blank: usize,
 }
 
-impl Oddities {
+impl InputWarnings {
     fn see(&mut self, line: &[u8]) {
         self.lines += 1;
         self.not_utf8 += u64::from(std::str::from_utf8(line).is_err());

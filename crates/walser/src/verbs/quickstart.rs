@@ -46,7 +46,7 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let mut port = args.port.unwrap_or(USUAL_PORT);
     // After a failed start, tries another port or directory, unless the user has chosen it.
     loop {
-        match alone(args, &dir, port)? {
+        match run_one_broker(args, &dir, port)? {
             None => return Ok(()),
             Some(failure) => match failure.meaning {
                 ExitMeaning::AddressTaken if args.port.is_none() && port != 0 => {
@@ -65,7 +65,11 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
 
 /// Runs the quickstart with one broker. Returns `Ok(Some(reason))` if the broker did not start, so that the caller can try another port
 /// or directory.
-fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>, Failure> {
+fn run_one_broker(
+    args: &QuickstartArgs,
+    dir: &Path,
+    port: u16,
+) -> Result<Option<Failure>, Failure> {
     let env = Env::system();
     let began = env.clock.monotonic();
     let config = configuration(dir, port)?;

@@ -28,7 +28,7 @@ pub(super) type Ranges = BTreeMap<TopicPartition, Range<Offset>>;
 pub(super) async fn between(
     cluster: &Cluster,
     isolation: Isolation,
-    places: &[TopicPartition],
+    topic_partitions: &[TopicPartition],
     span: Range<Position>,
 ) -> Result<Ranges, Failure> {
     let admin = Admin::new(cluster);
@@ -40,7 +40,10 @@ pub(super) async fn between(
             Position::Offset(offset) => OffsetSpec::Exact(Offset(offset)),
             time => OffsetSpec::At(Timestamp(time.timestamp_ms(now).unwrap_or(0).max(0))),
         };
-        let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
+        let wanted: Vec<_> = topic_partitions
+            .iter()
+            .map(|topic_partition| (topic_partition.clone(), spec))
+            .collect();
         admin.list_offsets(isolation, &wanted).await
     };
 
@@ -71,7 +74,9 @@ impl RangeReader {
     /// Reads these ranges from now on, and no others.
     pub(super) async fn assign(&mut self, mut ranges: Ranges) -> Result<(), Failure> {
         ranges.retain(|_, range| !range.is_empty());
-        let starts = ranges.iter().map(|(place, it)| (place.clone(), OffsetSpec::Exact(it.start)));
+        let starts = ranges
+            .iter()
+            .map(|(topic_partition, it)| (topic_partition.clone(), OffsetSpec::Exact(it.start)));
         self.consumer.assign(starts).await?;
         self.unread = ranges;
         Ok(())
@@ -87,23 +92,26 @@ impl RangeReader {
     pub(super) async fn next(&mut self) -> Result<Option<Vec<ConsumedRecord>>, Failure> {
         let left = self.left();
         let deadline = Deadline::after(STUCK_AFTER);
-        while let Some((place, range)) = self.unread.first_key_value() {
+        while let Some((topic_partition, range)) = self.unread.first_key_value() {
             if deadline.has_passed() {
                 return Err(Failure::failed(format!(
-                    "{place} gives no records at offset {}; 'walser cluster status' may show why",
+                    "{topic_partition} gives no records at offset {}; 'walser cluster status' may show why",
                     range.start
                 )));
             }
 
             let mut records = self.consumer.poll(WAIT).await?;
             records.retain(|record| {
-                let place = TopicPartition::new(record.topic.clone(), record.partition);
-                self.unread.get(&place).is_some_and(|range| range.contains(&record.offset))
+                let topic_partition = TopicPartition::new(record.topic.clone(), record.partition);
+                self.unread
+                    .get(&topic_partition)
+                    .is_some_and(|range| range.contains(&record.offset))
             });
-            self.unread.retain(|place, range| {
-                let position = self.consumer.state(place).map_or(range.end, |it| it.position);
+            self.unread.retain(|topic_partition, range| {
+                let position =
+                    self.consumer.state(topic_partition).map_or(range.end, |it| it.position);
                 range.start = range.start.max(position);
-                self.consumer.pause(place, range.is_empty());
+                self.consumer.pause(topic_partition, range.is_empty());
                 !range.is_empty()
             });
             if self.left() < left {

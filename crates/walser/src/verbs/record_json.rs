@@ -71,8 +71,8 @@ pub(crate) fn parse(topic: &str, line: &str) -> Result<NewRecord, String> {
     }
 
     let draft: Draft = serde_json::from_str(&forms::json::compact(line)).map_err(|error| {
-        let place = format!(" at line {} column {}", error.line(), error.column());
-        error.to_string().replace(&place, "")
+        let location = format!(" at line {} column {}", error.line(), error.column());
+        error.to_string().replace(&location, "")
     })?;
     if !draft.names_value {
         return Err("it has neither value nor value_hex; a record without a value has null".into());

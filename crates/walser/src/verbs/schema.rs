@@ -78,8 +78,9 @@ async fn list(args: &ListArgs) -> Result<(), Failure> {
             found = answer.ok().as_ref().map(summary);
         }
 
-        let [version, id, format] =
-            found.map(|it| [json!(it.0), json!(it.1), json!(it.2)]).unwrap_or_default();
+        let [version, id, format] = found
+            .map(|(version, id, format)| [json!(version), json!(id), json!(format)])
+            .unwrap_or_default();
         rows.push([json!(subject), version, id, format, state(!is_live)]);
     }
 
@@ -148,11 +149,11 @@ async fn register(args: &RegisterArgs) -> Result<(), Failure> {
     let submission = file::submission(&server, &args.file, &args.how).await?;
     let subject = args.subject.clone();
     let normalize = args.how.normalize;
-    let it: Version = server.get(Call::Register { subject, submission, normalize }).await?;
-    let subject = harmless(&it.subject);
-    let id = it.definition.id;
-    let text = format!("the schema is version {} of {subject}, with id {id}\n", it.version);
-    Ok(output::report(args.target.remote.output, &json!(it), &text)?)
+    let registered: Version = server.get(Call::Register { subject, submission, normalize }).await?;
+    let subject = harmless(&registered.subject);
+    let id = registered.definition.id;
+    let text = format!("the schema is version {} of {subject}, with id {id}\n", registered.version);
+    Ok(output::report(args.target.remote.output, &json!(registered), &text)?)
 }
 
 /// Prints whether the schema in a file is compatible with a subject, and fails if it is not.
@@ -166,7 +167,10 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
 
     // Any schema passes under a mistyped name.
     if verdict.is_compatible
-        && server.numbers(&args.place.subject).await.is_ok_and(|it| it.values().all(|it| *it))
+        && server
+            .numbers(&args.place.subject)
+            .await
+            .is_ok_and(|it| it.values().all(|is_deleted| *is_deleted))
     {
         eprintln!("{} has no version to compare with", harmless(&args.place.subject));
     }
@@ -184,8 +188,8 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
 async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let name = &args.place.subject;
-    let mut doomed = server.numbers(name).await?;
-    if doomed.is_empty() {
+    let mut to_delete = server.numbers(name).await?;
+    if to_delete.is_empty() {
         return Err(no_subject(&server, name).await);
     }
 
@@ -194,16 +198,16 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
         None => None,
         which => Some(version(&server, name, which).await?.version),
     };
-    doomed.retain(|number, _| only.is_none_or(|only| only == *number));
+    to_delete.retain(|number, _| only.is_none_or(|only| only == *number));
 
-    let has_live = doomed.values().any(|is_deleted| !is_deleted);
+    let has_live = to_delete.values().any(|is_deleted| !is_deleted);
     if !has_live && !args.permanent {
         return Err(Failure::not_found("that is soft-deleted already; --permanent removes it"));
     }
 
-    doomed.retain(|_, is_deleted| args.permanent || !*is_deleted);
-    let listed = Vec::from_iter(doomed.keys().map(ToString::to_string)).join(", ");
-    let noun = if doomed.len() == 1 { "version" } else { "versions" };
+    to_delete.retain(|_, is_deleted| args.permanent || !*is_deleted);
+    let listed = Vec::from_iter(to_delete.keys().map(ToString::to_string)).join(", ");
+    let noun = if to_delete.len() == 1 { "version" } else { "versions" };
     let what = format!("{noun} {listed} of {}", harmless(name));
     let effect = match args.permanent {
         true => "permanently; records with these schemas may become unreadable",
@@ -227,7 +231,6 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
 
     let (key, verb) =
         if is_agreed { ("deleted", "deleted") } else { ("would_delete", "would delete") };
-    let value =
-        json!({"subject": name, key: Vec::from_iter(doomed.keys()), "permanent": args.permanent});
+    let value = json!({"subject": name, key: Vec::from_iter(to_delete.keys()), "permanent": args.permanent});
     Ok(output::report(args.target.remote.output, &value, &format!("{verb} {what} {effect}\n"))?)
 }

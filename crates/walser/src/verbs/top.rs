@@ -12,8 +12,8 @@ use std::time::Duration;
 use client::{Admin, Cluster, Topic, TopicPartition};
 use serde_json::{Value, json};
 
-use super::group::lag::{self, Bounds, ByPartition, Reading};
-use super::topics::places;
+use super::group::lag::{self, Bounds, ByPartition, TopicProgress};
+use super::topics::topic_partitions;
 use super::{StopSignals, connect};
 use crate::cli::{OutputFormat, TopArgs};
 use crate::failure::Failure;
@@ -61,7 +61,7 @@ struct Sample {
     bounds: Bounds,
     /// The bytes of the largest replica. Empty if the user may not see the disks.
     sizes: ByPartition,
-    readings: Vec<Reading>,
+    readings: Vec<TopicProgress>,
 }
 
 impl Sample {
@@ -73,7 +73,8 @@ impl Sample {
         readings.retain(|reading| reading.topic.starts_with(prefix));
 
         let at = cluster.env().clock.monotonic();
-        let bounds = Bounds::of(&admin, topics.iter().flat_map(|topic| places(topic))).await;
+        let bounds =
+            Bounds::of(&admin, topics.iter().flat_map(|topic| topic_partitions(topic))).await;
         let mut sizes = ByPartition::new();
         for replica in admin.log_dirs().await.into_iter().flatten().flat_map(|dir| dir.replicas) {
             let size = sizes.entry(replica.place).or_default();
@@ -122,10 +123,11 @@ impl Update<'_> {
         let Update { before, now, .. } = self;
         let mut figures = Vec::new();
         for topic in &now.topics {
-            let size = places(topic).map(|it| Some(now.sizes.get(&it)?.unsigned_abs())).sum();
+            let size =
+                topic_partitions(topic).map(|it| Some(now.sizes.get(&it)?.unsigned_abs())).sum();
             figures.push((
                 topic,
-                self.rate(places(topic), &before.bounds.ends, &now.bounds.ends),
+                self.rate(topic_partitions(topic), &before.bounds.ends, &now.bounds.ends),
                 size,
             ));
         }
@@ -137,7 +139,10 @@ impl Update<'_> {
                 json!(*topic.name),
                 json!(topic.partitions.len()),
                 self.cell(rate, thousands),
-                self.cell(self.rate(places(topic), &before.sizes, &now.sizes), output::size),
+                self.cell(
+                    self.rate(topic_partitions(topic), &before.sizes, &now.sizes),
+                    output::size,
+                ),
                 self.cell(size, output::size),
             ]);
         }
@@ -168,11 +173,12 @@ impl Update<'_> {
     /// nothing. `None` if no partition is in both.
     fn rate(
         &self,
-        places: impl Iterator<Item = TopicPartition>,
+        topic_partitions: impl Iterator<Item = TopicPartition>,
         before: &ByPartition,
         now: &ByPartition,
     ) -> Option<u64> {
-        let changes = places.filter_map(|it| Some(now.get(&it)?.saturating_sub(*before.get(&it)?)));
+        let changes =
+            topic_partitions.filter_map(|it| Some(now.get(&it)?.saturating_sub(*before.get(&it)?)));
         let growth = changes.map(|it| it.max(0).unsigned_abs()).reduce(u64::saturating_add)?;
         Some(per_second(growth, self.now.at.saturating_sub(self.before.at)))
     }

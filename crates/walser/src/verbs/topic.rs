@@ -15,7 +15,7 @@ use serde_json::json;
 use wire::ErrorCode;
 
 use super::{config, connect, consume, produce, similar};
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::{
     AlterTopicArgs, Assignment, CreateTopicArgs, ListTopicsArgs, OutputFormat, TopicVerb,
 };
@@ -28,7 +28,7 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
         TopicVerb::Create(args) => create(&args).await,
         TopicVerb::List(args) => list(&args).await,
         TopicVerb::Describe(args) => describe::run(&args).await,
-        TopicVerb::Alter(Previewed { args, dry_run }) => alter(&args, dry_run).await,
+        TopicVerb::Alter(WithDryRun { args, dry_run }) => alter(&args, dry_run).await,
         TopicVerb::Delete(args) => delete::run(&args).await,
         TopicVerb::Trim(args) => trim::run(&args).await,
         TopicVerb::Produce(args) => produce::run(&args).await,
@@ -154,7 +154,7 @@ async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
         config::risks::warn(&args.remote, &cluster, &resource, &changes).await;
         admin.alter_configs(&resource, &changes, dry_run).await?;
     }
-    if super::waiting::stops(dry_run) {
+    if super::waiting::ends_as_dry_run(dry_run) {
         return Ok(());
     }
 

@@ -22,7 +22,7 @@ pub(super) fn names(given: &[String]) -> impl Iterator<Item = &str> {
 }
 
 /// All partitions of a topic.
-pub(super) fn places(topic: &Topic) -> impl Iterator<Item = TopicPartition> {
+pub(super) fn topic_partitions(topic: &Topic) -> impl Iterator<Item = TopicPartition> {
     topic.partitions.iter().map(|partition| TopicPartition::new(topic.name.clone(), partition.id))
 }
 
@@ -43,10 +43,11 @@ pub(super) async fn ensure(cluster: &Cluster, wanted: &NewTopic) -> Result<Arc<T
 /// The offset for each partition, `None` if there is no such record.
 pub(super) async fn offsets(
     admin: &Admin,
-    places: &[TopicPartition],
+    topic_partitions: &[TopicPartition],
     spec: OffsetSpec,
 ) -> Result<Vec<Option<i64>>, Failure> {
-    let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
+    let wanted: Vec<_> =
+        topic_partitions.iter().map(|topic_partition| (topic_partition.clone(), spec)).collect();
     let found = admin.list_offsets(Isolation::ReadUncommitted, &wanted).await?;
     Ok(found.into_iter().map(|listed| listed.offset.map(|offset| offset.0)).collect())
 }

@@ -11,7 +11,7 @@ use insight::request::InsightRequest;
 use serde_json::json;
 
 use super::{connect, credentials, waiting};
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
 use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
@@ -26,7 +26,7 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
         UserVerb::Create(args) => set_password(&args, true, false).await,
         UserVerb::Password { args, disconnect } => set_password(&args, false, disconnect).await,
         UserVerb::List(remote) => list(&remote).await,
-        UserVerb::Delete(Previewed { args, dry_run }) => delete(&args, dry_run).await,
+        UserVerb::Delete(WithDryRun { args, dry_run }) => delete(&args, dry_run).await,
         UserVerb::Key(args) => key(&args).await,
     }
 }
@@ -59,8 +59,10 @@ async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> R
 
     let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
     let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
-    for hash in Hash::ALL.into_iter().filter(|_| !disconnects) {
-        admin.set_password(name, hash, Some(&password)).await?;
+    if !disconnects {
+        for hash in Hash::ALL {
+            admin.set_password(name, hash, Some(&password)).await?;
+        }
     }
 
     let shown = (!args.password_stdin).then(|| password.expose_text());
@@ -95,13 +97,13 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     // Asks for what the user leaves behind before the deletion, because users can delete themselves.
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
-    waiting::Readers(remains.sessions).warn("this drops the messages of");
+    waiting::Backlogs(remains.sessions).warn("this drops the messages of");
     waiting::warn(
         "these rights stay for a new user with this name; 'walser acl remove' removes ACLs",
         remains.rights,
     );
     waiting::warn("these still act for the user", remains.effects);
-    if waiting::stops(dry_run) {
+    if waiting::ends_as_dry_run(dry_run) {
         return Ok(());
     }
 

@@ -36,42 +36,42 @@ pub(super) async fn ask<T: DeserializeOwned>(
 
 /// The backlogs of the consumers that the user may see, the longest first.
 #[derive(Default)]
-pub(super) struct Readers(pub(super) Vec<Backlog>);
+pub(super) struct Backlogs(pub(super) Vec<Backlog>);
 
-impl Readers {
-    async fn list(remote: &Remote, wanted: Wanted) -> Readers {
+impl Backlogs {
+    async fn list(remote: &Remote, wanted: Wanted) -> Backlogs {
         let request = InsightRequest::Backlog(Wanted { limit: Some(READERS_MAX), ..wanted });
         let Some(listing) = ask::<Listing<Backlog>>(remote, request).await else {
-            return Readers::default();
+            return Backlogs::default();
         };
         if !listing.missing_nodes.is_empty() {
             eprintln!("warning: a node does not answer, so some consumers may not be listed");
         }
-        Readers(listing.items)
+        Backlogs(listing.items)
     }
 
-    pub(super) async fn all(remote: &Remote) -> Readers {
-        Readers::list(remote, Wanted::default()).await
+    pub(super) async fn all(remote: &Remote) -> Backlogs {
+        Backlogs::list(remote, Wanted::default()).await
     }
 
-    pub(super) async fn of_topic(remote: &Remote, topic: &str) -> Readers {
-        Readers::list(remote, Wanted { topic: Some(topic.to_owned()), ..Wanted::default() }).await
+    pub(super) async fn of_topic(remote: &Remote, topic: &str) -> Backlogs {
+        Backlogs::list(remote, Wanted { topic: Some(topic.to_owned()), ..Wanted::default() }).await
     }
 
     /// The backlogs of the consumer `name` of this `kind`, in all its topics. The kind `group` also matches share groups.
-    pub(super) async fn named(remote: &Remote, kind: &str, name: &str) -> Readers {
+    pub(super) async fn named(remote: &Remote, kind: &str, name: &str) -> Backlogs {
         let similar =
-            Readers::list(remote, Wanted { q: name.to_owned(), ..Wanted::default() }).await;
+            Backlogs::list(remote, Wanted { q: name.to_owned(), ..Wanted::default() }).await;
         similar.filter(|it| it.reader == name && it.kind.ends_with(kind))
     }
 
-    pub(super) fn filter(mut self, is_wanted: impl FnMut(&Backlog) -> bool) -> Readers {
+    pub(super) fn filter(mut self, is_wanted: impl FnMut(&Backlog) -> bool) -> Backlogs {
         self.0.retain(is_wanted);
         self
     }
 
     /// Leaves out the consumers that have no waiting, in-flight or delayed messages.
-    pub(super) fn with_messages(self) -> Readers {
+    pub(super) fn with_messages(self) -> Backlogs {
         self.filter(|it| it.waiting != Some(0) || it.in_flight > Some(0) || it.delayed > 0)
     }
 
@@ -98,7 +98,7 @@ pub(super) fn warn(heading: &str, lines: Vec<String>) {
 
 /// Returns `is_dry_run`, and first prints that nothing was changed if it is true. Commands call it after their warnings, to decide
 /// whether to end there.
-pub(super) fn stops(is_dry_run: bool) -> bool {
+pub(super) fn ends_as_dry_run(is_dry_run: bool) -> bool {
     if is_dry_run {
         eprintln!("nothing was changed: --dry-run");
     }

@@ -129,7 +129,10 @@ impl MqttConfig {
     /// `mqtt.amq.topic.filters` does not match it.
     #[must_use]
     pub fn name_of_key(&self, key: &str) -> Option<String> {
-        self.exchange_filters.first()?;
+        if self.exchange_filters.is_empty() {
+            return None;
+        }
+
         let is_shared =
             |name: &str| self.exchange_filters.iter().any(|it| names::matches(it, name));
         Some(swap_separators(key)).filter(|it| names::is_name(it) && is_shared(it))

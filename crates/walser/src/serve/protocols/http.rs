@@ -33,7 +33,7 @@ mod built {
     use http::Server;
     use listeners::{Tls, bind};
 
-    use crate::serve::adapter::{Adapter, Endless, Node, StopPhase, run_all};
+    use crate::serve::adapter::{Adapter, EndlessFuture, Node, StopPhase, run_all};
     use crate::serve::failure::{StartError, cannot_listen};
     use crate::serve::sockets::{Binder, BoundSocket, Sockets, start_server};
 
@@ -87,12 +87,12 @@ mod built {
         }
 
         /// Reports on every listener whom the node waits for.
-        fn serve_waiting<'a>(&'a mut self, waiting: &'a Waiting) -> Option<Endless<'a>> {
+        fn serve_waiting<'a>(&'a mut self, waiting: &'a Waiting) -> Option<EndlessFuture<'a>> {
             Some(Box::pin(async move {
                 // An ordinary restart is over by then, and the requests that came meanwhile are served.
                 env::clock::sleep(SILENT_FOR).await;
 
-                let mut serving: Vec<Endless<'_>> = Vec::new();
+                let mut serving: Vec<EndlessFuture<'_>> = Vec::new();
                 for BoundSocket { socket, tls, .. } in &mut self.sockets {
                     serving.push(Box::pin(http::serve_waiting(waiting, socket, *tls)));
                 }

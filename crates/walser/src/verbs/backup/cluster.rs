@@ -15,13 +15,15 @@ use metadata::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::place::{choose, headline, password, require_answers, require_none, selection, time};
+use super::place::{
+    choose, fail_on_problems, headline, password, require_bucket_answers, selection, time,
+};
 use super::showing::with_progress;
 use crate::cli::OutputFormat;
 use crate::cli::backup::RestoreArgs;
 use crate::failure::Failure;
 use crate::output::{self, Rows, size};
-use crate::verbs::new_folder::{NewFolder, Work};
+use crate::verbs::new_folder::{BuildKind, NewDataDir};
 
 const NOTE_FILE: &str = "restore.json";
 const NOTE_BYTES_MAX: u64 = 64 << 20;
@@ -29,7 +31,7 @@ const REST_ADVICE: &str = "--incomplete restores all the rest";
 
 /// Records which backup a data directory was restored from. The file stays there, so that an incomplete restore can be recognized later.
 #[derive(Serialize, Deserialize)]
-struct Note {
+struct RestoreNote {
     backup: String,
     cluster_id: String,
     excluded: Vec<String>,
@@ -39,8 +41,8 @@ struct Note {
     lacks: Vec<String>,
 }
 
-impl Note {
-    fn read(disk: &dyn Disk, dir: &Path) -> Option<Note> {
+impl RestoreNote {
+    fn read(disk: &dyn Disk, dir: &Path) -> Option<RestoreNote> {
         serde_json::from_slice(&disk.read(&dir.join(NOTE_FILE), NOTE_BYTES_MAX).ok()?).ok()
     }
 
@@ -58,8 +60,8 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let env = Env::system();
     let disk = &*env.disk;
-    let into = NewFolder { data: &args.data_dir, node: args.node_id, work: Work::RESTORE };
-    let earlier = Note::read(disk, &into.unfinished()?);
+    let new_dir = NewDataDir { data: &args.data_dir, node: args.node_id, work: BuildKind::RESTORE };
+    let earlier = RestoreNote::read(disk, &new_dir.unfinished()?);
 
     let id = args.id.as_deref().or(earlier.as_ref().map(|it| &*it.backup));
     let mut backup = choose(bucket, id).await?;
@@ -78,15 +80,15 @@ pub(super) async fn restore(
         .for_each(|it| *it = it.emptied());
     print_ends(args.remote.output, &backup)?;
 
-    let fits = |it: &Note| {
+    let fits = |it: &RestoreNote| {
         it.backup == backup.id
             && it.excluded == chosen.excluded
             && (args.incomplete || !it.incomplete)
     };
     let earlier = earlier.filter(fits);
     match earlier {
-        Some(_) => into.check_target(disk)?,
-        None => check_new(&into, disk, &backup)?,
+        Some(_) => new_dir.check_target(disk)?,
+        None => check_new(&new_dir, disk, &backup)?,
     }
     let image = backup.image(password().as_deref())?;
     // Topic names become paths, so a damaged backup must not bring invalid ones.
@@ -95,7 +97,7 @@ pub(super) async fn restore(
         .try_for_each(|it| metadata::check_topic_name(&it.name))
         .map_err(|it| Failure::failed(it.to_string()))?;
     if !args.incomplete {
-        require_none(
+        fail_on_problems(
             &backup.lacks(),
             &format!("the backup is incomplete; {REST_ADVICE}, and --id chooses another backup"),
         )?;
@@ -115,7 +117,7 @@ pub(super) async fn restore(
         || log::names::id_text(metadata::TopicId::random(&*env.random).0),
         |it| it.cluster_id,
     );
-    let mut note = Note {
+    let mut note = RestoreNote {
         backup: backup.id.clone(),
         cluster_id,
         excluded: chosen.excluded,
@@ -124,7 +126,7 @@ pub(super) async fn restore(
     };
 
     crate::descriptors::raise(0);
-    let dir = into.open(&env, &note.cluster_id)?;
+    let dir = new_dir.open(&env, &note.cluster_id)?;
     note.write(disk, dir.path())?;
     let on_loss = if args.incomplete { OnLoss::Skip } else { OnLoss::Fail };
     let writer = Writer {
@@ -143,20 +145,20 @@ pub(super) async fn restore(
     if disk.exists(&half_founded) {
         disk.remove_dir_all(&half_founded)?;
     }
-    into.finish(&env, dir, &note.cluster_id, founding(NodeId(args.node_id), &image)?).await?;
+    new_dir.finish(&env, dir, &note.cluster_id, founding(NodeId(args.node_id), &image)?).await?;
     if args.remote.output == OutputFormat::Table {
         print_next_steps(args, &backup, &image)?;
     }
-    require_none(
+    fail_on_problems(
         &note.lacks,
         &format!("the restore is incomplete; {NOTE_FILE} in the data directory has this list"),
     )
 }
 
 /// Checks that a new restore overwrites nothing, and that the disk has room for the backup.
-fn check_new(into: &NewFolder<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(), Failure> {
-    into.check_free(disk)?;
-    match into.room(disk)? {
+fn check_new(new_dir: &NewDataDir<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(), Failure> {
+    new_dir.check_free(disk)?;
+    match new_dir.room(disk)? {
         room if room < backup.bytes() => Err(Failure::failed(format!(
             "the backup has {}, and only {} are free; leave out large topics with --exclude, and restore them later with --topics",
             size(backup.bytes()),
@@ -236,7 +238,7 @@ impl Writer<'_> {
             match self.write(saved).await {
                 Ok(losses) => skipped.extend(losses),
                 Err(error) => {
-                    require_answers(self.bucket, &error).await?;
+                    require_bucket_answers(self.bucket, &error).await?;
                     if !error.is_loss() {
                         advice = "the same command goes on";
                     }
@@ -244,7 +246,8 @@ impl Writer<'_> {
                 }
             }
         }
-        require_none(&failures, &format!("the restore is not finished; {advice}")).map(|()| skipped)
+        fail_on_problems(&failures, &format!("the restore is not finished; {advice}"))
+            .map(|()| skipped)
     }
 
     /// Restores the log of one partition. Returns a description of each lost object that it has skipped.

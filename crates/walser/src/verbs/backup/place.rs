@@ -28,9 +28,9 @@ impl From<BackupError> for Failure {
 }
 
 /// Whether a location is meant as a URL. `s3:/bucket` counts too, so that a missing slash does not create a local directory.
-pub(crate) fn is_url(place: &str) -> bool {
-    place.contains("://")
-        || place
+pub(crate) fn is_url(location: &str) -> bool {
+    location.contains("://")
+        || location
             .trim_start()
             .split_once(':')
             .is_some_and(|it| ["s3", "file"].contains(&&*it.0.to_ascii_lowercase()))
@@ -89,25 +89,26 @@ pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
 }
 
 /// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then `summary`.
-pub(super) fn require_none(lacks: &[String], last: &str) -> Result<(), Failure> {
-    let mut lines = Vec::from_iter(lacks.iter().take(LACKS_SHOWN_MAX).map(Failure::failed));
-    if lacks.len() > lines.len() {
-        lines.push(Failure::failed(format!("and {} more", lacks.len() - lines.len())));
+pub(super) fn fail_on_problems(problems: &[String], summary: &str) -> Result<(), Failure> {
+    let mut lines = Vec::from_iter(problems.iter().take(LACKS_SHOWN_MAX).map(Failure::failed));
+    if problems.len() > lines.len() {
+        lines.push(Failure::failed(format!("and {} more", problems.len() - lines.len())));
     }
-    lines.extend((!lacks.is_empty()).then(|| Failure::failed(last)));
+    lines.extend((!problems.is_empty()).then(|| Failure::failed(summary)));
     Failure::all(lines)
 }
 
 /// Reads the backup with the id `requested_id`, or else the newest. Warns if the newest differs from the one before it in its cluster or
 /// its topics.
-pub(super) async fn choose(bucket: &Bucket, wanted: Option<&str>) -> Result<Backup, Failure> {
+pub(super) async fn choose(bucket: &Bucket, requested_id: Option<&str>) -> Result<Backup, Failure> {
     let ids = Backup::ids(bucket).await.map_err(BackupError::from)?;
-    let id = ids.iter().rfind(|id| wanted.is_none_or(|it| it.trim() == *id));
-    let which = if wanted.is_some() { "such backup; see 'walser backup list'" } else { "backup" };
+    let id = ids.iter().rfind(|id| requested_id.is_none_or(|it| it.trim() == *id));
+    let which =
+        if requested_id.is_some() { "such backup; see 'walser backup list'" } else { "backup" };
     let id = id.ok_or_else(|| Failure::not_found(format!("{} has no {which}", bucket.url())))?;
     let backup = Backup::read(bucket, id).await?;
 
-    if let (None, [.., before, _]) = (wanted, &ids[..])
+    if let (None, [.., before, _]) = (requested_id, &ids[..])
         && let Ok(before) = Backup::read(bucket, before).await
         && (before.cluster_id != backup.cluster_id || before.selection != backup.selection)
     {
@@ -120,7 +121,7 @@ pub(super) async fn choose(bucket: &Bucket, wanted: Option<&str>) -> Result<Back
 
 /// Checks that the bucket still answers, after one partition has failed with `error`. Otherwise each remaining partition would wait for
 /// it in vain. A lost object needs no check.
-pub(super) async fn require_answers(
+pub(super) async fn require_bucket_answers(
     bucket: &Bucket,
     error: &BackupError,
 ) -> Result<(), BackupError> {

@@ -8,7 +8,7 @@ use env::clock::{Deadline, sleep};
 
 use crate::output::{self, size};
 
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LINE_EVERY: Duration = Duration::from_secs(30);
 
 /// Awaits `work`, and shows `progress` meanwhile. `total` is the number of bytes that it will reach, if that is known.
@@ -27,7 +27,7 @@ pub(super) async fn with_progress<T>(
                 eprintln!("progress: {}{of}", size(progress.bytes()));
                 next_line = Deadline::after(LINE_EVERY);
             }
-            sleep(LOOK_EVERY).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
 
@@ -43,7 +43,7 @@ pub(super) async fn with_progress<T>(
 pub(crate) async fn warn_of_waits<T>(bucket: &Bucket, progress: &Progress) -> T {
     let mut next_line = Deadline::after(Duration::ZERO);
     loop {
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
         let of_bucket =
             bucket.traffic().waiting_for.lock().take().map(|it| format!("the bucket fails: {it}"));
         if let Some(cause) = of_bucket.or(progress.take_wait()).filter(|_| next_line.has_passed()) {

@@ -4,7 +4,7 @@ use backup::{Backup, BackupError, OnLoss, Plan, Progress, TopicOptions};
 use broker::bucket::Bucket;
 use serde_json::json;
 
-use super::place::{choose, password, require_none, selection, time};
+use super::place::{choose, fail_on_problems, password, selection, time};
 use super::showing::with_progress;
 use crate::cli::OutputFormat;
 use crate::cli::backup::RestoreArgs;
@@ -26,12 +26,12 @@ pub(super) async fn restore(
     let image = backup.image(password().as_deref())?;
     let mut plan = Plan::make(&cluster, bucket, &backup, &image, &options, progress).await?;
     if plan.topics.is_empty() {
-        return require_none(&plan.lacks, "nothing was restored");
+        return fail_on_problems(&plan.lacks, "nothing was restored");
     }
 
     print_plan(args.remote.output, &backup, &plan)?;
     if args.dry_run {
-        return require_none(&plan.lacks, "the restore would be incomplete");
+        return fail_on_problems(&plan.lacks, "the restore would be incomplete");
     }
 
     let total = plan.topics.iter().flat_map(|it| &it.partitions).map(|it| it.saved.bytes).sum();
@@ -53,7 +53,7 @@ pub(super) async fn restore(
             ))?;
         }
     }
-    require_none(&plan.lacks, "the restore is incomplete")
+    fail_on_problems(&plan.lacks, "the restore is incomplete")
 }
 
 fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {

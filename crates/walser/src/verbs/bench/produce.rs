@@ -12,7 +12,7 @@ use client::{Acks, Delivery, NewRecord, NewTopic, Producer, ProducerOptions};
 use env::{Clock, JoinSet};
 use tokio::sync::mpsc;
 
-use super::tally::Tally;
+use super::tally::Measurements;
 use crate::cli::BenchProduceArgs;
 use crate::failure::Failure;
 use crate::output;
@@ -24,7 +24,7 @@ const POOL_BYTES: usize = 4 << 20;
 const PENDING_MAX: usize = 1 << 16;
 
 /// An unacknowledged record, and the time from which its latency counts.
-type Pending = (Delivery, Duration);
+type PendingRecord = (Delivery, Duration);
 
 pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
@@ -62,7 +62,7 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
         () = signals.asked() => return Err(Failure::failed("stopped with unacknowledged records")),
     };
     let time = clock.monotonic().saturating_sub(began);
-    let mut all = Tally::new()?;
+    let mut all = Measurements::new()?;
     tallies.into_iter().try_for_each(|tally| all.add(&tally?))?;
     all.print("record", time, args.remote.output)
 }
@@ -74,7 +74,7 @@ async fn send(
     producer: &Producer,
     pool: Bytes,
     clock: &Arc<dyn Clock>,
-    waiters: &mut JoinSet<Result<Tally, Failure>>,
+    waiters: &mut JoinSet<Result<Measurements, Failure>>,
 ) -> Result<(), Failure> {
     let total = args.duration.is_none().then_some(args.records);
     let bar = output::progress(total);
@@ -117,11 +117,11 @@ async fn send(
 
 /// Waits for the acknowledgement of each record in `queue`, and measures its latency. Each record has `size` bytes.
 async fn wait(
-    mut queue: mpsc::Receiver<Pending>,
+    mut queue: mpsc::Receiver<PendingRecord>,
     clock: Arc<dyn Clock>,
     size: usize,
-) -> Result<Tally, Failure> {
-    let mut tally = Tally::new()?;
+) -> Result<Measurements, Failure> {
+    let mut tally = Measurements::new()?;
     let mut pending = Vec::new();
     while queue.recv_many(&mut pending, PENDING_MAX).await > 0 {
         for (delivery, due) in pending.drain(..) {

@@ -17,7 +17,7 @@ const PERCENTILES: [(&str, f64); 5] =
 const LATENCY_MICROS_MAX: u64 = 3_600_000_000;
 
 /// What a run has measured.
-pub(super) struct Tally {
+pub(super) struct Measurements {
     pub(super) records: u64,
     /// The bytes of keys and values, before compression.
     pub(super) bytes: u64,
@@ -25,10 +25,10 @@ pub(super) struct Tally {
     latencies: Histogram<u64>,
 }
 
-impl Tally {
-    pub(super) fn new() -> Result<Tally, Failure> {
+impl Measurements {
+    pub(super) fn new() -> Result<Measurements, Failure> {
         let latencies = Histogram::new_with_max(LATENCY_MICROS_MAX, 2).map_err(broken)?;
-        Ok(Tally { records: 0, bytes: 0, latencies })
+        Ok(Measurements { records: 0, bytes: 0, latencies })
     }
 
     pub(super) fn count(&mut self, bytes: usize) {
@@ -40,7 +40,7 @@ impl Tally {
         self.latencies.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
     }
 
-    pub(super) fn add(&mut self, other: &Tally) -> Result<(), Failure> {
+    pub(super) fn add(&mut self, other: &Measurements) -> Result<(), Failure> {
         self.records += other.records;
         self.bytes += other.bytes;
         self.latencies.add(&other.latencies).map_err(broken)

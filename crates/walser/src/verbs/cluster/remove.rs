@@ -55,7 +55,7 @@ pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
             return Err(Failure::failed(format!("somebody has ended the removal of node {node}")));
         }
     } else {
-        at_once(&admin, args).await?;
+        unregister_now(&admin, args).await?;
     }
 
     if nodes.len() <= 3 {
@@ -74,7 +74,7 @@ fn print(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> 
 }
 
 /// Unregisters a node without moving its replicas. Without `--force`, fails if a partition has no other in-sync replica.
-async fn at_once(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
+async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let node = args.node;
     let partitions =

@@ -4,7 +4,7 @@ use client::{Admin, Cluster, ConfigChange, ConfigEntry, ConfigResource, ConfigRe
 use insight::Backlog;
 
 use crate::cli::remote::Remote;
-use crate::verbs::waiting::Readers;
+use crate::verbs::waiting::Backlogs;
 
 /// Settings with which a lower value retains fewer messages. A negative value sets no limit.
 const LIMITS: [&str; 8] = [
@@ -59,7 +59,7 @@ pub(crate) async fn warn(
             _ => it.topic.is_some() && it.kind != "queue",
         };
         let old = entry.value.as_deref().unwrap_or_default();
-        Readers::all(remote)
+        Backlogs::all(remote)
             .await
             .filter(is_affected)
             .with_messages()

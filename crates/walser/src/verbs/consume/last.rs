@@ -24,13 +24,13 @@ pub(super) async fn newest(
 ) -> Result<Vec<ConsumedRecord>, Failure> {
     let wanted = count as usize;
     let mut newest = Vec::new();
-    for (place, extent) in extents {
+    for (topic_partition, extent) in extents {
         let mut found = Vec::new();
         let mut end = extent.end;
         let mut width = i64::from(count);
         while found.len() < wanted && end > extent.start {
             let start = end.plus(-width.min(end - extent.start));
-            reader.assign([(place.clone(), start..end)].into()).await?;
+            reader.assign([(topic_partition.clone(), start..end)].into()).await?;
             let window = last_matches(&mut reader, wanted - found.len(), grep, decoder).await?;
             found.extend(window.into_iter().rev());
             end = start;

@@ -9,7 +9,7 @@ use regex::Regex;
 use crate::cli::ConsumeArgs;
 use crate::failure::Failure;
 use crate::verbs::decoded::parts::Decoded;
-use crate::verbs::topics::{names, places};
+use crate::verbs::topics::{names, topic_partitions};
 
 /// The topics that the command line names, each once. Every name and pattern must find one.
 pub(super) async fn topics(
@@ -74,8 +74,10 @@ pub(in crate::verbs) fn partitions(
         let topic = topic.name.to_string();
         return Err(ClientError::UnknownPartition { topic, partition, count }.into());
     }
-    let all = topics.iter().flat_map(|topic| places(topic));
-    Ok(all.filter(|place| only.is_none_or(|only| only == place.partition)).collect())
+    let all = topics.iter().flat_map(|topic| topic_partitions(topic));
+    Ok(all
+        .filter(|topic_partition| only.is_none_or(|only| only == topic_partition.partition))
+        .collect())
 }
 
 /// Whether a record passes `--grep`. Text within binary data matches too, and so does text in JSON's escapes.

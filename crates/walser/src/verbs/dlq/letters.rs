@@ -6,7 +6,7 @@ use client::Cluster;
 use dead_letters::{DeadLetter, PREFIX};
 use gateway::admin::ConsumedLetters;
 
-use crate::cli::{GroupTarget, LetterArgs, Position};
+use crate::cli::{LetterArgs, Position, TopicSelector};
 use crate::failure::Failure;
 use crate::verbs::recover::Node;
 use crate::verbs::topics::existing;
@@ -24,7 +24,7 @@ impl<'a> Letters<'a> {
     pub async fn open(
         cluster: &Cluster,
         node: &Node,
-        target: &GroupTarget,
+        target: &TopicSelector,
         filters: &'a LetterArgs,
     ) -> Result<Letters<'a>, Failure> {
         let topic = existing(cluster, &target.topic).await?.name.to_string();
@@ -60,14 +60,14 @@ impl<'a> Letters<'a> {
 
 /// Whether a dead letter passes all filters of the command line.
 fn matches(letter: &DeadLetter, filters: &LetterArgs, now_ms: i64) -> bool {
-    let compare = |place: Position| match place {
+    let compare = |position: Position| match position {
         Position::Start => Ordering::Greater,
         Position::End => Ordering::Less,
         Position::Offset(offset) => letter.record.offset.0.cmp(&offset),
         time => Some(letter.record.timestamp.0).cmp(&time.timestamp_ms(now_ms)),
     };
 
-    let is_source = |it: &GroupTarget| {
+    let is_source = |it: &TopicSelector| {
         *it.topic == *letter.source.topic
             && it.partition.is_none_or(|id| id == letter.source.partition)
     };
@@ -76,8 +76,8 @@ fn matches(letter: &DeadLetter, filters: &LetterArgs, now_ms: i64) -> bool {
         && (filters.group.is_none() || filters.group == letter.group)
         && filters.source.as_ref().is_none_or(is_source)
         && filters.reason.as_ref().is_none_or(|text| reason.contains(text))
-        && filters.from.is_none_or(|place| compare(place).is_ge())
-        && filters.until.is_none_or(|place| compare(place).is_le())
+        && filters.from.is_none_or(|position| compare(position).is_ge())
+        && filters.until.is_none_or(|position| compare(position).is_le())
 }
 
 impl From<dead_letters::Error> for Failure {

@@ -21,7 +21,7 @@ const SAVE_EACH: Duration = Duration::from_secs(1);
 /// After a stall, the rate limit lets through at once only as many dead letters as fit into this time.
 const BURST: Duration = Duration::from_millis(20);
 
-struct Run<'a> {
+struct SettleRun<'a> {
     args: &'a SettleArgs,
     action: Action<'a>,
     cluster: Cluster,
@@ -38,19 +38,19 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
     let node = Node::reach(&args.remote).await?;
     let letters = Letters::open(&cluster, &node, &args.target, &args.letters).await?;
     let settlement = Settlement::begin(&cluster, action, args.dry_run).await?;
-    let mut run = Run { args, action, cluster, letters, settlement, node };
-    let outcomes = [run.take_all().await, run.save().await, run.report()];
+    let mut run = SettleRun { args, action, cluster, letters, settlement, node };
+    let outcomes = [run.settle_all().await, run.save().await, run.report()];
     Failure::all(outcomes.into_iter().filter_map(Result::err).collect())
 }
 
-impl Run<'_> {
+impl SettleRun<'_> {
     /// Redrives or discards the selected dead letters, within `--max` and `--rate`. Saves and prints the progress every [`SAVE_EACH`].
-    async fn take_all(&mut self) -> Result<(), Failure> {
+    async fn settle_all(&mut self) -> Result<(), Failure> {
         let mut signals = StopSignals::listen()?;
         let clock = self.cluster.env().clock.clone();
         let rate = self.args.rate.filter(|_| !self.args.dry_run);
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get());
-        let mut turn = clock.monotonic();
+        let mut next_due = clock.monotonic();
         let mut save_at = Deadline::after(SAVE_EACH);
         while self.args.max.is_none_or(|max| self.settlement.taken() < max) {
             let next = tokio::select! {
@@ -63,11 +63,11 @@ impl Run<'_> {
 
             let Some(letter) = next else { break };
             let now = clock.monotonic();
-            if turn > now {
-                env::clock::sleep(turn - now).await;
+            if next_due > now {
+                env::clock::sleep(next_due - now).await;
             }
 
-            turn = turn.max(now.saturating_sub(BURST)) + interval;
+            next_due = next_due.max(now.saturating_sub(BURST)) + interval;
             if let Some(claim) = self.settlement.question(&letter).await? {
                 let trust = Box::pin(self.trust(&claim)).await?;
                 self.settlement.learn(claim, trust);

@@ -11,7 +11,7 @@ use client::{Admin, GroupKind, GroupListing, Isolation, OffsetSpec, TopicPartiti
 use env::JoinSet;
 use serde_json::json;
 
-use super::standing::{Standing, standing, unknown};
+use super::standing::{OffsetsAndLags, standing, unknown};
 use crate::cli::{LagArgs, OutputFormat};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::Rows;
@@ -24,29 +24,37 @@ const PARTITIONS_PER_REQUEST: usize = 1000;
 pub(in crate::verbs) type ByPartition = BTreeMap<TopicPartition, i64>;
 
 /// The offsets of one group in the partitions of one topic.
-pub(in crate::verbs) struct Reading {
+pub(in crate::verbs) struct TopicProgress {
     pub group: GroupListing,
     pub topic: Arc<str>,
-    offsets: Standing,
+    offsets: OffsetsAndLags,
 }
 
-impl Reading {
+impl TopicProgress {
     pub fn offsets(&self) -> ByPartition {
-        self.offsets.iter().map(|(place, (offset, _))| (place.clone(), *offset)).collect()
+        self.offsets
+            .iter()
+            .map(|(topic_partition, (offset, _))| (topic_partition.clone(), *offset))
+            .collect()
     }
 
     /// The group's lag, summed over the topic's partitions. `None` if the lag of any partition is unknown.
     pub fn lag(&self, Bounds { starts, ends }: &Bounds) -> Option<u64> {
-        let lags = self.offsets.iter().map(|(place, (offset, reported))| {
-            reported
-                .or_else(|| Some(behind(*offset, starts.get(place).copied(), *ends.get(place)?)))
+        let lags = self.offsets.iter().map(|(topic_partition, (offset, reported))| {
+            reported.or_else(|| {
+                Some(lag_of(
+                    *offset,
+                    starts.get(topic_partition).copied(),
+                    *ends.get(topic_partition)?,
+                ))
+            })
         });
         lags.map(|lag| Some(lag?.max(0).unsigned_abs())).sum()
     }
 }
 
 /// The lag of `offset` in a partition with the offsets from `start` to `end`. Records that are deleted already do not count.
-pub(super) fn behind(offset: i64, start: Option<i64>, end: i64) -> i64 {
+pub(super) fn lag_of(offset: i64, start: Option<i64>, end: i64) -> i64 {
     end.saturating_sub(offset.max(start.unwrap_or(0))).max(0)
 }
 
@@ -65,8 +73,8 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
         readings.retain(|reading| reading.topic == topic.name);
     }
 
-    let places: BTreeSet<_> = readings.iter().flat_map(|it| it.offsets.keys()).collect();
-    let bounds = Bounds::of(&admin, places.into_iter().cloned()).await;
+    let topic_partitions: BTreeSet<_> = readings.iter().flat_map(|it| it.offsets.keys()).collect();
+    let bounds = Bounds::of(&admin, topic_partitions.into_iter().cloned()).await;
     readings.sort_by_cached_key(|reading| reading.lag(&bounds).map(Reverse));
     let mut rows = Rows::new(&["group", "state", "topic", "partitions", "lag"]);
     for it in &readings {
@@ -93,7 +101,7 @@ pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
 pub(in crate::verbs) async fn readings(
     admin: &Admin,
     groups: &[GroupListing],
-) -> Result<Vec<Reading>, Failure> {
+) -> Result<Vec<TopicProgress>, Failure> {
     let mut all = Vec::new();
     for some in groups.chunks(GROUPS_AT_ONCE) {
         let asking: JoinSet<_> =
@@ -112,14 +120,14 @@ pub(in crate::verbs) async fn readings(
 }
 
 /// Fetches the offsets of one group, and splits them by topic.
-async fn of_group(admin: Admin, group: GroupListing) -> Result<Vec<Reading>, Failure> {
+async fn of_group(admin: Admin, group: GroupListing) -> Result<Vec<TopicProgress>, Failure> {
     let is_shared = group.kind.as_ref().is_some_and(|kind| kind.eq_ignore_ascii_case("share"));
     let kind = if is_shared { GroupKind::Share } else { GroupKind::Classic };
-    let mut by_topic = BTreeMap::<_, Standing>::new();
-    for (place, at) in standing(&admin, &group.id, kind).await? {
-        by_topic.entry(place.topic.clone()).or_default().insert(place, at);
+    let mut by_topic = BTreeMap::<_, OffsetsAndLags>::new();
+    for (topic_partition, at) in standing(&admin, &group.id, kind).await? {
+        by_topic.entry(topic_partition.topic.clone()).or_default().insert(topic_partition, at);
     }
-    let reading = |(topic, offsets)| Reading { group: group.clone(), topic, offsets };
+    let reading = |(topic, offsets)| TopicProgress { group: group.clone(), topic, offsets };
     Ok(by_topic.into_iter().map(reading).collect())
 }
 
@@ -130,8 +138,11 @@ pub(in crate::verbs) struct Bounds {
 }
 
 impl Bounds {
-    pub async fn of(admin: &Admin, places: impl Iterator<Item = TopicPartition>) -> Bounds {
-        let ends = list(admin, places, OffsetSpec::Latest).await;
+    pub async fn of(
+        admin: &Admin,
+        topic_partitions: impl Iterator<Item = TopicPartition>,
+    ) -> Bounds {
+        let ends = list(admin, topic_partitions, OffsetSpec::Latest).await;
         Bounds { starts: list(admin, ends.keys().cloned(), OffsetSpec::Earliest).await, ends }
     }
 }
@@ -139,10 +150,10 @@ impl Bounds {
 /// Looks up the offset `spec` in each partition, without retries. Partitions that do not answer are left out.
 async fn list(
     admin: &Admin,
-    places: impl Iterator<Item = TopicPartition>,
+    topic_partitions: impl Iterator<Item = TopicPartition>,
     spec: OffsetSpec,
 ) -> ByPartition {
-    let wanted: Vec<_> = places.map(|place| (place, spec)).collect();
+    let wanted: Vec<_> = topic_partitions.map(|topic_partition| (topic_partition, spec)).collect();
     let mut offsets = ByPartition::new();
     for some in wanted.chunks(PARTITIONS_PER_REQUEST) {
         let found = admin.list_offsets_now(Isolation::ReadUncommitted, some).await;

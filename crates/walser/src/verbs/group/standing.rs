@@ -7,14 +7,14 @@ use client::{Admin, GroupKind, TopicPartition};
 use crate::failure::Failure;
 
 /// The offset of a group in each partition, and its lag if the broker reports that.
-pub(super) type Standing = BTreeMap<TopicPartition, (i64, Option<i64>)>;
+pub(super) type OffsetsAndLags = BTreeMap<TopicPartition, (i64, Option<i64>)>;
 
 /// Fetches the committed offsets of the group `name`. For a share group, these are its start offsets, with their lags.
 pub(super) async fn standing(
     admin: &Admin,
     name: &str,
     kind: GroupKind,
-) -> Result<Standing, Failure> {
+) -> Result<OffsetsAndLags, Failure> {
     if kind == GroupKind::Share {
         let offsets = admin.share_offsets(name).await?.into_iter();
         return Ok(offsets.map(|it| (it.place, (it.start.0, it.lag))).collect());

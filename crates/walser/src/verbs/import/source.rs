@@ -259,7 +259,7 @@ pub(super) fn plan(
     }
 
     plan.topics.sort_by(|left, right| left.name.cmp(&right.name));
-    leave_out(&kraft, &mut plan);
+    plan_other_metadata(&kraft, &mut plan);
     Ok(plan)
 }
 
@@ -301,9 +301,9 @@ fn partition(
     leader_epoch: i32,
     log_start: Offset,
 ) -> Result<Partition, Failure> {
-    let whose = disk.read(&dir.join(names::PARTITION_METADATA), SMALL_FILE_MAX)?;
-    let whose = String::from_utf8_lossy(&whose).into_owned();
-    let id = whose.lines().find_map(|line| line.strip_prefix("topic_id:"));
+    let metadata_file = disk.read(&dir.join(names::PARTITION_METADATA), SMALL_FILE_MAX)?;
+    let metadata_file = String::from_utf8_lossy(&metadata_file).into_owned();
+    let id = metadata_file.lines().find_map(|line| line.strip_prefix("topic_id:"));
     if id.and_then(|id| names::parse_id(id.trim())) != Some(topic) {
         return Err(Failure::failed(format!(
             "{} belongs to another topic than the one that the metadata has under this name",
@@ -316,14 +316,14 @@ fn partition(
     for entry in disk.read_dir(&dir)? {
         // The other files can be rebuilt from these, or belong to operations that Kafka had not
         // finished.
-        let wanted = match names::parse_segment_file(&entry.name) {
+        let is_needed = match names::parse_segment_file(&entry.name) {
             Some((_, kind)) => {
                 [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX, names::SNAPSHOT]
                     .contains(&kind)
             }
             None => [names::EPOCHS, names::PARTITION_METADATA].contains(&entry.name.as_str()),
         };
-        if wanted {
+        if is_needed {
             bytes += disk.open(&dir.join(&entry.name), OpenMode::Read)?.len()?;
             files.push(entry.name);
         }
@@ -363,20 +363,20 @@ fn topic_configs(
     let broker = BrokerConfig::default();
     let mut kept = BTreeMap::new();
     for (key, value) in configs.into_iter().flatten() {
-        let alone = key == "min.insync.replicas" && value != "1";
-        let checked = validate_topic_override(key, value).ok().filter(|_| !alone);
-        let together = checked.is_some_and(|checked| {
+        let needs_replicas = key == "min.insync.replicas" && value != "1";
+        let checked = validate_topic_override(key, value).ok().filter(|_| !needs_replicas);
+        let is_kept = checked.is_some_and(|checked| {
             let before = kept.insert(key.clone(), checked);
-            let goes = TopicConfig::resolve(&broker, &kept).is_ok();
-            if !goes {
+            let is_consistent = TopicConfig::resolve(&broker, &kept).is_ok();
+            if !is_consistent {
                 match before {
                     Some(before) => kept.insert(key.clone(), before),
                     None => kept.remove(key),
                 };
             }
-            goes
+            is_consistent
         });
-        if !together {
+        if !is_kept {
             left_out.push(format!("topic {topic}: {key}={value}"));
         }
     }
@@ -388,12 +388,12 @@ fn topic_configs(
 
 /// Copies the supported settings for all brokers into `plan`. Lists the other broker settings, and the kinds of metadata that are not
 /// imported, in `plan.left_out`.
-fn leave_out(kraft: &Kraft, plan: &mut Plan) {
+fn plan_other_metadata(kraft: &Kraft, plan: &mut Plan) {
     for (node, configs) in &kraft.broker_configs {
         for (key, value) in configs {
-            let alone = key == "min.insync.replicas" && value != "1";
+            let needs_replicas = key == "min.insync.replicas" && value != "1";
             match validate_broker_override(key, value) {
-                Ok(value) if node.is_empty() && !alone => {
+                Ok(value) if node.is_empty() && !needs_replicas => {
                     plan.broker_configs.insert(key.clone(), value);
                 }
                 _ => {

@@ -17,13 +17,13 @@ use records::{
 
 use super::source::{Gap, Plan, Topic};
 use crate::failure::Failure;
-use crate::verbs::new_folder::NewFolder;
+use crate::verbs::new_folder::NewDataDir;
 
 /// Copies the planned partitions into a new data directory, checks the copies, and founds the cluster there. Calls `done` with the size
 /// of each partition twice: after its copy and after its check.
 pub(super) async fn write(
     env: &Env,
-    target: &NewFolder<'_>,
+    target: &NewDataDir<'_>,
     plan: &mut Plan,
     done: &dyn Fn(u64),
 ) -> Result<(), Failure> {

@@ -32,8 +32,8 @@ pub(super) async fn search(
 ) -> Option<Vec<ConsumedRecord>> {
     let topic = &ranges.first_key_value()?.0.topic;
     let unread = ranges.iter().filter(|(_, range)| !range.is_empty());
-    let mut stretches = Vec::from_iter(unread.map(|(place, range)| Stretch {
-        partition: place.partition,
+    let mut stretches = Vec::from_iter(unread.map(|(topic_partition, range)| Stretch {
+        partition: topic_partition.partition,
         offsets: range.start.0..range.end.0,
         is_backward: false,
         is_uncommitted: false,

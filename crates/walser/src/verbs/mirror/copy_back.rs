@@ -30,9 +30,9 @@ use crate::verbs::ranges::{RangeReader, Ranges};
 use crate::verbs::{connect, credentials, has_consent};
 
 /// What a run has to do.
-struct Work {
+struct CopyPlan {
     /// The range of offsets that each local partition has, up to its last stable offset.
-    held: Ranges,
+    local_ranges: Ranges,
     /// The part of each range that the target lacks.
     missing: Ranges,
     groups: Vec<Group>,
@@ -44,13 +44,14 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     let remote = &args.mirror.remote;
     let promotion: Promotion =
         ask(remote, MirrorRequest::Promotion(args.mirror.name.clone())).await?;
-    let own_group = format!("{COPY_BACK_GROUP}{}", args.mirror.name);
+    let progress_group = format!("{COPY_BACK_GROUP}{}", args.mirror.name);
     let mut clusters =
-        Clusters::open(connect(remote).await?, target(args).await?, &promotion, own_group).await?;
+        Clusters::open(connect(remote).await?, target(args).await?, &promotion, progress_group)
+            .await?;
     clusters.require_same_history().await?;
     let mut notes = clusters.notes(&promotion).await?;
 
-    let Work { missing, groups, notes: more, .. } = Work::find(&mut clusters, args).await?;
+    let CopyPlan { missing, groups, notes: more, .. } = CopyPlan::find(&mut clusters, args).await?;
     notes.extend(more);
     let mut shown = plan(&missing);
     shown += &lines(
@@ -69,26 +70,28 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     eprint!("{shown}");
     has_consent(&args.consent, "Write these to the former source?")?;
 
-    let env = clusters.own.env().clone();
-    let finishing = lease::alone(&env, &args.mirror, Box::pin(finish(&mut clusters, args))).await;
+    let env = clusters.local.env().clone();
+    let finishing =
+        lease::with_lease(&env, &args.mirror, Box::pin(finish(&mut clusters, args))).await;
     finishing.map_err(|mut failure| {
         failure.lines.push("the copy is incomplete; the same command goes on with it".to_owned());
         failure
     })
 }
 
-impl Work {
+impl CopyPlan {
     /// Reads both clusters, and finds the records and groups to copy. Fails while consumers run that would process a record twice.
-    async fn find(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<Work, Failure> {
+    async fn find(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<CopyPlan, Failure> {
         let mut notes = clusters.read_target().await?;
-        let held = clusters.held(Isolation::ReadCommitted).await?;
-        let (missing, deleted) = clusters.missing(&held);
+        let local_ranges = clusters.local_ranges(Isolation::ReadCommitted).await?;
+        let (missing, deleted) = clusters.missing(&local_ranges);
         notes.extend(deleted);
 
         let mut excluded = args.exclude_groups.clone();
         excluded.push(format!("{COPY_BACK_GROUP}*"));
         let groups =
-            groups::read(&clusters.own, &clusters.target, &clusters.partitions, &excluded).await?;
+            groups::read(&clusters.local, &clusters.target, &clusters.partitions, &excluded)
+                .await?;
         let obstacles = Vec::from_iter(
             groups.iter().filter_map(|group| group.obstacle(&missing, &clusters.partitions)),
         );
@@ -96,7 +99,7 @@ impl Work {
             eprint!("{}", lines(obstacles.into_iter()));
             return Err(Failure::failed("consumers still run; nothing was changed"));
         }
-        Ok(Work { held, missing, groups, notes })
+        Ok(CopyPlan { local_ranges, missing, groups, notes })
     }
 }
 
@@ -117,8 +120,8 @@ async fn target(args: &CopyBackArgs) -> Result<Cluster, Failure> {
 /// A table with the offsets to copy of each topic.
 fn plan(missing: &Ranges) -> String {
     let mut counts = BTreeMap::<&str, i64>::new();
-    for (place, range) in missing {
-        *counts.entry(&place.topic).or_default() += range.end - range.start;
+    for (topic_partition, range) in missing {
+        *counts.entry(&topic_partition.topic).or_default() += range.end - range.start;
     }
 
     let mut rows = Rows::new(&["topic", "offsets_to_copy"]);
@@ -131,24 +134,25 @@ fn plan(missing: &Ranges) -> String {
 /// Copies the records and the deletions, and then moves the groups.
 async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Failure> {
     // A person may have taken long to agree, and another run may have copied meanwhile.
-    let Work { held, missing, groups, .. } = Work::find(clusters, args).await?;
-    let mut sender = Sender::open(&clusters.target, &held, args.compression).await?;
+    let CopyPlan { local_ranges, missing, groups, .. } = CopyPlan::find(clusters, args).await?;
+    let mut sender = Sender::open(&clusters.target, &local_ranges, args.compression).await?;
     let mut copied = copy(clusters, &mut sender, missing).await?;
-    let tombstones = deletions::missing(clusters, &held).await?;
+    let tombstones = deletions::missing(clusters, &local_ranges).await?;
 
     // No local partition may have grown meanwhile. Otherwise a group could be ahead of the copy, and a key could wrongly seem deleted.
-    let now = clusters.held(Isolation::ReadUncommitted).await?;
-    let moved =
-        now.iter().find(|(place, range)| held.get(*place).is_none_or(|it| it.end < range.end));
-    if moved.is_none() {
+    let now = clusters.local_ranges(Isolation::ReadUncommitted).await?;
+    let grown = now.iter().find(|(topic_partition, range)| {
+        local_ranges.get(*topic_partition).is_none_or(|it| it.end < range.end)
+    });
+    if grown.is_none() {
         copied += tombstones.len() as u64;
         sender.send(tombstones, &clusters.partitions).await?;
     }
     clusters.read_target().await?;
-    clusters.remember(&held).await?;
-    if let Some((place, _)) = moved {
+    clusters.remember(&local_ranges).await?;
+    if let Some((topic_partition, _)) = grown {
         return Err(Failure::failed(format!(
-            "{place} has new records or an open transaction here; stop its producers"
+            "{topic_partition} has new records or an open transaction here; stop its producers"
         )));
     }
 
@@ -156,7 +160,7 @@ async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Fail
     let mut notes = Vec::new();
     let mut failures = Vec::new();
     for group in &groups {
-        match group.carry(&clusters.own, &target, &clusters.partitions).await {
+        match group.carry(&clusters.local, &target, &clusters.partitions).await {
             Ok(more) => notes.extend(more),
             Err(error) => {
                 failures.push(format!("the group {} is not copied: {error}", group.id));
@@ -164,10 +168,10 @@ async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Fail
         }
     }
 
-    let moved = groups.len() - failures.len();
-    let text = format!("records copied: {}; groups copied: {moved}\n", thousands(copied))
+    let groups_copied = groups.len() - failures.len();
+    let text = format!("records copied: {}; groups copied: {groups_copied}\n", thousands(copied))
         + &lines(notes.iter().map(|note| format!("note: {note}")));
-    let value = json!({ "records": copied, "groups": moved, "notes": notes });
+    let value = json!({ "records": copied, "groups": groups_copied, "notes": notes });
     output::report(args.mirror.remote.output, &value, &text)?;
     if failures.is_empty() {
         return Ok(());
@@ -186,7 +190,7 @@ async fn copy(clusters: &Clusters, sender: &mut Sender, missing: Ranges) -> Resu
         reset: OffsetReset::Fail,
         ..ConsumerOptions::default()
     };
-    let mut reader = RangeReader::new(&clusters.own, options);
+    let mut reader = RangeReader::new(&clusters.local, options);
     reader.assign(missing).await?;
     let total = reader.left();
     let bar = output::progress(Some(total));

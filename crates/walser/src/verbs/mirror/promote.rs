@@ -6,15 +6,15 @@ use env::clock::{Deadline, sleep};
 use mirror::{Check, MirrorRequest, Stage, Status};
 use serde_json::json;
 
-use super::status::{ask, describe, lines, place, status};
-use crate::cli::mirror::{Named, PromoteArgs};
+use super::status::{ask, describe, lines, partition_name, status};
+use crate::cli::mirror::{MirrorArgs, PromoteArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output;
 use crate::verbs::recover::Node;
 use crate::verbs::{agrees, has_consent};
 
 /// How often a promotion is asked about, and how often it says what it waits for.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const TELL_EVERY: Duration = Duration::from_secs(5);
 /// What a forced promotion cannot know.
 const UNSEEN: &str = "topics and partitions that the mirror has not seen yet stay at the source\n\
@@ -39,7 +39,7 @@ fn risks(status: &Status) -> String {
             }),
         ];
         let parts = Vec::from_iter(parts.into_iter().flatten());
-        (!parts.is_empty()).then(|| format!("{} {}", place(it), parts.join(", and ")))
+        (!parts.is_empty()).then(|| format!("{} {}", partition_name(it), parts.join(", and ")))
     }))
 }
 
@@ -50,18 +50,18 @@ fn obstacles(status: &Status) -> impl Iterator<Item = String> {
         .iter()
         .filter(|it| it.reason.is_some() || !["sealed", "promoted"].contains(&&*it.state));
     status.problems.iter().cloned().chain(open.map(|it| match (&it.reason, it.lag) {
-        (Some(reason), _) => format!("{}: {reason}", place(it)),
-        (None, Some(lag @ 1..)) => format!("{} lacks {lag} offsets", place(it)),
+        (Some(reason), _) => format!("{}: {reason}", partition_name(it)),
+        (None, Some(lag @ 1..)) => format!("{} lacks {lag} offsets", partition_name(it)),
         _ if it.may_lack_deletions => {
-            format!("{} still checks that it lacks no deletion", place(it))
+            format!("{} still checks that it lacks no deletion", partition_name(it))
         }
-        _ if it.open_transaction => format!("{} has an open transaction", place(it)),
-        _ => format!("{} waits until the source gets no more records", place(it)),
+        _ if it.open_transaction => format!("{} has an open transaction", partition_name(it)),
+        _ => format!("{} waits until the source gets no more records", partition_name(it)),
     }))
 }
 
 /// Fetches the checklist for a promotion. If the node is of an earlier release, or the user is no super user, the list only says so.
-async fn checklist(mirror: &Named) -> Result<Vec<Check>, Failure> {
+async fn checklist(mirror: &MirrorArgs) -> Result<Vec<Check>, Failure> {
     let node = Box::pin(Node::reach(&mirror.remote)).await?;
     let reason = match node.administer_if_known(MirrorRequest::Checklist(mirror.name.clone())).await
     {
@@ -143,7 +143,7 @@ async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
                 let short = lines(now.partitions.iter().filter_map(|it| {
                     Some(format!(
                         "{} lacks {} offsets that the source had",
-                        place(it),
+                        partition_name(it),
                         it.lag.filter(|lag| *lag > 0)?
                     ))
                 }));
@@ -175,6 +175,6 @@ async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
                 "the promotion goes on; 'walser mirror resume' takes it back, and --force ends it",
             ));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }

@@ -4,7 +4,7 @@ use mirror::{MirrorRequest, PartitionStatus, Status};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::cli::mirror::Named;
+use crate::cli::mirror::MirrorArgs;
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{Rows, harmless};
@@ -25,7 +25,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     })
 }
 
-pub(super) async fn status(mirror: &Named) -> Result<Status, Failure> {
+pub(super) async fn status(mirror: &MirrorArgs) -> Result<Status, Failure> {
     let mut all: Vec<Status> =
         ask(&mirror.remote, MirrorRequest::Status(Some(mirror.name.clone()))).await?;
     all.pop().ok_or_else(|| Failure::not_found("the mirror was deleted"))
@@ -62,11 +62,11 @@ pub(super) fn describe(status: &Status, has_partitions: bool) -> String {
     let reasons = status
         .partitions
         .iter()
-        .filter_map(|it| Some(format!("{}: {}", place(it), it.reason.as_ref()?)));
+        .filter_map(|it| Some(format!("{}: {}", partition_name(it), it.reason.as_ref()?)));
     head + &table + &lines(status.problems.iter().cloned().chain(reasons))
 }
 
-pub(super) fn place(it: &PartitionStatus) -> String {
+pub(super) fn partition_name(it: &PartitionStatus) -> String {
     format!("{}-{}", it.topic, it.partition)
 }
 

@@ -30,7 +30,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// After this long without an acknowledgement the user hears of it, and a stop no longer waits.
-const PATIENCE: Duration = Duration::from_secs(5);
+const ACK_WARNING_AFTER: Duration = Duration::from_secs(5);
 
 const POSITION_BYTES_MAX: u64 = 1 << 20;
 
@@ -39,35 +39,38 @@ const POSITION_BYTES_MAX: u64 = 1 << 20;
 pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), Failure> {
     let mut signals = StopSignals::listen()?;
     let (file, cluster, encoder) = tokio::select! {
-        found = wait_for_both(args, file) => found?,
+        found = wait_for_directory_and_cluster(args, file) => found?,
         () = signals.asked() => return Ok((0, 0)),
     };
     let (cluster, producer) = (&cluster, &super::sending::producer(args, &cluster));
     let disk = cluster.env().disk.clone();
-    let memory = match &args.position_file {
+    let position_file = match &args.position_file {
         Some(path) => std::path::absolute(path)?,
         None => usual_position_file(&file, cluster, &args.topic)?,
     };
-    let unusable = |error| Failure::failed(format!("cannot use {}: {error}", memory.display()));
-    disk.create_dir_all(memory.parent().unwrap_or(&memory)).map_err(unusable)?;
+    let unusable =
+        |error| Failure::failed(format!("cannot use {}: {error}", position_file.display()));
+    disk.create_dir_all(position_file.parent().unwrap_or(&position_file)).map_err(unusable)?;
 
     let _lock =
-        disk.lock(&memory.with_added_extension("lock")).map_err(|error| match error.kind() {
-            ErrorKind::WouldBlock => {
-                Failure::failed(format!("another process follows {}", file.display()))
+        disk.lock(&position_file.with_added_extension("lock")).map_err(|error| {
+            match error.kind() {
+                ErrorKind::WouldBlock => {
+                    Failure::failed(format!("another process follows {}", file.display()))
+                }
+                _ => unusable(error),
             }
-            _ => unusable(error),
         })?;
 
     let unreadable = |error| Failure::failed(format!("cannot read {}: {error}", file.display()));
-    let mut saved = load(&*disk, &memory)?;
+    let mut saved = load(&*disk, &position_file)?;
     if saved.is_none() && !disk.exists(&file) {
         eprintln!("waiting for {} to appear", file.display());
     }
 
     let mut tail = Tail::new(cluster.env(), &file, saved.clone()).map_err(unreadable)?;
     if !args.quiet {
-        eprintln!("following {}; its position is in {}", file.display(), memory.display());
+        eprintln!("following {}; its position is in {}", file.display(), position_file.display());
     }
 
     let mut records = 0;
@@ -78,16 +81,16 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
         let pause = if lines.is_empty() { PAUSE } else { Duration::ZERO };
         bytes += lines.iter().map(|line| line.len() as u64 + 1).sum::<u64>();
         let mut sending = std::pin::pin!(send(args, &encoder, producer, lines));
-        let patience = Deadline::after(PATIENCE);
-        let mut has_said = false;
+        let warn_at = Deadline::after(ACK_WARNING_AFTER);
+        let mut has_warned = false;
         records += loop {
             tokio::select! {
                 sent = &mut sending => break sent?,
-                () = signals.asked(), if has_said => return Ok((records, bytes)),
+                () = signals.asked(), if has_warned => return Ok((records, bytes)),
                 // Rotation goes on while the cluster is down.
                 () = sleep(PAUSE) => tail.look().map_err(unreadable)?,
             };
-            if patience.has_passed() && !std::mem::replace(&mut has_said, true) {
+            if warn_at.has_passed() && !std::mem::replace(&mut has_warned, true) {
                 eprintln!("waiting for the cluster to acknowledge records");
             }
         };
@@ -95,7 +98,7 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
         let position = tail.position();
         if saved.as_ref() != Some(&position) {
             let json = serde_json::to_vec(&position).map_err(std::io::Error::from)?;
-            disk.replace(&memory, &json).map_err(unusable)?;
+            disk.replace(&position_file, &json).map_err(unusable)?;
             saved = Some(position);
         }
 
@@ -110,7 +113,7 @@ pub(super) async fn run(args: &ProduceArgs, file: &Path) -> Result<(u64, u64), F
 
 /// Waits until the file's directory exists and the cluster answers, because a machine that boots may start this command first. Returns
 /// the file's path with a canonical directory, the cluster and the encoder.
-async fn wait_for_both(
+async fn wait_for_directory_and_cluster(
     args: &ProduceArgs,
     file: &Path,
 ) -> Result<(PathBuf, Cluster, Encoder), Failure> {

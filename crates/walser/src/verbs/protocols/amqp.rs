@@ -15,12 +15,12 @@ use self::args::{
     NameArgs, PolicyVerb, PublishMessageArgs, QueueVerb, SetPolicyArgs,
 };
 use super::importing;
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::recover::Node;
-use crate::verbs::waiting::{self, Readers};
+use crate::verbs::waiting::{self, Backlogs};
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
@@ -67,16 +67,16 @@ pub(crate) async fn run(verb: AmqpVerb) -> Result<(), Failure> {
         }
         AmqpVerb::Queue(QueueVerb::Purge(it) | QueueVerb::Delete(it)) if it.dry_run => {
             let topic = amqp::naming::topic_of(&it.args.of.vhost, &it.args.name);
-            Readers::of_topic(&it.args.of.remote, &topic)
+            Backlogs::of_topic(&it.args.of.remote, &topic)
                 .await
                 .warn("this can drop the messages of");
-            waiting::stops(it.dry_run);
+            waiting::ends_as_dry_run(it.dry_run);
             Ok(())
         }
-        AmqpVerb::Queue(QueueVerb::Purge(Previewed { args: NameArgs { name, of }, .. })) => {
+        AmqpVerb::Queue(QueueVerb::Purge(WithDryRun { args: NameArgs { name, of }, .. })) => {
             drop_messages(&of.remote, AmqpRequest::Purge(of.vhost, name), "purged").await
         }
-        AmqpVerb::Queue(QueueVerb::Delete(Previewed { args: NameArgs { name, of }, .. })) => {
+        AmqpVerb::Queue(QueueVerb::Delete(WithDryRun { args: NameArgs { name, of }, .. })) => {
             drop_messages(&of.remote, AmqpRequest::DeleteQueue(of.vhost, name), "deleted").await
         }
         AmqpVerb::Exchange(ExchangeVerb::Declare(args)) => {
@@ -193,7 +193,7 @@ fn shown(arguments: Arguments) -> Value {
 
 /// The names of the flags that are set, as a JSON array.
 fn flags<const N: usize>(flags: [(&str, bool); N]) -> Value {
-    flags.into_iter().filter(|it| it.1).map(|it| it.0).collect()
+    flags.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| name).collect()
 }
 
 /// Fetches all queues that match the arguments, page by page.
@@ -333,7 +333,7 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
             }
             Ok(rows.print(remote.output)?)
         }
-        PolicyVerb::Set(Previewed { args, dry_run }) => {
+        PolicyVerb::Set(WithDryRun { args, dry_run }) => {
             let SetPolicyArgs { policy: NameArgs { name, of }, pattern, keys, apply_to, priority } =
                 args;
             let policy = PolicyDefinition {
@@ -361,12 +361,12 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
             }
 
             warn_of_limits(&of.remote, std::slice::from_ref(&policy)).await;
-            if waiting::stops(dry_run) {
+            if waiting::ends_as_dry_run(dry_run) {
                 return Ok(());
             }
             change(&of.remote, AmqpRequest::SetPolicy(policy), "set").await
         }
-        PolicyVerb::Delete(Previewed { args: NameArgs { name, of }, dry_run }) => {
+        PolicyVerb::Delete(WithDryRun { args: NameArgs { name, of }, dry_run }) => {
             let listing = AmqpRequest::Policies(Some(of.vhost.clone()));
             let known: Vec<PolicyDefinition> =
                 Node::reach(&of.remote).await?.administer(listing).await.unwrap_or_default();
@@ -375,11 +375,11 @@ async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
                 .find(|it| it.name == name && it.definition.contains_key("dead-letter-exchange"))
             {
                 let readers =
-                    Readers::all(&of.remote).await.filter(|it| covers(policy, it)).with_messages();
+                    Backlogs::all(&of.remote).await.filter(|it| covers(policy, it)).with_messages();
                 readers.warn("without the policy's dead-letter exchange, messages that expire or are rejected from now on are dropped in");
             }
 
-            if waiting::stops(dry_run) {
+            if waiting::ends_as_dry_run(dry_run) {
                 return Ok(());
             }
             change(&of.remote, AmqpRequest::DeletePolicy(of.vhost, name), "deleted").await
@@ -413,7 +413,7 @@ async fn warn_of_limits(remote: &Remote, policies: &[PolicyDefinition]) {
         policies.iter().filter(|it| LIMITS.iter().any(|key| it.definition.contains_key(*key))),
     );
     if !limiting.is_empty() {
-        let readers = Readers::all(remote)
+        let readers = Backlogs::all(remote)
             .await
             .with_messages()
             .filter(|reader| limiting.iter().any(|it| covers(it, reader)));

@@ -10,7 +10,7 @@ use mqtt::machine::{Branch, Census, Kept, Page, Subscription, Summary};
 use serde_json::{Value, json};
 
 use self::args::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -29,11 +29,11 @@ pub(crate) async fn run(verb: MqttVerb) -> Result<(), Failure> {
         MqttVerb::Disconnect(args) => {
             change(&args.remote, MqttRequest::Disconnect(args.client), "disconnected").await
         }
-        MqttVerb::Forget(Previewed { args, dry_run }) => {
-            waiting::Readers::named(&args.remote, "mqtt-session", &args.client)
+        MqttVerb::Forget(WithDryRun { args, dry_run }) => {
+            waiting::Backlogs::named(&args.remote, "mqtt-session", &args.client)
                 .await
                 .warn("this drops the messages of");
-            if waiting::stops(dry_run) {
+            if waiting::ends_as_dry_run(dry_run) {
                 return Ok(());
             }
             change(&args.remote, MqttRequest::Delete(args.client), "forgotten").await

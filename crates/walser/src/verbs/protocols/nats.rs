@@ -34,7 +34,7 @@ pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
         }
         ServiceVerb::Delete { pattern, purge, remote } => {
             if purge {
-                crate::verbs::waiting::Readers::named(&remote, "reminders", &pattern)
+                crate::verbs::waiting::Backlogs::named(&remote, "reminders", &pattern)
                     .await
                     .with_messages()
                     .warn("this drops");

@@ -13,7 +13,7 @@ use notify::{
 };
 use serde_json::json;
 
-use self::args::{MessageArgs, NotifyVerb, OfApp, OfTemplate, OfUser};
+use self::args::{AppArgs, MessageArgs, NotifyVerb, RecipientArgs, TemplateArgs};
 use self::asking::{ask, change, confirm, data, list, messages_table, show, word};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -26,17 +26,17 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
         }
         NotifyVerb::Template(verb) => templates::run(verb).await,
         NotifyVerb::User(verb) => users::run(verb).await,
-        NotifyVerb::Token { of: OfUser { app, recipient, remote }, lifetime } => {
+        NotifyVerb::Token { of: RecipientArgs { app, recipient, remote }, lifetime } => {
             show(&remote, NotifyRequest::Token(app, recipient, lifetime.map(ms)), |it: &Token| {
                 format!("{}\n", it.token)
             })
             .await
         }
-        NotifyVerb::EndTokens(OfApp { app, remote }) => {
+        NotifyVerb::EndTokens(AppArgs { app, remote }) => {
             change(&remote, NotifyRequest::EndTokens(app), "ended").await
         }
         NotifyVerb::Import {
-            of: OfUser { app, recipient, remote },
+            of: RecipientArgs { app, recipient, remote },
             accept,
             reject,
             item,
@@ -61,7 +61,7 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             )
             .await
         }
-        NotifyVerb::Send { of: OfUser { app, recipient, remote }, message } => {
+        NotifyVerb::Send { of: RecipientArgs { app, recipient, remote }, message } => {
             let request =
                 NotifyRequest::Send(app, sending(Some(recipient), &message)?, message.key);
             let (message, _): (Message, bool) = ask(&remote, request).await?;
@@ -71,7 +71,7 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
                 &messages_table(std::slice::from_ref(&message)),
             )?)
         }
-        NotifyVerb::Broadcast { of: OfApp { app, remote }, message } => {
+        NotifyVerb::Broadcast { of: AppArgs { app, remote }, message } => {
             let line = |it: &Broadcast| {
                 format!("sent {}, repeated {}, refused {}\n", it.sent, it.repeated, it.refused)
             };
@@ -83,7 +83,7 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             .await
         }
         NotifyVerb::Cancel {
-            of: OfTemplate { app, template, remote },
+            of: TemplateArgs { app, template, remote },
             item,
             recipient,
             all_users,
@@ -98,7 +98,7 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             )
             .await
         }
-        NotifyVerb::Messages { of: OfApp { app, remote }, state, max } => {
+        NotifyVerb::Messages { of: AppArgs { app, remote }, state, max } => {
             list(
                 &remote,
                 max,
@@ -107,14 +107,14 @@ pub(crate) async fn run(verb: NotifyVerb) -> Result<(), Failure> {
             )
             .await
         }
-        NotifyVerb::Resend { of: OfUser { app, recipient, remote }, id, channel } => {
+        NotifyVerb::Resend { of: RecipientArgs { app, recipient, remote }, id, channel } => {
             show(&remote, NotifyRequest::Resend(app, recipient, id, channel), |it| {
                 messages_table(std::slice::from_ref(it))
             })
             .await
         }
-        NotifyVerb::Delete { of: OfApp { app, remote }, yes } => {
-            crate::verbs::waiting::Readers::named(&remote, "notices", &app)
+        NotifyVerb::Delete { of: AppArgs { app, remote }, yes } => {
+            crate::verbs::waiting::Backlogs::named(&remote, "notices", &app)
                 .await
                 .with_messages()
                 .warn("this drops");

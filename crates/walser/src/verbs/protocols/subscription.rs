@@ -104,15 +104,20 @@ fn print(messages: &[Received], format: OutputFormat, is_verbose: bool) -> std::
                 Map::from_iter([("name".to_owned(), json!(name)), ("headers".to_owned(), headers)]);
             record_json::put_bytes(&mut line, "payload", Some(payload));
             let is_terminal = out.is_terminal();
-            writeln!(output::Untrusted { out: &mut out, is_terminal }, "{}", Value::Object(line))?;
+            writeln!(
+                output::EscapingWriter { out: &mut out, is_terminal },
+                "{}",
+                Value::Object(line)
+            )?;
             continue;
         }
         if is_verbose {
             write!(out, "{} ", output::harmless(name))?;
         }
-        match out.is_terminal() {
-            true => writeln!(out, "{}", output::harmless(&String::from_utf8_lossy(payload)))?,
-            false => out.write_all(&[&payload[..], b"\n"].concat())?,
+        if out.is_terminal() {
+            writeln!(out, "{}", output::harmless(&String::from_utf8_lossy(payload)))?;
+        } else {
+            out.write_all(&[&payload[..], b"\n"].concat())?;
         }
     }
     out.flush()

@@ -59,10 +59,10 @@ impl Nodes {
         // The sockets stay open until all are chosen, so that the ports differ.
         let mut sockets = Vec::new();
         let listen = |port| env.net.listen(SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-        for place in 0..count {
+        for index in 0..count {
             let port = match args.port.unwrap_or(USUAL_PORT) {
                 0 => 0,
-                first => first.saturating_add(place * PORT_STEP),
+                first => first.saturating_add(index * PORT_STEP),
             };
             sockets.push(match listen(port).await {
                 Err(_) if args.port.is_none() => listen(0).await?,
@@ -116,30 +116,30 @@ impl Nodes {
         self.env.disk.create_dir_all(&self.data_dir).map_err(unusable)?;
 
         let mut starting = JoinSet::new();
-        for place in 0..self.nodes.len() {
-            if self.nodes[place].process.is_none() {
-                let ready = self.spawn(place)?;
-                starting.spawn(async move { (place, timeout(START_WITHIN, ready).await) });
+        for index in 0..self.nodes.len() {
+            if self.nodes[index].process.is_none() {
+                let ready = self.spawn(index)?;
+                starting.spawn(async move { (index, timeout(START_WITHIN, ready).await) });
             }
         }
 
-        while let Some(Ok((place, ready))) = starting.join_next().await {
+        while let Some(Ok((index, ready))) = starting.join_next().await {
             match ready {
-                Some(Ok(listeners)) => self.nodes[place].listeners = listeners,
-                _ => return Err(self.failure(place)),
+                Some(Ok(listeners)) => self.nodes[index].listeners = listeners,
+                _ => return Err(self.failure(index)),
             }
         }
         Ok(())
     }
 
-    fn log_of(&self, place: usize) -> PathBuf {
-        self.data_dir.join(format!("node-{}.log", place + 1))
+    fn log_of(&self, index: usize) -> PathBuf {
+        self.data_dir.join(format!("node-{}.log", index + 1))
     }
 
     /// Starts the process of the broker at `index`. The returned channel gets its listeners once it is ready.
-    fn spawn(&mut self, place: usize) -> Result<oneshot::Receiver<Listeners>, Failure> {
-        let number = place + 1;
-        let log = self.env.disk.open(&self.log_of(place), OpenMode::Create)?;
+    fn spawn(&mut self, index: usize) -> Result<oneshot::Receiver<Listeners>, Failure> {
+        let number = index + 1;
+        let log = self.env.disk.open(&self.log_of(index), OpenMode::Create)?;
         let log = log.fd().map(|it| it.try_clone_to_owned()).transpose()?;
         if let Some(log) = &log {
             rustix::fs::fcntl_setfl(log, rustix::fs::OFlags::APPEND)
@@ -152,7 +152,7 @@ impl Nodes {
                 "--protocols",
                 protocols::SETTING,
                 "--port",
-                &self.nodes[place].address.port().to_string(),
+                &self.nodes[index].address.port().to_string(),
             ])
             .args(["--set", &format!("node.id={number}"), "--join", &self.addresses()])
             .arg("--data-dir")
@@ -163,7 +163,7 @@ impl Nodes {
             .spawn()?;
 
         let output = process.stdout.take();
-        self.nodes[place].process = Some(process);
+        self.nodes[index].process = Some(process);
         let (tell, ready) = oneshot::channel();
         std::thread::spawn(move || {
             let lines = output.into_iter().flat_map(|output| BufReader::new(output).lines());
@@ -185,14 +185,14 @@ impl Nodes {
     }
 
     /// The failure for a broker that did not start, with the last error in its log file.
-    fn failure(&self, place: usize) -> Failure {
-        let path = self.log_of(place);
+    fn failure(&self, index: usize) -> Failure {
+        let path = self.log_of(index);
         let log = self.env.disk.read(&path, u64::from(u32::MAX)).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
         let last_run = log.rsplit_once("\nerror: ").map(|it| it.1).or(log.strip_prefix("error: "));
         Failure::failed(match last_run.and_then(|it| it.lines().next()) {
-            Some(reason) => format!("broker {} did not start: {reason}", place + 1),
-            None => format!("broker {} did not start; see {}", place + 1, path.display()),
+            Some(reason) => format!("broker {} did not start: {reason}", index + 1),
+            None => format!("broker {} did not start; see {}", index + 1, path.display()),
         })
     }
 

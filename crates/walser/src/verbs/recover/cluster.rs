@@ -17,7 +17,7 @@ use crate::verbs::has_consent;
 /// How long the survivors may take to start and to elect their leaders.
 const WORKS_WITHIN: Duration = Duration::from_secs(60);
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
@@ -67,7 +67,7 @@ async fn until_working(remote: &Remote) -> Result<(), Failure> {
         {
             return Ok(());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(Failure::failed(
         "the cluster does not work yet; 'walser cluster status' says what it waits for",

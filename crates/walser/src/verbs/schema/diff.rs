@@ -103,18 +103,18 @@ fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
     let diff = unified(old, new);
     let mut value = json!({"old": old.name, "new": new.name, "diff": diff});
     let mut verdicts = if diff.is_empty() { "no difference\n" } else { "\n" }.to_owned();
-    for (way, reader, writer) in [("backward", new, old), ("forward", old, new)] {
+    for (direction, reader, writer) in [("backward", new, old), ("forward", old, new)] {
         let breaks = reader.schema.breaks(&writer.schema, &mut Budget::default());
         let breaks = breaks.map_err(|why| Failure::failed(why.to_string()))?;
         let messages = Vec::from_iter(breaks.iter().map(ToString::to_string));
         let (answer, verb) =
             if breaks.is_empty() { ("yes", "reads") } else { ("no", "cannot read") };
         verdicts.push_str(&format!(
-            "{way} compatible: {answer}, {} {verb} what {} writes\n",
+            "{direction} compatible: {answer}, {} {verb} what {} writes\n",
             reader.name, writer.name
         ));
         verdicts.extend(messages.iter().map(|it| format!("  {}\n", harmless(it))));
-        value[way] = json!({"is_compatible": breaks.is_empty(), "messages": messages});
+        value[direction] = json!({"is_compatible": breaks.is_empty(), "messages": messages});
     }
 
     if format == OutputFormat::Json || !output::has_colour(std::io::stdout().is_terminal()) {
@@ -129,5 +129,8 @@ fn report(format: OutputFormat, old: &Side, new: &Side) -> Result<(), Failure> {
 
 /// The ANSI colour for a line of a diff that begins with `sign`.
 fn colour(sign: char) -> Option<u8> {
-    [('-', 31), ('+', 32), ('@', 36)].into_iter().find(|it| it.0 == sign).map(|it| it.1)
+    [('-', 31), ('+', 32), ('@', 36)]
+        .into_iter()
+        .find(|(prefix, _)| *prefix == sign)
+        .map(|(_, colour)| colour)
 }

@@ -9,7 +9,7 @@ use schemas::Schema;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::cli::{Place, ProduceArgs};
+use crate::cli::{ProduceArgs, SubjectVersion};
 use crate::failure::Failure;
 
 /// Encodes keys, values, both or neither, each by its schema.
@@ -36,7 +36,7 @@ impl Encoder {
             (Side::Key, &given.key_schema, given.key_message.clone()),
             (Side::Value, &given.value_schema, given.message.clone()),
         ] {
-            let Some(Place { subject, version }) = place else { continue };
+            let Some(SubjectVersion { subject, version }) = place else { continue };
             let server = super::server::open(&args.remote, &given.registry)?;
             let subject = if subject.is_empty() { &side.subject(&args.topic) } else { subject };
             let found = super::subjects::version(&server, subject, *version).await?;

@@ -4,7 +4,7 @@ use registry::{Call, Config, Level, Mode, ModeView};
 use serde_json::{Value, json};
 
 use super::subjects::open;
-use crate::cli::schema::{LevelArgs, ModeArgs, Target};
+use crate::cli::schema::{LevelArgs, ModeArgs, RegistryTarget};
 use crate::failure::Failure;
 use crate::output::{self, harmless};
 
@@ -55,7 +55,7 @@ pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
 /// Prints that `setting`, the level or the mode, has the value `name` for a subject or for the registry. `is_own` is false if a subject
 /// inherits the value.
 fn report(
-    target: &Target,
+    target: &RegistryTarget,
     subject: Option<&str>,
     setting: &str,
     name: &str,

@@ -30,11 +30,11 @@ pub(crate) struct Source {
 }
 
 /// A schema with its id. Some registries do not tell the id of a GUID.
-pub(super) type Found = (Option<i32>, Arc<Schema>);
+pub(super) type FetchedSchema = (Option<i32>, Arc<Schema>);
 
 #[derive(Default)]
 struct Cache {
-    schemas: HashMap<Mark, Found>,
+    schemas: HashMap<Mark, FetchedSchema>,
     text_bytes: usize,
     misses: HashMap<Mark, Deadline>,
 }
@@ -66,7 +66,7 @@ impl Source {
 
     /// The schema with the id or GUID `mark`, from the cache or else from the registry. `None` if there is no such schema, or no
     /// registry.
-    pub(super) async fn find(&self, mark: Mark) -> Result<Option<Found>, Failure> {
+    pub(super) async fn find(&self, mark: Mark) -> Result<Option<FetchedSchema>, Failure> {
         if matches!(mark, Mark::Id(..0)) {
             return Ok(None);
         }
@@ -95,7 +95,7 @@ impl Source {
 
 impl Cache {
     /// Parses a fetched schema and adds it to the cache. A full cache is emptied first.
-    fn keep(&mut self, mark: Mark, bundle: &Bundle) -> Result<Found, Failure> {
+    fn keep(&mut self, mark: Mark, bundle: &Bundle) -> Result<FetchedSchema, Failure> {
         let Bundle { definition, imports } = bundle;
         let schema = Schema::parse(definition.schema_type, &definition.schema, imports)
             .map_err(|why| Failure::failed(format!("schema {mark} cannot be read: {why}")))?;

@@ -4,11 +4,11 @@ use registry::{Call, Code, Format, Shown, Version, Which};
 use serde_json::Value;
 
 use super::server::Server;
-use crate::cli::schema::Target;
+use crate::cli::schema::RegistryTarget;
 use crate::failure::Failure;
 use crate::verbs::similar;
 
-pub(super) fn open(target: &Target) -> Result<Server, Failure> {
+pub(super) fn open(target: &RegistryTarget) -> Result<Server, Failure> {
     super::server::open(&target.remote, &target.registry)
 }
 

@@ -43,14 +43,17 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
         return Err(Failure::not_found(format!("{} has no partition {number}", args.source)));
     }
 
-    let mut places: Vec<_> = crate::verbs::topics::places(&source).collect();
-    places.retain(|place| args.partition.is_empty() || args.partition.contains(&place.partition));
+    let mut topic_partitions: Vec<_> = crate::verbs::topics::topic_partitions(&source).collect();
+    topic_partitions.retain(|topic_partition| {
+        args.partition.is_empty() || args.partition.contains(&topic_partition.partition)
+    });
     let isolation = Isolation::ReadCommitted;
 
     // If retention deletes records before they are read, the copy fails instead of having a gap.
     let options = ConsumerOptions { isolation, reset: OffsetReset::Fail, ..Default::default() };
     let mut reader = RangeReader::new(&cluster, options);
-    let extents = ranges::between(&cluster, isolation, &places, args.from..args.before).await?;
+    let extents =
+        ranges::between(&cluster, isolation, &topic_partitions, args.from..args.before).await?;
     reader.assign(extents).await?;
 
     let target = match args.dry_run {
@@ -118,7 +121,8 @@ impl Target {
         let topic = match to.topic(&args.target).await {
             Ok(topic) => topic,
             Err(_) => {
-                crate::verbs::topics::ensure(to, &like(from, source, &args.target).await?).await?
+                crate::verbs::topics::ensure(to, &topic_like(from, source, &args.target).await?)
+                    .await?
             }
         };
 
@@ -165,7 +169,7 @@ impl Target {
 }
 
 /// Describes a new topic that can hold what `source` holds.
-async fn like(cluster: &Cluster, source: &Topic, name: &str) -> Result<NewTopic, Failure> {
+async fn topic_like(cluster: &Cluster, source: &Topic, name: &str) -> Result<NewTopic, Failure> {
     let resource = ConfigResource::topic(&*source.name);
     let settings = Admin::new(cluster).describe_configs(&resource, Some(&INHERITED), false).await?;
     Ok(NewTopic {

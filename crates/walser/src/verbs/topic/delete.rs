@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::cli::{DeleteTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
-use crate::verbs::waiting::Readers;
+use crate::verbs::waiting::Backlogs;
 use crate::verbs::{agrees, connect, similar, topics};
 
 const LOSS: &str =
@@ -18,7 +18,7 @@ pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
         Some(prefix) => beginning_with(&cluster, prefix).await?,
         None => crate::verbs::topics::names(&args.names).map(str::to_owned).collect(),
     };
-    let readers = Readers::all(&args.remote)
+    let readers = Backlogs::all(&args.remote)
         .await
         .filter(|it| it.topic.as_ref().is_some_and(|topic| names.contains(topic)));
     readers.warn(LOSS);
@@ -56,7 +56,7 @@ async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, 
 async fn preview(
     cluster: &Cluster,
     names: &[String],
-    readers: &Readers,
+    readers: &Backlogs,
     format: OutputFormat,
 ) -> Result<(), Failure> {
     let mut text = String::new();

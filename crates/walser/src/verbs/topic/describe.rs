@@ -19,7 +19,7 @@ use crate::cli::{DescribeTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::topics::names;
-use crate::verbs::waiting::Readers;
+use crate::verbs::waiting::Backlogs;
 use crate::verbs::{connect, similar};
 
 pub(super) async fn run(args: &DescribeTopicsArgs) -> Result<(), Failure> {
@@ -51,7 +51,7 @@ struct Description {
     mirror: Option<String>,
     /// Settings made on the topic itself.
     settings: BTreeMap<String, String>,
-    readers: Readers,
+    readers: Backlogs,
     partitions: Rows,
     /// Why partitions are not online, by partition number.
     reasons: Vec<(i32, String)>,
@@ -99,7 +99,7 @@ async fn describe(
         &["partition", "state", "leader", "replicas", "in sync", "start", "end", "records"];
 
     let mut partitions = Rows::new(columns);
-    let mut unwell = Vec::new();
+    let mut not_online = Vec::new();
     for ((partition, start), end) in topic.partitions.iter().zip(starts).zip(ends) {
         let (state, refusal) = match (start.as_ref().err(), partition.leader) {
             (Some(error), _) => (State::Offline, Some(error.clone())),
@@ -107,7 +107,7 @@ async fn describe(
             (None, _) => (State::Online, None),
         };
         if state != State::Online {
-            unwell.push((partition, state, refusal));
+            not_online.push((partition, state, refusal));
         }
 
         let start = start.ok().flatten();
@@ -125,23 +125,24 @@ async fn describe(
     }
 
     // If log directories cannot be listed, the reason only has less detail.
-    let dirs = match unwell.is_empty() {
+    let dirs = match not_online.is_empty() {
         true => Vec::new(),
         false => admin.log_dirs().await.unwrap_or_default(),
     };
     let reason = |(partition, state, refusal): (&Partition, State, Option<ClientError>)| {
         (partition.id, reason(&topic, partition, state, refusal.as_ref(), &dirs))
     };
-    let reasons = unwell.into_iter().map(reason).collect();
+    let reasons = not_online.into_iter().map(reason).collect();
 
     // Source 1 is the topic itself.
-    let own = entries.iter().filter(|entry| entry.source == 1);
-    let settings = own.map(|e| (e.name.clone(), e.value.clone().unwrap_or_default())).collect();
+    let overrides = entries.iter().filter(|entry| entry.source == 1);
+    let settings =
+        overrides.map(|e| (e.name.clone(), e.value.clone().unwrap_or_default())).collect();
     #[cfg(feature = "mirror")]
     let mirror = crate::verbs::mirror::of_topic(cluster, name).await;
     #[cfg(not(feature = "mirror"))]
     let mirror = None;
-    let readers = Readers::of_topic(remote, name).await;
+    let readers = Backlogs::of_topic(remote, name).await;
     Ok(Description {
         topic,
         readers,
@@ -160,8 +161,9 @@ async fn offsets(
     topic: &Topic,
     spec: OffsetSpec,
 ) -> Vec<Result<Option<i64>, ClientError>> {
-    let place = |partition: &Partition| TopicPartition::new(topic.name.clone(), partition.id);
-    let wanted: Vec<_> = topic.partitions.iter().map(|p| (place(p), spec)).collect();
+    let topic_partition =
+        |partition: &Partition| TopicPartition::new(topic.name.clone(), partition.id);
+    let wanted: Vec<_> = topic.partitions.iter().map(|p| (topic_partition(p), spec)).collect();
     let found = admin.list_offsets_now(Isolation::ReadUncommitted, &wanted).await;
     found.into_iter().map(|listed| Ok(listed?.offset.map(|offset| offset.0))).collect()
 }
@@ -175,15 +177,17 @@ fn reason(
     refusal: Option<&ClientError>,
     dirs: &[LogDir],
 ) -> String {
-    let ours = |dir: &&LogDir| dir.error.is_some() && partition.replicas.contains(&dir.broker);
+    let is_failed_at_replica =
+        |dir: &&LogDir| dir.error.is_some() && partition.replicas.contains(&dir.broker);
     let holds = |dir: &LogDir| {
-        let is_it =
-            |place: &TopicPartition| place.topic == topic.name && place.partition == partition.id;
-        dir.replicas.iter().any(|replica| is_it(&replica.place))
+        let is_this_partition = |topic_partition: &TopicPartition| {
+            topic_partition.topic == topic.name && topic_partition.partition == partition.id
+        };
+        dir.replicas.iter().any(|replica| is_this_partition(&replica.place))
     };
 
     // A directory that failed while running still lists its replicas. A missing one does not.
-    let failed: Vec<&LogDir> = dirs.iter().filter(ours).collect();
+    let failed: Vec<&LogDir> = dirs.iter().filter(is_failed_at_replica).collect();
     let known = failed.iter().filter(|dir| holds(dir)).copied().collect::<Vec<_>>();
     let missing = failed.iter().filter(|dir| dir.replicas.is_empty()).copied().collect::<Vec<_>>();
     let named = if known.is_empty() { missing } else { known };

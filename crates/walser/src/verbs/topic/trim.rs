@@ -10,7 +10,7 @@ use crate::output::{self, Rows, thousands};
 use crate::verbs::consume::select;
 use crate::verbs::ranges::{self, Ranges};
 use crate::verbs::topics::existing;
-use crate::verbs::waiting::Readers;
+use crate::verbs::waiting::Backlogs;
 use crate::verbs::{connect, has_consent};
 
 pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
@@ -33,16 +33,20 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
         )));
     }
 
-    let places = select::partitions(&[topic], args.partition)?;
+    let topic_partitions = select::partitions(&[topic], args.partition)?;
     let before = args.before.unwrap_or(Position::End);
     if matches!(before, Position::Time(time) if time.as_millisecond() > cluster.env().clock.wall_ms())
     {
         return Err(Failure::usage("that time is in the future; for all records, give --all"));
     }
 
-    let plan =
-        ranges::between(&cluster, Isolation::ReadUncommitted, &places, Position::Start..before)
-            .await?;
+    let plan = ranges::between(
+        &cluster,
+        Isolation::ReadUncommitted,
+        &topic_partitions,
+        Position::Start..before,
+    )
+    .await?;
 
     // Such an offset is more likely a time or a slip than a wish to delete everything.
     if let Position::Offset(offset) = before
@@ -72,7 +76,7 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     }
 
     if count > 0 {
-        Readers::of_topic(&args.remote, &args.name)
+        Backlogs::of_topic(&args.remote, &args.name)
             .await
             .with_messages()
             .warn("the trim can drop messages of");
@@ -83,8 +87,8 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     } else if has_consent(&args.consent, &format!("delete {} for good?", records(count)))? {
         let mut deleted = 0;
         let mut failures = Vec::new();
-        for (place, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
-            match admin.delete_records(place, Some(range.end)).await {
+        for (topic_partition, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
+            match admin.delete_records(topic_partition, Some(range.end)).await {
                 Ok(_) => deleted += (range.end - range.start).unsigned_abs(),
                 Err(error) => failures.push(explain(error, setting("cleanup.policy").is_some())),
             }
@@ -106,10 +110,10 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 
 fn rows(plan: &Ranges) -> Rows {
     let mut rows = Rows::new(&["partition", "start", "new start", "records"]);
-    for (place, range) in plan {
+    for (topic_partition, range) in plan {
         let start = range.start.0;
         let end = range.end.0;
-        rows.push([json!(place.partition), json!(start), json!(end), json!(end - start)]);
+        rows.push([json!(topic_partition.partition), json!(start), json!(end), json!(end - start)]);
     }
     rows
 }

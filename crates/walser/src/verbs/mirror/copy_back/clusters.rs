@@ -22,21 +22,21 @@ const COMPARED_OFFSETS: i64 = 20;
 
 /// Both clusters, and what the target has of each partition.
 pub(super) struct Clusters {
-    pub(super) own: Cluster,
+    pub(super) local: Cluster,
     pub(super) target: Cluster,
     pub(super) partitions: BTreeMap<TopicPartition, Origins>,
     /// The local consumer group whose offsets store how far the records are copied.
-    own_group: String,
+    progress_group: String,
 }
 
 impl Clusters {
     /// Pairs the promoted partitions of both clusters. Fails unless `target` is the mirror's former source, and still has each topic
     /// with as many partitions.
     pub(super) async fn open(
-        own: Cluster,
+        local: Cluster,
         target: Cluster,
         promotion: &Promotion,
-        own_group: String,
+        progress_group: String,
     ) -> Result<Clusters, Failure> {
         let found = target.info().cluster_id.unwrap_or_default();
         if found != promotion.cluster_id {
@@ -48,7 +48,7 @@ impl Clusters {
 
         let mut partitions = BTreeMap::new();
         for PromotedTopic { name, source_id, ends } in &promotion.topics {
-            let ours = own.topic(name).await?;
+            let ours = local.topic(name).await?;
             let theirs = match target.topic(name).await {
                 Ok(theirs) if source_id.is_nil() || theirs.id == Some(*source_id) => theirs,
                 Ok(_) | Err(client::ClientError::UnknownTopic { .. }) => {
@@ -74,27 +74,33 @@ impl Clusters {
                 );
             }
         }
-        Ok(Clusters { own, target, partitions, own_group })
+        Ok(Clusters { local, target, partitions, progress_group })
     }
 
-    fn places(&self) -> Vec<TopicPartition> {
+    fn topic_partitions(&self) -> Vec<TopicPartition> {
         self.partitions.keys().cloned().collect()
     }
 
     /// The range of offsets that each promoted partition has in the local cluster.
-    pub(super) async fn held(&self, isolation: Isolation) -> Result<Ranges, Failure> {
-        ranges::between(&self.own, isolation, &self.places(), Position::Start..Position::End).await
+    pub(super) async fn local_ranges(&self, isolation: Isolation) -> Result<Ranges, Failure> {
+        ranges::between(
+            &self.local,
+            isolation,
+            &self.topic_partitions(),
+            Position::Start..Position::End,
+        )
+        .await
     }
 
     /// Compares the last records before the promotion in both clusters, and fails if they differ. That can happen after a forced
     /// promotion, if the source had replaced records.
     pub(super) async fn require_same_history(&self) -> Result<(), Failure> {
-        let mut ours = self.last_shared(&self.own).await?;
+        let mut ours = self.last_shared(&self.local).await?;
         for (at, theirs) in self.last_shared(&self.target).await? {
             if ours.remove(&at).is_some_and(|ours| ours != theirs) {
-                let (place, offset) = at;
+                let (topic_partition, offset) = at;
                 return Err(Failure::failed(format!(
-                    "the target has another record at offset {offset} of {place}, from before the promotion; \
+                    "the target has another record at offset {offset} of {topic_partition}, from before the promotion; \
                      copy that topic into a new one with 'walser topic copy', and delete it here"
                 )));
             }
@@ -109,11 +115,12 @@ impl Clusters {
     ) -> Result<BTreeMap<(TopicPartition, Offset), u64>, Failure> {
         let all = Position::Start..Position::End;
         let mut ranges =
-            ranges::between(cluster, Isolation::ReadUncommitted, &self.places(), all).await?;
-        for (place, origins) in &self.partitions {
+            ranges::between(cluster, Isolation::ReadUncommitted, &self.topic_partitions(), all)
+                .await?;
+        for (topic_partition, origins) in &self.partitions {
             let end = origins.promoted_at();
-            ranges.entry(place.clone()).and_modify(|held| {
-                *held = held.start.max(end - COMPARED_OFFSETS)..held.end.min(end);
+            ranges.entry(topic_partition.clone()).and_modify(|range| {
+                *range = range.start.max(end - COMPARED_OFFSETS)..range.end.min(end);
             });
         }
 
@@ -136,7 +143,7 @@ impl Clusters {
         let promoted = Vec::from_iter(promotion.topics.iter().map(|topic| topic.name.as_str()));
         let theirs =
             BTreeSet::from_iter(self.target.topics().await?.iter().map(|topic| topic.name.clone()));
-        for topic in self.own.topics().await? {
+        for topic in self.local.topics().await? {
             if !topic.is_internal
                 && mirror::has_topic(&promotion.choice, &topic.name)
                 && !theirs.contains(&topic.name)
@@ -149,8 +156,9 @@ impl Clusters {
         }
 
         // A user who may read need not be allowed to see settings.
-        let delays =
-            config::topic_values(&self.own, &promoted, "delivery.delay").await.unwrap_or_default();
+        let delays = config::topic_values(&self.local, &promoted, "delivery.delay")
+            .await
+            .unwrap_or_default();
         for (topic, _) in delays.iter().filter(|(_, value)| *value == "true") {
             notes.push(format!(
                 "{topic} can have delayed records; run this again once they are due"
@@ -166,20 +174,27 @@ impl Clusters {
     /// for each partition where the target has deleted records that might have shown an earlier copy.
     pub(super) async fn read_target(&mut self) -> Result<Vec<String>, Failure> {
         let all = Position::Start..Position::End;
-        let mut ranges =
-            ranges::between(&self.target, Isolation::ReadUncommitted, &self.places(), all).await?;
-        let settling =
-            ranges.iter().map(|(place, range)| require_settled(&self.target, place, range.end));
+        let mut ranges = ranges::between(
+            &self.target,
+            Isolation::ReadUncommitted,
+            &self.topic_partitions(),
+            all,
+        )
+        .await?;
+        let settling = ranges.iter().map(|(topic_partition, range)| {
+            require_settled(&self.target, topic_partition, range.end)
+        });
         join_all(settling).await.into_iter().collect::<Result<(), Failure>>()?;
 
         let mut trimmed = Vec::new();
-        for (place, origins) in &self.partitions {
-            let range = ranges.get_mut(place).filter(|range| range.end >= origins.read_below());
+        for (topic_partition, origins) in &self.partitions {
+            let range =
+                ranges.get_mut(topic_partition).filter(|range| range.end >= origins.read_below());
             let range = range.ok_or_else(|| {
-                Failure::failed(format!("the target has lost records of {place}"))
+                Failure::failed(format!("the target has lost records of {topic_partition}"))
             })?;
             if range.start > origins.read_below() {
-                trimmed.push(place.clone());
+                trimmed.push(topic_partition.clone());
             }
             range.start = range.start.max(origins.read_below());
         }
@@ -189,28 +204,28 @@ impl Clusters {
         reader.assign(ranges.clone()).await?;
         while let Some(records) = reader.next().await? {
             for record in records {
-                let place = TopicPartition::new(record.topic.clone(), record.partition);
-                self.partitions.entry(place).and_modify(|origins| origins.add(&record));
+                let topic_partition = TopicPartition::new(record.topic.clone(), record.partition);
+                self.partitions.entry(topic_partition).and_modify(|origins| origins.add(&record));
             }
         }
-        for (place, range) in ranges {
-            self.partitions.entry(place).and_modify(|origins| origins.end_at(range.end));
+        for (topic_partition, range) in ranges {
+            self.partitions.entry(topic_partition).and_modify(|origins| origins.end_at(range.end));
         }
 
-        for CommittedOffset { place, offset, metadata, .. } in
-            mirror::offsets_of(&Admin::new(&self.own), &self.own_group, false).await?
+        for CommittedOffset { place: topic_partition, offset, metadata, .. } in
+            mirror::offsets_of(&Admin::new(&self.local), &self.progress_group, false).await?
         {
             self.partitions
-                .entry(place)
+                .entry(topic_partition)
                 .and_modify(|origins| origins.recall(offset, &metadata.unwrap_or_default()));
         }
 
-        trimmed.retain(|place| {
-            self.partitions.get(place).is_some_and(|origins| !origins.has_copies())
+        trimmed.retain(|topic_partition| {
+            self.partitions.get(topic_partition).is_some_and(|origins| !origins.has_copies())
         });
-        let note = |place| {
+        let note = |topic_partition| {
             format!(
-                "the target has deleted its newer records of {place}, so what an earlier run has copied comes again"
+                "the target has deleted its newer records of {topic_partition}, so what an earlier run has copied comes again"
             )
         };
         Ok(trimmed.into_iter().map(note).collect())
@@ -218,36 +233,41 @@ impl Clusters {
 
     /// Stores in a local consumer group that the target has all offsets in `local_ranges`. [`Self::read_target`] must have read their
     /// copies before.
-    pub(super) async fn remember(&self, held: &Ranges) -> Result<(), Failure> {
-        let offsets = self.partitions.iter().filter_map(|(place, origins)| {
-            let offset = held.get(place)?.end;
+    pub(super) async fn remember(&self, local_ranges: &Ranges) -> Result<(), Failure> {
+        let offsets = self.partitions.iter().filter_map(|(topic_partition, origins)| {
+            let offset = local_ranges.get(topic_partition)?.end;
             Some(CommittedOffset {
-                place: place.clone(),
+                place: topic_partition.clone(),
                 offset,
                 leader_epoch: None,
                 metadata: Some(origins.reminder()),
             })
         });
-        Ok(mirror::set_offsets(&Admin::new(&self.own), &self.own_group, false, offsets.collect())
-            .await?)
+        Ok(mirror::set_offsets(
+            &Admin::new(&self.local),
+            &self.progress_group,
+            false,
+            offsets.collect(),
+        )
+        .await?)
     }
 
     /// The part of each of `local_ranges` that the target lacks. Also returns a note for each partition whose uncopied records are
     /// already deleted locally.
-    pub(super) fn missing(&self, held: &Ranges) -> (Ranges, Vec<String>) {
+    pub(super) fn missing(&self, local_ranges: &Ranges) -> (Ranges, Vec<String>) {
         let mut missing = Ranges::new();
         let mut notes = Vec::new();
-        for (place, origins) in &self.partitions {
-            let Some(range) = held.get(place) else { continue };
+        for (topic_partition, origins) in &self.partitions {
+            let Some(range) = local_ranges.get(topic_partition) else { continue };
             let next = origins.copied_below();
             if range.start > next {
                 notes.push(format!(
-                    "the offsets {next} to {} of {place} are deleted here",
+                    "the offsets {next} to {} of {topic_partition} are deleted here",
                     range.start - 1
                 ));
             }
             let start = next.max(range.start);
-            missing.insert(place.clone(), start..range.end.max(start));
+            missing.insert(topic_partition.clone(), start..range.end.max(start));
         }
         (missing, notes)
     }
@@ -257,16 +277,17 @@ impl Clusters {
 /// a run that was killed.
 async fn require_settled(
     target: &Cluster,
-    place: &TopicPartition,
+    topic_partition: &TopicPartition,
     end: Offset,
 ) -> Result<(), Failure> {
-    let topic = target.topic(&place.topic).await?;
-    let Some(epoch) = topic.partition(place.partition).and_then(|it| it.leader_epoch) else {
+    let topic = target.topic(&topic_partition.topic).await?;
+    let Some(epoch) = topic.partition(topic_partition.partition).and_then(|it| it.leader_epoch)
+    else {
         return Ok(());
     };
-    match target.end_of_epoch(&place.topic, place.partition, epoch).await? {
+    match target.end_of_epoch(&topic_partition.topic, topic_partition.partition, epoch).await? {
         Some(log_end) if log_end > end => Err(Failure::failed(format!(
-            "{place} gets records at the target, or its replicas have not confirmed the last ones; try again"
+            "{topic_partition} gets records at the target, or its replicas have not confirmed the last ones; try again"
         ))),
         _ => Ok(()),
     }

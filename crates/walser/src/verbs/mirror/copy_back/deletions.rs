@@ -18,27 +18,35 @@ use crate::verbs::ranges::{self, RangeReader, Ranges};
 /// partition completely in both clusters.
 pub(super) async fn missing(
     clusters: &Clusters,
-    held: &Ranges,
+    local_ranges: &Ranges,
 ) -> Result<Vec<ConsumedRecord>, Failure> {
-    let topics = Vec::from_iter(BTreeSet::from_iter(held.keys().map(|place| &*place.topic)));
-    let policies = config::topic_values(&clusters.own, &topics, "cleanup.policy").await?;
-    let now = Timestamp(clusters.own.env().clock.wall_ms());
+    let topics = Vec::from_iter(BTreeSet::from_iter(
+        local_ranges.keys().map(|topic_partition| &*topic_partition.topic),
+    ));
+    let policies = config::topic_values(&clusters.local, &topics, "cleanup.policy").await?;
+    let now = Timestamp(clusters.local.env().clock.wall_ms());
 
     let mut tombstones = Vec::new();
-    for (place, origins) in &clusters.partitions {
-        let policy = policies.get(&*place.topic).ok_or_else(|| {
-            Failure::failed(format!("the settings of {} cannot be read here", place.topic))
+    for (topic_partition, origins) in &clusters.partitions {
+        let policy = policies.get(&*topic_partition.topic).ok_or_else(|| {
+            Failure::failed(format!(
+                "the settings of {} cannot be read here",
+                topic_partition.topic
+            ))
         })?;
         if !policy.contains("compact")
-            || held.get(place).is_none_or(|range| range.end <= origins.promoted_at())
+            || local_ranges
+                .get(topic_partition)
+                .is_none_or(|range| range.end <= origins.promoted_at())
         {
             continue;
         }
 
-        let keys = deleted_keys(clusters, place, origins, policy.contains("delete")).await?;
+        let keys =
+            deleted_keys(clusters, topic_partition, origins, policy.contains("delete")).await?;
         tombstones.extend(keys.into_iter().map(|key| ConsumedRecord {
-            topic: place.topic.clone(),
-            partition: place.partition,
+            topic: topic_partition.topic.clone(),
+            partition: topic_partition.partition,
             offset: NO_ORIGIN,
             timestamp: now,
             timestamp_type: TimestampType::CreateTime,
@@ -54,25 +62,26 @@ pub(super) async fn missing(
 /// tells whether the topic also deletes by age or size.
 async fn deleted_keys(
     clusters: &Clusters,
-    place: &TopicPartition,
+    topic_partition: &TopicPartition,
     origins: &Origins,
     has_retention: bool,
 ) -> Result<BTreeSet<Bytes>, Failure> {
     // Hashes save memory. A collision would only miss a deletion, once in billions of runs.
     let hasher = RandomState::new();
-    let mut own_keys = HashSet::new();
-    let own_start = read(&clusters.own, place, |record| {
-        own_keys.extend(record.key.map(|key| hasher.hash_one(key)));
+    let mut local_keys = HashSet::new();
+    let local_start = read(&clusters.local, topic_partition, |record| {
+        local_keys.extend(record.key.map(|key| hasher.hash_one(key)));
     })
     .await?;
 
     let mut deleted = BTreeSet::new();
-    read(&clusters.target, place, |record| {
+    read(&clusters.target, topic_partition, |record| {
         let Some(key) = &record.key else { return };
         // A value below the local log start was deleted by retention, and not by a tombstone.
-        let was_here =
-            origins.origin_of(&record).is_some_and(|origin| origin >= own_start || !has_retention);
-        if was_here && record.value.is_some() && !own_keys.contains(&hasher.hash_one(key)) {
+        let was_here = origins
+            .origin_of(&record)
+            .is_some_and(|origin| origin >= local_start || !has_retention);
+        if was_here && record.value.is_some() && !local_keys.contains(&hasher.hash_one(key)) {
             deleted.insert(Bytes::copy_from_slice(key));
         } else {
             deleted.remove(key);
@@ -85,19 +94,20 @@ async fn deleted_keys(
 /// Passes all committed records of a partition to `take`. Returns the log start offset.
 async fn read(
     cluster: &Cluster,
-    place: &TopicPartition,
+    topic_partition: &TopicPartition,
     mut take: impl FnMut(ConsumedRecord),
 ) -> Result<Offset, Failure> {
     let isolation = Isolation::ReadCommitted;
     let all = ranges::between(
         cluster,
         isolation,
-        std::slice::from_ref(place),
+        std::slice::from_ref(topic_partition),
         Position::Start..Position::End,
     )
     .await?;
-    let start = all.get(place).map(|range| range.start);
-    let start = start.ok_or_else(|| Failure::failed(format!("{place} tells no offsets")))?;
+    let start = all.get(topic_partition).map(|range| range.start);
+    let start =
+        start.ok_or_else(|| Failure::failed(format!("{topic_partition} tells no offsets")))?;
 
     let options =
         ConsumerOptions { isolation, reset: OffsetReset::Fail, ..ConsumerOptions::default() };

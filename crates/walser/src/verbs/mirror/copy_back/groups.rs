@@ -15,8 +15,8 @@ type Partitions = BTreeMap<TopicPartition, Origins>;
 pub(super) struct Group {
     pub(super) id: String,
     is_share: bool,
-    ours: Vec<CommittedOffset>,
-    theirs: Vec<CommittedOffset>,
+    local_offsets: Vec<CommittedOffset>,
+    target_offsets: Vec<CommittedOffset>,
     has_members_here: bool,
     has_members_there: bool,
 }
@@ -24,35 +24,35 @@ pub(super) struct Group {
 /// Fetches the offsets of each group that has some in the promoted `partitions`, from both clusters. Skips the groups that match a
 /// pattern in `excluded`.
 pub(super) async fn read(
-    own: &Cluster,
+    local: &Cluster,
     target: &Cluster,
     partitions: &Partitions,
     excluded: &[String],
 ) -> Result<Vec<Group>, Failure> {
-    let own = Admin::new(own);
+    let local = Admin::new(local);
     let target = Admin::new(target);
     let excluded = Vec::from_iter(excluded.iter().map(|pattern| pattern.trim().to_owned()));
 
     let mut groups = Vec::new();
-    for listed in own.list_groups_of(true).await? {
+    for listed in local.list_groups_of(true).await? {
         if mirror::matches(&excluded, &listed.id) {
             continue;
         }
 
         let is_share = listed.is_share();
         let reading = async {
-            let mut ours = mirror::offsets_of(&own, &listed.id, is_share).await?;
-            ours.retain(|it| partitions.contains_key(&it.place));
-            if ours.is_empty() {
+            let mut local_offsets = mirror::offsets_of(&local, &listed.id, is_share).await?;
+            local_offsets.retain(|it| partitions.contains_key(&it.place));
+            if local_offsets.is_empty() {
                 return Ok(None);
             }
 
             Ok::<_, ClientError>(Some(Group {
                 id: listed.id.clone(),
                 is_share,
-                ours,
-                theirs: mirror::offsets_of(&target, &listed.id, is_share).await?,
-                has_members_here: has_members(&own, &listed.id).await?,
+                local_offsets,
+                target_offsets: mirror::offsets_of(&target, &listed.id, is_share).await?,
+                has_members_here: has_members(&local, &listed.id).await?,
                 has_members_there: has_members(&target, &listed.id).await?,
             }))
         };
@@ -77,7 +77,7 @@ async fn has_members(admin: &Admin, id: &str) -> Result<bool, ClientError> {
 }
 
 /// What a group has to commit at the target.
-struct Moves {
+struct OffsetChanges {
     offsets: Vec<CommittedOffset>,
     notes: Vec<String>,
 }
@@ -87,7 +87,7 @@ impl Group {
     /// if they would get no record that the group has processed locally.
     pub(super) fn obstacle(&self, missing: &Ranges, partitions: &Partitions) -> Option<String> {
         let id = &self.id;
-        let has_read_missing = self.ours.iter().any(|it| {
+        let has_read_missing = self.local_offsets.iter().any(|it| {
             missing.get(&it.place).is_some_and(|range| !range.is_empty() && it.offset > range.start)
         });
         if self.has_members_here {
@@ -95,7 +95,8 @@ impl Group {
                 "the group {id} has members here; stop them, or give it to --exclude-groups"
             ))
         } else if self.has_members_there
-            && (has_read_missing || !self.moves(&self.ours, partitions).offsets.is_empty())
+            && (has_read_missing
+                || !self.changes(&self.local_offsets, partitions).offsets.is_empty())
         {
             Some(format!(
                 "the group {id} has members at the target; stop them, or give it to --exclude-groups"
@@ -107,37 +108,39 @@ impl Group {
 
     /// Translates the group's locally committed offsets into offsets of the target. Returns those that differ from what the group has
     /// committed there.
-    fn moves(&self, ours: &[CommittedOffset], partitions: &Partitions) -> Moves {
-        let theirs =
-            HashMap::<_, _>::from_iter(self.theirs.iter().map(|it| (&it.place, it.offset)));
-        let mut moves = Moves { offsets: Vec::new(), notes: Vec::new() };
-        for own in ours {
-            let Some(origins) = partitions.get(&own.place) else { continue };
-            let before = theirs.get(&own.place).copied();
-            let placement = origins.place(own.offset, before);
+    fn changes(&self, local_offsets: &[CommittedOffset], partitions: &Partitions) -> OffsetChanges {
+        let target_offsets =
+            HashMap::<_, _>::from_iter(self.target_offsets.iter().map(|it| (&it.place, it.offset)));
+        let mut changes = OffsetChanges { offsets: Vec::new(), notes: Vec::new() };
+        for committed in local_offsets {
+            let Some(origins) = partitions.get(&committed.place) else { continue };
+            let before = target_offsets.get(&committed.place).copied();
+            let placement = origins.placement_for(committed.offset, before);
 
             if placement.repeats {
-                moves.notes.push(format!(
+                changes.notes.push(format!(
                     "the group {} goes on at offset {} of {}, with records that only the target has; it then gets some records a second time",
-                    self.id, placement.offset, own.place
+                    self.id, placement.offset, committed.place
                 ));
             }
             if before != Some(placement.offset) {
-                moves.offsets.push(CommittedOffset { offset: placement.offset, ..own.clone() });
+                changes
+                    .offsets
+                    .push(CommittedOffset { offset: placement.offset, ..committed.clone() });
             }
         }
-        moves
+        changes
     }
 
     /// Fetches the group's current local offsets, translates them, and commits them at the target. Returns notes for the user.
     pub(super) async fn carry(
         &self,
-        own: &Cluster,
+        local: &Cluster,
         target: &Admin,
         partitions: &Partitions,
     ) -> Result<Vec<String>, ClientError> {
-        let ours = mirror::offsets_of(&Admin::new(own), &self.id, self.is_share).await?;
-        let Moves { offsets, notes } = self.moves(&ours, partitions);
+        let local_offsets = mirror::offsets_of(&Admin::new(local), &self.id, self.is_share).await?;
+        let OffsetChanges { offsets, notes } = self.changes(&local_offsets, partitions);
         mirror::set_offsets(target, &self.id, self.is_share, offsets).await?;
         Ok(notes)
     }

@@ -7,7 +7,7 @@ use env::Env;
 use env::clock::{Deadline, Timer, sleep, timeout};
 use mirror::{Claim, LEASE_TIME, MirrorRequest};
 
-use crate::cli::mirror::Named;
+use crate::cli::mirror::MirrorArgs;
 use crate::failure::Failure;
 use crate::verbs::mirror::status::ask;
 
@@ -16,14 +16,14 @@ const RENEW_EVERY: Duration = Duration::from_secs(1);
 const MARGIN: Duration = Duration::from_secs(5);
 
 struct Lease<'a> {
-    mirror: &'a Named,
+    mirror: &'a MirrorArgs,
     token: u64,
 }
 
 /// Runs `work` under the mirror's copy-back lease, so that no other run copies at the same time. Cancels `work` if the lease is lost.
-pub(super) async fn alone(
+pub(super) async fn with_lease(
     env: &Env,
-    mirror: &Named,
+    mirror: &MirrorArgs,
     work: impl Future<Output = Result<(), Failure>>,
 ) -> Result<(), Failure> {
     let lease = Lease { mirror, token: env.random.next_u64() };

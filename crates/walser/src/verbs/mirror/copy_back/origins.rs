@@ -13,8 +13,8 @@ pub(super) const HEADER: &str = "walser-origin";
 pub(super) const NO_ORIGIN: Offset = Offset(-1);
 
 /// Copied records whose offsets are consecutive in both logs.
-struct Run {
-    own: Range<Offset>,
+struct CopiedRange {
+    local: Range<Offset>,
     target_start: Offset,
 }
 
@@ -24,7 +24,7 @@ pub(super) struct Origins {
     label: String,
     /// Below this offset, both logs are the same.
     promoted_at: Offset,
-    runs: Vec<Run>,
+    runs: Vec<CopiedRange>,
     /// The target's offsets with records that this cluster has never had.
     foreign: Vec<Range<Offset>>,
     /// The target's log is read below this offset.
@@ -78,7 +78,7 @@ impl Origins {
 
     /// The local offset below which all records are copied, as far as the target's log still shows.
     fn found_below(&self) -> Offset {
-        self.runs.last().map_or(self.promoted_at, |run| run.own.end)
+        self.runs.last().map_or(self.promoted_at, |run| run.local.end)
     }
 
     /// The metadata to commit with the offset that stores the copy's progress. It identifies this promotion, and has the target's log
@@ -127,9 +127,9 @@ impl Origins {
             return;
         };
 
-        match self.runs.last_mut().filter(|run| run.own.end == origin && run.target_end() == at) {
-            Some(run) => run.own.end = origin.plus(1),
-            None => self.runs.push(Run { own: origin..origin.plus(1), target_start: at }),
+        match self.runs.last_mut().filter(|run| run.local.end == origin && run.target_end() == at) {
+            Some(run) => run.local.end = origin.plus(1),
+            None => self.runs.push(CopiedRange { local: origin..origin.plus(1), target_start: at }),
         }
     }
 
@@ -140,14 +140,18 @@ impl Origins {
 
     /// Translates a group's local offset into the offset that it gets at the target, where it has `target_offset` now. The group skips
     /// no record that only the target has, and never moves back.
-    pub(super) fn place(&self, own: Offset, theirs: Option<Offset>) -> Placement {
-        let translated = match self.runs.iter().find(|run| run.own.end > own) {
-            _ if own < self.promoted_at => own,
-            Some(run) => run.target_start.plus((own - run.own.start).max(0)),
-            None => self.runs.last().map_or(self.promoted_at, Run::target_end),
+    pub(super) fn placement_for(
+        &self,
+        local_offset: Offset,
+        target_offset: Option<Offset>,
+    ) -> Placement {
+        let translated = match self.runs.iter().find(|run| run.local.end > local_offset) {
+            _ if local_offset < self.promoted_at => local_offset,
+            Some(run) => run.target_start.plus((local_offset - run.local.start).max(0)),
+            None => self.runs.last().map_or(self.promoted_at, CopiedRange::target_end),
         };
 
-        let read_below = theirs.unwrap_or(Offset::ZERO);
+        let read_below = target_offset.unwrap_or(Offset::ZERO);
         let unread = self
             .foreign
             .iter()
@@ -162,9 +166,9 @@ impl Origins {
     }
 }
 
-impl Run {
+impl CopiedRange {
     fn target_end(&self) -> Offset {
-        self.target_start.plus(self.own.end - self.own.start)
+        self.target_start.plus(self.local.end - self.local.start)
     }
 }
 
@@ -198,7 +202,7 @@ mod tests {
             ("x x 10 11", 11, 12, 13, false),
             ("10 11 x", 12, 4, 12, false),
         ] {
-            let found = origins(log).place(Offset(own), Some(Offset(theirs)));
+            let found = origins(log).placement_for(Offset(own), Some(Offset(theirs)));
             assert_eq!(
                 found,
                 Placement { offset: Offset(offset), repeats },

@@ -39,10 +39,12 @@ pub(super) struct Sender {
 impl Sender {
     pub(super) async fn open(
         target: &Cluster,
-        held: &Ranges,
+        local_ranges: &Ranges,
         codec: Codec,
     ) -> Result<Sender, Failure> {
-        let topics = Vec::from_iter(BTreeSet::from_iter(held.keys().map(|place| &*place.topic)));
+        let topics = Vec::from_iter(BTreeSet::from_iter(
+            local_ranges.keys().map(|topic_partition| &*topic_partition.topic),
+        ));
         // A user who may write need not be allowed to see settings.
         let limits =
             config::topic_values(target, &topics, "max.message.bytes").await.unwrap_or_default();
@@ -71,36 +73,39 @@ impl Sender {
         records: Vec<ConsumedRecord>,
         partitions: &BTreeMap<TopicPartition, Origins>,
     ) -> Result<(), Failure> {
-        let mut by_place = BTreeMap::<TopicPartition, Vec<ConsumedRecord>>::new();
+        let mut by_partition = BTreeMap::<TopicPartition, Vec<ConsumedRecord>>::new();
         for record in records {
-            by_place
+            by_partition
                 .entry(TopicPartition::new(record.topic.clone(), record.partition))
                 .or_default()
                 .push(record);
         }
 
         let mut work = Vec::new();
-        for (place, records) in by_place {
-            let Some(origins) = partitions.get(&place) else { continue };
-            let batches = self.encode(&place, &records, origins)?;
-            work.push((place, batches));
+        for (topic_partition, records) in by_partition {
+            let Some(origins) = partitions.get(&topic_partition) else { continue };
+            let batches = self.encode(&topic_partition, &records, origins)?;
+            work.push((topic_partition, batches));
         }
-        join_all(work.iter().map(|(place, batches)| self.append(place, batches)))
-            .await
-            .into_iter()
-            .collect()
+        join_all(
+            work.iter().map(|(topic_partition, batches)| self.append(topic_partition, batches)),
+        )
+        .await
+        .into_iter()
+        .collect()
     }
 
     /// Builds the batches with copies of `records` for one partition, and advances its sequence number.
     fn encode(
         &mut self,
-        place: &TopicPartition,
+        topic_partition: &TopicPartition,
         records: &[ConsumedRecord],
         origins: &Origins,
     ) -> Result<Vec<Bytes>, Failure> {
-        let limit = self.limits.get(&*place.topic).and_then(|it| it.parse::<usize>().ok());
+        let limit =
+            self.limits.get(&*topic_partition.topic).and_then(|it| it.parse::<usize>().ok());
         let bytes_max = limit.map_or(BATCH_BYTES_MAX, |limit| BATCH_BYTES_MAX.min(limit / 2));
-        let next = self.sequences.entry(place.clone()).or_default();
+        let next = self.sequences.entry(topic_partition.clone()).or_default();
 
         let mut batches = Vec::new();
         let mut records = records.iter().peekable();
@@ -114,19 +119,27 @@ impl Sender {
             }
 
             *next = sequence::add(*next, batch.record_count());
-            batches
-                .push(batch.build().map_err(|error| Failure::failed(format!("{place}: {error}")))?);
+            batches.push(
+                batch
+                    .build()
+                    .map_err(|error| Failure::failed(format!("{topic_partition}: {error}")))?,
+            );
         }
         Ok(batches)
     }
 
     /// Appends the batches to one partition, each after the one before is acknowledged. Retries each for up to [`RETRIES_FOR`].
-    async fn append(&self, place: &TopicPartition, batches: &[Bytes]) -> Result<(), Failure> {
+    async fn append(
+        &self,
+        topic_partition: &TopicPartition,
+        batches: &[Bytes],
+    ) -> Result<(), Failure> {
         for batch in batches {
             let mut backoff = Backoff::new(self.target.env(), PAUSE_MIN, PAUSE_MAX, RETRIES_FOR);
-            while let Err(failure) = self.target.append(place, None, batch.clone(), Acks::All).await
+            while let Err(failure) =
+                self.target.append(topic_partition, None, batch.clone(), Acks::All).await
             {
-                self.target.forget_topic(&place.topic);
+                self.target.forget_topic(&topic_partition.topic);
                 if !failure.error.is_retriable() || !backoff.wait().await {
                     return Err(failure.error.into());
                 }

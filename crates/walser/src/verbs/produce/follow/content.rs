@@ -40,11 +40,16 @@ struct Unpacked {
 }
 
 /// Reads a file sequentially, from a position on.
-struct Stream(Arc<dyn File>, u64);
+struct Stream {
+    file: Arc<dyn File>,
+    position: u64,
+}
 
 impl Read for Stream {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.0.read_at(bytes, self.1).inspect(|len| self.1 += *len as u64)
+        let len = self.file.read_at(bytes, self.position)?;
+        self.position += len as u64;
+        Ok(len)
     }
 }
 
@@ -80,32 +85,33 @@ impl LogFile {
             return self.unpack(start, len);
         }
         let mut bytes = Vec::new();
-        Stream(self.file.clone(), start).take(len).read_to_end(&mut bytes)?;
+        Stream { file: self.file.clone(), position: start }.take(len).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
     /// Reads `len` bytes of a compressed file's text from the position `start`. Continues with the decoder of the last read, unless
     /// `start` is before the text that is still in memory.
     fn unpack(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
-        let mut it = match self.unpacked.take().filter(|it| it.start <= start) {
+        let mut state = match self.unpacked.take().filter(|it| it.start <= start) {
             Some(unpacked) => unpacked,
             None => Unpacked { start: 0, window: Vec::new(), rest: self.decoder()? },
         };
-        let skipped = start.saturating_sub(LOOK_BACK_BYTES).saturating_sub(it.start);
-        let held = skipped.min(it.window.len() as u64);
-        it.window.drain(..index(held));
-        it.start += held + io::copy(&mut (&mut it.rest).take(skipped - held), &mut io::sink())?;
+        let skipped = start.saturating_sub(LOOK_BACK_BYTES).saturating_sub(state.start);
+        let held = skipped.min(state.window.len() as u64);
+        state.window.drain(..index(held));
+        state.start +=
+            held + io::copy(&mut (&mut state.rest).take(skipped - held), &mut io::sink())?;
 
-        let missing = (start + len).saturating_sub(it.start + it.window.len() as u64);
-        (&mut it.rest).take(missing).read_to_end(&mut it.window)?;
-        let bytes = it.window.get(index(start - it.start)..).unwrap_or_default();
+        let missing = (start + len).saturating_sub(state.start + state.window.len() as u64);
+        (&mut state.rest).take(missing).read_to_end(&mut state.window)?;
+        let bytes = state.window.get(index(start - state.start)..).unwrap_or_default();
         let bytes = bytes.get(..index(len)).unwrap_or(bytes).to_vec();
-        self.unpacked = Some(it);
+        self.unpacked = Some(state);
         Ok(bytes)
     }
 
     fn decoder(&self) -> io::Result<Box<dyn Read + Send>> {
-        let packed = Stream(self.file.clone(), 0);
+        let packed = Stream { file: self.file.clone(), position: 0 };
         if self.ends_with(".gz") {
             Ok(Box::new(flate2::read::MultiGzDecoder::new(packed)))
         } else if self.ends_with(".zst") {

@@ -37,13 +37,13 @@ impl Cursor {
     }
 
     /// Whether `file` begins with the same first line as the file that this cursor has read.
-    pub fn starts(&self, file: &mut LogFile) -> io::Result<bool> {
+    pub fn has_same_start(&self, file: &mut LogFile) -> io::Result<bool> {
         Ok(crc32c(&file.read(0, self.head.0)?) == self.head.1)
     }
 
     /// Whether `file` has the content that this cursor has read, judged by its first line and by the bytes before the position.
-    pub fn fits(&self, file: &mut LogFile) -> io::Result<bool> {
-        Ok(self.starts(file)? && checksum_before(file, self.bytes)? == Some(self.last))
+    pub fn matches_content(&self, file: &mut LogFile) -> io::Result<bool> {
+        Ok(self.has_same_start(file)? && checksum_before(file, self.bytes)? == Some(self.last))
     }
 
     /// Moves the cursor to the position `end` of `file`, and updates its checksums. Returns false if the file ends earlier.
@@ -83,7 +83,7 @@ impl Cursor {
         if bytes.is_empty()
             || !moved.move_to(file, start + bytes.len() as u64)?
             // The file may have been truncated during the read.
-            || !(file.is_compressed() || self.fits(file)?)
+            || !(file.is_compressed() || self.matches_content(file)?)
         {
             return Ok(Vec::new());
         }

@@ -97,16 +97,16 @@ impl Tail {
             {
                 continue;
             }
-            match self.place_of(&mut file) {
+            match self.role_of(&mut file) {
                 // The copy of a file that was truncated just now would look new.
                 Ok(_) if self.drop_truncated()? => return Ok(false),
-                Ok(Place::Copy) => {}
-                Ok(Place::Heir(at)) => {
+                Ok(FileRole::Copy) => {}
+                Ok(FileRole::Successor(at)) => {
                     let entry = &mut self.entries[at];
                     entry.cursor.id = Some(file.id);
                     entry.file = Some(file);
                 }
-                Ok(Place::New) => self.add(Cursor::at_start(&file), Some(file)),
+                Ok(FileRole::New) => self.add(Cursor::at_start(&file), Some(file)),
                 Err(error) if !file.is_compressed() => return Err(error),
                 // It is still being written.
                 Err(error)
@@ -130,8 +130,9 @@ impl Tail {
         self.forget_old()?;
         for at in 0..self.entries.len() {
             let Some(file) = &self.entries[at].file else { continue };
-            let is_left = self.is_left(at)?;
-            let is_finished = file.is_compressed() || (is_left && self.is_quiet(file, QUIET_MS)?);
+            let has_writer_moved_on = self.has_writer_moved_on(at)?;
+            let is_finished =
+                file.is_compressed() || (has_writer_moved_on && self.is_quiet(file, QUIET_MS)?);
             let Entry { cursor, file: Some(file) } = &mut self.entries[at] else { continue };
             let before = cursor.bytes;
             let lines = match cursor.read(file, is_finished) {
@@ -148,7 +149,7 @@ impl Tail {
             };
             cursor.is_done = is_at_end && !file.is_current;
             cursor.modified_ms = file.file.modified_ms()?;
-            if cursor.bytes > before || (is_left && !is_at_end) {
+            if cursor.bytes > before || (has_writer_moved_on && !is_at_end) {
                 return Ok(lines);
             }
         }
@@ -160,7 +161,7 @@ impl Tail {
         let mut found = false;
         for entry in &mut self.entries {
             if let Some(file) = entry.file.as_mut().filter(|it| !it.is_compressed())
-                && !entry.cursor.fits(file)?
+                && !entry.cursor.matches_content(file)?
             {
                 entry.cursor.id = None;
                 entry.file = None;
@@ -177,7 +178,7 @@ impl Tail {
         if entry.file.is_some() || (file.is_compressed() && entry.cursor.is_done) {
             return Ok(None);
         }
-        if !file.is_compressed() && !entry.cursor.fits(&mut file)? {
+        if !file.is_compressed() && !entry.cursor.matches_content(&mut file)? {
             entry.cursor.id = None;
             return Ok(Some(file));
         }
@@ -188,9 +189,9 @@ impl Tail {
 
     /// Finds out by its content whether a file without a cursor is new, a copy of an open file, or the successor of a file that is gone
     /// or truncated. Prepares the original's cursor for the takeover.
-    fn place_of(&mut self, file: &mut LogFile) -> io::Result<Place> {
+    fn role_of(&mut self, file: &mut LogFile) -> io::Result<FileRole> {
         if file.is_current {
-            return Ok(Place::New);
+            return Ok(FileRole::New);
         }
 
         let start = file.read(0, COMPARED_BYTES)?;
@@ -205,11 +206,11 @@ impl Tail {
                     let may_be_longer = original.is_current || !is_listed;
                     if theirs == start || (may_be_longer && theirs.starts_with(&start)) {
                         cursor.id = if is_listed { cursor.id } else { Some(file.id) };
-                        return Ok(Place::Copy);
+                        return Ok(FileRole::Copy);
                     }
                 }
                 None if !is_listed && (file.is_compressed() || cursor.id.is_none()) => {
-                    if cursor.bytes == 0 && cursor.is_done || !cursor.starts(file)? {
+                    if cursor.bytes == 0 && cursor.is_done || !cursor.has_same_start(file)? {
                         continue;
                     }
 
@@ -219,14 +220,14 @@ impl Tail {
                         let len = file.file.len()?;
                         cursor.move_to(file, len)?;
                     }
-                    if is_shorter || cursor.fits(file)? {
-                        return Ok(Place::Heir(at));
+                    if is_shorter || cursor.matches_content(file)? {
+                        return Ok(FileRole::Successor(at));
                     }
                 }
                 _ => {}
             }
         }
-        Ok(Place::New)
+        Ok(FileRole::New)
     }
 
     /// Adds an entry before that of the current file, which stays the last.
@@ -250,7 +251,7 @@ impl Tail {
                 }
                 Some(file) if cursor.is_done && !file.is_compressed() => {
                     !self.listed.contains(&file.id)
-                        && self.is_left(at)?
+                        && self.has_writer_moved_on(at)?
                         && self.is_quiet(file, CLOSE_AFTER_MS)?
                         && cursor.bytes >= file.file.len()?
                 }
@@ -271,7 +272,7 @@ impl Tail {
     }
 
     /// Whether the writer has moved on from the entry at the index `at`: a later file has content.
-    fn is_left(&self, at: usize) -> io::Result<bool> {
+    fn has_writer_moved_on(&self, at: usize) -> io::Result<bool> {
         for later in self.entries.iter().skip(at + 1).filter_map(|it| it.file.as_ref()) {
             if !later.file.is_empty()? {
                 return Ok(true);
@@ -287,10 +288,10 @@ impl Tail {
 }
 
 /// What a file without a cursor is.
-enum Place {
+enum FileRole {
     /// A copy of an open file.
     Copy,
     /// The file takes over the cursor of the entry at this index.
-    Heir(usize),
+    Successor(usize),
     New,
 }

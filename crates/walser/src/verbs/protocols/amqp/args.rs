@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use serde_json::Value;
 
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
 use crate::cli::values::text_header;
 use crate::verbs::protocols::importing::ImportConsent;
@@ -52,9 +52,9 @@ pub(crate) enum PolicyVerb {
     /// List the policies.
     List(HostsArgs),
     /// Add a policy, or replace it. It changes the existing queues too.
-    Set(Previewed<SetPolicyArgs>),
+    Set(WithDryRun<SetPolicyArgs>),
     /// Delete a policy.
-    Delete(Previewed<NameArgs>),
+    Delete(WithDryRun<NameArgs>),
 }
 
 #[derive(Args, Debug)]
@@ -79,9 +79,9 @@ pub(crate) enum QueueVerb {
     /// Declare a durable queue. On the name of an existing topic, it reads that topic.
     Declare(DeclareQueueArgs),
     /// Drop the messages that wait for a consumer.
-    Purge(Previewed<NameArgs>),
+    Purge(WithDryRun<NameArgs>),
     /// Delete a queue with its messages. A topic that existed before the queue stays.
-    Delete(Previewed<NameArgs>),
+    Delete(WithDryRun<NameArgs>),
 }
 
 #[derive(Debug, Subcommand)]

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::{Args, Subcommand};
 
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
 use crate::verbs::protocols::importing::ImportConsent;
 use crate::verbs::protocols::subscription::ReceiveArgs;
@@ -20,7 +20,7 @@ pub(crate) enum MqttVerb {
     /// End the connection of a client. Its will is published, and it may connect again.
     Disconnect(ClientArgs),
     /// End the connection and the session of a client. It loses its subscriptions and what waits for it.
-    Forget(Previewed<ClientArgs>),
+    Forget(WithDryRun<ClientArgs>),
     /// Publish one message.
     Publish(PublishArgs),
     /// Print the retained and the new messages of a filter.

@@ -14,9 +14,9 @@ use crate::verbs::protocols::importing::{self, ImportConsent};
 use crate::verbs::recover::Node;
 
 /// The directory of `mosquitto.conf`, in which the files that it names are looked up.
-struct Beside<'a>(&'a Path);
+struct ConfigDir<'a>(&'a Path);
 
-impl Beside<'_> {
+impl ConfigDir<'_> {
     /// Finds a file that `mosquitto.conf` names. The files often come from a container or another machine. So this tries each suffix of
     /// `path` below the directory, longest first, before it tries `path` itself. A path inside the directory is tried first.
     fn find(&self, path: &str) -> Result<PathBuf, String> {
@@ -30,7 +30,7 @@ impl Beside<'_> {
     }
 }
 
-impl Files for Beside<'_> {
+impl Files for ConfigDir<'_> {
     fn read(&mut self, path: &str) -> Result<String, String> {
         importing::read(&self.find(path)?, true).map_err(|it| it.lines.concat())
     }
@@ -56,7 +56,7 @@ pub(super) async fn import(
 ) -> Result<(), Failure> {
     let folder = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let Translation { accounts, settings, mut notes, needs_login, packet_bytes_max } =
-        mosquitto::translate(&importing::read(file, true)?, &mut Beside(folder))
+        mosquitto::translate(&importing::read(file, true)?, &mut ConfigDir(folder))
             .map_err(|it| Failure::usage(format!("{}: {it}", file.display())))?;
     let node = Node::reach(remote).await?;
     let mut done: ImportedAccounts =

@@ -19,18 +19,18 @@ pub(crate) enum NotifyVerb {
     /// Print a token with which a user gives consents and reads the inbox.
     Token {
         #[command(flatten)]
-        of: OfUser,
+        of: RecipientArgs,
         /// How long it works. 1h by default, and at most 24h.
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         lifetime: Option<Duration>,
     },
     /// End all tokens of an application's users.
-    EndTokens(OfApp),
+    EndTokens(AppArgs),
     /// Record answers that a user has given elsewhere. The history names you.
     #[command(group = ArgGroup::new("answers").required(true).multiple(true))]
     Import {
         #[command(flatten)]
-        of: OfUser,
+        of: RecipientArgs,
         /// An accepted template. Can be repeated.
         #[arg(long, group = "answers", value_name = "TEMPLATE", value_delimiter = ',')]
         accept: Vec<String>,
@@ -50,21 +50,21 @@ pub(crate) enum NotifyVerb {
     /// Send a message to one user, now or later.
     Send {
         #[command(flatten)]
-        of: OfUser,
+        of: RecipientArgs,
         #[command(flatten)]
         message: MessageArgs,
     },
     /// Send a message to all who have subscribed to an item.
     Broadcast {
         #[command(flatten)]
-        of: OfApp,
+        of: AppArgs,
         #[command(flatten)]
         message: MessageArgs,
     },
     /// Cancel waiting messages. Their credits return to their users.
     Cancel {
         #[command(flatten)]
-        of: OfTemplate,
+        of: TemplateArgs,
         /// Only those about this item.
         #[arg(long)]
         item: Option<String>,
@@ -78,7 +78,7 @@ pub(crate) enum NotifyVerb {
     /// List messages with their deliveries.
     Messages {
         #[command(flatten)]
-        of: OfApp,
+        of: AppArgs,
         /// waiting, sent, cancelled, expired or dropped; or by their deliveries, failed or retrying.
         #[arg(long, value_parser = state)]
         state: Option<Filter>,
@@ -89,7 +89,7 @@ pub(crate) enum NotifyVerb {
     /// Try a delivery again that its channel has given up.
     Resend {
         #[command(flatten)]
-        of: OfUser,
+        of: RecipientArgs,
         /// The message's id.
         id: String,
         /// The channel's name.
@@ -101,7 +101,7 @@ pub(crate) enum NotifyVerb {
     /// Delete an application with its templates, users and messages.
     Delete {
         #[command(flatten)]
-        of: OfApp,
+        of: AppArgs,
         /// Do not ask. Without a terminal, the command needs this.
         #[arg(short, long)]
         yes: bool,
@@ -113,16 +113,16 @@ pub(crate) enum TemplateVerb {
     /// Store a template, or its next version. The first one creates its application.
     Put {
         #[command(flatten)]
-        of: OfTemplate,
+        of: TemplateArgs,
         /// The definition in JSON, or - for the standard input.
         file: PathBuf,
     },
     /// List the templates of an application.
-    List(OfApp),
+    List(AppArgs),
     /// Print a definition, as `put` takes it.
     Show {
         #[command(flatten)]
-        of: OfTemplate,
+        of: TemplateArgs,
         /// An earlier version.
         #[arg(long, value_name = "N")]
         number: Option<u32>,
@@ -130,7 +130,7 @@ pub(crate) enum TemplateVerb {
     /// Check values, and show the notice that they make.
     Preview {
         #[command(flatten)]
-        of: OfTemplate,
+        of: TemplateArgs,
         /// A value for each field.
         #[arg(value_name = "FIELD=VALUE", value_parser = field)]
         values: Vec<(String, String)>,
@@ -138,7 +138,7 @@ pub(crate) enum TemplateVerb {
     /// Delete a template with its consents and its messages, also those in inboxes.
     Delete {
         #[command(flatten)]
-        of: OfTemplate,
+        of: TemplateArgs,
         /// Do not ask. Without a terminal, the command needs this.
         #[arg(short, long)]
         yes: bool,
@@ -150,17 +150,17 @@ pub(crate) enum RecipientVerb {
     /// List the users of an application.
     List {
         #[command(flatten)]
-        of: OfApp,
+        of: AppArgs,
         /// Stop after so many.
         #[arg(long, value_name = "N", default_value_t = 1000)]
         max: usize,
     },
     /// Show a user's consents, history and messages. As JSON, it is the whole export.
-    Show(OfUser),
+    Show(RecipientArgs),
     /// Replace a user's addresses. One that is left out is deleted.
     Contact {
         #[command(flatten)]
-        of: OfUser,
+        of: RecipientArgs,
         /// The address for mail.
         #[arg(long)]
         email: Option<String>,
@@ -171,7 +171,7 @@ pub(crate) enum RecipientVerb {
     /// Delete everything about a user.
     Erase {
         #[command(flatten)]
-        of: OfUser,
+        of: RecipientArgs,
         /// Do not ask. Without a terminal, the command needs this.
         #[arg(short, long)]
         yes: bool,
@@ -179,7 +179,7 @@ pub(crate) enum RecipientVerb {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct OfApp {
+pub(crate) struct AppArgs {
     /// The application.
     pub(crate) app: String,
     #[command(flatten)]
@@ -187,7 +187,7 @@ pub(crate) struct OfApp {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct OfTemplate {
+pub(crate) struct TemplateArgs {
     /// The application.
     pub(crate) app: String,
     /// The template.
@@ -197,7 +197,7 @@ pub(crate) struct OfTemplate {
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct OfUser {
+pub(crate) struct RecipientArgs {
     /// The application.
     pub(crate) app: String,
     /// The user's id in the application.

@@ -6,7 +6,7 @@ use std::path::Path;
 use notify::{Definition, NotifyRequest, Rendering, Template};
 use serde_json::json;
 
-use super::args::{OfApp, OfTemplate, TemplateVerb};
+use super::args::{AppArgs, TemplateArgs, TemplateVerb};
 use super::asking::{ask, change, confirm, data, show};
 use crate::cli::OutputFormat;
 use crate::failure::Failure;
@@ -17,17 +17,17 @@ const FILE_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
     match verb {
-        TemplateVerb::Put { of: OfTemplate { app, template, remote }, file } => {
+        TemplateVerb::Put { of: TemplateArgs { app, template, remote }, file } => {
             let request = NotifyRequest::PutTemplate(app, template, read(&file)?);
             show(&remote, request, |it: &Template| {
                 format!("{} has the version {}\n", it.name, it.version)
             })
             .await
         }
-        TemplateVerb::List(OfApp { app, remote }) => {
+        TemplateVerb::List(AppArgs { app, remote }) => {
             show(&remote, NotifyRequest::Templates(app), |all: &Vec<Template>| table(all)).await
         }
-        TemplateVerb::Show { of: OfTemplate { app, template, remote }, number } => {
+        TemplateVerb::Show { of: TemplateArgs { app, template, remote }, number } => {
             let template: Template =
                 ask(&remote, NotifyRequest::Template(app, template, number)).await?;
             Ok(output::print_json(&match remote.output {
@@ -35,7 +35,7 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
                 OutputFormat::Table => json!(template.definition),
             })?)
         }
-        TemplateVerb::Preview { of: OfTemplate { app, template, remote }, values } => {
+        TemplateVerb::Preview { of: TemplateArgs { app, template, remote }, values } => {
             show(
                 &remote,
                 NotifyRequest::Preview(app, template, data(&values)?),
@@ -43,8 +43,8 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
             )
             .await
         }
-        TemplateVerb::Delete { of: OfTemplate { app, template, remote }, yes } => {
-            crate::verbs::waiting::Readers::named(&remote, "notices", &app)
+        TemplateVerb::Delete { of: TemplateArgs { app, template, remote }, yes } => {
+            crate::verbs::waiting::Backlogs::named(&remote, "notices", &app)
                 .await
                 .with_messages()
                 .warn("this drops the template's part of");

@@ -3,20 +3,20 @@
 use notify::{Contact, Export, NotifyRequest, Summary};
 use serde_json::json;
 
-use super::args::{OfApp, OfUser, RecipientVerb};
+use super::args::{AppArgs, RecipientArgs, RecipientVerb};
 use super::asking::{ask, change, confirm, list, messages_table, show, time, word};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
     match verb {
-        RecipientVerb::List { of: OfApp { app, remote }, max } => {
+        RecipientVerb::List { of: AppArgs { app, remote }, max } => {
             list(&remote, max, |cursor| NotifyRequest::Users(app.clone(), cursor), table).await
         }
-        RecipientVerb::Show(OfUser { app, recipient, remote }) => {
+        RecipientVerb::Show(RecipientArgs { app, recipient, remote }) => {
             show(&remote, NotifyRequest::Export(app, recipient), describe).await
         }
-        RecipientVerb::Contact { of: OfUser { app, recipient, remote }, email, openid } => {
+        RecipientVerb::Contact { of: RecipientArgs { app, recipient, remote }, email, openid } => {
             change(
                 &remote,
                 NotifyRequest::Contact(app, recipient, Contact { email, openid }),
@@ -24,7 +24,7 @@ pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
             )
             .await
         }
-        RecipientVerb::Erase { of: OfUser { app, recipient, remote }, yes } => {
+        RecipientVerb::Erase { of: RecipientArgs { app, recipient, remote }, yes } => {
             confirm(yes, &format!("Erase everything about {recipient}?"))?;
             let is_erased: bool = ask(&remote, NotifyRequest::Erase(app, recipient)).await?;
             let text = if is_erased { "erased\n" } else { "nothing is stored about this user\n" };
