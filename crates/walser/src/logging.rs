@@ -39,13 +39,13 @@ pub(crate) fn start(filter: Option<&str>, default_level: &str) -> Result<(), Fai
     let lines = fmt::layer()
         .with_writer(std::io::stderr)
         .with_ansi(output::has_colour(std::io::stderr().is_terminal()))
-        .event_format(Lines(Format::default()));
+        .event_format(LogFormat(Format::default()));
     tracing_subscriber::registry().with(filter).with(lines).init();
     Ok(())
 }
 
-/// Silences a library that logs an error ten times a second while a node is away, unless the filter names it.
-/// The quorum itself reports what matters.
+/// Adds `openraft=off` to a log filter, unless the filter names that library. It logs an error ten times a second while a node is away,
+/// and the quorum itself reports what matters.
 fn with_quiet(filter: &str) -> String {
     const CHATTY: &str = "openraft";
     if filter.contains(CHATTY) { filter.to_owned() } else { format!("{CHATTY}=off,{filter}") }
@@ -68,7 +68,8 @@ const MOVED: [(&str, &[&str]); 3] = [
     ("walser_stomp", &["walser_amqp::stomp"]),
 ];
 
-/// Gives the level of an old target to its new ones, unless the filter names their crate.
+/// Extends a log filter, so that the level of each old target in [`MOVED`] also applies to its new targets. Skips a new target if the
+/// filter names its crate.
 fn with_moved(filter: &str) -> String {
     let mut directives = vec![filter.to_owned()];
     for (target, level) in filter.split(',').filter_map(|it| it.split_once('=')) {
@@ -80,9 +81,10 @@ fn with_moved(filter: &str) -> String {
     directives.join(",")
 }
 
-struct Lines(Format);
+/// Formats log lines as text, or as JSON once [`set_json`] has asked for that.
+struct LogFormat(Format);
 
-impl<S, N> FormatEvent<S, N> for Lines
+impl<S, N> FormatEvent<S, N> for LogFormat
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -97,7 +99,7 @@ where
             return self.0.format_event(context, line, event);
         }
 
-        let mut fields = Fields(Map::new());
+        let mut fields = JsonFields(Map::new());
         let mut time = String::new();
         SystemTime.format_time(&mut Writer::new(&mut time))?;
         fields.add("time", time);
@@ -108,16 +110,17 @@ where
     }
 }
 
-struct Fields(Map<String, Value>);
+struct JsonFields(Map<String, Value>);
 
-impl Fields {
+impl JsonFields {
+    /// Adds a field. If its name is taken, the name gets an underscore at its end.
     fn add(&mut self, name: &str, value: impl Into<Value>) {
         let suffix = if self.0.contains_key(name) { "_" } else { "" };
         self.0.insert([name, suffix].concat(), value.into());
     }
 }
 
-impl Visit for Fields {
+impl Visit for JsonFields {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         self.add(field.name(), format!("{value:?}"));
     }

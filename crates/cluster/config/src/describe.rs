@@ -38,7 +38,7 @@ pub struct DescribedConfig {
 }
 
 impl DescribedConfig {
-    /// The release of this broker. The protocol has no better place for it than among the settings.
+    /// A read-only pseudo-setting with this broker's release. Kafka's protocol has no field for the release.
     pub fn release() -> DescribedConfig {
         DescribedConfig {
             name: "walser.version",
@@ -53,7 +53,7 @@ impl DescribedConfig {
         }
     }
 
-    /// When the first of this broker's certificates expires.
+    /// A read-only pseudo-setting with the time at which the first of this broker's certificates expires.
     #[must_use]
     pub fn certificate_expiry(at_ms: i64) -> DescribedConfig {
         DescribedConfig {
@@ -83,20 +83,21 @@ impl BrokerConfig {
     #[must_use]
     pub fn describe_topic(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
         let at = At::source(Source::DynamicTopic);
-        let own = |key: &'static ConfigKey| value::check(key, overrides.get(key.name)?, &at).ok();
+        let override_of =
+            |key: &'static ConfigKey| value::check(key, overrides.get(key.name)?, &at).ok();
         TOPIC_KEYS
             .iter()
-            .map(|key| self.describe_key(key, own(key), &Source::DynamicTopic))
+            .map(|key| self.describe_key(key, override_of(key), &Source::DynamicTopic))
             .collect()
     }
 
     /// Describes every setting of a group with `overrides`.
     #[must_use]
     pub fn describe_group(&self, overrides: &BTreeMap<String, String>) -> Vec<DescribedConfig> {
-        let own = |key| group::own_value(self.settings(), key, overrides);
+        let override_of = |key| group::own_value(self.settings(), key, overrides);
         GROUP_KEYS
             .iter()
-            .map(|key| self.describe_key(key, own(key), &Source::DynamicGroup))
+            .map(|key| self.describe_key(key, override_of(key), &Source::DynamicGroup))
             .collect()
     }
 
@@ -148,24 +149,25 @@ impl BrokerConfig {
             .collect()
     }
 
-    /// Describes a setting of a topic or group, which may have its `own` value.
+    /// Describes one setting of a topic or group. `override_value` is the value that the topic or group has set, if any. Otherwise it
+    /// inherits the broker's default.
     fn describe_key(
         &self,
         key: &'static ConfigKey,
-        own: Option<String>,
-        own_source: &Source,
+        override_value: Option<String>,
+        override_source: &Source,
     ) -> DescribedConfig {
         let (default, _, default_source) = inherited(self.settings(), key);
-        let (value, source) = match &own {
-            Some(value) => (value.clone(), own_source.clone()),
+        let (value, source) = match &override_value {
+            Some(value) => (value.clone(), override_source.clone()),
             None => (default, default_source),
         };
-        let mut synonyms: Vec<DescribedSynonym> = own
+        let mut synonyms: Vec<DescribedSynonym> = override_value
             .into_iter()
             .map(|value| DescribedSynonym {
                 name: key.name,
                 value: Some(value),
-                source: own_source.clone(),
+                source: override_source.clone(),
             })
             .collect();
 
@@ -197,6 +199,7 @@ impl BrokerConfig {
         }
     }
 
+    /// All values of a broker setting with their sources, from the strongest to the default. Secret values are hidden.
     fn synonyms_of(&self, key: &'static ConfigKey) -> Vec<DescribedSynonym> {
         let shown = |value: &str| (!key.is_sensitive()).then(|| value.to_owned());
         let mut synonyms: Vec<DescribedSynonym> = self

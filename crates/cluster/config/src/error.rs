@@ -5,7 +5,8 @@ use std::fmt;
 use super::key::Scope;
 use super::source::Source;
 
-/// Where a wrong setting was given. Values that came over the network have no place.
+/// The file, variable or flag that gave an invalid setting, as the prefix of an error message. Empty for values that came over the
+/// network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct At(Option<Source>);
 
@@ -35,7 +36,7 @@ impl fmt::Display for At {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// There is no such key.
-    #[error("{at}there is no {} setting '{name}'{}", .scope.name(), way_out(*.nearest, *.other_scope))]
+    #[error("{at}there is no {} setting '{name}'{}", .scope.name(), advice(*.nearest, *.other_scope))]
     Unknown {
         /// Where keys were looked for.
         scope: Scope,
@@ -98,7 +99,8 @@ pub enum ConfigError {
     },
 }
 
-fn way_out(nearest: Option<&str>, other_scope: Option<Scope>) -> String {
+/// The advice that ends the message about an unknown setting: its right scope, a similar name, or how to list all settings.
+fn advice(nearest: Option<&str>, other_scope: Option<Scope>) -> String {
     match (nearest, other_scope) {
         (_, Some(Scope::Topic)) => {
             "; it is a topic setting: give it with 'walser topic create --config' or 'walser topic alter'"

@@ -23,15 +23,15 @@ pub(crate) enum Verdict {
     Unmet(&'static str, &'static str),
 }
 
-/// What Walser makes of a broker setting; `None` when Kafka has no such setting either.
+/// Classifies a broker setting of Kafka that Walser does not have, by its name and value. `None` if Kafka has no such setting either.
 pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
-    let own_name = ForListener::parse(name).map_or(name, |it| it.key);
+    let own_name = ListenerKey::parse(name).map_or(name, |it| it.key);
     if let Ok(at) = GUARDED.binary_search_by(|guard| guard.name.cmp(own_name)) {
         let guard = GUARDED.get(at)?;
         return Some(match (guard.is_met)(value.trim()) {
             true if guard.asks_for == MORE_COPIES => Verdict::WithoutEffect,
             true => Verdict::Met,
-            false => Verdict::Unmet(guard.asks_for, guard.way_out),
+            false => Verdict::Unmet(guard.asks_for, guard.advice),
         });
     }
 
@@ -50,21 +50,21 @@ pub(crate) fn judge(name: &str, value: &str) -> Option<Verdict> {
     is_known.then_some(Verdict::WithoutEffect)
 }
 
-/// `listener.name.internal.plain.sasl.jaas.config` is `sasl.jaas.config` for one listener and one
-/// login mechanism.
-pub(crate) struct ForListener<'a> {
+/// The parts of a setting's name that applies to one listener. For example, `listener.name.internal.plain.sasl.jaas.config` is the key
+/// `sasl.jaas.config` for the listener `internal` and the SASL mechanism `plain`.
+pub(crate) struct ListenerKey<'a> {
     pub(crate) listener: &'a str,
     pub(crate) mechanism: Option<&'a str>,
     pub(crate) key: &'a str,
 }
 
-impl ForListener<'_> {
-    pub(crate) fn parse(name: &str) -> Option<ForListener<'_>> {
+impl ListenerKey<'_> {
+    pub(crate) fn parse(name: &str) -> Option<ListenerKey<'_>> {
         let (listener, rest) = name.strip_prefix("listener.name.")?.split_once('.')?;
         let split = rest
             .split_once('.')
             .filter(|(_, key)| key.starts_with("sasl.") || *key == "connections.max.reauth.ms");
-        Some(ForListener {
+        Some(ListenerKey {
             listener,
             mechanism: split.map(|it| it.0),
             key: split.map_or(rest, |it| it.1),
@@ -72,24 +72,24 @@ impl ForListener<'_> {
     }
 }
 
-/// A setting that must not be accepted in silence with any value.
-pub(crate) struct Guard {
+/// A Kafka setting that Walser does not have, and accepts only with certain values.
+pub(crate) struct GuardedSetting {
     pub(crate) name: &'static str,
     /// Whether Walser does what the value asks for.
     is_met: fn(&str) -> bool,
     /// What other values ask for.
     asks_for: &'static str,
     /// What to do about them.
-    way_out: &'static str,
+    advice: &'static str,
 }
 
 const fn guard(
     name: &'static str,
     is_met: fn(&str) -> bool,
     asks_for: &'static str,
-    way_out: &'static str,
-) -> Guard {
-    Guard { name, is_met, asks_for, way_out }
+    advice: &'static str,
+) -> GuardedSetting {
+    GuardedSetting { name, is_met, asks_for, advice }
 }
 
 fn is_empty(value: &str) -> bool {
@@ -104,7 +104,7 @@ fn is_never(_: &str) -> bool {
     false
 }
 
-/// Walser does the stricter thing either way.
+/// Accepts any value. It is for settings where Walser always has the stricter behaviour.
 fn is_moot(_: &str) -> bool {
     true
 }
@@ -117,14 +117,15 @@ fn is_up_to_three(value: &str) -> bool {
     !is_at_least(value, 4)
 }
 
-/// Walser does what the classes that come with Kafka do. Another one would decide differently, and nobody would notice.
+/// Whether the value is empty or names a Java class that comes with Kafka. Walser behaves like those classes. A custom class would
+/// decide differently, and nobody would notice.
 pub(crate) fn is_class_of_kafka(value: &str) -> bool {
     value.is_empty()
         || value.starts_with("org.apache.kafka.")
         || value.starts_with("kafka.security.")
 }
 
-/// The names of what Java's own TLS does by default.
+/// Whether the value names one of the defaults of Java's own TLS implementation.
 fn is_usual_in_java(value: &str) -> bool {
     const USUAL: [&str; 13] = [
         "",
@@ -167,7 +168,7 @@ const OLD_ADDRESS: &str = "an address in the form that Kafka 3.0 removed";
 
 /// Settings that are accepted only with a value that asks for nothing, sorted.
 #[rustfmt::skip]
-pub(crate) static GUARDED: &[Guard] = &[
+pub(crate) static GUARDED: &[GuardedSetting] = &[
     guard("advertised.host.name", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("advertised.port", is_never, OLD_ADDRESS, USE_ADVERTISED),
     guard("alter.config.policy.class.name", is_empty, OWN_CLASS, LEAVE_OUT),

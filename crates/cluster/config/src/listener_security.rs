@@ -22,13 +22,13 @@ pub struct ListenerSecurity {
     pub name: String,
     /// Its protocol.
     pub protocol: Security,
-    /// Its keys, and whom it trusts.
+    /// Its key store and trust store.
     pub tls: TlsSettings,
     /// `ssl.client.auth`.
     pub client_auth: ClientAuth,
     /// `ssl.principal.mapping.rules`.
     pub mapping_rules: Option<String>,
-    /// The ways to log in; empty without SASL.
+    /// The enabled SASL mechanisms; empty without SASL.
     pub mechanisms: Vec<Mechanism>,
     /// The users and passwords in `sasl.jaas.config`.
     pub plain_users: BTreeMap<String, Secret>,
@@ -67,7 +67,7 @@ pub struct OauthSettings {
 }
 
 impl ListenerSecurity {
-    /// Whether clients prove who they are.
+    /// Whether clients authenticate, with SASL or with a certificate.
     #[must_use]
     pub fn has_login(&self) -> bool {
         self.protocol.has_sasl() || self.client_auth != ClientAuth::None
@@ -79,6 +79,8 @@ impl ListenerSecurity {
         self.protocol.has_tls() && self.tls.keys.is_none()
     }
 
+    /// Reads the TLS and SASL settings of `listener`, including its `listener.name.NAME.` overrides. Adds what is invalid or unsafe to
+    /// `errors`.
     pub(crate) fn read(
         all: &Settings,
         listener: &Listener,
@@ -154,6 +156,7 @@ const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const KEYS_URL: &str = "sasl.oauthbearer.jwks.endpoint.url";
 
 impl OauthSettings {
+    /// Reads the settings for OAUTHBEARER. Adds an error if the issuer or the audience would go unchecked without an explicit opt-out.
     fn read(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> OauthSettings {
         let audiences = read.text("sasl.oauthbearer.expected.audience").unwrap_or_default();
         let found = OauthSettings {
@@ -179,13 +182,15 @@ impl OauthSettings {
     }
 }
 
+/// The SASL mechanisms of a listener: those in `sasl.enabled.mechanisms`, or else all that can work there. Adds an error for each named
+/// mechanism that is unknown, unsafe or not configured.
 fn mechanisms(
     settings: &Settings,
     protocol: Security,
     errors: &mut Vec<ConfigError>,
 ) -> Vec<Mechanism> {
     let read = Reader { settings };
-    let lack = |mechanism| match mechanism {
+    let problem_with = |mechanism| match mechanism {
         None => Some((
             "is not a mechanism of Walser",
             "use SCRAM-SHA-512, SCRAM-SHA-256, PLAIN or OAUTHBEARER",
@@ -199,17 +204,18 @@ fn mechanisms(
         Some(_) => None,
     };
     let Some(named) = read.text(MECHANISMS).filter(|it| !it.is_empty()) else {
-        return Mechanism::ALL.into_iter().filter(|it| lack(Some(*it)).is_none()).collect();
+        return Mechanism::ALL.into_iter().filter(|it| problem_with(Some(*it)).is_none()).collect();
     };
 
     for name in list::items(&named) {
-        if let Some((problem, fix)) = lack(Mechanism::named(name)) {
+        if let Some((problem, fix)) = problem_with(Mechanism::named(name)) {
             errors.push(conflict(settings, MECHANISMS, format!("{name} {problem}"), fix));
         }
     }
     list::items(&named).filter_map(Mechanism::named).collect()
 }
 
+/// Builds a conflict error that points to where `key` was set.
 pub(crate) fn conflict(settings: &Settings, key: &str, problem: String, fix: &str) -> ConfigError {
     let source = settings.explicit(key).first().map_or(Source::Default, |it| it.source.clone());
     ConfigError::Conflict { problem, fix: fix.to_owned(), at: At::source(source) }

@@ -16,32 +16,35 @@ use crate::failure::Failure;
 
 /// The new data directory and its node id.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct NewFolder<'a> {
+pub(super) struct NewDataDir<'a> {
     pub data: &'a Path,
     pub node: i32,
-    pub work: Work,
+    pub work: BuildKind,
 }
 
-/// The words for the work that builds a data directory.
+/// Whether an import or a restore builds the data directory, as the words for messages and paths.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Work {
+pub(super) struct BuildKind {
     article: &'static str,
     noun: &'static str,
     /// Ends the name of the unfinished directory.
     suffix: &'static str,
 }
 
-impl Work {
-    pub(super) const IMPORT: Work = Work { article: "an", noun: "import", suffix: "importing" };
-    pub(super) const RESTORE: Work = Work { article: "a", noun: "restore", suffix: "restoring" };
+impl BuildKind {
+    pub(super) const IMPORT: BuildKind =
+        BuildKind { article: "an", noun: "import", suffix: "importing" };
+    pub(super) const RESTORE: BuildKind =
+        BuildKind { article: "a", noun: "restore", suffix: "restoring" };
 }
 
 fn failed(error: impl std::fmt::Display) -> Failure {
     Failure::failed(error.to_string())
 }
 
-impl NewFolder<'_> {
-    fn beside(&self, data: &Path) -> PathBuf {
+impl NewDataDir<'_> {
+    /// The path of `data` with the suffix of an unfinished directory, such as `data.importing`.
+    fn with_suffix(&self, data: &Path) -> PathBuf {
         PathBuf::from(format!(
             "{}.{}",
             data.display().to_string().trim_end_matches('/'),
@@ -49,12 +52,12 @@ impl NewFolder<'_> {
         ))
     }
 
-    /// The path under which it is built.
+    /// The path under which the data directory is built, before it gets its final name.
     pub(super) fn unfinished(&self) -> Result<PathBuf, Failure> {
-        Ok(self.beside(&self.resolved()?))
+        Ok(self.with_suffix(&self.resolved()?))
     }
 
-    /// The path of the directory itself, if the given one is a link.
+    /// The absolute path of the data directory, with symbolic links resolved if it exists.
     fn resolved(&self) -> std::io::Result<PathBuf> {
         self.data.canonicalize().or_else(|_| std::path::absolute(self.data))
     }
@@ -76,9 +79,9 @@ impl NewFolder<'_> {
     /// Checks that the data directory can be created. An unfinished one may exist, so that work can go on in it.
     pub(super) fn check_target(&self, disk: &dyn Disk) -> Result<(), Failure> {
         let data = self.data;
-        let Work { article, noun, .. } = self.work;
+        let BuildKind { article, noun, .. } = self.work;
 
-        // `start` would take it as a list, and found an empty cluster.
+        // `start` would take a path with a comma as a list of directories, and found an empty cluster there.
         if data.as_os_str().as_encoded_bytes().contains(&b',') {
             return Err(Failure::usage(format!(
                 "{article} {noun} creates one data directory, whose path has no comma; add others at the start"
@@ -101,20 +104,20 @@ impl NewFolder<'_> {
         Ok(())
     }
 
-    /// The free bytes on its volume.
+    /// The free bytes on the volume of the data directory.
     pub(super) fn room(&self, disk: &dyn Disk) -> Result<u64, Failure> {
         let data = std::path::absolute(self.data)?;
         let there = data.ancestors().find(|dir| disk.exists(dir)).unwrap_or(Path::new("/"));
         Ok(disk.space(there)?.available)
     }
 
-    /// Creates it under its unfinished name.
+    /// Creates or opens the data directory under its temporary name.
     pub(super) fn open(&self, env: &Env, cluster_id: &str) -> Result<LogDir, Failure> {
         LogDir::open_in_cluster(env, &self.unfinished()?, self.node, Some(cluster_id))
             .map_err(failed)
     }
 
-    /// Founds the cluster, carries out the operations, and gives the directory its name.
+    /// Founds a cluster of one in `dir`, applies `operations` to its metadata, and renames the directory to its final name.
     pub(super) async fn finish(
         &self,
         env: &Env,

@@ -11,7 +11,7 @@ use insight::request::InsightRequest;
 use serde_json::json;
 
 use super::{connect, credentials, waiting};
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
 use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
@@ -26,11 +26,13 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
         UserVerb::Create(args) => set_password(&args, true, false).await,
         UserVerb::Password { args, disconnect } => set_password(&args, false, disconnect).await,
         UserVerb::List(remote) => list(&remote).await,
-        UserVerb::Delete(Previewed { args, dry_run }) => delete(&args, dry_run).await,
+        UserVerb::Delete(WithDryRun { args, dry_run }) => delete(&args, dry_run).await,
         UserVerb::Key(args) => key(&args).await,
     }
 }
 
+/// Creates a user if `is_new`, and otherwise changes its password. Generates and prints a password unless one comes from standard input.
+/// With `disconnects`, it also ends the user's connections.
 async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
     let given = args.password_stdin.then(read_password).transpose()?;
@@ -57,8 +59,10 @@ async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> R
 
     let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
     let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
-    for hash in Hash::ALL.into_iter().filter(|_| !disconnects) {
-        admin.set_password(name, hash, Some(&password)).await?;
+    if !disconnects {
+        for hash in Hash::ALL {
+            admin.set_password(name, hash, Some(&password)).await?;
+        }
     }
 
     let shown = (!args.password_stdin).then(|| password.expose_text());
@@ -90,16 +94,16 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     let admin = Admin::new(&connect(remote).await?);
     let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
 
-    // Before the deletion, because users can delete themselves.
+    // Asks for what the user leaves behind before the deletion, because users can delete themselves.
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
-    waiting::Readers(remains.sessions).warn("this drops the messages of");
+    waiting::Backlogs(remains.sessions).warn("this drops the messages of");
     waiting::warn(
         "these rights stay for a new user with this name; 'walser acl remove' removes ACLs",
         remains.rights,
     );
     waiting::warn("these still act for the user", remains.effects);
-    if waiting::stops(dry_run) {
+    if waiting::ends_as_dry_run(dry_run) {
         return Ok(());
     }
 
@@ -109,7 +113,8 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
 }
 
-/// A login tells the salt, and the key follows from that and the password.
+/// Prints the user's signing key. It logs in as the user with SCRAM, which reveals the salt, and derives the key from the salt and the
+/// password.
 async fn key(args: &PasswordArgs) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
     let password =

@@ -34,44 +34,44 @@ pub(super) async fn ask<T: DeserializeOwned>(
     answer.flatten()
 }
 
-/// The consumers that the user may see, those with the longest backlog first.
+/// The backlogs of the consumers that the user may see, the longest first.
 #[derive(Default)]
-pub(super) struct Readers(pub(super) Vec<Backlog>);
+pub(super) struct Backlogs(pub(super) Vec<Backlog>);
 
-impl Readers {
-    async fn list(remote: &Remote, wanted: Wanted) -> Readers {
+impl Backlogs {
+    async fn list(remote: &Remote, wanted: Wanted) -> Backlogs {
         let request = InsightRequest::Backlog(Wanted { limit: Some(READERS_MAX), ..wanted });
         let Some(listing) = ask::<Listing<Backlog>>(remote, request).await else {
-            return Readers::default();
+            return Backlogs::default();
         };
         if !listing.missing_nodes.is_empty() {
             eprintln!("warning: a node does not answer, so some consumers may not be listed");
         }
-        Readers(listing.items)
+        Backlogs(listing.items)
     }
 
-    pub(super) async fn all(remote: &Remote) -> Readers {
-        Readers::list(remote, Wanted::default()).await
+    pub(super) async fn all(remote: &Remote) -> Backlogs {
+        Backlogs::list(remote, Wanted::default()).await
     }
 
-    pub(super) async fn of_topic(remote: &Remote, topic: &str) -> Readers {
-        Readers::list(remote, Wanted { topic: Some(topic.to_owned()), ..Wanted::default() }).await
+    pub(super) async fn of_topic(remote: &Remote, topic: &str) -> Backlogs {
+        Backlogs::list(remote, Wanted { topic: Some(topic.to_owned()), ..Wanted::default() }).await
     }
 
-    /// The backlogs of one reader, in all its topics. `group` stands for both kinds of groups.
-    pub(super) async fn named(remote: &Remote, kind: &str, name: &str) -> Readers {
+    /// The backlogs of the consumer `name` of this `kind`, in all its topics. The kind `group` also matches share groups.
+    pub(super) async fn named(remote: &Remote, kind: &str, name: &str) -> Backlogs {
         let similar =
-            Readers::list(remote, Wanted { q: name.to_owned(), ..Wanted::default() }).await;
+            Backlogs::list(remote, Wanted { q: name.to_owned(), ..Wanted::default() }).await;
         similar.filter(|it| it.reader == name && it.kind.ends_with(kind))
     }
 
-    pub(super) fn filter(mut self, is_wanted: impl FnMut(&Backlog) -> bool) -> Readers {
+    pub(super) fn filter(mut self, is_wanted: impl FnMut(&Backlog) -> bool) -> Backlogs {
         self.0.retain(is_wanted);
         self
     }
 
-    /// Leaves out the readers for which nothing waits.
-    pub(super) fn with_messages(self) -> Readers {
+    /// Leaves out the consumers that have no waiting, in-flight or delayed messages.
+    pub(super) fn with_messages(self) -> Backlogs {
         self.filter(|it| it.waiting != Some(0) || it.in_flight > Some(0) || it.delayed > 0)
     }
 
@@ -96,14 +96,16 @@ pub(super) fn warn(heading: &str, lines: Vec<String>) {
     }
 }
 
-/// Whether a command ends after its warnings.
-pub(super) fn stops(is_dry_run: bool) -> bool {
+/// Returns `is_dry_run`, and first prints that nothing was changed if it is true. Commands call it after their warnings, to decide
+/// whether to end there.
+pub(super) fn ends_as_dry_run(is_dry_run: bool) -> bool {
     if is_dry_run {
         eprintln!("nothing was changed: --dry-run");
     }
     is_dry_run
 }
 
+/// Keeps the first [`LINES_MAX`] lines, and counts the rest in a last line.
 fn shortened(mut lines: Vec<String>) -> Vec<String> {
     if lines.len() > LINES_MAX {
         let more = lines.split_off(LINES_MAX).len();
@@ -112,7 +114,7 @@ fn shortened(mut lines: Vec<String>) -> Vec<String> {
     lines
 }
 
-/// Such as `queue 'invoices' on topic invoices: 12 waiting, 1 in flight, 2 connected`.
+/// Describes one backlog, such as `queue 'invoices' on topic invoices: 12 waiting, 1 in flight, 2 connected`.
 fn line(backlog: &Backlog) -> String {
     let mut counts = vec![match backlog.waiting {
         Some(count) if backlog.estimated => {

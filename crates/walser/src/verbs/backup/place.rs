@@ -27,16 +27,17 @@ impl From<BackupError> for Failure {
     }
 }
 
-/// Whether a place is meant as a URL. One with a slash too few must not become a folder on this machine.
-pub(crate) fn is_url(place: &str) -> bool {
-    place.contains("://")
-        || place
+/// Whether a location is meant as a URL. `s3:/bucket` counts too, so that a missing slash does not create a local directory.
+pub(crate) fn is_url(location: &str) -> bool {
+    location.contains("://")
+        || location
             .trim_start()
             .split_once(':')
             .is_some_and(|it| ["s3", "file"].contains(&&*it.0.to_ascii_lowercase()))
 }
 
-/// Opens a bucket with the settings that a node has for its own. A URL without a scheme is a directory.
+/// Opens the bucket at `url`, with the `remote.storage.*` settings from the environment and from `--set`. A URL without a scheme is a
+/// directory. Without configured credentials, it uses AWS's variables.
 pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     let url = if is_url(url) || url.is_empty() {
         url.to_owned()
@@ -66,6 +67,7 @@ pub(crate) fn open(url: &str, args: &BucketArgs) -> Result<Bucket, Failure> {
     Ok(Bucket::open(&Env::system(), &config).map_err(Failure::usage)?.with_patience(args.retry_for))
 }
 
+/// The backup's password from `WALSER_BACKUP_PASSWORD`, without a final line end. `None` if it is unset or empty.
 pub(super) fn password() -> Option<String> {
     let text = std::env::var_os("WALSER_BACKUP_PASSWORD")?
         .to_string_lossy()
@@ -78,7 +80,7 @@ pub(super) fn time(ms: Option<i64>) -> Value {
     json!(ms.and_then(|it| jiff::Timestamp::from_millisecond(it).ok()).map(|it| format!("{it:.0}")))
 }
 
-/// The order of the patterns does not matter, also for `prune`.
+/// Builds a selection of topics with sorted, unique patterns. So equal selections compare equal, which `prune` relies on.
 pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
     let sorted = |patterns: &[String]| {
         Vec::from_iter(std::collections::BTreeSet::from_iter(patterns.iter().cloned()))
@@ -86,25 +88,27 @@ pub(super) fn selection(topics: &[String], excluded: &[String]) -> Selection {
     Selection { topics: sorted(topics), excluded: sorted(excluded) }
 }
 
-/// Fails with these lines and a last one, if there are any.
-pub(super) fn require_none(lacks: &[String], last: &str) -> Result<(), Failure> {
-    let mut lines = Vec::from_iter(lacks.iter().take(LACKS_SHOWN_MAX).map(Failure::failed));
-    if lacks.len() > lines.len() {
-        lines.push(Failure::failed(format!("and {} more", lacks.len() - lines.len())));
+/// Succeeds if `problems` is empty. Otherwise fails with a line for each, up to a limit, and then `summary`.
+pub(super) fn fail_on_problems(problems: &[String], summary: &str) -> Result<(), Failure> {
+    let mut lines = Vec::from_iter(problems.iter().take(LACKS_SHOWN_MAX).map(Failure::failed));
+    if problems.len() > lines.len() {
+        lines.push(Failure::failed(format!("and {} more", problems.len() - lines.len())));
     }
-    lines.extend((!lacks.is_empty()).then(|| Failure::failed(last)));
+    lines.extend((!problems.is_empty()).then(|| Failure::failed(summary)));
     Failure::all(lines)
 }
 
-/// The backup with this id, or else the newest.
-pub(super) async fn choose(bucket: &Bucket, wanted: Option<&str>) -> Result<Backup, Failure> {
+/// Reads the backup with the id `requested_id`, or else the newest. Warns if the newest differs from the one before it in its cluster or
+/// its topics.
+pub(super) async fn choose(bucket: &Bucket, requested_id: Option<&str>) -> Result<Backup, Failure> {
     let ids = Backup::ids(bucket).await.map_err(BackupError::from)?;
-    let id = ids.iter().rfind(|id| wanted.is_none_or(|it| it.trim() == *id));
-    let which = if wanted.is_some() { "such backup; see 'walser backup list'" } else { "backup" };
+    let id = ids.iter().rfind(|id| requested_id.is_none_or(|it| it.trim() == *id));
+    let which =
+        if requested_id.is_some() { "such backup; see 'walser backup list'" } else { "backup" };
     let id = id.ok_or_else(|| Failure::not_found(format!("{} has no {which}", bucket.url())))?;
     let backup = Backup::read(bucket, id).await?;
 
-    if let (None, [.., before, _]) = (wanted, &ids[..])
+    if let (None, [.., before, _]) = (requested_id, &ids[..])
         && let Ok(before) = Backup::read(bucket, before).await
         && (before.cluster_id != backup.cluster_id || before.selection != backup.selection)
     {
@@ -115,8 +119,9 @@ pub(super) async fn choose(bucket: &Bucket, wanted: Option<&str>) -> Result<Back
     Ok(backup)
 }
 
-/// After the failure of one partition, fails if the others would wait for the bucket in vain too.
-pub(super) async fn require_answers(
+/// Checks that the bucket still answers, after one partition has failed with `error`. Otherwise each remaining partition would wait for
+/// it in vain. A lost object needs no check.
+pub(super) async fn require_bucket_answers(
     bucket: &Bucket,
     error: &BackupError,
 ) -> Result<(), BackupError> {
@@ -126,7 +131,7 @@ pub(super) async fn require_answers(
     Ok(())
 }
 
-/// The first line of a restore.
+/// The first line that a restore prints.
 pub(super) fn headline(backup: &Backup) -> String {
     let time = time(Some(backup.time_ms()));
     format!(

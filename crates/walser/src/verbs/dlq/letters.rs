@@ -1,4 +1,4 @@
-//! Reads the letters that the filters select.
+//! Reads the dead letters that the filters select.
 
 use std::cmp::Ordering;
 
@@ -6,12 +6,12 @@ use client::Cluster;
 use dead_letters::{DeadLetter, PREFIX};
 use gateway::admin::ConsumedLetters;
 
-use crate::cli::{GroupTarget, LetterArgs, Position};
+use crate::cli::{LetterArgs, Position, TopicSelector};
 use crate::failure::Failure;
 use crate::verbs::recover::Node;
 use crate::verbs::topics::existing;
 
-/// The selected letters of one topic.
+/// A reader of those dead letters of one topic that pass the command's filters.
 pub(super) struct Letters<'a> {
     pub all: dead_letters::Letters,
     topic: String,
@@ -24,7 +24,7 @@ impl<'a> Letters<'a> {
     pub async fn open(
         cluster: &Cluster,
         node: &Node,
-        target: &GroupTarget,
+        target: &TopicSelector,
         filters: &'a LetterArgs,
     ) -> Result<Letters<'a>, Failure> {
         let topic = existing(cluster, &target.topic).await?.name.to_string();
@@ -40,6 +40,7 @@ impl<'a> Letters<'a> {
         })
     }
 
+    /// The next dead letter that passes the filters. `None` at the end of the topic. Warns once of records that are no dead letters.
     pub async fn next(&mut self) -> Result<Option<DeadLetter>, Failure> {
         while let Some(letter) = self.all.read().await? {
             let topic = &self.topic;
@@ -57,15 +58,16 @@ impl<'a> Letters<'a> {
     }
 }
 
+/// Whether a dead letter passes all filters of the command line.
 fn matches(letter: &DeadLetter, filters: &LetterArgs, now_ms: i64) -> bool {
-    let compare = |place: Position| match place {
+    let compare = |position: Position| match position {
         Position::Start => Ordering::Greater,
         Position::End => Ordering::Less,
         Position::Offset(offset) => letter.record.offset.0.cmp(&offset),
         time => Some(letter.record.timestamp.0).cmp(&time.timestamp_ms(now_ms)),
     };
 
-    let is_source = |it: &GroupTarget| {
+    let is_source = |it: &TopicSelector| {
         *it.topic == *letter.source.topic
             && it.partition.is_none_or(|id| id == letter.source.partition)
     };
@@ -74,8 +76,8 @@ fn matches(letter: &DeadLetter, filters: &LetterArgs, now_ms: i64) -> bool {
         && (filters.group.is_none() || filters.group == letter.group)
         && filters.source.as_ref().is_none_or(is_source)
         && filters.reason.as_ref().is_none_or(|text| reason.contains(text))
-        && filters.from.is_none_or(|place| compare(place).is_ge())
-        && filters.until.is_none_or(|place| compare(place).is_le())
+        && filters.from.is_none_or(|position| compare(position).is_ge())
+        && filters.until.is_none_or(|position| compare(position).is_le())
 }
 
 impl From<dead_letters::Error> for Failure {

@@ -18,10 +18,10 @@ use crate::verbs::{StopSignals, connect};
 /// How often the ledger is written and the progress is printed.
 const SAVE_EACH: Duration = Duration::from_secs(1);
 
-/// After a stall, the rate limit lets at most the letters of this time through at once.
+/// After a stall, the rate limit lets through at once only as many dead letters as fit into this time.
 const BURST: Duration = Duration::from_millis(20);
 
-struct Run<'a> {
+struct SettleRun<'a> {
     args: &'a SettleArgs,
     action: Action<'a>,
     cluster: Cluster,
@@ -38,18 +38,19 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
     let node = Node::reach(&args.remote).await?;
     let letters = Letters::open(&cluster, &node, &args.target, &args.letters).await?;
     let settlement = Settlement::begin(&cluster, action, args.dry_run).await?;
-    let mut run = Run { args, action, cluster, letters, settlement, node };
-    let outcomes = [run.take_all().await, run.save().await, run.report()];
+    let mut run = SettleRun { args, action, cluster, letters, settlement, node };
+    let outcomes = [run.settle_all().await, run.save().await, run.report()];
     Failure::all(outcomes.into_iter().filter_map(Result::err).collect())
 }
 
-impl Run<'_> {
-    async fn take_all(&mut self) -> Result<(), Failure> {
+impl SettleRun<'_> {
+    /// Redrives or discards the selected dead letters, within `--max` and `--rate`. Saves and prints the progress every [`SAVE_EACH`].
+    async fn settle_all(&mut self) -> Result<(), Failure> {
         let mut signals = StopSignals::listen()?;
         let clock = self.cluster.env().clock.clone();
         let rate = self.args.rate.filter(|_| !self.args.dry_run);
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get());
-        let mut turn = clock.monotonic();
+        let mut next_due = clock.monotonic();
         let mut save_at = Deadline::after(SAVE_EACH);
         while self.args.max.is_none_or(|max| self.settlement.taken() < max) {
             let next = tokio::select! {
@@ -62,11 +63,11 @@ impl Run<'_> {
 
             let Some(letter) = next else { break };
             let now = clock.monotonic();
-            if turn > now {
-                env::clock::sleep(turn - now).await;
+            if next_due > now {
+                env::clock::sleep(next_due - now).await;
             }
 
-            turn = turn.max(now.saturating_sub(BURST)) + interval;
+            next_due = next_due.max(now.saturating_sub(BURST)) + interval;
             if let Some(claim) = self.settlement.question(&letter).await? {
                 let trust = Box::pin(self.trust(&claim)).await?;
                 self.settlement.learn(claim, trust);
@@ -86,6 +87,8 @@ impl Run<'_> {
         Ok(())
     }
 
+    /// Asks the broker whether a dead letter can really come from the source that it names. A broker that cannot tell is trusted only if
+    /// the command has no credentials.
     async fn trust(&mut self, claim: &Claim) -> Result<Trust, Failure> {
         let Credentials { user, cert, command_config, .. } = &self.args.remote.credentials;
         match self.node.administer_if_known(claim.clone()).await? {
@@ -108,6 +111,7 @@ impl Run<'_> {
         format!("{} {noun} {would}{}", thousands(self.settlement.settled), self.action.outcome())
     }
 
+    /// Prints how many dead letters were settled. Fails if some stay open, because their record is deleted or their source is in doubt.
     fn report(&self) -> Result<(), Failure> {
         match self.args.remote.output {
             OutputFormat::Table => output::print(&(self.summary() + "\n"))?,

@@ -4,13 +4,13 @@ use mirror::{MirrorRequest, PartitionStatus, Status};
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
-use crate::cli::mirror::Named;
+use crate::cli::mirror::MirrorArgs;
 use crate::cli::remote::Remote;
 use crate::failure::Failure;
 use crate::output::{Rows, harmless};
 use crate::verbs::recover::Node;
 
-/// Lines with reasons. JSON has all.
+/// The most lines of one list in the text output. JSON has all.
 const REASONS_MAX: usize = 20;
 
 pub(super) async fn ask<T: DeserializeOwned>(
@@ -25,12 +25,14 @@ pub(super) async fn ask<T: DeserializeOwned>(
     })
 }
 
-pub(super) async fn status(mirror: &Named) -> Result<Status, Failure> {
+pub(super) async fn status(mirror: &MirrorArgs) -> Result<Status, Failure> {
     let mut all: Vec<Status> =
         ask(&mirror.remote, MirrorRequest::Status(Some(mirror.name.clone()))).await?;
     all.pop().ok_or_else(|| Failure::not_found("the mirror was deleted"))
 }
 
+/// Formats a mirror's status: a heading, a table and its problems. The table has a row for each partition if `has_partitions`, and
+/// otherwise for each topic.
 pub(super) fn describe(status: &Status, has_partitions: bool) -> String {
     let mut rows = Rows::new(match has_partitions {
         true => &["topic", "partition", "state", "lag", "lag_seconds"],
@@ -60,14 +62,15 @@ pub(super) fn describe(status: &Status, has_partitions: bool) -> String {
     let reasons = status
         .partitions
         .iter()
-        .filter_map(|it| Some(format!("{}: {}", place(it), it.reason.as_ref()?)));
+        .filter_map(|it| Some(format!("{}: {}", partition_name(it), it.reason.as_ref()?)));
     head + &table + &lines(status.problems.iter().cloned().chain(reasons))
 }
 
-pub(super) fn place(it: &PartitionStatus) -> String {
+pub(super) fn partition_name(it: &PartitionStatus) -> String {
     format!("{}-{}", it.topic, it.partition)
 }
 
+/// Joins up to [`REASONS_MAX`] lines for a terminal, and counts the rest in a last line.
 pub(super) fn lines(all: impl Iterator<Item = String>) -> String {
     let all = Vec::from_iter(all);
     let more = (all.len() > REASONS_MAX)

@@ -17,7 +17,7 @@ use crate::verbs::has_consent;
 /// How long the survivors may take to start and to elect their leaders.
 const WORKS_WITHIN: Duration = Duration::from_secs(60);
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
@@ -57,6 +57,7 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Waits until a node answers and reports no critical problem. Fails after [`WORKS_WITHIN`].
 async fn until_working(remote: &Remote) -> Result<(), Failure> {
     let until = Deadline::after(WORKS_WITHIN);
     while !until.has_passed() {
@@ -66,13 +67,14 @@ async fn until_working(remote: &Remote) -> Result<(), Failure> {
         {
             return Ok(());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(Failure::failed(
         "the cluster does not work yet; 'walser cluster status' says what it waits for",
     ))
 }
 
+/// A table with the node that keeps each partition, and what the partition may lose.
 fn rows(plan: &ClusterPlan) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
     for PartitionRisk { topic, partition, kept_by, kept_end, risk, .. } in &plan.partitions {

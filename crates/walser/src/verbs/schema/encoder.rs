@@ -9,7 +9,7 @@ use schemas::Schema;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::cli::{Place, ProduceArgs};
+use crate::cli::{ProduceArgs, SubjectVersion};
 use crate::failure::Failure;
 
 /// Encodes keys, values, both or neither, each by its schema.
@@ -36,7 +36,7 @@ impl Encoder {
             (Side::Key, &given.key_schema, given.key_message.clone()),
             (Side::Value, &given.value_schema, given.message.clone()),
         ] {
-            let Some(Place { subject, version }) = place else { continue };
+            let Some(SubjectVersion { subject, version }) = place else { continue };
             let server = super::server::open(&args.remote, &given.registry)?;
             let subject = if subject.is_empty() { &side.subject(&args.topic) } else { subject };
             let found = super::subjects::version(&server, subject, *version).await?;
@@ -57,12 +57,13 @@ impl Encoder {
         Ok(Encoder(writers))
     }
 
-    /// Whether every line holds JSON.
+    /// Whether values are encoded with a schema, in which case every line of input holds JSON.
     pub(in crate::verbs) fn has_values(&self) -> bool {
         self.0.iter().any(|it| it.side == Side::Value)
     }
 
-    /// Replaces the key and the value. `object` is the line that `--json` has made the record of.
+    /// Replaces the JSON in the record's key and value by their encoded form. With `--json`, `object` is the line that the record was
+    /// parsed from.
     pub(in crate::verbs) fn encode(
         &self,
         record: &mut NewRecord,
@@ -101,7 +102,7 @@ impl Encoder {
                 }
             };
             *bytes = Some(Bytes::from(writer.mark.before(&payload?)));
-            // Readers would prefer an old mark in a header to the new one.
+            // Removes an old schema id in a header, because consumers would prefer it to the new one in the payload.
             record.headers.retain(|it| it.name != writer.side.header());
         }
         Ok(())
@@ -109,6 +110,7 @@ impl Encoder {
 }
 
 impl Writer {
+    /// Encodes JSON text with the writer's schema, without the prefix that names the schema.
     fn payload(&self, json: &str) -> Result<Vec<u8>, String> {
         let side = self.side.name();
         let value: Value = serde_json::from_str(json).map_err(|error| {

@@ -4,7 +4,7 @@ use registry::{Call, Config, Level, Mode, ModeView};
 use serde_json::{Value, json};
 
 use super::subjects::open;
-use crate::cli::schema::{LevelArgs, ModeArgs, Target};
+use crate::cli::schema::{LevelArgs, ModeArgs, RegistryTarget};
 use crate::failure::Failure;
 use crate::output::{self, harmless};
 
@@ -52,9 +52,10 @@ pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     report(&args.target, args.subject.as_deref(), "mode", mode.name(), own == Some(mode))
 }
 
-/// The settings of a subject or of the registry, without inherited ones.
+/// Prints that `setting`, the level or the mode, has the value `name` for a subject or for the registry. `is_own` is false if a subject
+/// inherits the value.
 fn report(
-    target: &Target,
+    target: &RegistryTarget,
     subject: Option<&str>,
     setting: &str,
     name: &str,

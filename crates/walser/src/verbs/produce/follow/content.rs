@@ -8,17 +8,17 @@ use env::File;
 use env::disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
-/// Only the first two can be unpacked.
+/// The endings of compressed files. Only the first two can be unpacked.
 pub(super) const COMPRESSED: [&str; 5] = [".gz", ".zst", ".xz", ".bz2", ".zip"];
 
 /// A read of a compressed file may start this far before the last one without unpacking it all again.
 pub(super) const LOOK_BACK_BYTES: u64 = 1024;
 
-/// Stays the same when a file is renamed.
+/// Identifies a file, also after it is renamed.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FileId {
     inode: u64,
-    /// Not every file system knows it.
+    /// The time of the file's creation. Not every file system knows it.
     pub born_ns: Option<i128>,
 }
 
@@ -39,16 +39,22 @@ struct Unpacked {
     rest: Box<dyn Read + Send>,
 }
 
-struct Stream(Arc<dyn File>, u64);
+/// Reads a file sequentially, from a position on.
+struct Stream {
+    file: Arc<dyn File>,
+    position: u64,
+}
 
 impl Read for Stream {
     fn read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
-        self.0.read_at(bytes, self.1).inspect(|len| self.1 += *len as u64)
+        let len = self.file.read_at(bytes, self.position)?;
+        self.position += len as u64;
+        Ok(len)
     }
 }
 
 impl LogFile {
-    /// `None` if there is no such file.
+    /// Opens one file of a log. `is_current` is false for a rotated file. `None` if there is no such file.
     pub fn open(disk: &dyn Disk, path: &Path, is_current: bool) -> io::Result<Option<LogFile>> {
         // Opening a pipe would wait for its writer.
         if path.metadata().is_ok_and(|it| !it.is_file()) {
@@ -73,36 +79,39 @@ impl LogFile {
         COMPRESSED.iter().any(|it| self.ends_with(it))
     }
 
-    /// Returns fewer bytes only at the end.
+    /// Reads `len` bytes of the file's uncompressed text from the position `start`. Returns fewer only at the end.
     pub fn read(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
         if self.is_compressed() {
             return self.unpack(start, len);
         }
         let mut bytes = Vec::new();
-        Stream(self.file.clone(), start).take(len).read_to_end(&mut bytes)?;
+        Stream { file: self.file.clone(), position: start }.take(len).read_to_end(&mut bytes)?;
         Ok(bytes)
     }
 
+    /// Reads `len` bytes of a compressed file's text from the position `start`. Continues with the decoder of the last read, unless
+    /// `start` is before the text that is still in memory.
     fn unpack(&mut self, start: u64, len: u64) -> io::Result<Vec<u8>> {
-        let mut it = match self.unpacked.take().filter(|it| it.start <= start) {
+        let mut state = match self.unpacked.take().filter(|it| it.start <= start) {
             Some(unpacked) => unpacked,
             None => Unpacked { start: 0, window: Vec::new(), rest: self.decoder()? },
         };
-        let skipped = start.saturating_sub(LOOK_BACK_BYTES).saturating_sub(it.start);
-        let held = skipped.min(it.window.len() as u64);
-        it.window.drain(..index(held));
-        it.start += held + io::copy(&mut (&mut it.rest).take(skipped - held), &mut io::sink())?;
+        let skipped = start.saturating_sub(LOOK_BACK_BYTES).saturating_sub(state.start);
+        let held = skipped.min(state.window.len() as u64);
+        state.window.drain(..index(held));
+        state.start +=
+            held + io::copy(&mut (&mut state.rest).take(skipped - held), &mut io::sink())?;
 
-        let missing = (start + len).saturating_sub(it.start + it.window.len() as u64);
-        (&mut it.rest).take(missing).read_to_end(&mut it.window)?;
-        let bytes = it.window.get(index(start - it.start)..).unwrap_or_default();
+        let missing = (start + len).saturating_sub(state.start + state.window.len() as u64);
+        (&mut state.rest).take(missing).read_to_end(&mut state.window)?;
+        let bytes = state.window.get(index(start - state.start)..).unwrap_or_default();
         let bytes = bytes.get(..index(len)).unwrap_or(bytes).to_vec();
-        self.unpacked = Some(it);
+        self.unpacked = Some(state);
         Ok(bytes)
     }
 
     fn decoder(&self) -> io::Result<Box<dyn Read + Send>> {
-        let packed = Stream(self.file.clone(), 0);
+        let packed = Stream { file: self.file.clone(), position: 0 };
         if self.ends_with(".gz") {
             Ok(Box::new(flate2::read::MultiGzDecoder::new(packed)))
         } else if self.ends_with(".zst") {
