@@ -1,7 +1,7 @@
 //! The lines of NATS. A message survives encoding, no header of the broker gets past the check, and the router agrees with plain matching.
 #![no_main]
 
-use subjects::codec::{self, Op, Parsed};
+use subjects::codec::{self, Op, ParseOutcome};
 use subjects::{Message, Peer, Router, headers};
 
 const PAYLOAD_MAX: usize = 1 << 10;
@@ -11,8 +11,8 @@ fn check(mut data: &[u8]) {
 let mut filters = Vec::new();
     loop {
         let (op, len) = match codec::parse(data, PAYLOAD_MAX) {
-            Ok(Parsed::Whole(op, len)) => (op, len),
-            Ok(Parsed::Part(most)) => return assert!(most > data.len()),
+            Ok(ParseOutcome::Whole(op, len)) => (op, len),
+            Ok(ParseOutcome::Part(most)) => return assert!(most > data.len()),
             Err(_) => return,
         };
         data = &data[len..];
@@ -35,7 +35,7 @@ fn survives(message: Message<'_>) {
     assert!(headers::all(message.headers).all(|it| headers::is_allowed(it.0)));
     let mut out = Vec::new();
     codec::put_message(&mut out, Some(b"1"), &message);
-    assert_eq!(codec::parse(&out, usize::MAX), Ok(Parsed::Whole(Op::Deliver(b"1", message), out.len())));
+    assert_eq!(codec::parse(&out, usize::MAX), Ok(ParseOutcome::Whole(Op::Deliver(b"1", message), out.len())));
 }
 
 fn seeds() -> Vec<Vec<u8>> {

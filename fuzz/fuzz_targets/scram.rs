@@ -1,7 +1,7 @@
 //! The messages of SCRAM, which a broker reads before any login. No input proves a password that it does not know.
 #![no_main]
 
-use access::scram::Hello;
+use access::scram::ScramClientFirst;
 use access::{Credential, Hash, Secret};
 
 fn check(data: &[u8]) {
@@ -9,7 +9,7 @@ fn check(data: &[u8]) {
     else {
         return;
     };
-    let Some(hello) = Hello::parse(first) else { return };
+    let Some(hello) = ScramClientFirst::parse(first) else { return };
     assert_eq!(hello.message(), first);
     let credential = Credential::new(Hash::Sha256, &Secret::new("unknown"), b"salt", 4096);
     assert_eq!(hello.verify(Hash::Sha256, &credential, "own", last), None);

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, Bytes};
-use broker::budget::{Budget, Room};
+use broker::budget::{Budget, DeliveryReservation};
 use hyper::body::{Frame, SizeHint};
 
 const PIECE_BYTES: usize = 32 << 10;
@@ -14,7 +14,7 @@ const PIECE_BYTES: usize = 32 << 10;
 pub(crate) struct CountedBody {
     body: Body,
     rest: Bytes,
-    room: Room,
+    room: DeliveryReservation,
 }
 
 impl CountedBody {

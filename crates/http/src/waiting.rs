@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use broker::config::FrontEnd;
 use broker::security::Entrance;
-use broker::{Problem, Waiting};
+use broker::{Problem, WaitingNode};
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use hyper::body::Incoming;
@@ -29,7 +29,7 @@ use crate::{origin, router, socket};
 const METRICS: &str = "# TYPE walser_majority gauge\nwalser_majority 0\n# EOF\n";
 
 /// Serves a listener until the future is dropped, which ends its connections.
-pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls) -> Infallible {
+pub async fn serve_waiting(waiting: &WaitingNode, listener: &mut Listener, tls: Tls) -> Infallible {
     let serve = |stream, from: SocketAddr, permit| {
         let serving =
             Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
@@ -39,7 +39,7 @@ pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls)
 }
 
 /// Serves one connection, with a single request, while the node waits for its cluster.
-async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
+async fn serve(waiting: WaitingNode, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
     let offer = (tls, socket::PROTOCOLS);
     let stream = listeners::secure(waiting.guard(), stream, &mut entrance, offer, RECEIVE_WAIT)
         .await
@@ -55,7 +55,7 @@ async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tl
 }
 
 /// Answers a request while the node waits for its cluster. The liveness probe, metrics and health work, and all else gets 503.
-fn answer(waiting: &Waiting, path: &str, headers: &HeaderMap) -> Response {
+fn answer(waiting: &WaitingNode, path: &str, headers: &HeaderMap) -> Response {
     let config = waiting.config().http();
     let mut problems = waiting.condition().problems;
     if !waiting.guard().is_open() || origin::check(headers, &config.allowed_origins, true).is_err()

@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
 use parking_lot::Mutex;
-use subjects::codec::{self, Fault, Op, Parsed};
+use subjects::codec::{self, Fault, Op, ParseOutcome};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 
@@ -176,7 +176,7 @@ pub(crate) async fn read_until<T>(
     mut take: impl FnMut(Op<'_>) -> Option<T>,
 ) -> Result<T, End> {
     loop {
-        while let Parsed::Whole(op, len) = codec::parse(unread, payload_max).map_err(End::Fault)? {
+        while let ParseOutcome::Whole(op, len) = codec::parse(unread, payload_max).map_err(End::Fault)? {
             let taken = take(op);
             unread.advance(len);
             if let Some(taken) = taken {

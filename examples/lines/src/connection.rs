@@ -9,7 +9,7 @@ use broker::security::Entrance;
 use env::clock::timeout;
 use env::net::Stream;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::{Agent, Expression, Gateway, Hiding, Kind, Result};
+use gateway::{Agent, Expression, Gateway, Deferral, Kind, Result};
 use listeners::{Serving, Tls};
 use records::{BatchBuilder, Codec, Timestamp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -111,7 +111,7 @@ async fn send(agent: &Agent, topic: &str, text: &str) -> Result<String> {
         &[],
     );
     let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
-    Ok(format!("OK {}", agent.send(&topic, 0, batch, Hiding::None, CALL_TIME_MAX).await?))
+    Ok(format!("OK {}", agent.send(&topic, 0, batch, Deferral::None, CALL_TIME_MAX).await?))
 }
 
 async fn receive(agent: &Agent, group: &str, topic: &str) -> Result<String> {

@@ -16,7 +16,7 @@ mod replicator;
 mod throttle;
 mod waiters;
 
-pub use client::{NoMember, ReplicaFetch, ReplicaPosition, TransactionMember};
+pub use client::{NotInTransaction, ReplicaFetch, ReplicaPosition, TransactionMember};
 pub use partition::context::{Context, Peer};
 pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
 pub use partition::traffic::Traffic;

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{
-    ClientError, ClientOptions, Connection, EndOfTransaction, NoMember, TransactionMember,
+    ClientError, ClientOptions, Connection, EndOfTransaction, NotInTransaction, TransactionMember,
 };
 use env::Env;
 use log::Marker;
@@ -112,7 +112,7 @@ impl Peers {
         node: NodeId,
         member: &TransactionMember,
         partitions: &[(Arc<str>, i32)],
-    ) -> Result<Vec<Result<(), NoMember>>, ClientError> {
+    ) -> Result<Vec<Result<(), NotInTransaction>>, ClientError> {
         let needs = [Need::Transaction(member.transactional_id.clone())];
         self.ask(node, Lane::Verifications, needs.into(), |connection| async move {
             connection.join_transaction(member, partitions, ANSWER_TIMEOUT).await

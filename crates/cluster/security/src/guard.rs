@@ -26,7 +26,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use access::{Entity, Policy, QuotaKind, Secret};
-use activity::drops::About;
+use activity::drops::DropDetails;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
@@ -270,7 +270,7 @@ impl Guard {
     fn record(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
         if let (Event::LoginFailed, [how, _, reason]) = (event, texts) {
             let detail = format!("{} with {how}: {reason}", caller.principal());
-            activity::drops::note("", "login_failed", 1, About::detail(&detail));
+            activity::drops::note("", "login_failed", 1, DropDetails::detail(&detail));
         }
         if let Some(audit) = &self.audit {
             audit.record(event, caller, texts, None);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, RETRY_PREFIX, Resource, ResourceKind};
 use broker::activity;
-use broker::budget::Room;
+use broker::budget::DeliveryReservation;
 use broker::is_internal;
 use broker::security::{Caller, Logout};
 
@@ -71,7 +71,7 @@ impl Agent {
 
     /// An empty memory reservation for messages of `topic` that are on their way to the caller.
     #[must_use]
-    pub fn room(&self, topic: &str) -> Room {
+    pub fn room(&self, topic: &str) -> DeliveryReservation {
         self.gateway.budget().deliveries().room_for(self.caller().principal(), topic)
     }
 

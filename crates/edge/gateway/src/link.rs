@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use broker::budget::{Deliveries, Room};
+use broker::budget::{Deliveries, DeliveryReservation};
 use broker::{Level, Node, NodeId, RELAYED};
 use client::{ClientOptions, Connection};
 use parking_lot::Mutex;
@@ -52,7 +52,7 @@ pub(crate) type Content<'a> = &'a dyn Fn(&mut Vec<u8>) -> Result<()>;
 struct QueuedFrame {
     bytes: Vec<u8>,
     _permit: OwnedSemaphorePermit,
-    _room: Room,
+    _room: DeliveryReservation,
 }
 
 /// Identifies a request between this node and another.

@@ -7,7 +7,7 @@ use records::{Record, Records};
 use std::sync::Arc;
 use uuid::Uuid;
 
-use broker::budget::Room;
+use broker::budget::DeliveryReservation;
 use broker::entries::Entry;
 use bytes::Bytes;
 use records::{Offset, Timestamp};
@@ -111,15 +111,15 @@ impl Stored {
     }
 }
 
-/// [`Room::keep`] for the messages of a read.
-pub fn keep(room: &mut Room, messages: &mut [Stored]) -> bool {
+/// [`DeliveryReservation::keep`] for the messages of a read.
+pub fn keep(room: &mut DeliveryReservation, messages: &mut [Stored]) -> bool {
     room.keep(messages, |it| &mut it.record)
 }
 
 /// Runs `read`, and reserves memory in `room` for the `messages` of its result. If there is not enough, drops the result, waits for
 /// memory and reads again.
 pub async fn within<T, F: Future<Output = Result<T>>>(
-    mut room: Room,
+    mut room: DeliveryReservation,
     messages: fn(&mut T) -> &mut [Stored],
     mut read: impl FnMut() -> F,
 ) -> Result<T> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use broker::access::{Action, RETRY_PREFIX, Resource};
-use broker::groups::Mixture;
+use broker::groups::SubscriptionMismatch;
 use broker::{Image, Node};
 use env::clock::timeout;
 use futures_util::future::BoxFuture;
@@ -55,7 +55,7 @@ impl Groups {
     /// The groups whose members differ in a way that loses or repeats messages.
     pub(crate) async fn mixed(here: &Inspector) -> Vec<(String, String)> {
         let groups = Groups::list(here).await;
-        let harmed = groups.iter().filter(|it| it.interests.mixture != Some(Mixture::Topics));
+        let harmed = groups.iter().filter(|it| it.interests.mixture != Some(SubscriptionMismatch::Topics));
         let all = harmed.filter_map(|it| Some((it.name.to_string(), warning(it)?.to_owned())));
         all.take(STANDINGS_MAX).collect()
     }
@@ -75,16 +75,16 @@ fn add_uncommitted(image: &Image, group: &mut Group) {
 /// Describes how the members of a group differ in protocol, filter or topics. `None` if they agree.
 fn warning(group: &Group) -> Option<&'static str> {
     Some(match group.interests.mixture? {
-        Mixture::Protocols => {
+        SubscriptionMismatch::Protocols => {
             "RocketMQ 5 clients use the same group name, and get each message a second time"
         }
-        Mixture::Filters => {
+        SubscriptionMismatch::Filters => {
             "its members have different filters, so one passes over messages that another wants"
         }
-        Mixture::UnassignedTopics => {
+        SubscriptionMismatch::UnassignedTopics => {
             "its members subscribe to different topics, so nobody reads some partitions"
         }
-        Mixture::Topics => "its members subscribe to different topics",
+        SubscriptionMismatch::Topics => "its members subscribe to different topics",
     })
 }
 

@@ -206,18 +206,18 @@ impl DeliveryStatus {
 
     /// Converts the state and delivery count of a record in a queue, from [`queues::Excerpt::standing`]. `None` means that it is done.
     #[must_use]
-    pub fn in_queue(reader: Reader, found: Option<(queues::Standing, i16)>) -> DeliveryStatus {
+    pub fn in_queue(reader: Reader, found: Option<(queues::OpenRecordState, i16)>) -> DeliveryStatus {
         let Some((standing, deliveries)) = found else {
             return DeliveryStatus::new(reader, State::Done, "");
         };
         let (state, holder, detail) = match standing {
-            queues::Standing::Ready => (State::Waiting, None, ""),
-            queues::Standing::Blocked => {
+            queues::OpenRecordState::Ready => (State::Waiting, None, ""),
+            queues::OpenRecordState::Blocked => {
                 (State::Waiting, None, "behind an earlier message of its key")
             }
-            queues::Standing::Retrying => (State::Waiting, None, "for its next attempt"),
-            queues::Standing::Dead => (State::Waiting, None, "to become a dead letter"),
-            queues::Standing::Held(by) => (State::Held, Some(by.to_string()), ""),
+            queues::OpenRecordState::Retrying => (State::Waiting, None, "for its next attempt"),
+            queues::OpenRecordState::Dead => (State::Waiting, None, "to become a dead letter"),
+            queues::OpenRecordState::Held(by) => (State::Held, Some(by.to_string()), ""),
         };
         DeliveryStatus {
             attempt: Some(deliveries).filter(|it| *it > 0),

@@ -1,6 +1,6 @@
 //! Reads the backlog of one reader at the leader of its partition, within a budget.
 
-use broker::queues::{Excerpt, Standing};
+use broker::queues::{QueueExcerpt, OpenRecordState};
 use broker::read::Isolation;
 use gateway::{Result, incomplete, unavailable};
 use records::Offset;
@@ -37,7 +37,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
                 .standing(entry.offset)
                 .filter(|_| selector.as_ref().is_none_or(|it| it(&record)));
             let Some((standing, deliveries)) = open else { continue };
-            let held = matches!(standing, Standing::Held(_));
+            let held = matches!(standing, OpenRecordState::Held(_));
             if held {
                 scanned.held += 1;
             } else {
@@ -80,7 +80,7 @@ pub(crate) async fn scan(here: &Inspector, pending: &Pending, count: usize) -> R
 async fn excerpt(
     here: &Inspector,
     Pending { partition, progress, .. }: &Pending,
-) -> Result<Excerpt> {
+) -> Result<QueueExcerpt> {
     match progress {
         Progress::Queue(name) => {
             let id = QueueId { topic: partition.topic, partition: partition.number };
@@ -93,8 +93,8 @@ async fn excerpt(
         }
         Progress::Cursor(end, held) => {
             let held = std::collections::BTreeSet::from_iter(held.iter().copied().map(Offset));
-            let open = held.into_iter().map(|it| (it..it.next(), 0, Standing::Held("".into())));
-            Ok(Excerpt { end: Offset(*end), open: open.collect() })
+            let open = held.into_iter().map(|it| (it..it.next(), 0, OpenRecordState::Held("".into())));
+            Ok(QueueExcerpt { end: Offset(*end), open: open.collect() })
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::task::Context;
 use std::time::Duration;
 
-use broker::budget::{Budget, Room};
+use broker::budget::{Budget, DeliveryReservation};
 use env::clock::{Deadline, Timer};
 
 /// How often a full socket is checked.
@@ -21,7 +21,7 @@ const LIMIT: &str = "a connection was closed: it does not read its messages, and
 pub struct Backlog(Option<Box<StalledSocket>>);
 
 struct StalledSocket {
-    room: Room,
+    room: DeliveryReservation,
     timer: Timer,
     /// What the connection had sent at the beginning of the period.
     sent: u64,

@@ -63,7 +63,7 @@ pub use replicas::{
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
-    FollowerRefusal, FollowerStream, NoMember, OPEN_STREAM, Partition, ReplicaFetch,
+    FollowerRefusal, FollowerStream, NotInTransaction, OPEN_STREAM, Partition, ReplicaFetch,
     ReplicaPosition, Storage, Traffic, answer_head,
 };
 pub use {access, activity, bucket, config, security};

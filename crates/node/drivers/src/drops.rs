@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use activity::drops::About;
+use activity::drops::DropDetails;
 use metadata::TopicId;
 use parking_lot::Mutex;
 use records::Offset;
@@ -87,7 +87,7 @@ impl Drops {
 
         let reason = LABELS[reason as usize];
         let detail = format!("partition {partition}, before its readers had them");
-        let about = About { topic: Some(topic), place: None, detail: &detail };
+        let about = DropDetails { topic: Some(topic), place: None, detail: &detail };
         activity::drops::note("", reason, messages.unsigned_abs(), about);
 
         let group = (reader == Reader::Group).then_some(group);

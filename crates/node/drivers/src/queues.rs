@@ -41,7 +41,7 @@ pub use self::table::Queues;
 pub use crate::drops::{Drops, Reader};
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
 pub use coordinators::queue::{
-    Allowance, Delivery, Excerpt, Extension, Holder, Lease, Line, NotHeld, Queue, Settlement,
-    Standing, Verdict, anchored, keyed,
+    Allowance, Delivery, QueueExcerpt, Extension, Holder, Lease, Line, NotHeld, Queue, Settlement,
+    OpenRecordState, Verdict, anchored, keyed,
 };
 pub use replicas::topics::SHARE_STATE_TOPIC;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::groups::{
-    FetchOffsets, GroupReply, GroupRequest, GroupState, Interests, ListFilter, ListedGroup,
+    FetchOffsets, GroupReply, GroupRequest, GroupState, GroupSubscriptions, ListFilter, ListedGroup,
 };
 use broker::{Broker, Drivers, Image, LogDir, Node, TopicId};
 use env::clock::{Deadline, timeout};
@@ -61,7 +61,7 @@ pub struct Group {
     pub lag: i64,
     /// What its members subscribe to. A report leaves it out.
     #[serde(skip)]
-    pub interests: Interests,
+    pub interests: GroupSubscriptions,
 }
 
 /// The position of a group in a partition.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use env::Env;
 use env::thread::Thread;
-use log::{Candidate, Cleaner, CompactionConfig, LogDir, Round};
+use log::{Candidate, Cleaner, CompactionConfig, LogDir, CleanerOutcome};
 use parking_lot::Mutex;
 use replication::{PartitionId, Storage};
 
@@ -100,7 +100,7 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
         let config = replicas.node.config();
         let threads = u32::try_from(config.log_cleaner_threads.max(1)).unwrap_or(u32::MAX);
         let rate = config.log_cleaner_io_max_bytes_per_second / f64::from(threads);
-        let mut round = Round::Nothing;
+        let mut round = CleanerOutcome::Nothing;
 
         // Log directories take turns, so that a busy disk does not hold up the others.
         for _ in &shared.cleaners {
@@ -109,14 +109,14 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
             let Some((cleaner, storage)) = next else { break };
             let pace = Throttle::new(&shared.stop, &replicas.node.env, &storage.dir, rate);
             round = cleaner.round(replicas.candidates(storage), &compaction(&config), &pace);
-            if !matches!(round, Round::Nothing) {
+            if !matches!(round, CleanerOutcome::Nothing) {
                 break;
             }
         }
 
         drop(replicas);
         let wait = match round {
-            Round::Done(log, done) => {
+            CleanerOutcome::Done(log, done) => {
                 tracing::info!(
                     topic = %log.topic, partition = log.partition, from = %done.from, end = %done.end,
                     keys = done.keys, bytes_before = done.bytes_before, bytes_after = done.bytes_after,
@@ -125,8 +125,8 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>) {
                 );
                 Duration::ZERO
             }
-            Round::Nothing => Duration::from_millis(config.log_cleaner_backoff_ms.max(1)),
-            Round::Failed(log, error) => {
+            CleanerOutcome::Nothing => Duration::from_millis(config.log_cleaner_backoff_ms.max(1)),
+            CleanerOutcome::Failed(log, error) => {
                 tracing::info!(
                     topic = %log.topic, partition = log.partition, %error, "cannot compact the log"
                 );

@@ -16,7 +16,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use log::{LogError, Pace, Transfer, Transferred};
+use log::{LogError, Pace, Transfer, TransferProgress};
 use metadata::{DirectoryChange, Operation, Outcome};
 use parking_lot::Mutex;
 use replication::{Partition, PartitionId, Storage};
@@ -42,7 +42,7 @@ pub struct Move {
     /// The log directory that gets the replica.
     pub target: Arc<Storage>,
     /// How much of the replica is there.
-    pub progress: Transferred,
+    pub progress: TransferProgress,
     cancel: Stop,
 }
 
@@ -148,7 +148,7 @@ impl Moves {
             // Queue the move even if the replica is in the target now, because it may be too late to cancel its move away from there.
             let job = Move {
                 target: target.clone(),
-                progress: Transferred::default(),
+                progress: TransferProgress::default(),
                 cancel: Stop::default(),
             };
             if let Some(before) = wanted.insert(replica.id().clone(), Arc::new(job)) {

@@ -5,7 +5,7 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use activity::drops::About;
+use activity::drops::DropDetails;
 use env::clock::Deadline;
 use parking_lot::Mutex;
 
@@ -59,7 +59,7 @@ impl LogLimiter {
 #[cold]
 pub fn note(protocol: &'static str, limit: &dyn Display) {
     let limit = limit.to_string();
-    activity::drops::note(protocol, "limit", 1, About::detail(&limit));
+    activity::drops::note(protocol, "limit", 1, DropDetails::detail(&limit));
     let mut all = BY_PROTOCOL.lock();
     let Refusals { count, lines } = all.entry(protocol).or_default();
     *count += 1;
@@ -71,14 +71,14 @@ pub fn note(protocol: &'static str, limit: &dyn Display) {
 
 /// Counts a refusal without logging it, for a caller that writes its own log line.
 pub fn count(protocol: &'static str, limit: &str) {
-    activity::drops::note(protocol, "limit", 1, About::detail(limit));
+    activity::drops::note(protocol, "limit", 1, DropDetails::detail(limit));
     BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;
 }
 
 /// Notes a Kafka request whose version is no longer served. `what` names the request and its version.
 #[cold]
 pub fn note_outdated(peer: SocketAddr, client_id: &str, what: &str) {
-    activity::drops::note("kafka", OUTDATED, 1, About::detail(what));
+    activity::drops::note("kafka", OUTDATED, 1, DropDetails::detail(what));
 
     let client_id = &client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)];
     // Such a client connects again and again, each time from another port.

@@ -14,7 +14,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use env::JoinSet;
-use log::{Damage, FullSpeed, Log, LogError, Repair, Repaired};
+use log::{Damage, FullSpeed, Log, LogError, Repair, RepairOutcome};
 use metadata::{NodeId, PartitionImage, Trouble};
 use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
@@ -235,10 +235,10 @@ impl Repairer {
 
                 repair = rest;
                 match repaired {
-                    Repaired::Partly => continue 'pieces,
-                    Repaired::Misfit => best = Outcome::NeedsCopy,
-                    Repaired::Gone => return Outcome::Later,
-                    Repaired::Wholly => {
+                    RepairOutcome::Partly => continue 'pieces,
+                    RepairOutcome::Misfit => best = Outcome::NeedsCopy,
+                    RepairOutcome::Gone => return Outcome::Later,
+                    RepairOutcome::Wholly => {
                         self.replicas.mended.repaired.fetch_add(1, Ordering::Relaxed);
                         tracing::warn!(
                             topic = %id.topic, partition = id.index, first_offset = %damage.first, end_offset = %damage.end, from = %node,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use env::Env;
 use env::thread::Thread;
-use log::{LogDir, LogError, Pace, ScrubError, Scrubbed, Scrubber};
+use log::{LogDir, LogError, Pace, ScrubError, ScrubReport, Scrubber};
 use parking_lot::Mutex;
 use replication::{Partition, Storage};
 
@@ -140,7 +140,7 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
                         topic = %id.topic, partition = id.index, %error, "not checked for damage"
                     );
                 }
-                shared.scrubber.passed(id.topic_id.0, id.index, Scrubbed::default());
+                shared.scrubber.passed(id.topic_id.0, id.index, ScrubReport::default());
             }
         }
         examine_suspects(shared, replicas, dir);
@@ -175,7 +175,7 @@ fn scrub(
     dir: &LogDir,
     partition: &Arc<Partition>,
     pace: &dyn Pace,
-) -> Result<Scrubbed, ScrubError> {
+) -> Result<ScrubReport, ScrubError> {
     let scrub = |log: &log::Log| log.scrub(pace).inspect(|_| report(partition, log));
     if let Some(log) = partition.open_log() {
         return scrub(&log);
@@ -186,7 +186,7 @@ fn scrub(
     if resting.is_some_and(|resting| resting.bytes == 0)
         || dir.is_unused(&id.topic, id.topic_id.0, id.index)
     {
-        return Ok(Scrubbed::default());
+        return Ok(ScrubReport::default());
     }
 
     let log = partition.log()?;

@@ -193,7 +193,7 @@ impl Upkeep {
                 let id = partition.id();
                 let resting = partition.storage().dir.resting(id.topic_id.0, id.index);
                 let config = partition.config();
-                let due = |log: log::Resting| {
+                let due = |log: log::ClosedLogState| {
                     let has_turn = || opens_all || self.is_due_for_cleaner(partition, now);
                     log.may_be_deleted(&config, now)
                         || (log.bytes > 0 && config.cleanup.compact && has_turn())

@@ -1,6 +1,6 @@
 //! What AMQP and STOMP count in this process.
 
-use broker::activity::drops::{self, About};
+use broker::activity::drops::{self, DropDetails};
 use broker::queues::Reader;
 use broker::topology::Name;
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
@@ -52,7 +52,7 @@ impl DropReason {
     ];
 
     /// Counts a number of messages as dropped for this reason.
-    pub(crate) fn count(self, messages: usize, about: About<'_>) {
+    pub(crate) fn count(self, messages: usize, about: DropDetails<'_>) {
         if messages > 0 {
             drops::note("amqp", DropReason::ALL[self as usize].1, messages as u64, about);
             DROPPED[self as usize].fetch_add(messages as u64, Relaxed);
@@ -63,7 +63,7 @@ impl DropReason {
     pub(crate) fn count_refused(messages: usize, Name { host, local }: &Name) {
         if messages > 0 {
             let topic = topic_of(host, local);
-            DropReason::Full.count(messages, About { topic: Some(&topic), ..About::detail(FULL) });
+            DropReason::Full.count(messages, DropDetails { topic: Some(&topic), ..DropDetails::detail(FULL) });
         }
     }
 

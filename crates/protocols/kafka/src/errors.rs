@@ -2,7 +2,7 @@
 
 use broker::TokenRefusal;
 use broker::access::Invalid;
-use broker::append::{TooLate, Unacknowledged};
+use broker::append::{AckTimeoutCause, Unacknowledged};
 use broker::config::ConfigError;
 use broker::error::{PartitionError, QuorumUnavailable, ReadRefusal};
 use broker::groups::GroupError;
@@ -103,11 +103,11 @@ impl HasErrorCode for Unacknowledged {
     }
 }
 
-impl HasErrorCode for TooLate {
+impl HasErrorCode for AckTimeoutCause {
     fn code(&self) -> ErrorCode {
         match self {
-            TooLate::NotEnoughReplicas => ErrorCode::NotEnoughReplicasAfterAppend,
-            TooLate::TimedOut => ErrorCode::RequestTimedOut,
+            AckTimeoutCause::NotEnoughReplicas => ErrorCode::NotEnoughReplicasAfterAppend,
+            AckTimeoutCause::TimedOut => ErrorCode::RequestTimedOut,
         }
     }
 }

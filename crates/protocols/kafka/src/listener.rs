@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use env::net::{Listener, Stream};
-use listeners::{Counts, Limits, Place, Tasks};
+use listeners::{Counts, Limits, ConnectionPermit, Tasks};
 use monitor::requests::CONNECTIONS;
 
 use crate::admission::admit;
@@ -82,7 +82,7 @@ async fn serve(
     shared: Arc<Shared>,
     stream: Stream,
     peer: SocketAddr,
-    mut place: Place,
+    mut place: ConnectionPermit,
 ) {
     // Boxed, so that an idle connection does not keep the memory of a handshake.
     let serving = match Box::pin(admit(&shared, stream, peer)).await {

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use broker::security::limits::LOGIN_WITHIN;
 use broker::security::{Admitted, Guard};
-use broker::{NodeMessages, Waiting};
+use broker::{NodeMessages, WaitingNode};
 use bytes::BytesMut;
 use env::net::{Listener, Stream};
 use listeners::{Counts, Limits};
@@ -37,7 +37,7 @@ pub struct StartupServer {
 impl StartupServer {
     /// Serves the connections of `listener`.
     #[must_use]
-    pub fn open(waiting: &Waiting, listener: Listener) -> StartupServer {
+    pub fn open(waiting: &WaitingNode, listener: Listener) -> StartupServer {
         let (close, closed) = oneshot::channel();
         let node = StartingNode {
             messages: NodeMessages::Starting(waiting.clone()),

@@ -1,7 +1,7 @@
 //! What MQTT counts in this process.
 
 use crate::machine::{Census, SessionShard};
-use broker::activity::drops::{self, About};
+use broker::activity::drops::{self, DropDetails};
 use broker::queues::Reader;
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
@@ -69,16 +69,16 @@ impl Dropped {
 
     /// Counts several.
     pub(crate) fn add(self, count: u64) {
-        self.add_about(count, About::default());
+        self.add_about(count, DropDetails::default());
     }
 
     /// Counts a message with a name.
     pub(crate) fn count_named(self, name: &str) {
-        self.add_about(1, About::detail(name));
+        self.add_about(1, DropDetails::detail(name));
     }
 
     /// Counts several, of which more is known.
-    pub(crate) fn add_about(self, count: u64, about: About<'_>) {
+    pub(crate) fn add_about(self, count: u64, about: DropDetails<'_>) {
         // The guard notes its own refusals.
         if self != Dropped::Denied {
             drops::note("mqtt", Dropped::ALL[self as usize].1, count, about);

@@ -20,7 +20,7 @@ use broker::internal::SESSIONS_TOPIC;
 use env::clock::{Timer, sleep};
 use gateway::limits::RETRY_PAUSE;
 use gateway::{
-    Eviction, Flow, Kind, PartitionId, Response, Result, Spawned, incomplete, unavailable,
+    Eviction, Flow, Kind, PartitionId, Response, Result, AbortOnDrop, incomplete, unavailable,
 };
 
 use crate::agent::MqttAgent;
@@ -156,7 +156,7 @@ pub(crate) struct CatchUp {
     pub owed: VecDeque<OwedRetained>,
     /// The rest of a page for the first subscription in `owed`.
     pub page: Option<RetainedPage>,
-    pub next_page: Option<Spawned<Result<Page>>>,
+    pub next_page: Option<AbortOnDrop<Result<Page>>>,
     pub epoch_checks: Vec<EpochCheck>,
 }
 
@@ -172,7 +172,7 @@ pub(crate) struct PartitionBacklog {
 pub(crate) struct PartitionRead {
     pub partition: PartitionId,
     pub from: i64,
-    pub response: Spawned<Result<Response>>,
+    pub response: AbortOnDrop<Result<Response>>,
 }
 
 /// A subscription that has not got all its retained messages yet.
@@ -206,7 +206,7 @@ pub(crate) struct EpochCheck {
     /// The leader epoch of the stored offsets.
     pub epoch: i32,
     /// The offset at which that epoch has ended.
-    pub end: Spawned<Result<i64>>,
+    pub end: AbortOnDrop<Result<i64>>,
 }
 
 impl Current {

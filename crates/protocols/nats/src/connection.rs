@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use broker::security::Logout;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use listeners::{Backlog, Input, Output, Unsent, is_due, linger};
+use listeners::{Backlog, Input, Output, UnsentBytes, is_due, linger};
 
 use self::greeting::ListenerInfo;
 use self::outbox::put_error;
@@ -289,7 +289,7 @@ impl ClientConnection {
         let unsent_bytes = outbox.left_bytes + self.sending.len();
         let sent = self.taken - self.sending.len() as u64;
         let unsent = (unsent_bytes > UNCOUNTED_BYTES)
-            .then(|| Unsent { own: outbox.left_own_bytes + self.sending.own_len(), sent });
+            .then(|| UnsentBytes { own: outbox.left_own_bytes + self.sending.own_len(), sent });
         let left_max = CROWDED_PENDING_BYTES_MAX.max(self.session.options.payload_max * 2);
         let is_far_behind = outbox.left_bytes > left_max;
 

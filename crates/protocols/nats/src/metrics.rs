@@ -2,7 +2,7 @@
 
 use crate::driver::shards::Hosted;
 use actors::Figures;
-use broker::activity::drops::{self, About};
+use broker::activity::drops::{self, DropDetails};
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -47,7 +47,7 @@ impl Dropped {
     pub(crate) fn count(self) {
         // The guard notes its own refusals.
         if self != Dropped::Denied {
-            drops::note("nats", Dropped::ALL[self as usize].1, 1, About::default());
+            drops::note("nats", Dropped::ALL[self as usize].1, 1, DropDetails::default());
         }
         DROPPED[self as usize].fetch_add(1, Relaxed);
     }

@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use gateway::Gateway;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{Backlog, Counts, Limits, Place, Tasks, Tls};
+use listeners::{Backlog, Counts, Limits, ConnectionPermit, Tasks, Tls};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -65,7 +65,7 @@ impl Server {
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
         let shared = self.shared.clone();
         let counts = self.counts.clone();
-        let serve = move |stream, peer: SocketAddr, place: Place| {
+        let serve = move |stream, peer: SocketAddr, place: ConnectionPermit| {
             serve(shared.clone(), stream, place, tls).map(move |ended| {
                 if let Err(error) = ended {
                     tracing::debug!(%peer, %error, "RocketMQ connection closed");
@@ -87,7 +87,7 @@ impl Server {
 }
 
 /// Makes the TLS handshake, and serves HTTP/2 until the connection ends or has to be closed.
-async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> io::Result<()> {
+async fn serve(shared: Arc<Shared>, stream: Stream, place: ConnectionPermit, tls: Tls) -> io::Result<()> {
     if shared.gateway.is_isolated() {
         return Err(io::Error::other(ISOLATED));
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use broker::security::{Caller, Entrance, Logout, Stranger};
-use listeners::Place;
+use listeners::ConnectionPermit;
 use parking_lot::Mutex;
 
 use crate::shared::Shared;
@@ -24,7 +24,7 @@ pub(crate) struct Peer {
     pub progress: Progress,
     pub logout: Mutex<Logout>,
     /// The connection's slot among those that the limits allow. `None` once its user has too many connections.
-    pub place: Mutex<Option<Place>>,
+    pub place: Mutex<Option<ConnectionPermit>>,
 }
 
 /// A signature that has been checked, so that the next calls with the same headers need no check.

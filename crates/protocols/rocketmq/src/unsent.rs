@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes};
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use listeners::Unsent;
+use listeners::UnsentBytes;
 
 use crate::grpc::Response;
 
@@ -46,8 +46,8 @@ impl AsRef<[u8]> for AnswerBytes {
 
 impl Progress {
     /// The connection's progress, if it has an unsent answer.
-    pub(crate) fn unsent(&self) -> Option<Unsent> {
-        (Arc::strong_count(&self.0) > 1).then(|| Unsent { own: 0, sent: self.0.load(Relaxed) })
+    pub(crate) fn unsent(&self) -> Option<UnsentBytes> {
+        (Arc::strong_count(&self.0) > 1).then(|| UnsentBytes { own: 0, sent: self.0.load(Relaxed) })
     }
 
     /// A successful response with these encoded messages. It keeps `period` until it is sent.

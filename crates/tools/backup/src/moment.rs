@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::pauses::Paused;
+use broker::pauses::PausedPartition;
 use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::BackupRequest;
@@ -68,7 +68,7 @@ impl Moment {
 
     fn note_reports(&mut self, before: &Image, reports: &Reports) {
         let mut unsure = Vec::new();
-        for &Paused { led, start, end } in reports.values().flatten() {
+        for &PausedPartition { led, start, end } in reports.values().flatten() {
             let key = (led.topic.0, led.partition);
             let partition =
                 self.image.topic_by_id(led.topic).and_then(|it| it.partition(led.partition));
@@ -96,7 +96,7 @@ pub(crate) fn is_durable(image: &Image, topic: TopicId) -> bool {
     queue.is_none_or(|it| it.declared.is_durable && it.declared.owner.is_none())
 }
 
-type Reports = BTreeMap<NodeId, Vec<Paused>>;
+type Reports = BTreeMap<NodeId, Vec<PausedPartition>>;
 
 /// Returns the reports of the nodes that were all paused at the same time.
 async fn pause(

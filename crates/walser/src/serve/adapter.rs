@@ -8,7 +8,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 
-use broker::{Broker, Waiting};
+use broker::{Broker, WaitingNode};
 use env::Env;
 use gateway::Gateway;
 
@@ -47,7 +47,7 @@ pub(super) trait Adapter: Send + Sync {
     }
 
     /// Answers clients while the node waits for its cluster. `None` leaves their connections waiting.
-    fn serve_waiting<'a>(&'a mut self, _waiting: &'a Waiting) -> Option<EndlessFuture<'a>> {
+    fn serve_waiting<'a>(&'a mut self, _waiting: &'a WaitingNode) -> Option<EndlessFuture<'a>> {
         None
     }
 

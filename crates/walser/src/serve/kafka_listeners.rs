@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use broker::Waiting;
+use broker::WaitingNode;
 use broker::config::{BrokerConfig, Listener, Source};
 use env::Env;
 use env::net::Listener as Socket;
@@ -62,7 +62,7 @@ impl KafkaListeners {
     }
 
     /// Answers other nodes until [`Self::close_node_listener`]. `None` if no listener is meant for them.
-    pub(super) fn open_node_listener(&mut self, waiting: &Waiting) -> Option<NodeListener> {
+    pub(super) fn open_node_listener(&mut self, waiting: &WaitingNode) -> Option<NodeListener> {
         let index = self.node_listener?;
         Some(NodeListener {
             index,

@@ -16,7 +16,7 @@ mod stomp;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use broker::Waiting;
+use broker::WaitingNode;
 use broker::config::BrokerConfig;
 use env::Env;
 use gateway::Gateway;
@@ -89,7 +89,7 @@ impl Protocols {
     }
 
     /// Answers clients while the node waits for its cluster, until the future is dropped.
-    pub(super) async fn serve_waiting(&mut self, waiting: &Waiting) -> Infallible {
+    pub(super) async fn serve_waiting(&mut self, waiting: &WaitingNode) -> Infallible {
         let serving = self.built.iter_mut().filter_map(|it| it.adapter.serve_waiting(waiting));
         run_all(serving.collect()).await
     }

@@ -7,7 +7,7 @@ use broker::config::{Store, TlsSettings};
 use broker::security::dial_as_node;
 use client::Login;
 use env::Env;
-use gateway::dialing::{self, ClientFile, Given, Unusable};
+use gateway::dialing::{self, ClientFile, ClientOverrides, ClientSettingsError};
 
 use crate::cli::Credentials;
 use crate::failure::Failure;
@@ -17,7 +17,7 @@ pub(crate) fn resolve(
     given: &Credentials,
     password: Option<Secret>,
 ) -> Result<(Env, Option<Login>), Failure> {
-    let options = Given {
+    let options = ClientOverrides {
         user: given.user.as_deref(),
         password,
         ca: given.ca.as_deref(),
@@ -26,14 +26,14 @@ pub(crate) fn resolve(
     Ok(dialing::resolve(&Env::system(), &file(given)?, options)?)
 }
 
-impl From<Unusable> for Failure {
-    fn from(error: Unusable) -> Failure {
+impl From<ClientSettingsError> for Failure {
+    fn from(error: ClientSettingsError) -> Failure {
         match error {
-            Unusable::File(reason) => Failure::usage(reason),
-            Unusable::NoPassword(user) => Failure::usage(format!(
+            ClientSettingsError::File(reason) => Failure::usage(reason),
+            ClientSettingsError::NoPassword(user) => Failure::usage(format!(
                 "the login of '{user}' needs a password; set WALSER_PASSWORD"
             )),
-            Unusable::Tls(error) => error.into(),
+            ClientSettingsError::Tls(error) => error.into(),
         }
     }
 }

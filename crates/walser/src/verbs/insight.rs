@@ -81,7 +81,7 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
         }
     };
 
-    let wanted = connections::Wanted {
+    let wanted = connections::ViewQuery {
         protocol,
         user,
         q: text.unwrap_or_default(),
@@ -121,13 +121,13 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
     let BacklogArgs { text, kind, topic, peek, page } = args;
     if let Some(reader) = peek {
         return unsettled(
-            peek::Wanted { reader, kind, topic, limit: Some(page.max) },
+            peek::ViewQuery { reader, kind, topic, limit: Some(page.max) },
             &page.remote,
         )
         .await;
     }
 
-    let wanted = backlog::Wanted {
+    let wanted = backlog::ViewQuery {
         kind,
         topic,
         q: text.unwrap_or_default(),
@@ -183,7 +183,7 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
 }
 
 /// Prints the oldest messages that a consumer has not settled, for `backlog --peek`.
-async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure> {
+async fn unsettled(wanted: peek::ViewQuery, remote: &Remote) -> Result<(), Failure> {
     let listing: Listing<insight::Unsettled> = ask(remote, InsightRequest::Peek(wanted)).await?;
     let mut rows = Rows::new(&[
         "kind",
@@ -239,7 +239,7 @@ pub(crate) async fn route(args: RouteArgs) -> Result<(), Failure> {
 pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
     let DropsArgs { text, page } = args;
     let wanted =
-        drops::Wanted { q: text.unwrap_or_default(), offset: page.skip, limit: Some(page.max) };
+        drops::ViewQuery { q: text.unwrap_or_default(), offset: page.skip, limit: Some(page.max) };
     let listing: Listing<drops::Dropped> = ask(&page.remote, InsightRequest::Drops(wanted)).await?;
     let mut rows =
         Rows::new(&["age", "protocol", "reason", "count", "topic", "user", "client", "detail"]);
@@ -268,7 +268,7 @@ pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
 #[env::boxed(?Send)]
 pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     let remote = &args.span.remote;
-    let wanted = trace::Wanted { id: args.id.clone(), topic: args.topic.clone() };
+    let wanted = trace::ViewQuery { id: args.id.clone(), topic: args.topic.clone() };
     let found: trace::Trace = ask(remote, InsightRequest::Trace(wanted)).await?;
     if !found.complete && found.items.is_empty() {
         let mut failure = Failure::failed("the search is incomplete, so the message may be stored");

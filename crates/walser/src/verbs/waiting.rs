@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use insight::backlog::Wanted;
+use insight::backlog::ViewQuery;
 use insight::request::InsightRequest;
 use insight::{Backlog, Listing};
 use serde::de::DeserializeOwned;
@@ -39,8 +39,8 @@ pub(super) async fn ask<T: DeserializeOwned>(
 pub(super) struct Backlogs(pub(super) Vec<Backlog>);
 
 impl Backlogs {
-    async fn list(remote: &Remote, wanted: Wanted) -> Backlogs {
-        let request = InsightRequest::Backlog(Wanted { limit: Some(READERS_MAX), ..wanted });
+    async fn list(remote: &Remote, wanted: ViewQuery) -> Backlogs {
+        let request = InsightRequest::Backlog(ViewQuery { limit: Some(READERS_MAX), ..wanted });
         let Some(listing) = ask::<Listing<Backlog>>(remote, request).await else {
             return Backlogs::default();
         };
@@ -51,17 +51,17 @@ impl Backlogs {
     }
 
     pub(super) async fn all(remote: &Remote) -> Backlogs {
-        Backlogs::list(remote, Wanted::default()).await
+        Backlogs::list(remote, ViewQuery::default()).await
     }
 
     pub(super) async fn of_topic(remote: &Remote, topic: &str) -> Backlogs {
-        Backlogs::list(remote, Wanted { topic: Some(topic.to_owned()), ..Wanted::default() }).await
+        Backlogs::list(remote, ViewQuery { topic: Some(topic.to_owned()), ..ViewQuery::default() }).await
     }
 
     /// The backlogs of the consumer `name` of this `kind`, in all its topics. The kind `group` also matches share groups.
     pub(super) async fn named(remote: &Remote, kind: &str, name: &str) -> Backlogs {
         let similar =
-            Backlogs::list(remote, Wanted { q: name.to_owned(), ..Wanted::default() }).await;
+            Backlogs::list(remote, ViewQuery { q: name.to_owned(), ..ViewQuery::default() }).await;
         similar.filter(|it| it.reader == name && it.kind.ends_with(kind))
     }
 

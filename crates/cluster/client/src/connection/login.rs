@@ -1,7 +1,7 @@
 //! The client's side of SASL. When a login expires, the broker closes the connection, and a new one logs in.
 
 use access::Credential;
-use access::scram::{Hello, Mechanism};
+use access::scram::{ScramClientFirst, Mechanism};
 use bytes::Bytes;
 use env::Env;
 use wire::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
@@ -56,7 +56,7 @@ impl Login {
             )
         };
         let hello =
-            Hello::new(user, self.is_token, &format!("{:x}", u128::from_le_bytes(env.random.id())));
+            ScramClientFirst::new(user, self.is_token, &format!("{:x}", u128::from_le_bytes(env.random.id())));
         let challenge = self.send(link, hello.message()).await?;
         let proof = hello
             .prove(hash, password.as_bytes(), &String::from_utf8_lossy(&challenge))

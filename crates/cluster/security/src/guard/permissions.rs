@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use access::{Acl, Acls, Action, Resource, ResourceKind};
-use activity::drops::About;
+use activity::drops::DropDetails;
 use config::SecurityConfig;
 
 use super::Guard;
@@ -332,7 +332,7 @@ impl Guard {
 
     fn deny(&self, caller: &Caller, topic: Option<&str>, texts @ [what, subject, _]: [&str; 3]) {
         let detail = format!("{} may not {what} {subject}", caller.principal());
-        activity::drops::note("", "denied", 1, About { topic, place: None, detail: &detail });
+        activity::drops::note("", "denied", 1, DropDetails { topic, place: None, detail: &detail });
         self.record(Event::Denied, caller, texts);
     }
 

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use access::scram::{Hello, Mechanism, split_header};
+use access::scram::{ScramClientFirst, Mechanism, split_header};
 use access::{Credential, Hash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -26,7 +26,7 @@ pub struct Login {
 /// SCRAM after its first round.
 #[derive(Debug)]
 struct Challenged {
-    hello: Hello,
+    hello: ScramClientFirst,
     nonce: String,
     credential: Credential,
     caller: Option<Caller>,
@@ -72,7 +72,7 @@ impl Login {
         let checked = match (self.mechanism, self.challenged.take()) {
             (Mechanism::Plain, _) => self.plain(message).await,
             (Mechanism::OauthBearer, _) => self.bearer(message).await,
-            (Mechanism::Scram(hash), None) => match Hello::parse(message) {
+            (Mechanism::Scram(hash), None) => match ScramClientFirst::parse(message) {
                 Some(hello) => return Ok((self.challenge(hash, hello), Step::More(self))),
                 None => Err(malformed()),
             },
@@ -121,7 +121,7 @@ impl Login {
         }
     }
 
-    fn challenge(&mut self, hash: Hash, hello: Hello) -> String {
+    fn challenge(&mut self, hash: Hash, hello: ScramClientFirst) -> String {
         let (credential, caller) = match hello.is_token {
             true => self
                 .token(&hello.user, hash)

@@ -1,6 +1,6 @@
 //! Checks a batch at the leader of a topic that demands schemas.
 
-use broker::schema_gate::Barred;
+use broker::schema_gate::SchemaRefusal;
 use broker::{AppendRefusal, TopicRef};
 
 use super::Leader;
@@ -22,8 +22,8 @@ impl Leader {
         let topic = self.replicas.topic(TopicRef::Name(name))?;
         let checked = Box::pin(self.replicas.schema_gate.check(&topic, batch)).await;
         checked.map_err(|barred| match barred {
-            Barred::Refused(error) => AppendRefusal::from(error).into(),
-            Barred::Unknown => {
+            SchemaRefusal::Refused(error) => AppendRefusal::from(error).into(),
+            SchemaRefusal::Unknown => {
                 unavailable("the topic demands schemas, and the registry does not answer")
             }
         })

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use broker::budget::Room;
+use broker::budget::DeliveryReservation;
 use broker::queues::{Census, keyed};
 use broker::{NodeId, TopicImage};
 use messages::owner_of;
@@ -77,7 +77,7 @@ impl Agent {
         node: NodeId,
         source: Source,
         options: LeaseOptions,
-        room: &mut Room,
+        room: &mut DeliveryReservation,
     ) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
         let LeaseOptions { token, time, is_sequential, count, filter } = options;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use broker::{Broker, MoveRefusal, TopicRef};
 use env::sim::{CrashLoss, Sim};
-use log::{FullSpeed, LogConfig, LogDir, Origin, Transfer, Transferred};
+use log::{FullSpeed, LogConfig, LogDir, Origin, Transfer, TransferProgress};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 
 use crate::log_dirs::{A, B, dir_of, start, write};
@@ -148,7 +148,7 @@ fn a_copy_follows_a_log_that_is_truncated_and_written_again() {
 
     append(1, 12);
     let mut transfer = Transfer::begin(&target, "t", id, 0).expect("it begins");
-    assert_eq!(transfer.catch_up(&log, &FullSpeed, &Transferred::default()).ok(), Some(0));
+    assert_eq!(transfer.catch_up(&log, &FullSpeed, &TransferProgress::default()).ok(), Some(0));
 
     log.truncate_to(Offset(4)).expect("truncated");
     append(2, 3);

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use coordinators::delay::{End, Key, Note};
-use coordinators::queue::{Cause, DeadRange, Letters};
+use coordinators::queue::{Cause, DeadRange, DeadLetterBatch};
 use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::Partition;
 
@@ -251,7 +251,7 @@ impl Delays {
         let dead = vec![DeadRange { offsets, deliveries: checks, cause: Cause::Unresolved }];
 
         // Without a size limit, because a dead letter that only refers to a hidden record would lose its content.
-        let mut letters = Letters::new(
+        let mut letters = DeadLetterBatch::new(
             (CHECKER.into(), id.topic.clone(), id.index),
             dead,
             partition.stamp(),

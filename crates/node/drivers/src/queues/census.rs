@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::queue::{Excerpt, Queue, anchored};
+use coordinators::queue::{QueueExcerpt, Queue, anchored};
 use env::JoinSet;
 use records::Offset;
 use records::delivery::{QueueId, QueueState, StateOperation};
@@ -47,7 +47,7 @@ impl Queues {
         id: QueueId,
         from: Offset,
         runs: usize,
-    ) -> Option<Excerpt> {
+    ) -> Option<QueueExcerpt> {
         self.find(name, id)?.look(|it| it.excerpt(from, runs))
     }
 
@@ -60,7 +60,7 @@ impl Queues {
         id: QueueId,
         from: Offset,
         runs: usize,
-    ) -> Result<Option<Excerpt>, GroupError> {
+    ) -> Result<Option<QueueExcerpt>, GroupError> {
         if let open @ Some(_) = self.open_excerpt(name, id, from, runs) {
             return Ok(open);
         }

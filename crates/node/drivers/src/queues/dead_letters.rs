@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coordinators::queue::{DeadRange, Letters};
+use coordinators::queue::{DeadRange, DeadLetterBatch};
 use log::Wait;
 use records::Timestamp;
 use replication::Partition;
@@ -105,7 +105,7 @@ impl Group {
             let downloads = driver.replicas.downloads.clone();
             let wanted = dead;
             let composing = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
-                let letters = Letters::new(origin.clone(), wanted.clone(), now, bytes_max)
+                let letters = DeadLetterBatch::new(origin.clone(), wanted.clone(), now, bytes_max)
                     .with_topic_id(source.id().topic_id.0.to_string());
                 compose(letters, &downloads, copies.then_some(&source))
             });
@@ -128,7 +128,7 @@ impl Group {
 /// Fills a batch of dead letters, with copies of the records from `source` if there is one.
 /// Returns the batch, and the records that it covers.
 fn compose(
-    mut letters: Letters,
+    mut letters: DeadLetterBatch,
     downloads: &Cache,
     source: Option<&Arc<Partition>>,
 ) -> Result<(Bytes, Vec<DeadRange>), ReadRefusal> {

@@ -156,7 +156,7 @@ impl Queues {
 /// alert.
 fn note_temporary_queue(topic: &str, messages: i64) {
     let detail = "an exclusive or auto-delete queue has ended";
-    let about = activity::drops::About { topic: Some(topic), place: None, detail };
+    let about = activity::drops::DropDetails { topic: Some(topic), place: None, detail };
     activity::drops::note("", "queue_ended", messages.try_into().unwrap_or(0), about);
 }
 

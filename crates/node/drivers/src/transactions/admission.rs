@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 use log::AppendError;
-use replication::{AppendRefusal, NoMember, Partition, TransactionMember};
+use replication::{AppendRefusal, NotInTransaction, Partition, TransactionMember};
 
 use super::driver::Transactions;
 use crate::groups::{CommitOffsets, GroupError, GroupReply, GroupRequest};
@@ -56,12 +56,12 @@ impl Transactions {
         &self,
         participant: &Participant,
         partitions: &[Arc<Partition>],
-    ) -> Vec<Result<Admission, NoMember>> {
+    ) -> Vec<Result<Admission, NotInTransaction>> {
         let until = Deadline::after(RETRY_FOR);
         let mut failures = 0;
         loop {
             let outcomes = self.try_to_join(participant, partitions).await;
-            if !outcomes.contains(&Err(NoMember::Concurrent)) || until.has_passed() {
+            if !outcomes.contains(&Err(NotInTransaction::Concurrent)) || until.has_passed() {
                 return outcomes;
             }
             env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, failures)).await;
@@ -75,19 +75,19 @@ impl Transactions {
         &self,
         participant: &Participant,
         partitions: &[Arc<Partition>],
-    ) -> Vec<Result<Admission, NoMember>> {
+    ) -> Vec<Result<Admission, NotInTransaction>> {
         let Producer { id, epoch } = participant.producer;
         // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
         let admissions: Vec<_> = partitions
             .iter()
             .map(|partition| match partition.verification(id, epoch) {
-                Ok(None) if self.is_open_across_loss(partition, id) => Err(NoMember::Missing),
+                Ok(None) if self.is_open_across_loss(partition, id) => Err(NotInTransaction::Missing),
                 Ok(admission) => Ok(admission),
                 Err(AppendRefusal::Log(AppendError::ConcurrentTransactions { .. })) => {
-                    Err(NoMember::Concurrent)
+                    Err(NotInTransaction::Concurrent)
                 }
                 Err(AppendRefusal::Log(AppendError::ProducerFenced { .. })) => {
-                    Err(NoMember::Fenced)
+                    Err(NotInTransaction::Fenced)
                 }
                 // The append will fail too, and report the cause.
                 Err(_) => Ok(None),
@@ -104,9 +104,9 @@ impl Transactions {
         }
 
         let mut answers = self.ask_coordinator(participant, &asked).await.into_iter();
-        let settle = |admission: Result<Admission, NoMember>| match admission {
+        let settle = |admission: Result<Admission, NotInTransaction>| match admission {
             Ok(Some(verification)) => {
-                let answer = answers.next().unwrap_or(Err(NoMember::Refused));
+                let answer = answers.next().unwrap_or(Err(NotInTransaction::Refused));
                 answer.map(|()| Some(verification.of_version(participant.version)))
             }
             other => other,
@@ -120,13 +120,13 @@ impl Transactions {
         &self,
         participant: &Participant,
         partitions: &[TopicPartition],
-    ) -> Vec<Result<(), NoMember>> {
+    ) -> Vec<Result<(), NotInTransaction>> {
         let all = |refused| partitions.iter().map(|_| Err(refused)).collect();
         let number = self.partition_of(&participant.transactional_id);
         let image = self.node.image();
         let leader = number
             .and_then(|number| image.topic(TRANSACTION_STATE_TOPIC)?.partition(number)?.leader);
-        let Some(leader) = leader else { return all(NoMember::Unavailable) };
+        let Some(leader) = leader else { return all(NotInTransaction::Unavailable) };
         let verify_only = participant.version < ADDED_BY_LEADERS_SINCE;
         let Participant { transactional_id, producer, version } = participant.clone();
 
@@ -138,7 +138,7 @@ impl Transactions {
             let answer = self.replicas.peers.join_transaction(leader, &member, partitions).await;
             return answer.unwrap_or_else(|error| {
                 tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
-                all(NoMember::Unavailable)
+                all(NotInTransaction::Unavailable)
             });
         }
 
@@ -154,7 +154,7 @@ impl Transactions {
         match self.transaction(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {
                 let outcome = |partition| {
-                    if missing.contains(partition) { Err(NoMember::Missing) } else { Ok(()) }
+                    if missing.contains(partition) { Err(NotInTransaction::Missing) } else { Ok(()) }
                 };
                 partitions.iter().map(outcome).collect()
             }
@@ -169,32 +169,32 @@ impl Transactions {
         &self,
         participant: &Participant,
         commit: CommitOffsets,
-    ) -> Result<GroupReply, NoMember> {
+    ) -> Result<GroupReply, NotInTransaction> {
         let request = GroupRequest::CommitOffsets(commit);
         let Some(replica) = request.group_id().and_then(|group| self.groups.replica_of(group))
         else {
             return Ok(request.refuse(GroupError::NotCoordinator));
         };
         let joined = self.join_transaction(participant, &[replica]).await;
-        let admission = joined.into_iter().next().unwrap_or(Err(NoMember::Refused))?;
+        let admission = joined.into_iter().next().unwrap_or(Err(NotInTransaction::Refused))?;
         Ok(self.groups.request_in_transaction(request, admission).await)
     }
 }
 
-fn no_member(error: TransactionError) -> NoMember {
+fn no_member(error: TransactionError) -> NotInTransaction {
     match error {
         TransactionError::CoordinatorNotAvailable
         | TransactionError::CoordinatorLoadInProgress
-        | TransactionError::NotCoordinator => NoMember::Unavailable,
-        TransactionError::ConcurrentTransactions => NoMember::Concurrent,
-        TransactionError::ProducerFenced => NoMember::Fenced,
+        | TransactionError::NotCoordinator => NotInTransaction::Unavailable,
+        TransactionError::ConcurrentTransactions => NotInTransaction::Concurrent,
+        TransactionError::ProducerFenced => NotInTransaction::Fenced,
         TransactionError::InvalidProducerIdMapping | TransactionError::Abortable => {
-            NoMember::InvalidMapping
+            NotInTransaction::InvalidMapping
         }
-        TransactionError::InvalidTxnState => NoMember::InvalidState,
+        TransactionError::InvalidTxnState => NotInTransaction::InvalidState,
         TransactionError::InvalidRequest
         | TransactionError::InvalidTransactionTimeout
         | TransactionError::TransactionalIdNotFound
-        | TransactionError::UnknownServerError => NoMember::Refused,
+        | TransactionError::UnknownServerError => NotInTransaction::Refused,
     }
 }

@@ -9,7 +9,7 @@ use fields::Table;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::{Eviction, Kind, Result, unavailable};
-use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
+use insight::subscriptions::{self, RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
 use listeners::Outlet;
 use serde_json::Value as Json;
 
@@ -65,7 +65,7 @@ impl AmqpAgent {
 }
 
 impl Subscriber for Consumer {
-    fn next(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+    fn next(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         self.receiver.allow(self.subscription, Allowance::Credit(max), false);
         Box::pin(poll_fn(|context| {
             if self.eviction.poll_unpin(context).is_ready() {
@@ -110,7 +110,7 @@ impl Subscriber for Consumer {
 }
 
 /// Converts a delivery for the command line. All header values become strings.
-fn received(delivery: &Delivery) -> Received {
+fn received(delivery: &Delivery) -> ReceivedMessage {
     let message = delivery.message();
     let headers = message.parsed().headers.into_iter().flatten().map(|(name, value)| {
         let text = match json_of(value) {
@@ -119,7 +119,7 @@ fn received(delivery: &Delivery) -> Received {
         };
         (String::from_utf8_lossy(name).into_owned(), text)
     });
-    Received {
+    ReceivedMessage {
         name: message.key.to_owned(),
         headers: headers.collect(),
         payload: message.body.to_vec(),

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use broker::Partition;
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::entries::{Entry, Window};
 use broker::read::Isolation;
 use broker::topology::Queue;
@@ -53,7 +53,7 @@ impl Cause {
     /// Counts the message at `offset` as dropped for this cause, without a dead letter.
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
-        let about = About { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
+        let about = DropDetails { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
         [DropReason::Rejected, DropReason::Expired, DropReason::Full, DropReason::DeliveryLimit]
             [self as usize]
             .count(1, about);

@@ -17,8 +17,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
 use insight::{
-    Inspect, Inspector, Need, Pending, Progress, Question, Reader, Routed, Selector, Spot,
-    Standing, State, Step,
+    Inspect, Inspector, Need, Pending, Progress, Question, Reader, RoutePlan, Selector, MessageLocation,
+    DeliveryStatus, State, Step,
 };
 use records::Offset;
 use records::delivery::QueueId;
@@ -67,8 +67,8 @@ impl Inspect for QueueInspector {
     fn standings<'a>(
         &'a self,
         here: &'a Inspector,
-        spot: &'a Spot,
-    ) -> BoxFuture<'a, Vec<Standing>> {
+        spot: &'a MessageLocation,
+    ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move { Vec::from_iter(self.standing(here, spot).await) })
     }
 
@@ -107,7 +107,7 @@ impl Inspect for QueueInspector {
         }))
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
         matches!(&*question.protocol, "amqp" | "stomp").then(|| explain(agent, question))
     }
 }
@@ -171,7 +171,7 @@ impl QueueInspector {
 
     /// Finds the state of one message in the queue of its topic, and the consumer that holds it. `None` if the topic has no queue, or this
     /// node does not lead the partition.
-    async fn standing(&self, here: &Inspector, spot: &Spot) -> Option<Standing> {
+    async fn standing(&self, here: &Inspector, spot: &MessageLocation) -> Option<DeliveryStatus> {
         let image = self.0.node().image();
         let number = spot.partition.number;
         let until = self.0.now() + COUNT_WAIT;
@@ -186,7 +186,7 @@ impl QueueInspector {
                 timeout(COUNT_WAIT, FreeCapacity::of(&self.0, queue)).await
             && capacity.is_full()
         {
-            return Some(Standing::new(reader, State::Skipped, "it is full, and refuses messages"));
+            return Some(DeliveryStatus::new(reader, State::Skipped, "it is full, and refuses messages"));
         }
 
         // Each priority has its own progress.
@@ -207,7 +207,7 @@ impl QueueInspector {
             here.in_queue(reader, &progress_names(queue).nth(level.into())?, spot).await;
         if let Some(holder) = standing.holder.take() {
             let Ok(member) = holder.parse() else {
-                return Some(Standing::new(
+                return Some(DeliveryStatus::new(
                     standing.reader,
                     State::Waiting,
                     "to become a dead letter",
@@ -258,7 +258,7 @@ fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> 
 
 /// Explains how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the
 /// caller may not describe their exchange or queue.
-fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
+fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
     let host = question.vhost.as_deref().unwrap_or(DEFAULT_HOST);
     let image = agent.gateway().image();
     let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
@@ -291,7 +291,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
             false,
             "it is internal, so only exchanges can send to it",
         )];
-        return Ok(Routed { steps, topics: Vec::new() });
+        return Ok(RoutePlan { steps, topics: Vec::new() });
     }
 
     let topology = image.topology();
@@ -412,7 +412,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         let rule = config.mqtt.rule_for(&name);
         (rule.topic.clone(), name.strip_prefix(&*rule.prefix).map(Into::into))
     });
-    Ok(Routed { steps, topics: topics.chain(named).collect() })
+    Ok(RoutePlan { steps, topics: topics.chain(named).collect() })
 }
 
 /// Says why a binding of an exchange matches a message, or why it does not.

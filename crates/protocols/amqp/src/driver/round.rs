@@ -15,7 +15,7 @@ use fields::{Properties, Value};
 use futures_util::{StreamExt, stream};
 use gateway::filter::Selector;
 use gateway::limits::{CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX};
-use gateway::{Appended, Error, Flow, Kind, Result};
+use gateway::{RecoveryCheck, Error, Flow, Kind, Result};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::routing::Routing;
@@ -66,7 +66,7 @@ pub(crate) struct MissedCopy {
 pub(crate) struct PartitionAppend {
     queue: Arc<Queue>,
     numbers: Vec<i32>,
-    appended: Appended,
+    appended: RecoveryCheck,
 }
 
 /// Why a queue lacks a message.
@@ -289,7 +289,7 @@ impl Round {
                 ),
                 Err(error) => (vec![(std::mem::take(&mut numbers), error)], Vec::new()),
             };
-            let appended = Appended::now(routing.node(), queue.topic, partition);
+            let appended = RecoveryCheck::now(routing.node(), queue.topic, partition);
             (failures, refused, PartitionAppend { queue, numbers, appended })
         });
 

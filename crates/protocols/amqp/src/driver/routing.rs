@@ -20,7 +20,7 @@ use futures_util::{StreamExt, stream};
 use gateway::Remote;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::transactions::Transactor;
-use gateway::{Eviction, Kind, Patience, Result, incomplete};
+use gateway::{Eviction, Kind, RequestDeadlines, Result, incomplete};
 use parking_lot::Mutex;
 use records::delivery::QueueId;
 use serde::{Deserialize, Serialize};
@@ -108,7 +108,7 @@ impl Routing {
     ) -> Result<QueueReply> {
         let task = DispatcherRequest((queue.topic, queue.id, partition), ask);
         let patience =
-            Patience { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
+            RequestDeadlines { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
         let mut pause = Duration::from_millis(1);
         loop {
             let name = {

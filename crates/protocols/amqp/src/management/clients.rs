@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, HashMap};
 use axum::response::Response;
 use broker::access::{Action, Resource};
 use http::error::Result;
-use insight::connections::{self, OpenConnection, Wanted};
+use insight::connections::{self, OpenConnection, ViewQuery};
 use serde_json::{Value as Json, json};
 
 use super::request::{Request, done, missing};
@@ -101,10 +101,10 @@ impl Request {
     }
 
     pub(super) async fn open_connections(&self) -> Result<Vec<OpenConnection>> {
-        let wanted = Wanted {
+        let wanted = ViewQuery {
             protocol: Some("amqp".to_owned()),
             limit: Some(CONNECTIONS_MAX),
-            ..Wanted::default()
+            ..ViewQuery::default()
         };
         Ok(connections::list(&self.agent, wanted).await?.items)
     }

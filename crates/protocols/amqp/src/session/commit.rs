@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use broker::access::QuotaKind;
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::topology::Queue;
 use broker::transactions::TRANSACTION_STATE_TOPIC;
 use broker::{Level, TopicImage};
@@ -21,7 +21,7 @@ use futures_util::future::{OptionFuture, join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway::limits::{COMMIT_TIMEOUT, NODE_WAIT};
 use gateway::transactions::Transaction;
-use gateway::{Appended, Error, Flow, Kind, Place, Result};
+use gateway::{RecoveryCheck, Error, Flow, Kind, TopicAndPartition, Result};
 use listeners::Reservation;
 use records::sequence;
 
@@ -85,7 +85,7 @@ struct StoredCommit<'a> {
     /// The transaction of the log, if it took one. That one is committed.
     transaction: Option<Transaction<'a>>,
     /// [`Plan::appends`] from when the messages were appended.
-    appends: Vec<Appended>,
+    appends: Vec<RecoveryCheck>,
 }
 
 /// The error of a commit whose outcome is unknown. Each protocol closes the connection for it.
@@ -187,7 +187,7 @@ impl Commit {
             .map_err(|it| rolled_back(&it))?;
         let StoredCommit { transaction, appends } = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
-        DropReason::Unroutable.count(unroutable, About::detail("in a transaction"));
+        DropReason::Unroutable.count(unroutable, DropDetails::detail("in a transaction"));
 
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
@@ -231,7 +231,7 @@ async fn reply_or_cancel(
         sleep(REPLY_PAUSE).await;
     }
 
-    DropReason::Full.count(numbers.len(), About::detail(FULL));
+    DropReason::Full.count(numbers.len(), DropDetails::detail(FULL));
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
 
@@ -260,7 +260,7 @@ impl<'a> Target<'a> {
         Some(Target { queue, topic, partition, batch_bytes_max, rounds: Vec::new() })
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> TopicAndPartition {
         (self.topic.name.clone(), self.partition)
     }
 
@@ -351,15 +351,15 @@ impl<'a> Plan<'a> {
 
     /// Snapshots the recovery state of all target partitions, so that a later loss of their records can be detected. The partitions of the
     /// transaction coordinators are included, because a transaction whose outcome is lost gets aborted.
-    fn appends(&self) -> Vec<Appended> {
+    fn appends(&self) -> Vec<RecoveryCheck> {
         let node = self.routing.node();
         let targets = self.targets.iter();
         let mut appends =
-            Vec::from_iter(targets.map(|it| Appended::now(node, it.topic.id, it.partition)));
+            Vec::from_iter(targets.map(|it| RecoveryCheck::now(node, it.topic.id, it.partition)));
 
         if let Some(states) = node.image().topic(TRANSACTION_STATE_TOPIC) {
             let numbers = (0..).take(states.partitions.len());
-            appends.extend(numbers.map(|number| Appended::now(node, states.id, number)));
+            appends.extend(numbers.map(|number| RecoveryCheck::now(node, states.id, number)));
         }
         appends
     }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, ready};
 
 use broker::Image;
 use broker::access::{Action, QuotaKind};
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::security::Decision;
 use broker::topology::{
     DEFAULT_HOST, Declaration, Exchange, Objection, Queue, Rules, SHARED_EXCHANGE,
@@ -137,7 +137,7 @@ impl Publisher {
         self.last = number;
         if !is_routed {
             let detail = format!("exchange '{}', key '{}'", message.exchange, message.key);
-            DropReason::Unroutable.count(1, About::detail(&detail));
+            DropReason::Unroutable.count(1, DropDetails::detail(&detail));
         }
         Ok(is_routed)
     }
@@ -175,7 +175,7 @@ impl Publisher {
                 DropReason::count_refused(*messages, &queue.declared.name);
                 replies = replies.saturating_sub(*messages);
             }
-            DropReason::Full.count(replies, About::detail(FULL));
+            DropReason::Full.count(replies, DropDetails::detail(FULL));
 
             refused.sort_unstable();
             refused.dedup();

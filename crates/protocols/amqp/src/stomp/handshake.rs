@@ -68,7 +68,7 @@ async fn open(
     if input.bytes().starts_with(b"G") {
         let config = gateway.config();
         let origins = config.http().allowed_origins;
-        let terms = websocket::Terms {
+        let terms = websocket::HandshakeOptions {
             subprotocols: &["v12.stomp", "v11.stomp", "v10.stomp"],
             origins: guard.is_open().then_some(&origins),
             message_bytes_max: config.amqp.message_bytes_max + HEAD_BYTES_MAX,

@@ -9,7 +9,7 @@ mod visibility;
 use std::net::Ipv4Addr;
 use std::path::Path;
 
-use broker::access::scram::Hello;
+use broker::access::scram::ScramClientFirst;
 use broker::access::{Acl, Action, Change, Hash, Resource, ResourceKind};
 use wire::messages::{SaslAuthenticateRequest, SaslAuthenticateResponse, SaslHandshakeRequest};
 
@@ -89,7 +89,7 @@ impl Client {
         password: &str,
         is_token: bool,
     ) -> SaslAuthenticateResponse {
-        let hello = Hello::new(user, is_token, "nonce");
+        let hello = ScramClientFirst::new(user, is_token, "nonce");
         let challenge = self.sasl("SCRAM-SHA-256", hello.message()).await.auth_bytes;
         let proof =
             hello.prove(Hash::Sha256, password.as_bytes(), &String::from_utf8_lossy(&challenge));

@@ -6,7 +6,7 @@ use std::task::Poll;
 use broker::security::random_text;
 use futures_util::future::BoxFuture;
 use gateway::{Agent, Kind, Result, unavailable};
-use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
+use insight::subscriptions::{self, RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
 
 use crate::agent::MqttAgent;
 use crate::machine::{Progress, Subscription};
@@ -55,7 +55,7 @@ impl MqttAgent {
 }
 
 impl Subscriber for Listener {
-    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let Listener(session) = self;
         Box::pin(poll_fn(|context| {
             if session.poll_eviction(context).is_ready() {
@@ -73,7 +73,7 @@ impl Subscriber for Listener {
                     let headers =
                         message.properties.iter().flat_map(|it| it.user.clone()).collect();
                     bytes += MESSAGE_BYTES + message.payload.len();
-                    all.push(Received {
+                    all.push(ReceivedMessage {
                         name: message.name.clone(),
                         headers,
                         payload: message.payload.to_vec(),

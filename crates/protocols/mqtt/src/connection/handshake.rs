@@ -13,7 +13,7 @@ use broker::security::{Caller, Entrance, TurnedAway, random_text};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
 use gateway::{Agent, Gateway, Kind};
-use listeners::{Input, Output, Place, READ_BYTES, Tls, linger, websocket};
+use listeners::{Input, Output, ConnectionPermit, READ_BYTES, Tls, linger, websocket};
 
 use super::framing::{next_frame, note_limit};
 use super::{Client, Negotiated};
@@ -66,9 +66,9 @@ pub(crate) async fn open(
     gateway: Arc<Gateway>,
     stream: Stream,
     peer: SocketAddr,
-    mut place: Place,
+    mut place: ConnectionPermit,
     tls: Tls,
-) -> Option<(Box<Client>, Place)> {
+) -> Option<(Box<Client>, ConnectionPermit)> {
     let stranger = gateway.guard().count_stranger(peer.ip())?;
     let greeting = timeout(HANDSHAKE_TIME, greet(&gateway, stream, peer, tls)).await;
     let (mut connection, frame) = greeting?
@@ -137,7 +137,7 @@ async fn greet(
     if connection.input.bytes().starts_with(b"G") {
         let config = gateway.config();
         let origins = config.http().allowed_origins;
-        let terms = websocket::Terms {
+        let terms = websocket::HandshakeOptions {
             subprotocols: &["mqtt", "mqttv3.1"],
             origins: guard.is_open().then_some(&origins),
             message_bytes_max: config.mqtt.packet_bytes_max as usize + READ_BYTES,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use env::clock::{sleep, timeout};
 use env::net::Listener;
 use gateway::Gateway;
-use listeners::{Counts, Limits, Place, Tasks, Tls};
+use listeners::{Counts, Limits, ConnectionPermit, Tasks, Tls};
 
 use super::handshake;
 use crate::driver::leaving::{drop_sessions, store_sessions};
@@ -46,7 +46,7 @@ impl Server {
         let gateway = self.gateway.clone();
         let counts = self.counts.clone();
         let is_stopping = self.is_stopping.clone();
-        let serve = move |stream, peer: SocketAddr, place: Place| {
+        let serve = move |stream, peer: SocketAddr, place: ConnectionPermit| {
             let is_open = !is_stopping.load(Ordering::Acquire);
             // Boxed, so that a connection does not keep the memory of its handshake.
             let opening = is_open

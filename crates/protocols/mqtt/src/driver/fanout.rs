@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI32, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use env::clock::sleep;
-use gateway::following::{Cut, Followed};
+use gateway::following::{EpochBoundary, FollowOutcome};
 use gateway::limits::RETRY_PAUSE;
 use gateway::{PartitionId, Position, Response, Result};
 use names::Trie;
@@ -255,8 +255,8 @@ impl Fanout {
                 (records::Offset(start).into(), known)
             }
             from => match self.remote.feed(mapped.id, (from, known), READ_WAIT).await? {
-                Followed::Records(read, epoch) => (read, epoch),
-                Followed::Cut(Cut { end, epoch }) => {
+                FollowOutcome::Records(read, epoch) => (read, epoch),
+                FollowOutcome::Cut(EpochBoundary { end, epoch }) => {
                     // No subscription begins or rejoins in between.
                     let _state = self.state.write();
                     self.remote.inboxes.cut(mapped.id, end);

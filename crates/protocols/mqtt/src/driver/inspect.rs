@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
 use insight::{
-    Inspect, Inspector, Need, Pending, Progress, Question, Reader, Routed, Selector, Spot,
-    Standing, State, Step,
+    Inspect, Inspector, Need, Pending, Progress, Question, Reader, RoutePlan, Selector, MessageLocation,
+    DeliveryStatus, State, Step,
 };
 use records::{Offset, Record};
 
@@ -75,8 +75,8 @@ impl Inspect for Sessions {
     fn standings<'a>(
         &'a self,
         here: &'a Inspector,
-        spot: &'a Spot,
-    ) -> BoxFuture<'a, Vec<Standing>> {
+        spot: &'a MessageLocation,
+    ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move {
             let Some(mapped) = mapping::find(self.0.node(), spot.partition) else {
                 return Vec::new();
@@ -96,7 +96,7 @@ impl Inspect for Sessions {
                             (&name, &spot.topic),
                         ) {
                             true => standing,
-                            false => Standing::new(
+                            false => DeliveryStatus::new(
                                 standing.reader,
                                 State::Skipped,
                                 "its user may not read this name",
@@ -117,9 +117,9 @@ impl Inspect for Sessions {
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
                 match spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
                     true => {
-                        Standing::new(reader, State::Skipped, "the share began after this message")
+                        DeliveryStatus::new(reader, State::Skipped, "the share began after this message")
                     }
-                    false => Standing { holder: None, ..here.in_queue(reader, &queue, spot).await },
+                    false => DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, spot).await },
                 }
             });
             let shared: Vec<_> =
@@ -155,7 +155,7 @@ impl Inspect for Sessions {
         }))
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
         (question.protocol == "mqtt").then(|| {
             let name =
                 question.to.as_deref().or(question.key.as_deref()).filter(|it| names::is_name(it));
@@ -196,7 +196,7 @@ impl Inspect for Sessions {
                     format!("the name is shared with it as the key '{key}'"),
                 ));
             }
-            Ok(Routed { steps, topics })
+            Ok(RoutePlan { steps, topics })
         })
     }
 }
@@ -284,7 +284,7 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
     all.into_values()
 }
 
-fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
+fn standing(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
     let (subscription, reached) =
         view.reached(name, spot.partition, spot.offset.unwrap_or(i64::MAX))?;
     let filter = &subscription.filter;
@@ -308,19 +308,19 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
         Reached::Passed => (State::Done, "; it got the message, or subscribed after it"),
     };
 
-    let standing = Standing::new(
+    let standing = DeliveryStatus::new(
         session(view, &spot.topic),
         state,
         &format!("its filter '{filter}' matches{why}"),
     );
-    Some(Standing { holder: (state == State::Held).then(|| view.client.to_owned()), ..standing })
+    Some(DeliveryStatus { holder: (state == State::Held).then(|| view.client.to_owned()), ..standing })
 }
 
 /// A session that does not get a name, although one of its filters looks meant for it.
-fn near_miss(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
+fn near_miss(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
     let filter = view.all_filters().find(|it| insight::route::is_near(it, name, '/'))?;
     view.all_filters().all(|it| !names::matches(it, name)).then(|| {
         let why = format!("its filter '{filter}' does not match the name '{name}'");
-        Standing::new(session(view, &spot.topic), State::Skipped, &why)
+        DeliveryStatus::new(session(view, &spot.topic), State::Skipped, &why)
     })
 }

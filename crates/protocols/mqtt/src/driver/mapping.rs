@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use broker::Node;
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::config::Rule;
 use gateway::PartitionId;
 
@@ -44,7 +44,7 @@ pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
         let reason = loss_of(node, id);
         let image = node.image();
         let topic = image.topic_by_id(id.topic_id()).map(|it| &*it.name);
-        reason.add_about(messages, About { topic, ..About::default() });
+        reason.add_about(messages, DropDetails { topic, ..DropDetails::default() });
         tracing::warn!(
             topic,
             partition = id.number,

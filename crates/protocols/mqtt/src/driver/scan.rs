@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use broker::Level;
 use env::clock::{sleep, timeout};
-use gateway::following::{Cut, Followed};
+use gateway::following::{EpochBoundary, FollowOutcome};
 use gateway::limits::RETRY_PAUSE;
 use gateway::{PartitionId, Position, Response, Result, Stored};
 use tokio::sync::watch;
@@ -90,7 +90,7 @@ async fn step(
     let epoch = remote.epoch(id);
     let from = match need(remote, mapped) {
         Need::Cut(known) => {
-            let Cut { end, epoch } = remote.cut(mapped.id, known).await?;
+            let EpochBoundary { end, epoch } = remote.cut(mapped.id, known).await?;
             remote.sessions.change(|shard, _, changes| {
                 if shard.epoch(id) == Some(known) {
                     shard.rewind(id, end, epoch, changes);
@@ -130,7 +130,7 @@ async fn step(
             read = remote.follow(mapped.id, (from, epoch), READ_WAIT) => read?,
     () = new_shard => return Ok(Duration::ZERO),
     };
-    let Followed::Records(read, _) = read else { return Ok(Duration::ZERO) };
+    let FollowOutcome::Records(read, _) = read else { return Ok(Duration::ZERO) };
 
     // The rule may have changed during the wait.
     mapping::find(remote.node(), id).inspect(|mapped| absorb(remote, mapped, from, &read));

@@ -15,7 +15,7 @@ use broker::internal::SESSIONS_TOPIC;
 use records::{ProducerId, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
-use broker::coordinator::{Coordinator, Due, Machine, Shard, Step, Unavailable};
+use broker::coordinator::{Coordinator, DueTask, Machine, Shard, Step, Unavailable};
 
 /// How long a reply waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,12 +25,12 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Sessions {
     node: Arc<Node>,
     pub(crate) coordinator: Arc<Coordinator<SessionShard>>,
-    jobs: Mutex<mpsc::UnboundedReceiver<Due<Work>>>,
+    jobs: Mutex<mpsc::UnboundedReceiver<DueTask<Work>>>,
 }
 
 /// Work of a shard.
 #[derive(Debug)]
-pub struct Job(Due<Work>);
+pub struct Job(DueTask<Work>);
 
 /// What a change of a shard is told.
 #[derive(Clone, Copy, Debug)]

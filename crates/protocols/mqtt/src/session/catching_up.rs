@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use gateway::rpc::Reply;
 use gateway::stored::within;
-use gateway::{PartitionId, Response, Result, Spawned};
+use gateway::{PartitionId, Response, Result, AbortOnDrop};
 use names::Trie;
 
 use super::{Current, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};
@@ -54,8 +54,8 @@ async fn page_for_client(
 }
 
 /// Starts to read the next page of retained messages for a subscription.
-fn spawn_page_read(agent: MqttAgent, owed: Owed, barrier: Marks) -> Spawned<Result<Page>> {
-    Spawned::new(async move {
+fn spawn_page_read(agent: MqttAgent, owed: Owed, barrier: Marks) -> AbortOnDrop<Result<Page>> {
+    AbortOnDrop::new(async move {
         let page = page_for_client(&agent, &owed.filter, &owed.after, barrier).await;
         pause_after_failure(page).await
     })
@@ -157,7 +157,7 @@ impl Session {
             Some(mapped) => {
                 self.inbox.move_to(partition, from, true);
                 let room = self.agent.room(&mapped.rule.topic);
-                let response = Spawned::new(async move {
+                let response = AbortOnDrop::new(async move {
                     // The result would be dropped, and the next read would begin at once.
                     if fanout.is_in_doubt(partition) {
                         sleep(RETRY_PAUSE).await;
@@ -256,7 +256,7 @@ impl Session {
             self.catch_up.iter().flat_map(|it| &it.epoch_checks).map(|it| (it.partition, it.epoch)),
         );
         // A task of its own, because a future that is not polled must not stand in line for room.
-        Spawned::new(async move {
+        AbortOnDrop::new(async move {
             let remote = &agent.fanout.remote;
             let (partition, offset) = match source {
                 Source::Record(partition, offset) => (partition, offset),

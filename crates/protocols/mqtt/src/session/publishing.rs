@@ -11,7 +11,7 @@ use broker::topology::SHARED_EXCHANGE;
 use broker::{Image, TopicImage, TopicRef};
 use futures_util::future::join_all;
 use gateway::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
-use gateway::{Appended, Flow, Kind, PartitionId, Result};
+use gateway::{RecoveryCheck, Flow, Kind, PartitionId, Result};
 use messages::EXCHANGE;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use registry::Mark;
@@ -272,7 +272,7 @@ impl Session {
             let remote = &agent.fanout.remote;
             let mut appends = parcels.iter().map(|parcel| async {
                 remote.unless_deleted(parcel, remote.append(&flow, parcel, is_outbox).await)?;
-                Ok(Appended::now(
+                Ok(RecoveryCheck::now(
                     remote.node(),
                     parcel.partition.topic_id(),
                     parcel.partition.number,
@@ -280,7 +280,7 @@ impl Session {
             });
 
             // Most clients publish one message at a time, and a join would allocate and move its future twice.
-            let outcomes: Vec<Result<Appended>> = if parcels.len() == 1
+            let outcomes: Vec<Result<RecoveryCheck>> = if parcels.len() == 1
                 && let Some(append) = appends.next()
             {
                 vec![append.await]

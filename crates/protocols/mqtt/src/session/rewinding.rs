@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
-use gateway::{PartitionId, Spawned};
+use gateway::{PartitionId, AbortOnDrop};
 
 use super::{Current, EpochCheck, Session, SubscriptionSlot};
 use crate::driver::mapping::{self, Mapped};
@@ -37,7 +37,7 @@ impl Session {
             };
 
             let remote = self.remote().clone();
-            let end = Spawned::new(async move {
+            let end = AbortOnDrop::new(async move {
                 while let Some(mapped) = mapping::find(remote.node(), partition) {
                     match remote.cut(mapped.id, epoch).await {
                         Ok(cut) => return Ok(cut.end),

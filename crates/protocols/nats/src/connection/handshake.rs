@@ -13,7 +13,7 @@ use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::{Agent, Gateway};
 use listeners::{BEARER, Counts, Input, Limits, Output, Service, Serving, Tls, linger, websocket};
-use subjects::codec::{self, Op, Parsed};
+use subjects::codec::{self, Op, ParseOutcome};
 use tokio::io::AsyncWriteExt;
 
 use super::ClientConnection;
@@ -193,7 +193,7 @@ async fn greet(
     let (stream, certified) =
         listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
     let origins = listener_info.gateway.config().http().allowed_origins;
-    let terms = websocket::Terms {
+    let terms = websocket::HandshakeOptions {
         subprotocols: &[],
         origins: guard.is_open().then_some(&origins),
         message_bytes_max: WEBSOCKET_BYTES_MAX,
@@ -213,8 +213,8 @@ async fn read_connect(
 ) -> io::Result<Result<Connect, &'static str>> {
     loop {
         match codec::parse(input.bytes(), 0) {
-            Ok(Parsed::Part(_)) => poll_fn(|context| input.poll_fill(context, stream)).await?,
-            Ok(Parsed::Whole(Op::Connect(json), _)) => {
+            Ok(ParseOutcome::Part(_)) => poll_fn(|context| input.poll_fill(context, stream)).await?,
+            Ok(ParseOutcome::Whole(Op::Connect(json), _)) => {
                 return Ok(serde_json::from_slice(json).map_err(|_| "Parser Error"));
             }
             Ok(_) | Err(_) => return Ok(Ok(Connect::default())),

@@ -8,7 +8,7 @@ use std::task::Context;
 
 use broker::refusals::note;
 use subjects::Message;
-use subjects::codec::{self, Fault, Op, Parsed};
+use subjects::codec::{self, Fault, Op, ParseOutcome};
 
 use super::outbox::{Outbox, put_error};
 use crate::driver::clients::Refusal;
@@ -95,11 +95,11 @@ impl Session {
                 break Ok(Next::Yield);
             }
             match codec::parse(rest, self.options.payload_max) {
-                Ok(Parsed::Whole(op, len)) if self.pause.is_none() => match self.perform(op) {
+                Ok(ParseOutcome::Whole(op, len)) if self.pause.is_none() => match self.perform(op) {
                     Ok(()) => rest = &rest[len..],
                     Err(end) => break Err(end),
                 },
-                Ok(Parsed::Whole(_, len) | Parsed::Part(len)) => {
+                Ok(ParseOutcome::Whole(_, len) | ParseOutcome::Part(len)) => {
                     break Ok(Next::Operation { len_max: len });
                 }
                 // The error is reported in its turn, after the pause.

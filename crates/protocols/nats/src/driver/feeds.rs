@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::clock::{sleep, timeout};
-use gateway::following::{Cut, Followed};
+use gateway::following::{EpochBoundary, FollowOutcome};
 use gateway::limits::{RETRY_PAUSE, SPREAD_WAIT};
 use gateway::stored::{parse, within};
 use gateway::{Position, Result, Stored};
@@ -143,8 +143,8 @@ impl SubjectRouter {
         let reading = self.remote().feed(feed.partition, (from, known), READ_WAIT);
         let (read, epoch) = match timeout(2 * READ_WAIT, reading).await.transpose()? {
             None => return Ok(()),
-            Some(Followed::Records(read, epoch)) => (read, epoch),
-            Some(Followed::Cut(Cut { end, epoch })) => {
+            Some(FollowOutcome::Records(read, epoch)) => (read, epoch),
+            Some(FollowOutcome::Cut(EpochBoundary { end, epoch })) => {
                 let mut progress = feed.progress.lock();
                 progress.position = Some(from.min(end));
                 progress.epoch = epoch;
@@ -283,12 +283,12 @@ impl SubjectRouter {
             };
             match within(
                 self.budget.deliveries().room_for(&subscription.client.who.principal, &feed.topic),
-                Followed::messages,
+                FollowOutcome::messages,
                 read,
             )
             .await
             {
-                Ok(Followed::Records(read, _)) if read.offset != cursor => {
+                Ok(FollowOutcome::Records(read, _)) if read.offset != cursor => {
                     read.is_early.then(|| Dropped::Overtaken.count());
                     let due = read.messages.iter().take_while(|it| it.offset < end);
                     cursor = self.resend(&feed, &subscription, due).unwrap_or(read.offset.min(end));

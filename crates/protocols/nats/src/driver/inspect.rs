@@ -6,7 +6,7 @@ use std::sync::Arc;
 use broker::access::{Action, Resource};
 use futures_util::future::BoxFuture;
 use gateway::{Agent, Kind, Result};
-use insight::{Inspect, Inspector, Need, Question, Reader, Routed, Step};
+use insight::{Inspect, Inspector, Need, Question, Reader, RoutePlan, Step};
 use subjects::service::Mode;
 
 use crate::driver::router::SubjectRouter;
@@ -47,13 +47,13 @@ impl Inspect for Subjects {
         })
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
         (question.protocol == "nats").then(|| self.explain(agent, question))
     }
 }
 
 impl Subjects {
-    fn explain(&self, agent: &Agent, question: &Question) -> Result<Routed> {
+    fn explain(&self, agent: &Agent, question: &Question) -> Result<RoutePlan> {
         let is_subject =
             |it: &&str| subjects::is_filter(it) && !it.split('.').any(|it| it == "*" || it == ">");
         let subject = question.to.as_deref().or(question.key.as_deref()).filter(is_subject);
@@ -62,7 +62,7 @@ impl Subjects {
         agent.require(Action::Describe, Resource::CLUSTER)?;
 
         let table = self.0.table.read();
-        let mut routed = Routed::default();
+        let mut routed = RoutePlan::default();
         let selection = table.router.select(subject);
         let service = table.services.of(subject);
         let has_workers = !selection.groups().is_empty();

@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use records::{LeaderEpoch, Offset, ProducerId, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
-use broker::coordinator::{self, Coordinator, Due, Machine, Step, Unavailable};
+use broker::coordinator::{self, Coordinator, DueTask, Machine, Step, Unavailable};
 
 /// How long a purge waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -33,7 +33,7 @@ pub struct Actors {
 }
 
 /// The jobs, and the last effects of shards that have ended.
-type Queues = (mpsc::UnboundedReceiver<Due<Job>>, mpsc::UnboundedReceiver<Vec<Effect>>);
+type Queues = (mpsc::UnboundedReceiver<DueTask<Job>>, mpsc::UnboundedReceiver<Vec<Effect>>);
 
 /// What a shard wants done.
 #[derive(Debug)]
@@ -140,7 +140,7 @@ impl Actors {
 
             // Jobs that come together wait together.
             let mut together = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
-            for Due { shard, epoch, after, task } in new.drain(..) {
+            for DueTask { shard, epoch, after, task } in new.drain(..) {
                 match task {
                     Job::Tick => perform(shard, Job::Tick),
                     Job::Send(effects) => {

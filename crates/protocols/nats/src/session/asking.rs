@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use broker::budget::Room;
+use broker::budget::DeliveryReservation;
 use broker::security::{Logout, random_text};
 use bytes::Bytes;
 use env::clock::{Deadline, Timer, timeout};
 use futures_util::future::{BoxFuture, OptionFuture};
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Error, Kind, Result};
-use insight::subscriptions::{RECEIVED_BYTES_MAX, Received, Subscriber};
+use insight::subscriptions::{RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use subjects::headers::{self, Block};
@@ -53,7 +53,7 @@ pub struct Watch {
 struct WatchBuffer {
     buffered: Mutex<Buffered>,
     /// Counts their bytes in the node's memory budget. Locked after `buffered`.
-    room: Mutex<Room>,
+    room: Mutex<DeliveryReservation>,
 }
 
 #[derive(Default)]
@@ -161,9 +161,9 @@ impl Watch {
 }
 
 impl Subscriber for Watch {
-    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let lossy = |it: &[u8]| String::from_utf8_lossy(it).into_owned();
-        let received = move |message: Owned| Received {
+        let received = move |message: Owned| ReceivedMessage {
             name: message.subject.to_string(),
             headers: headers::all(&message.headers)
                 .map(|(name, value)| (lossy(name), lossy(value)))

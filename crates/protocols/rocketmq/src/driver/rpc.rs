@@ -2,12 +2,12 @@
 
 use futures_util::future::BoxFuture;
 use gateway::rpc::{Effect, Reply, Rpc};
-use gateway::{Pull, Pulled, Response};
+use gateway::{Pull, PullResult, Response};
 use std::sync::Arc;
 
 use broker::groups::member_list;
 use bytes::Bytes;
-use gateway::{Place, Stored};
+use gateway::{TopicAndPartition, Stored};
 use serde::{Deserialize, Serialize};
 
 /// Passes a half message to a producer that is connected to the node.
@@ -28,14 +28,14 @@ impl Rpc for CheckRequest {
 pub(crate) enum NodeRequest {
     MemberList(Arc<str>, member_list::Call),
     Pull(Pull),
-    Bounds(Place),
+    Bounds(TopicAndPartition),
     Notify(Notification),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NodeReply {
     MemberList(member_list::Answer),
-    Pulled(Pulled),
+    Pulled(PullResult),
     Bounds(Bounds),
     /// Whether a client got the notification.
     Delivered(bool),
@@ -78,7 +78,7 @@ pub enum Notification {
     /// A group has other members now, with this fingerprint.
     Changed(Arc<str>, u64),
     /// An operator has moved a group to these offsets.
-    Moved(Arc<str>, Vec<(Place, i64)>),
+    Moved(Arc<str>, Vec<(TopicAndPartition, i64)>),
     /// Bytes for the connection with this number.
     Reply(u64, Bytes),
 }

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use broker::groups::member_list::Call;
 use broker::groups::{GroupError, GroupReply, GroupRequest};
-use gateway::{Kind, Place, Remote, Response, Result, unavailable};
+use gateway::{Kind, TopicAndPartition, Remote, Response, Result, unavailable};
 use parking_lot::Mutex;
 
 use super::rpc::{Bounds, CheckRequest, Checker, NodeReply, NodeRequest, NotificationSink};
@@ -68,7 +68,7 @@ impl Driver {
         })
     }
 
-    async fn bounds(&self, place: Place) -> Result<NodeReply> {
+    async fn bounds(&self, place: TopicAndPartition) -> Result<NodeReply> {
         let partition = self.remote.led(&place)?;
         Kind::Unavailable
             .unless(partition.knows_high_watermark(), "the new leader is not ready")?;

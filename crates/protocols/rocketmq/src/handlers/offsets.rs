@@ -5,7 +5,7 @@ use broker::access::Action;
 use crate::call::Call;
 use crate::proto::{GroupOffsetRequest, OffsetResponse, QueryOffsetRequest, QueueName};
 use crate::status::{Code, Result};
-use gateway::{Place, Position};
+use gateway::{TopicAndPartition, Position};
 
 pub(crate) async fn update(call: &Call, request: GroupOffsetRequest) -> Result<()> {
     let group = call.group(&request.group)?;
@@ -33,7 +33,7 @@ pub(crate) async fn query(call: &Call, request: QueryOffsetRequest) -> Result<Of
     Ok(OffsetResponse { offset: call.agent.locate(place, at, call.time_left()).await? })
 }
 
-fn place(call: &Call, queue: &QueueName, action: Action) -> Result<Place> {
+fn place(call: &Call, queue: &QueueName, action: Action) -> Result<TopicAndPartition> {
     let topic = call.topic(&queue.topic, action)?;
     Code::BadRequest.unless(topic.partition(queue.id).is_some(), "the topic has no such queue")?;
     Ok((topic.name.clone(), queue.id))

@@ -1,7 +1,7 @@
 //! EndTransaction and RecallMessage: a producer decides about a message that consumers cannot see yet.
 
 use broker::access::Action;
-use gateway::Ending;
+use gateway::ProducerDecision;
 
 use crate::call::Call;
 use crate::driver::trace::Event;
@@ -20,8 +20,8 @@ pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest)
         Code::BadTransaction.because("this is not the transaction id of the message")
     })?;
     let (ending, event) = match request.resolution {
-        COMMIT => (Ending::Commit, "committed"),
-        ROLLBACK => (Ending::Rollback, "rolled back"),
+        COMMIT => (ProducerDecision::Commit, "committed"),
+        ROLLBACK => (ProducerDecision::Rollback, "rolled back"),
         // The producer does not know yet, and is asked again.
         _ => return Ok(()),
     };
@@ -38,7 +38,7 @@ pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<Recall
     let HiddenHandle { partition, offset, due, message_id } =
         hidden.ok_or_else(|| Code::BadRequest.because("the recall handle is malformed"))?;
     let place = (topic.clone(), partition);
-    call.agent.end_hidden(place, offset, message_id, Ending::Recall(due), call.time_left()).await?;
+    call.agent.end_hidden(place, offset, message_id, ProducerDecision::Recall(due), call.time_left()).await?;
     call.agent.record(&Event::new("recalled", message_id, &topic, partition, offset));
     Ok(RecallResponse { message_id: message_id.to_owned() })
 }

@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::access::{Action, QuotaKind};
-use broker::budget::Room;
+use broker::budget::DeliveryReservation;
 use broker::config::ConsumeOrder;
 use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use gateway::{Expression, Kind, LiteTopics, Response, Source, Stored, Terms};
+use gateway::{Expression, Kind, LiteTopics, Response, Source, Stored, LeaseOptions};
 use tokio::sync::watch;
 
 use super::lite;
@@ -220,7 +220,7 @@ impl<'a> CheckedReceive<'a> {
     }
 
     /// Tries one source after the other, and returns the first messages. Returns a failure only if no source had any.
-    async fn lease(&self, sources: &[(NodeId, Source)], room: &mut Room) -> Result<LeasedMessages> {
+    async fn lease(&self, sources: &[(NodeId, Source)], room: &mut DeliveryReservation) -> Result<LeasedMessages> {
         let shared = &self.call.shared;
         let mut outcome = Ok(None);
         for (node, source) in sources {
@@ -228,7 +228,7 @@ impl<'a> CheckedReceive<'a> {
             let token = 1 + (shared.gateway.env().random.next_u64() >> 2).cast_signed();
             // Go's lite push consumer asks for no renewal either.
             let is_simple = !self.request.auto_renew && self.lite_topics.is_none();
-            let terms = Terms {
+            let terms = LeaseOptions {
                 token,
                 time: self.invisible_for,
                 is_sequential: self.order == ConsumeOrder::Fifo

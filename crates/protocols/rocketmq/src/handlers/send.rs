@@ -4,7 +4,7 @@
 
 use broker::TopicImage;
 use broker::access::Action;
-use gateway::Hiding;
+use gateway::Deferral;
 
 use crate::call::Call;
 use crate::driver::trace::Event;
@@ -47,12 +47,12 @@ async fn send(call: &Call, message: &Message) -> Result<SendResultEntry> {
                 FIRST_CHECK_MS.min(call.shared.gateway.config().rocketmq.check_interval_ms);
             let requested_ms =
                 message.system.first_check_after.as_ref().map(Time::ms).filter(|ms| *ms > 0);
-            Hiding::Half {
+            Deferral::Half {
                 check_after_ms: requested_ms.unwrap_or(default_ms).min(FIRST_CHECK_MS_MAX),
             }
         }
-        Kind::Delayed(_) => Hiding::Delayed,
-        Kind::Normal | Kind::Ordered(_) | Kind::Lite(_) | Kind::Priority(_) => Hiding::None,
+        Kind::Delayed(_) => Deferral::Delayed,
+        Kind::Normal | Kind::Ordered(_) | Kind::Lite(_) | Kind::Priority(_) => Deferral::None,
     };
 
     let offset = call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?;

@@ -10,7 +10,7 @@ use broker::groups::member_list::{Answer, Call, Commit};
 use bytes::Bytes;
 use env::clock::timeout;
 use futures_util::future::join_all;
-use gateway::{Kind, Place, Result, incomplete};
+use gateway::{Kind, TopicAndPartition, Result, incomplete};
 
 use super::retries::retry_topic_of;
 use crate::driver::rpc::{NodeReply, NodeRequest, Notification};
@@ -88,7 +88,7 @@ impl RocketAgent {
     pub async fn committed_pull_offset(
         &self,
         group: &Arc<str>,
-        place: Place,
+        place: TopicAndPartition,
         within: Duration,
     ) -> Result<Option<i64>> {
         self.require_sight(Resource::group(group))?;

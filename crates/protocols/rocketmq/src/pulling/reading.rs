@@ -4,7 +4,7 @@ use crate::agent::RocketAgent;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use gateway::{Place, Position, Pull, Pulled, Result, incomplete};
+use gateway::{TopicAndPartition, Position, Pull, PullResult, Result, incomplete};
 use messages::{RETRY_HEADER, text};
 
 use super::retries::{RETRY_PREFIX, Retry};
@@ -12,7 +12,7 @@ use crate::driver::rpc::{Bounds, NodeReply, NodeRequest};
 
 impl RocketAgent {
     /// Reads messages without changing any offset. `within` is the time allowed in addition to the pull's own wait.
-    pub async fn pull_queue(&self, pull: Pull, within: Duration) -> Result<Pulled> {
+    pub async fn pull_queue(&self, pull: Pull, within: Duration) -> Result<PullResult> {
         let place = pull.place.clone();
         let wait = pull.wait;
         let resource =
@@ -28,7 +28,7 @@ impl RocketAgent {
         };
 
         let mut pulled =
-            gateway::stored::within(self.room(&place.0), |it: &mut Pulled| &mut it.messages, read)
+            gateway::stored::within(self.room(&place.0), |it: &mut PullResult| &mut it.messages, read)
                 .await?;
 
         // The ACLs may have changed during the wait.
@@ -46,7 +46,7 @@ impl RocketAgent {
     /// very first.
     ///
     /// The permission on a group must not reveal the topics that its other members read. Skipping their retries would lose them.
-    fn stop_at_forbidden(&self, pulled: &mut Pulled) -> Result<()> {
+    fn stop_at_forbidden(&self, pulled: &mut PullResult) -> Result<()> {
         let forbidden = pulled.messages.iter().enumerate().find_map(|(index, stored)| {
             let retry = text(&stored.entry().record(), RETRY_HEADER).and_then(Retry::parse)?;
             (!self.may(Action::Read, Resource::topic(&retry.place.0))).then_some((
@@ -72,7 +72,7 @@ impl RocketAgent {
     }
 
     /// The extent of a partition.
-    pub async fn bounds(&self, place: &Place, within: Duration) -> Result<Bounds> {
+    pub async fn bounds(&self, place: &TopicAndPartition, within: Duration) -> Result<Bounds> {
         self.require_sight_of_queue(&place.0)?;
         match self.ask_leader(place, NodeRequest::Bounds(place.clone()), within).await? {
             NodeReply::Bounds(bounds) => Ok(bounds),
@@ -81,14 +81,14 @@ impl RocketAgent {
     }
 
     /// The first offset at or after a time, or the end.
-    pub async fn offset_at(&self, place: &Place, ms: i64, within: Duration) -> Result<i64> {
+    pub async fn offset_at(&self, place: &TopicAndPartition, ms: i64, within: Duration) -> Result<i64> {
         self.require_sight_of_queue(&place.0)?;
         self.driver.remote.offset_at(place, Position::Time(ms.max(0)), within).await
     }
 
     async fn ask_leader(
         &self,
-        place: &Place,
+        place: &TopicAndPartition,
         ask: NodeRequest,
         within: Duration,
     ) -> Result<NodeReply> {

@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use broker::groups::queue::{Cause, DeadRange, Letters};
+use broker::groups::queue::{Cause, DeadRange, DeadLetterBatch};
 use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
-use gateway::{Error, Kind, Place, Result, insist, unavailable};
+use gateway::{Error, Kind, TopicAndPartition, Result, insist, unavailable};
 use records::{Offset, Record, Timestamp};
 
 use crate::limits::RETRY_BYTES_MAX;
@@ -31,7 +31,7 @@ pub struct Retry {
     /// The failed deliveries so far.
     pub failures: i32,
     /// Its first partition.
-    pub place: Place,
+    pub place: TopicAndPartition,
     /// Its offset there, or -1 if that is not known.
     pub offset: i64,
     /// The name of that first topic, as the consumer spells it.
@@ -136,7 +136,7 @@ impl RocketAgent {
         };
         let now = Timestamp(gateway.env().clock.latest_ms());
         let mut letters =
-            Letters::new((group.into(), source.clone(), *partition), vec![dead], now, bytes_max);
+            DeadLetterBatch::new((group.into(), source.clone(), *partition), vec![dead], now, bytes_max);
         letters.add(Some(record));
 
         let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;

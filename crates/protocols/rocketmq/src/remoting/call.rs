@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use broker::access::{Action, Resource};
 use broker::{TopicImage, is_internal};
-use gateway::{Gateway, Place};
+use gateway::{Gateway, TopicAndPartition};
 use messages::UNRESOLVED;
 use serde::de::DeserializeOwned;
 
@@ -56,7 +56,7 @@ impl Topic {
     }
 
     /// The topic's name with the partition for a queue id. Fails if the topic has no such queue.
-    pub(crate) fn place(&self, queue: i32) -> Result<Place> {
+    pub(crate) fn place(&self, queue: i32) -> Result<TopicAndPartition> {
         let count = self.queues()?;
         Code::Failed.unless(
             usize::try_from(queue).is_ok_and(|it| it < count),
@@ -65,7 +65,7 @@ impl Topic {
         Ok((self.name.clone(), queue))
     }
 
-    pub(crate) fn places(&self) -> Result<Vec<Place>> {
+    pub(crate) fn places(&self) -> Result<Vec<TopicAndPartition>> {
         Ok((0..).take(self.queues()?).map(|queue| (self.name.clone(), queue)).collect())
     }
 }
@@ -143,7 +143,7 @@ impl Call {
     }
 
     /// The queue in the fields `topic` and `queueId`.
-    pub(crate) fn queue(&self, action: Action) -> Result<(Topic, Place)> {
+    pub(crate) fn queue(&self, action: Action) -> Result<(Topic, TopicAndPartition)> {
         let topic = self.topic(self.text("topic")?, action)?;
         let place = topic.place(self.number("queueId")?)?;
         Ok((topic, place))

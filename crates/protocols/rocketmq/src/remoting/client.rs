@@ -17,7 +17,7 @@ use broker::budget::Grant;
 use broker::groups::member_list::{Filters, Member};
 use broker::security::{Pool, Portion};
 use bytes::Bytes;
-use gateway::{Gateway, Place};
+use gateway::{Gateway, TopicAndPartition};
 use listeners::{Counts, Limits, Outlet};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, mpsc};
@@ -74,7 +74,7 @@ pub(crate) struct State {
     pub groups: HashMap<Arc<str>, Membership>,
     pub producers: HashMap<Arc<str>, ProducerMembership>,
     /// By group and queue.
-    pub cursors: HashMap<(Arc<str>, Place), Cursor>,
+    pub cursors: HashMap<(Arc<str>, TopicAndPartition), Cursor>,
     /// The client's entries in the directory, for the groups that have cursors.
     pub as_reader: HashMap<Arc<str>, DirectoryEntry>,
     /// A cursor may have an offset that is not stored.
@@ -273,7 +273,7 @@ impl Client {
         self: &Arc<Client>,
         agent: &Arc<RocketAgent>,
         group: &Arc<str>,
-        place: &Place,
+        place: &TopicAndPartition,
         change: impl FnOnce(&mut Cursor) -> T,
     ) -> Result<T> {
         let (topic_name, queue) = place;
@@ -340,7 +340,7 @@ impl Client {
     }
 
     /// Makes the next pull of each queue send the client to another offset.
-    pub(crate) fn move_to(&self, group: &Arc<str>, offsets: &[(Place, i64)]) {
+    pub(crate) fn move_to(&self, group: &Arc<str>, offsets: &[(TopicAndPartition, i64)]) {
         let mut state = self.state.lock();
         for (place, offset) in offsets {
             if let Some(cursor) = state.cursors.get_mut(&(group.clone(), place.clone())) {

@@ -13,7 +13,7 @@ pub(crate) mod retry;
 pub(crate) mod topics;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
-use gateway::Place;
+use gateway::TopicAndPartition;
 use serde_json::{Value, json};
 
 use super::call::{Call, spelled_topic};
@@ -22,13 +22,13 @@ use super::refusal::Result;
 use crate::names::BROKER;
 
 /// A queue as clients name it in a body.
-fn queue_json(call: &Call, place: &Place) -> Value {
+fn queue_json(call: &Call, place: &TopicAndPartition) -> Value {
     let (topic, queue) = place;
     json!({"brokerName": BROKER, "queueId": queue, "topic": spelled_topic(call.gateway(), topic)})
 }
 
 /// A body with a value for each queue. Its keys are objects, which only Java's JSON library reads.
-fn offset_table(call: &Call, rows: impl IntoIterator<Item = (Place, Value)>) -> String {
+fn offset_table(call: &Call, rows: impl IntoIterator<Item = (TopicAndPartition, Value)>) -> String {
     let rows: Vec<_> = rows
         .into_iter()
         .map(|(place, value)| format!("{}:{value}", queue_json(call, &place)))

@@ -15,7 +15,7 @@ use env::clock::{Deadline, Timer};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use gateway::Hiding;
+use gateway::Deferral;
 use listeners::Load;
 
 use super::call::Call;
@@ -191,7 +191,7 @@ async fn store(sends: &[PendingSend]) -> Result<StoredBatch> {
         gateway::join(sends.iter().map(|it| &it.message.batch))?
     };
 
-    let hiding = if message.kind == Kind::Normal { Hiding::None } else { Hiding::Delayed };
+    let hiding = if message.kind == Kind::Normal { Deferral::None } else { Deferral::Delayed };
     let first_offset = call.agent.send(&topic, partition, batch, hiding, call.time_left()).await?;
     Ok(StoredBatch { partition, first_offset })
 }

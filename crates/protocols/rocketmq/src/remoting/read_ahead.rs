@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use broker::TopicId;
 use bytes::{Bytes, BytesMut};
-use gateway::{Expression, Pulled, Stored};
+use gateway::{Expression, PullResult, Stored};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::frame::len32;
@@ -41,14 +41,14 @@ pub(crate) struct PullLimit {
 pub(crate) struct ReadAhead {
     origin: Origin,
     /// All that matches from the end of that pull up to `next`.
-    pub pulled: Pulled,
+    pub pulled: PullResult,
     read_at: Duration,
     /// The memory of the messages. `None` while they still share the buffers of their read.
     room: Option<OwnedSemaphorePermit>,
 }
 
 impl ReadAhead {
-    pub(crate) fn new(origin: Origin, pulled: Pulled, read_at: Duration) -> ReadAhead {
+    pub(crate) fn new(origin: Origin, pulled: PullResult, read_at: Duration) -> ReadAhead {
         ReadAhead { origin, pulled, read_at, room: None }
     }
 
@@ -84,7 +84,7 @@ impl ReadAhead {
     }
 
     /// Adds what was read from `next` on.
-    pub(crate) fn add(&mut self, mut more: Pulled, now: Duration) {
+    pub(crate) fn add(&mut self, mut more: PullResult, now: Duration) {
         more.messages.splice(..0, self.pulled.messages.drain(..));
         self.pulled = more;
         self.read_at = now;
@@ -92,10 +92,10 @@ impl ReadAhead {
     }
 
     /// Takes the answer to a pull.
-    pub(crate) fn take(&mut self, limit: PullLimit) -> Pulled {
+    pub(crate) fn take(&mut self, limit: PullLimit) -> PullResult {
         let fitting = self.fitting(limit);
         let messages = self.pulled.messages.drain(..fitting).collect();
-        Pulled { messages, next: self.first(), ..self.pulled }
+        PullResult { messages, next: self.first(), ..self.pulled }
     }
 
     /// Prepares the read-ahead to be retained until the next pull, and reserves its memory from `room`. `None` if there is not enough.

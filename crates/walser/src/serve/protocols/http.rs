@@ -27,7 +27,7 @@ const LISTENERS: ListenerSetting = ListenerSetting {
 mod built {
     use std::time::Duration;
 
-    use broker::Waiting;
+    use broker::WaitingNode;
     use broker::config::{BrokerConfig, HttpConfig, Listener, Protocol};
     use gateway::Gateway;
     use http::Server;
@@ -87,7 +87,7 @@ mod built {
         }
 
         /// Reports on every listener whom the node waits for.
-        fn serve_waiting<'a>(&'a mut self, waiting: &'a Waiting) -> Option<EndlessFuture<'a>> {
+        fn serve_waiting<'a>(&'a mut self, waiting: &'a WaitingNode) -> Option<EndlessFuture<'a>> {
             Some(Box::pin(async move {
                 // An ordinary restart is over by then, and the requests that came meanwhile are served.
                 env::clock::sleep(SILENT_FOR).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use client::{ConsumedRecord, RecordHeader};
 use gateway::Stored;
-use gateway::finding::{FindRequest, Page, Sought, Stretch, Term};
+use gateway::finding::{FindRequest, Page, SearchQuery, SearchRange, Term};
 use records::TimestampType;
 
 use crate::cli::remote::Remote;
@@ -32,7 +32,7 @@ pub(super) async fn search(
 ) -> Option<Vec<ConsumedRecord>> {
     let topic = &ranges.first_key_value()?.0.topic;
     let unread = ranges.iter().filter(|(_, range)| !range.is_empty());
-    let mut stretches = Vec::from_iter(unread.map(|(topic_partition, range)| Stretch {
+    let mut stretches = Vec::from_iter(unread.map(|(topic_partition, range)| SearchRange {
         partition: topic_partition.partition,
         offsets: range.start.0..range.end.0,
         is_backward: false,
@@ -41,7 +41,7 @@ pub(super) async fn search(
 
     let node = Node::reach(remote).await.ok()?;
     let wanted = max.saturating_add(1);
-    let sought = Sought::ever(term, wanted.max(PAGE_RECORDS_MIN));
+    let sought = SearchQuery::ever(term, wanted.max(PAGE_RECORDS_MIN));
     let mut found = Vec::new();
     let mut counts = BTreeMap::<i32, usize>::new();
     let mut left = PAGED_RECORDS_MAX

@@ -3,7 +3,7 @@
 pub(crate) mod args;
 
 use amqp::admin::definitions::{Arguments, BindingDefinition, ExchangeDefinition, QueueDefinition};
-use amqp::admin::import::Imported;
+use amqp::admin::import::ImportReport;
 use amqp::admin::policies::PolicyDefinition;
 use amqp::admin::request::AmqpRequest;
 use amqp::admin::{LISTED_MAX, QueueView};
@@ -458,8 +458,8 @@ async fn import(
     let node = Node::reach(&remote).await?;
     let rehearsal = AmqpRequest::Rehearse(definitions.clone(), vhost.clone());
     // An older node has no dry run, and a user who may only declare gets none.
-    let mut imported: Imported = match node.administer(rehearsal).await {
-        Err(_) if !consent.dry_run => Imported::default(),
+    let mut imported: ImportReport = match node.administer(rehearsal).await {
+        Err(_) if !consent.dry_run => ImportReport::default(),
         planned => planned?,
     };
     let refusals =

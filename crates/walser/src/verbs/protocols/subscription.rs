@@ -7,7 +7,7 @@ use clap::Args;
 use env::clock::{sleep, timeout};
 use gateway::admin::AdminRequest;
 use insight::request::InsightRequest;
-use insight::subscriptions::{Next, Received};
+use insight::subscriptions::{NextAction, ReceivedMessage};
 use serde_json::{Map, Value, json};
 
 use crate::cli::OutputFormat;
@@ -43,12 +43,12 @@ pub(super) async fn run(request: impl AdminRequest, args: &ReceiveArgs) -> Resul
 /// subscription instead of finishing it.
 #[env::boxed(?Send)]
 async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Failure> {
-    let ask = |next| node.administer::<Vec<Received>>(InsightRequest::Receive(token.clone(), next));
+    let ask = |next| node.administer::<Vec<ReceivedMessage>>(InsightRequest::Receive(token.clone(), next));
     let mut signals = StopSignals::listen()?;
     let mut left = args.max;
     eprintln!("subscribed");
     while left != Some(0) {
-        let mut asking = std::pin::pin!(ask(Next::Take(left.unwrap_or(u32::MAX))));
+        let mut asking = std::pin::pin!(ask(NextAction::Take(left.unwrap_or(u32::MAX))));
         let mut messages = tokio::select! {
             messages = &mut asking => messages?,
             () = signals.asked() => {
@@ -71,11 +71,11 @@ async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Fa
             }
         };
         if printed.is_err() {
-            drop(timeout(STOP_WAIT, ask(Next::Abandon)).await);
+            drop(timeout(STOP_WAIT, ask(NextAction::Abandon)).await);
             return printed;
         }
     }
-    ask(Next::Finish).await.map(drop)
+    ask(NextAction::Finish).await.map(drop)
 }
 
 /// Whether the output is a pipe. Its reader can drop what it has read, as `head` does.
@@ -86,7 +86,7 @@ pub(super) fn is_piped() -> bool {
 }
 
 /// Prints on a thread of its own, so that a blocked output does not hold up signals.
-async fn print_aside(messages: Vec<Received>, args: &ReceiveArgs) -> Result<(), Failure> {
+async fn print_aside(messages: Vec<ReceivedMessage>, args: &ReceiveArgs) -> Result<(), Failure> {
     let format = args.remote.output;
     let is_verbose = args.verbose;
     let (done, outcome) = tokio::sync::oneshot::channel();
@@ -94,9 +94,9 @@ async fn print_aside(messages: Vec<Received>, args: &ReceiveArgs) -> Result<(), 
     Ok(outcome.await.map_err(|_| Failure::failed("the output has failed"))??)
 }
 
-fn print(messages: &[Received], format: OutputFormat, is_verbose: bool) -> std::io::Result<()> {
+fn print(messages: &[ReceivedMessage], format: OutputFormat, is_verbose: bool) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
-    for Received { name, headers, payload } in messages {
+    for ReceivedMessage { name, headers, payload } in messages {
         if format == OutputFormat::Json {
             let headers =
                 record_json::headers(headers.iter().map(|it| (&*it.0, Some(it.1.as_bytes()))));

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::NodeId;
-use broker::budget::{Deliveries, FREE_BYTES, Room};
+use broker::budget::{Deliveries, FREE_BYTES, DeliveryReservation};
 use broker::entries::{Entry, Window};
 use broker::queues::Holder;
 use gateway::filter::Selector;
@@ -49,7 +49,7 @@ pub(super) struct Member {
     pub outbox: VecDeque<DispatchedRecord>,
     pub outbox_bytes: usize,
     /// The outbox's reservation in the node's memory budget for outboxes, and that budget.
-    pub room: (Room, Deliveries),
+    pub room: (DeliveryReservation, Deliveries),
     /// Its last update has asked for a drain: only the records that are ready now.
     pub is_draining: bool,
     /// The reply to an [`QueueRequest::Take`](crate::driver::rpc::QueueRequest::Take) that waits for records.

@@ -1,6 +1,6 @@
 //! Schema validation in a produce request: on a topic that demands schemas, records must have schema ids of the topic's subject.
 
-use broker::schema_gate::Barred;
+use broker::schema_gate::SchemaRefusal;
 use broker::{AppendRefusal, Broker};
 use wire::ErrorCode;
 use wire::messages::produce::{PartitionProduceResponse, ProduceRequest};
@@ -64,15 +64,15 @@ pub(super) async fn verify(
         } else if gate.knows(&topic, batches) {
             Ok(())
         } else {
-            Err(Barred::Unknown)
+            Err(SchemaRefusal::Unknown)
         };
 
         match outcome {
             Ok(()) => {}
-            Err(Barred::Refused(error)) => {
+            Err(SchemaRefusal::Refused(error)) => {
                 refusals.push((at, refused(part, &AppendRefusal::from(error))));
             }
-            Err(Barred::Unknown) => {
+            Err(SchemaRefusal::Unknown) => {
                 is_registry_down = true;
                 // Clients retry this without looking for another leader.
                 refusals.push((at, failed(part, ErrorCode::NotEnoughReplicas)));

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use broker::access::{Action, Resource};
 use broker::groups::member_list::Commit;
-use gateway::{Kind, Place};
+use gateway::{Kind, TopicAndPartition};
 use serde::Deserialize;
 use serde_json::{Map, json};
 
@@ -49,7 +49,7 @@ pub(crate) async fn delete(call: &Call) -> Result<Frame> {
 pub(crate) async fn progress(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("consumerGroup")?, Action::Describe)?;
     let committed = match call.agent.describe_group(&group).await {
-        Err(error) if error.is(Kind::NotFound) => gateway::Committed::new(),
+        Err(error) if error.is(Kind::NotFound) => gateway::CommittedOffsets::new(),
         described => described?.1,
     };
     let names: BTreeSet<String> = match call.request.fields.get("topic").filter(|it| !it.is_empty())
@@ -79,7 +79,7 @@ pub(crate) async fn progress(call: &Call) -> Result<Frame> {
         .collect();
 
     for topic in &topics {
-        let row = |place: Place| async move {
+        let row = |place: TopicAndPartition| async move {
             let end = bounds(call, topic, &place).await?;
             let known = committed.get(&client::TopicPartition::new(&*place.0, place.1));
             let offset = known.and_then(|it| it.0).unwrap_or(end.start);
@@ -172,7 +172,7 @@ pub(crate) async fn reset(call: &Call) -> Result<Frame> {
         None => topic.places()?,
     };
     let may_skip = given.is_some() || call.request.fields.get("isForce") != Some("false");
-    let choose = |queue: Place| async move {
+    let choose = |queue: TopicAndPartition| async move {
         let end = bounds(call, topic, &queue).await?.end;
         let mut offset = match given {
             Some(offset) => Code::Illegal

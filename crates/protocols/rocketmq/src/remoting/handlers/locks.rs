@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use broker::access::Action;
-use gateway::Place;
+use gateway::TopicAndPartition;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -35,7 +35,7 @@ struct LockRequest {
     group: Arc<str>,
     client: Arc<str>,
     /// The requested queues that exist and that the caller may read.
-    queues: Vec<(Place, Queue)>,
+    queues: Vec<(TopicAndPartition, Queue)>,
 }
 
 impl LockRequest {
@@ -57,7 +57,7 @@ impl LockRequest {
         })
     }
 
-    fn places(&self) -> Vec<Place> {
+    fn places(&self) -> Vec<TopicAndPartition> {
         self.queues.iter().map(|it| it.0.clone()).collect()
     }
 }

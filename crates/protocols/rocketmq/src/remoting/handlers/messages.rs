@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use broker::access::Action;
-use gateway::finding::{Sought, Term};
-use gateway::{Expression, Place, Pull, Stored};
+use gateway::finding::{SearchQuery, Term};
+use gateway::{Expression, TopicAndPartition, Pull, Stored};
 
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
@@ -14,7 +14,7 @@ use crate::remoting::refusal::{Code, Result};
 use crate::remoting::wire::Position;
 
 /// The first message at or after an offset, if one is near.
-async fn read_from(call: &Call, place: &Place, offset: i64) -> Result<Option<Stored>> {
+async fn read_from(call: &Call, place: &TopicAndPartition, offset: i64) -> Result<Option<Stored>> {
     let pull = Pull {
         place: place.clone(),
         offset,
@@ -26,12 +26,12 @@ async fn read_from(call: &Call, place: &Place, offset: i64) -> Result<Option<Sto
     Ok(call.agent.pull_queue(pull, call.time_left()).await?.messages.pop())
 }
 
-pub(crate) async fn read_one(call: &Call, place: &Place, offset: i64) -> Result<Option<Stored>> {
+pub(crate) async fn read_one(call: &Call, place: &TopicAndPartition, offset: i64) -> Result<Option<Stored>> {
     Ok(read_from(call, place, offset).await?.filter(|it| it.offset == offset))
 }
 
 /// The time of the last message before an offset. 0 if there is none, or if the caller may not read it.
-pub(crate) async fn time_before(call: &Call, place: &Place, offset: i64) -> i64 {
+pub(crate) async fn time_before(call: &Call, place: &TopicAndPartition, offset: i64) -> i64 {
     /// How far back each read starts. The marker of a delayed message or of a commit may lie between the message and the offset.
     const STEPS: [i64; 2] = [1, 3];
     if call.agent.may(Action::Read, broker::access::Resource::topic(&place.0)) {
@@ -55,8 +55,8 @@ pub(crate) async fn find(call: &Call) -> Result<Frame> {
     let count = call.number::<usize>("maxNum")?.clamp(1, QUERY_MESSAGES_MAX);
     let sought = match (fields.get("_UNIQUE_KEY_QUERY"), fields.get("indexType")) {
         // Clients guess the time from the id, and often guess wrong.
-        (Some("true"), _) | (_, Some("U")) => Sought::ever(Term::Id(key.to_owned()), count),
-        (_, None | Some("K" | "")) => Sought {
+        (Some("true"), _) | (_, Some("U")) => SearchQuery::ever(Term::Id(key.to_owned()), count),
+        (_, None | Some("K" | "")) => SearchQuery {
             term: Term::Key(key.into()),
             times: call.number("beginTimestamp")?..=call.number("endTimestamp")?,
             count,

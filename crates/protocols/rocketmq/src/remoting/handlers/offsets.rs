@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use broker::access::Action;
 use broker::groups::member_list::{self, Commit};
-use gateway::{Kind, Place};
+use gateway::{Kind, TopicAndPartition};
 
 use crate::agent::RocketAgent;
 use crate::driver::rpc::Bounds;
@@ -25,7 +25,7 @@ fn found(offset: i64) -> Frame {
     Frame::default().with("offset", offset)
 }
 
-pub(crate) async fn bounds(call: &Call, topic: &Topic, place: &Place) -> Result<Bounds> {
+pub(crate) async fn bounds(call: &Call, topic: &Topic, place: &TopicAndPartition) -> Result<Bounds> {
     match topic.image {
         Some(_) => Ok(call.agent.bounds(place, call.time_left()).await?),
         None => Ok(Bounds::default()),

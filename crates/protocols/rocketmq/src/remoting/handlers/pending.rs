@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::access::Action;
-use gateway::{Ending, Hiding};
+use gateway::{ProducerDecision, Deferral};
 
 use crate::driver::trace::Event;
 use crate::handles::HiddenHandle;
@@ -22,7 +22,7 @@ pub(crate) async fn prepare(
     check_after_ms: i64,
 ) -> Result<Frame> {
     let (topic, partition) = message.destination(call).await?;
-    let hiding = Hiding::Half { check_after_ms };
+    let hiding = Deferral::Half { check_after_ms };
     let offset =
         call.agent.send(&topic, partition, message.batch.clone(), hiding, call.time_left()).await?;
     let id = property(Field::PROPERTIES.text(call), "UNIQ_KEY").unwrap_or_default();
@@ -39,8 +39,8 @@ pub(crate) async fn end_transaction(call: &Call) -> Result<Frame> {
     let (topic, hidden) =
         named.ok_or_else(|| Code::Illegal.because("the transaction id is malformed"))?;
     match call.number("commitOrRollback")? {
-        COMMIT => end(call, topic, &hidden, Ending::Commit, "committed").await,
-        ROLLBACK => end(call, topic, &hidden, Ending::Rollback, "rolled back").await,
+        COMMIT => end(call, topic, &hidden, ProducerDecision::Commit, "committed").await,
+        ROLLBACK => end(call, topic, &hidden, ProducerDecision::Rollback, "rolled back").await,
         // The producer does not know yet, and is asked again.
         _ => Ok(Frame::default()),
     }
@@ -54,7 +54,7 @@ pub(crate) async fn recall(call: &Call) -> Result<Frame> {
     let hidden = handle.as_ref().and_then(|it| HiddenHandle::parse(it.splitn(5, ' ').nth(4)?));
     let hidden = hidden.ok_or_else(|| Code::Illegal.because("the recall handle is malformed"))?;
     let ended =
-        end(call, call.text("topic")?, &hidden, Ending::Recall(hidden.due), "recalled").await?;
+        end(call, call.text("topic")?, &hidden, ProducerDecision::Recall(hidden.due), "recalled").await?;
     Ok(ended.with("msgId", hidden.message_id))
 }
 
@@ -63,7 +63,7 @@ async fn end(
     call: &Call,
     topic: &str,
     hidden: &HiddenHandle<'_>,
-    ending: Ending,
+    ending: ProducerDecision,
     event: &'static str,
 ) -> Result<Frame> {
     let HiddenHandle { partition, offset, message_id, .. } = *hidden;

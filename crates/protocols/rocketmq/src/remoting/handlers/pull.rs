@@ -10,7 +10,7 @@ use std::time::Duration;
 use broker::TopicId;
 use broker::access::Action;
 use env::clock::sleep;
-use gateway::{Expression, Place, Pull, Pulled};
+use gateway::{Expression, TopicAndPartition, Pull, PullResult};
 use messages::{ID_HEADER, text};
 
 use super::filters;
@@ -40,7 +40,7 @@ const TOPIC_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct CheckedPull {
     group: Arc<str>,
     topic: Topic,
-    place: Place,
+    place: TopicAndPartition,
     offset: i64,
     flag: i32,
     _items: StateReservation,
@@ -96,7 +96,7 @@ pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
         if let Some(next) = moved {
             return Ok(answer(
                 Code::OffsetMoved as i16,
-                &Pulled { next, end: next, ..Pulled::default() },
+                &PullResult { next, end: next, ..PullResult::default() },
             ));
         }
 
@@ -105,7 +105,7 @@ pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
             pulled = &mut reading => {
                 // A pull that waited may have been answered by the leader after a recovery.
                 if Box::pin(follow_recovery(call, &pulling)).await? {
-                    let same_offset = Pulled { next: *offset, ..Pulled::default() };
+                    let same_offset = PullResult { next: *offset, ..PullResult::default() };
                     return Ok(answer(Code::PullAgain as i16, &same_offset));
                 }
                 break pulled?;
@@ -129,7 +129,7 @@ pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
     let (body, left) = source.encode(&pulled.messages, 2 * PULL_BYTES_MAX);
     let next = left.map_or(pulled.next, |it| it.offset);
     trace(call, &pulling, &pulled, next);
-    let rest = Pulled { messages: Vec::new(), next, ..pulled };
+    let rest = PullResult { messages: Vec::new(), next, ..pulled };
     drop(pulled.messages);
 
     let found = Frame { body, remark: "FOUND".to_owned(), ..answer(0, &rest) };
@@ -137,15 +137,15 @@ pub(crate) async fn handle(call: &Call, pulling: CheckedPull) -> Result<Frame> {
         .client
         .hold(found)
         .await
-        .unwrap_or_else(|| answer(Code::PullAgain as i16, &Pulled { next: *offset, ..rest })))
+        .unwrap_or_else(|| answer(Code::PullAgain as i16, &PullResult { next: *offset, ..rest })))
 }
 
 /// The answer to a pull at `offset` that has found no messages.
-fn answer_without_messages(offset: i64, pulled: Pulled) -> Frame {
+fn answer_without_messages(offset: i64, pulled: PullResult) -> Frame {
     if pulled.next < offset {
         // The log ends before the offset. If it begins at 0, its topic may be a new one.
         let next = if pulled.start == 0 { 0 } else { pulled.next };
-        answer(Code::OffsetMoved as i16, &Pulled { next, ..pulled })
+        answer(Code::OffsetMoved as i16, &PullResult { next, ..pulled })
     } else if pulled.next > offset && pulled.next < pulled.end {
         // The log has more, and tools would stop reading at "nothing new".
         answer(Code::PullAgain as i16, &pulled)
@@ -199,8 +199,8 @@ async fn follow_recovery(call: &Call, pulling: &CheckedPull) -> Result<bool> {
 }
 
 /// An answer with the offsets of a pull, and without its messages.
-fn answer(code: i16, pulled: &Pulled) -> Frame {
-    let Pulled { next, start, end, .. } = pulled;
+fn answer(code: i16, pulled: &PullResult) -> Frame {
+    let PullResult { next, start, end, .. } = pulled;
     Frame::new(code)
         .with("nextBeginOffset", next)
         .with("minOffset", start)
@@ -209,7 +209,7 @@ fn answer(code: i16, pulled: &Pulled) -> Frame {
 }
 
 /// Records a trace event for each delivered message, which are those before the offset `next`.
-fn trace(call: &Call, pulling: &CheckedPull, pulled: &Pulled, next: i64) {
+fn trace(call: &Call, pulling: &CheckedPull, pulled: &PullResult, next: i64) {
     if !call.gateway().config().rocketmq.traces {
         return;
     }
@@ -224,7 +224,7 @@ fn trace(call: &Call, pulling: &CheckedPull, pulled: &Pulled, next: i64) {
 }
 
 /// Reads the messages for a pull, and waits for the first if the pull allows it.
-async fn read(call: &Call, pulling: &CheckedPull) -> Result<Pulled> {
+async fn read(call: &Call, pulling: &CheckedPull) -> Result<PullResult> {
     let CheckedPull { topic, place, offset, flag, .. } = pulling;
     let asked_wait_ms = call.optional("suspendTimeoutMillis")?.unwrap_or(0);
     let wait_ms = if flag & MAY_WAIT != 0 { asked_wait_ms } else { 0 };
@@ -234,7 +234,7 @@ async fn read(call: &Call, pulling: &CheckedPull) -> Result<Pulled> {
     while topic.is_retry && call.gateway().image().topic(&place.0).is_none() {
         // An offset above 0 is that of a retry topic which was deleted.
         if left().is_zero() || *offset > 0 {
-            return Ok(Pulled::default());
+            return Ok(PullResult::default());
         }
         sleep(left().min(TOPIC_PAUSE)).await;
     }
@@ -273,7 +273,7 @@ async fn read_with_read_ahead(
     group: &Arc<str>,
     topic: TopicId,
     pull: Pull,
-) -> Result<Pulled> {
+) -> Result<PullResult> {
     let Call { client, agent, .. } = call;
     let directory = &call.client.directory;
     let origin = Origin::new(topic, &pull.filter);

@@ -128,7 +128,7 @@ fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
         state.note_written(|| end);
     }
     state.stop(place.subscription);
-    state.follow_output(listeners::Handed { end: 199, is_cut: false });
+    state.follow_output(listeners::SendProgress { end: 199, is_cut: false });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.leaves, &sent.settlements),
@@ -137,7 +137,7 @@ fn a_stopped_subscription_stays_until_its_output_is_sent_or_cut() {
     state.updated(place, 4, 0);
     assert!(state.is_flushed(), "a cancel does not wait for the socket");
 
-    state.follow_output(listeners::Handed { end: 200, is_cut: true });
+    state.follow_output(listeners::SendProgress { end: 200, is_cut: true });
     let sent = update(&mut state, place).unwrap();
     assert_eq!(
         (sent.leaves, &sent.settlements),

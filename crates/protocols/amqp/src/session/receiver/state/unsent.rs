@@ -1,7 +1,7 @@
 //! Deliveries that need no acknowledgement. Each is done once the socket has its last byte, and goes back if the
 //! connection is cut before that. Its subscription stays until then, even if it is stopped.
 
-use listeners::Handed;
+use listeners::SendProgress;
 
 use super::{ChannelState, HeldDeliveries, Outcome, UNWRITTEN, UnsentDelivery};
 
@@ -28,7 +28,7 @@ impl ChannelState {
     }
 
     /// Accepts the deliveries that the socket has got. If the connection is cut, releases all others.
-    pub(crate) fn follow_output(&mut self, handed: Handed) {
+    pub(crate) fn follow_output(&mut self, handed: SendProgress) {
         while let Some(UnsentDelivery { held, end }) =
             self.unsent.pop_front_if(|it| it.end <= handed.end || handed.is_cut)
         {
