@@ -1,7 +1,7 @@
 //! Plans moves: a pure function from the image and the use of the disks to a list of moves.
 //!
-//! One function serves a node that joins, leaves, stays dead or fills up. [`needs`] has the moves that must happen,
-//! and [`evening`] those that make the nodes equal. Both work on a [`model`] in which earlier moves count as done.
+//! One function covers a node that joins, leaves, stays dead or fills up. [`needs`] plans the moves that must happen, and
+//! [`evening`] those that even out the load of the nodes. Both work on a [`model`] in which earlier moves count as done.
 //!
 //! Invariants: no move puts replicas on fewer racks if another choice exists, and while the sizes stay the same, repeated
 //! plans come to an end. `docs/design/balance.md` has the reasons.
@@ -26,7 +26,9 @@ pub fn plan(image: &Image, situation: &Situation<'_>, moves_max: usize) -> Plan 
     if situation.sheds {
         needs::shed(&mut model);
     }
-    if let Some(tolerance) = situation.evening.filter(|_| !model.plan.waits_for_node) {
+    if let Some(tolerance) = situation.evening
+        && !model.plan.waits_for_node
+    {
         evening::even_out(&mut model, tolerance);
     }
     model.plan

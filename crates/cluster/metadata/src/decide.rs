@@ -51,7 +51,7 @@ use crate::operation::{ConfigAlteration, Operation, Outcome, ProducerIdBlock};
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 use crate::safety::Identity;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
 /// Decides `operation` against `image`. `random` supplies topic ids and the broker at which replica
 /// placement starts. A validation returns its outcome and no records.
@@ -266,10 +266,11 @@ fn may_lower_min_in_sync(alteration: &ConfigAlteration) -> bool {
     is_named && !matches!(alteration.resource, ConfigResource::Group(_))
 }
 
-/// The offset was committed, so replicas that are all in sync have all passed it.
+/// Records `offset` as settled, which means that every replica has it. Does nothing unless all replicas are in sync: the offset
+/// was committed, so only then have they all passed it.
 fn settle(
     view: View<'_>,
-    (led, offset): &(Led, i64),
+    (led, offset): &(PartitionAtEpoch, i64),
 ) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
     let (topic, partition) = elections::in_epoch(view, *led)?;
     let mut next = partition.clone();
@@ -279,6 +280,7 @@ fn settle(
     Ok((view.change(topic, led.partition, next, None), ()))
 }
 
+/// The first records of a new cluster: its id, its level and its features. None if the cluster has an id already.
 fn bootstrap(
     image: &Image,
     cluster_id: &str,
@@ -293,7 +295,7 @@ fn bootstrap(
     [id].into_iter().chain(upgrade(image, Level::NEWEST, random)).chain(levels).collect()
 }
 
-/// The records that raise the cluster to a level. They also do what each level on the way demands once.
+/// The records that raise the cluster to level `to`, with the one-time changes that each level on the way requires.
 fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord> {
     let reaches = |level: Level| !image.knows(level) && level <= to;
     let mut records = Vec::new();
@@ -310,6 +312,8 @@ fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord>
     records
 }
 
+/// The records for a change of users, ACLs, quotas or tokens. A new user also gets a random number that tells it from an earlier
+/// user of the same name.
 fn change_policy(
     image: &Image,
     change: &access::Change,
@@ -328,6 +332,7 @@ fn change_policy(
     Ok((changes.map(|it| MetadataRecord::Policy(Box::new(it))).collect(), ()))
 }
 
+/// Allocates the next `count` producer ids to `node`.
 fn producer_ids(
     image: &Image,
     node: NodeId,

@@ -56,7 +56,7 @@ pub struct Delta {
 
 /// The items that replay changed. The comparison looks only at these.
 #[derive(Debug, Default)]
-pub(crate) struct Touched {
+pub(crate) struct TouchedItems {
     pub(crate) topics: BTreeSet<TopicId>,
     pub(crate) configs: BTreeSet<ConfigResource>,
     pub(crate) brokers: BTreeSet<NodeId>,
@@ -72,7 +72,7 @@ impl Delta {
     /// Compares two whole images. Needed after a snapshot from another node.
     #[must_use]
     pub fn between(before: &Image, after: &Image) -> Delta {
-        let mut touched = Touched::default();
+        let mut touched = TouchedItems::default();
         for image in [before, after] {
             touched.topics.extend(image.topics.iter().map(|(id, _)| *id));
             touched.configs.extend(image.configs.iter().map(|(resource, _)| resource.clone()));
@@ -81,7 +81,8 @@ impl Delta {
         Delta::of(before, after, &touched)
     }
 
-    pub(crate) fn of(before: &Image, after: &Image, touched: &Touched) -> Delta {
+    /// Compares two images, looking only at the items in `touched`.
+    pub(crate) fn of(before: &Image, after: &Image, touched: &TouchedItems) -> Delta {
         let mut delta = Delta {
             features_changed: before.features != after.features,
             controller_changed: before.controller != after.controller,
@@ -135,6 +136,7 @@ impl Delta {
         delta
     }
 
+    /// Adds the partitions of a topic that are new or changed between its `old` and `new` state.
     fn compare(&mut self, old: &Arc<TopicImage>, new: &Arc<TopicImage>) {
         if Arc::ptr_eq(old, new) {
             return;

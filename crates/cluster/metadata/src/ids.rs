@@ -62,8 +62,8 @@ pub(crate) fn base64url(id: Uuid) -> String {
     // 128 bits are 21 groups of six, plus two bits that are padded with four zeros.
     let mut text = String::with_capacity(22);
     let bits = id.as_u128();
-    for place in 0..22_u32 {
-        let group = match 122_u32.checked_sub(6 * place) {
+    for position in 0..22_u32 {
+        let group = match 122_u32.checked_sub(6 * position) {
             Some(shift) => bits >> shift,
             None => bits << 4,
         };
@@ -89,10 +89,10 @@ impl FromStr for TopicId {
         }
 
         let mut bits: u128 = 0;
-        for (place, byte) in text.bytes().enumerate() {
+        for (position, byte) in text.bytes().enumerate() {
             let group =
-                ALPHABET.iter().position(|letter| *letter == byte).ok_or_else(refuse)? as u128;
-            if place < 21 {
+                ALPHABET.iter().position(|symbol| *symbol == byte).ok_or_else(refuse)? as u128;
+            if position < 21 {
                 bits = (bits << 6) | group;
             } else if group & 15 == 0 {
                 bits = (bits << 2) | (group >> 4);

@@ -61,7 +61,7 @@ pub struct Image {
     pub(crate) services: Arc<BTreeMap<NodeId, Service>>,
     /// The nodes with a log directory that is full or has failed.
     pub(crate) ailing: Arc<BTreeMap<NodeId, Vec<Uuid>>>,
-    /// Each list is sorted.
+    /// The damaged replicas of each node, as a sorted list of topic and partition.
     pub(crate) damaged: Arc<BTreeMap<NodeId, Vec<(TopicId, i32)>>>,
     pub(crate) demotions: Arc<BTreeMap<NodeId, crate::latencies::Symptom>>,
     pub(crate) balancing: Balancing,
@@ -212,13 +212,13 @@ impl Image {
         &self.catalog
     }
 
-    /// The folder of the bucket that has the cluster's objects, once a node has made it.
+    /// The id of the key prefix under which the bucket has this cluster's objects, once a node has claimed one.
     #[must_use]
     pub fn bucket_folder(&self) -> Option<Uuid> {
         self.bucket_folder
     }
 
-    /// The time of the state that the last complete backup has.
+    /// The point in time whose state the last complete backup holds.
     #[must_use]
     pub fn backed_up_ms(&self) -> Option<i64> {
         self.backed_up_ms

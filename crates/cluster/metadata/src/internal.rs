@@ -31,7 +31,7 @@ pub const SCHEMAS_TOPIC: &str = "__schemas";
 type Setting = (&'static str, &'static str);
 type Overrides = BTreeMap<String, String>;
 
-/// One row of the table.
+/// An internal topic and its settings: one row of [`INTERNAL_TOPICS`].
 #[derive(Debug)]
 pub struct InternalTopic {
     /// Its name.
@@ -46,7 +46,8 @@ pub struct InternalTopic {
 
 const SYNCED: Setting = ("durability", "fsync");
 const COMPACTED: Setting = ("cleanup.policy", "compact");
-/// No internal topic may switch this on for itself. Two follow the broker's default, as in Kafka.
+/// Unclean elections are off. No internal topic may switch them on for itself. The two topics that do not list this setting
+/// follow the broker's default, as in Kafka.
 const CLEAN: Setting = ("unclean.leader.election.enable", "false");
 const AS_WRITTEN: Setting = ("compression.type", "producer");
 /// A record can hold messages of the largest size, or the state of a long queue.
@@ -127,7 +128,7 @@ impl InternalTopic {
         self.fixed.iter().copied().chain([SYNCED])
     }
 
-    /// Makes `settings` those of a new topic.
+    /// Completes the `settings` of a new topic: adds the usual values where none is set, and enforces the fixed ones.
     pub fn complete(&self, settings: &mut Overrides) {
         for (key, value) in self.usual {
             settings.entry((*key).to_owned()).or_insert_with(|| (*value).to_owned());
@@ -135,7 +136,7 @@ impl InternalTopic {
         self.enforce(settings);
     }
 
-    /// Gives `settings` the values that nobody can change.
+    /// Overwrites `settings` with the fixed values of this topic, and switches unclean elections off if they are set at all.
     pub(crate) fn enforce(&self, settings: &mut Overrides) {
         let clean = settings.contains_key(CLEAN.0).then_some(CLEAN);
         let fixed = self.fixed().chain(clean);

@@ -42,7 +42,7 @@ impl Latencies {
         }
     }
 
-    /// The symptoms whose figures reach their limits. A limit of zero is off. A cause comes before its effects.
+    /// The symptoms whose latencies reach their limits. A limit of zero is switched off. Likely causes come before their effects.
     pub fn symptoms(self, limits: Latencies) -> impl Iterator<Item = Symptom> {
         [Symptom::HungDisk, Symptom::StarvedProcess, Symptom::SlowDisk, Symptom::SlowNetwork]
             .into_iter()

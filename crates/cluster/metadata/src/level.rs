@@ -22,8 +22,8 @@ impl Level {
     pub const TIERS: Level = Level(5);
     /// Topics can be mirrors.
     pub const MIRRORS: Level = Level(6);
-    /// The metadata remembers that the cluster is secured, the sources of copies, the authors of routes, erased end users, kept
-    /// dead letters and the names of deleted topics.
+    /// The metadata remembers that the cluster is secured, the sources of copies, the authors of routes, erased end users,
+    /// retained dead letters and the names of deleted topics.
     pub const PROVENANCE: Level = Level(7);
     /// Nodes report their latencies, and the controller demotes a slow one.
     pub const LATENCIES: Level = Level(8);
@@ -48,7 +48,7 @@ pub(crate) struct Levels {
 }
 
 impl Levels {
-    /// Those of this release.
+    /// The levels that this release supports.
     pub(crate) const OWN: Levels = Levels::up_to(Level::NEWEST);
 
     pub(crate) const fn up_to(newest: Level) -> Levels {

@@ -66,17 +66,19 @@ pub use operation::{
     ProducerIdBlock,
 };
 pub use quorum::{
-    Admission, BoxFuture, Change, ClusterClock, Found, MemberStatus, Observer, PeerStatus, Quorum,
-    QuorumConfig, QuorumError, QuorumStatus, Reach, Seeker, Survivors, Trust, Watch,
+    Admission, BoxFuture, Change, ClusterClock, MemberStatus, Observer, PeerStatus, Quorum,
+    QuorumConfig, QuorumError, QuorumStatus, Reach, SeekOutcome, Seeker, Survivors, Trust, Watch,
 };
 pub use record::{MetadataRecord, RecordError};
 pub use refusal::Refusal;
 pub use replay::ReplayError;
 pub use safety::{Identity, Losses, Recovery, Safety};
 pub use shared_list::SharedList;
-pub use shared_settings::{Keeps, LEFT_OUT, SHARED_SETTINGS, mqtt_stem, unmapped_topics};
-pub use steering::{Balancing, Led, Move, Placing, Reason, Round, Service, Steer, Trouble};
+pub use shared_settings::{LEFT_OUT, SHARED_SETTINGS, SafestValue, mqtt_stem, unmapped_topics};
+pub use steering::{
+    Balancing, Move, PartitionAtEpoch, Placing, Reason, Round, Service, Steer, Trouble,
+};
 pub use subjects::service::Mode;
 pub use templates::CatalogRequest;
-pub use tiers::{Crossing, Generation, Remote, Tier};
+pub use tiers::{CrossingTransaction, Generation, Remote, Tier};
 pub use topic_name::check_topic_name;

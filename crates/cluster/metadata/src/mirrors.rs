@@ -1,6 +1,6 @@
 //! What the metadata knows of mirrors: what each copies, and how far each partition is on its way to promotion.
 //!
-//! Addresses and logins are not here. docs/design/mirrors.md has the reasons.
+//! Addresses and credentials are not here. docs/design/mirrors.md has the reasons.
 //!
 //! Invariant: the leader epoch of a mirrored partition is above those of its batches.
 
@@ -12,20 +12,20 @@ use uuid::Uuid;
 
 use crate::ids::TopicId;
 use crate::new_topic::NewTopic;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
 /// Copies topics of another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mirror {
-    /// The name of the file with the address and the login.
+    /// The name of the file with the source's address and credentials.
     pub source: String,
-    /// The id of the cluster there.
+    /// The id of the source cluster.
     pub cluster_id: String,
     /// What it copies.
     pub choice: Choice,
-    /// How far it is.
+    /// Its stage on the way to promotion.
     pub stage: Stage,
-    /// The rules that it has added. It removes no others.
+    /// The ACLs that it has added. It removes no others.
     pub acls: BTreeSet<Acl>,
 }
 
@@ -48,11 +48,11 @@ pub struct Choice {
     pub groups: Vec<String>,
     /// Patterns of groups that are left out.
     pub excluded_groups: Vec<String>,
-    /// Whether rules follow.
+    /// Whether ACLs are copied.
     pub acls: bool,
-    /// Whether schemas follow.
+    /// Whether schemas are copied.
     pub schemas: bool,
-    /// The bytes that one node copies in a second.
+    /// The most bytes that one node copies in a second.
     pub rate: Option<u64>,
 }
 
@@ -77,7 +77,7 @@ pub enum Stage {
     Copying,
     /// It asks its source for nothing.
     Paused,
-    /// Each partition is sealed once it has all of the source. This can still be taken back.
+    /// Each partition is sealed once it has all records of the source. The promotion can still be cancelled.
     Promoting,
     /// Each partition ends where it is, and then takes writes.
     Opening,
@@ -92,14 +92,15 @@ pub struct MirroredTopic {
     pub mirror: String,
     /// Its id at the source. Nil if that has no ids.
     pub source_id: Uuid,
-    /// Its settings there, when they were last read. Only changes follow, so a person can set others here.
+    /// Its settings at the source, when they were last read. Only changes are copied, so an operator can set other values here.
     pub settings: BTreeMap<String, String>,
-    /// Those among them that wait for a person.
+    /// The keys of `settings` that are not applied here until an operator acts.
     pub waiting: BTreeSet<String>,
 }
 
 impl MirroredTopic {
-    /// Whether a topic of the source with this name is the copied one.
+    /// Whether the source's topic with this name and the id `id` is the one that was copied, and not a later one of the same
+    /// name.
     #[must_use]
     pub fn is_of(&self, id: Uuid) -> bool {
         self.source_id.is_nil() || self.source_id == id
@@ -109,15 +110,16 @@ impl MirroredTopic {
 /// A partition that is or was copied.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MirroredPartition {
-    /// How far it is.
+    /// Its phase on the way to promotion.
     pub phase: Phase,
     /// The offset at which the copy has begun. A leader whose log ends earlier continues there.
     pub start: i64,
-    /// The copy has all that the source had at this time. Only compacted topics keep it current, and an emptied log notes it.
+    /// The copy has all records that the source had at this time. It is updated regularly only for compacted topics, and once
+    /// when a log is emptied.
     pub synced_ms: i64,
-    /// The leader epoch of that note. A later loss of records makes it void.
+    /// The leader epoch in which `synced_ms` was set. A later loss of records makes that time void.
     pub synced_epoch: i32,
-    /// The end of the source at the last seal.
+    /// The source's log end offset at the last seal.
     pub source_end: i64,
 }
 
@@ -126,9 +128,9 @@ pub struct MirroredPartition {
 pub enum Phase {
     /// It follows its source.
     Copying,
-    /// It follows its source, and a person has accepted that the source has deleted what comes next.
+    /// It follows its source, and an operator has accepted the gap where the source has deleted the next records.
     Skipping,
-    /// Its leader sets the records from this offset on aside. The partition then follows its former mirror.
+    /// Its leader quarantines the records from this offset on. The partition then follows its former mirror.
     Cutting(i64),
     /// It no longer fits its source, for this reason.
     Stopped(String),
@@ -163,15 +165,16 @@ pub enum Mirroring {
     /// A change of the mirror with this name.
     Of(String, MirrorChange),
     /// Steps of partitions. One whose epoch or phase has passed is left out.
-    Steps(Vec<(Led, Step)>),
+    Steps(Vec<(PartitionAtEpoch, Step)>),
 }
 
-/// What happens to a mirror.
+/// A change of a mirror.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MirrorChange {
-    /// It begins. These topics of this cluster were its source's source, and follow it from now on.
+    /// Creates the mirror. The listed topics of this cluster were copied to its source and promoted there, and follow it from now
+    /// on.
     Create(Box<Mirror>, Vec<Reversal>),
-    /// It copies something else.
+    /// Changes what the mirror copies.
     Choose(Choice),
     /// It copies again from the cluster with this id, also in stopped partitions.
     Resume {
@@ -182,19 +185,20 @@ pub enum MirrorChange {
     },
     /// It enters this stage.
     Enter(Stage),
-    /// All partitions are sealed at the ends of the source, as these operations have seen them.
-    Release(Vec<Led>),
-    /// It ends. Its topics stay.
+    /// Ends the wait of a promotion, so that the partitions open for writes. Refused unless all are still sealed in these leader
+    /// epochs.
+    Release(Vec<PartitionAtEpoch>),
+    /// Deletes the mirror. Its topics stay.
     Delete,
     /// It creates a topic, or adds partitions to it.
     Adopt(Box<Adoption>),
-    /// The settings of a topic at the source have been applied, except those that wait.
+    /// Records a topic's settings at the source, and the keys among them that wait for an operator. The others have been applied.
     Settings(TopicId, BTreeMap<String, String>, BTreeSet<String>),
-    /// The source has these rules.
+    /// Makes the copied ACLs equal to these, which the source has.
     Rules(BTreeSet<Acl>),
 }
 
-/// A topic of the source.
+/// A topic of the source that a mirror creates or grows here.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Adoption {
     /// How to create it here.
@@ -203,7 +207,7 @@ pub struct Adoption {
     pub source_id: Uuid,
     /// See [`MirroredTopic`].
     pub settings: BTreeMap<String, String>,
-    /// The first offset and the leader epoch of each partition there.
+    /// The log start offset and the leader epoch of each partition at the source.
     pub partitions: Vec<(i64, i32)>,
 }
 
@@ -221,21 +225,21 @@ pub struct Reversal {
 /// What the leader of a mirrored partition asks for.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// A leader epoch above this one of the source.
+    /// It needs a leader epoch above this epoch of the source.
     Pass(i32),
     /// Its log is empty, and the source begins at this offset.
     Start(i64),
     /// It has all that the source had at this time.
     Synced(i64),
-    /// It has set its last records aside, and its log ends here now.
+    /// It has quarantined its last records, and its log now ends at this offset.
     Cut(i64),
     /// See [`Phase::Stopped`].
     Stop(String),
-    /// All replicas in sync have its records up to this end, and the source ends there or at the second offset. The source's leader
-    /// epoch is at most the third number.
+    /// Seals the partition. The fields are the offset up to which all in-sync replicas have its records, the source's log end
+    /// offset, and an upper bound of the source's leader epoch.
     Seal(i64, i64, i32),
-    /// The source has grown, or a recovery has lost records.
+    /// It copies again, because the source has grown or a recovery has lost records.
     Unseal,
-    /// No transaction is open any more.
+    /// It opens for writes, because no transaction is open any more.
     Open,
 }

@@ -16,7 +16,7 @@ use crate::image::topic::PartitionImage;
 use crate::level::Level;
 use crate::new_topic::NewTopic;
 use crate::refusal::Refusal;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
 /// A request to the controller. The items of a list are decided in order, and each one succeeds or
 /// is refused on its own.
@@ -88,9 +88,8 @@ pub enum Operation {
         directories: Vec<Directory>,
         /// Log directories that kept their id but lost their content.
         replaced: Vec<Uuid>,
-        /// Whether the broker stays fenced until [`Operation::UnfenceBroker`]. A broker that
-        /// registers fenced loses its leaderships and its places in in-sync sets. A cluster of one
-        /// registers unfenced and keeps them.
+        /// Whether the broker stays fenced until [`Operation::UnfenceBroker`]. A broker that registers fenced loses its
+        /// leaderships and leaves the in-sync sets. A cluster of one registers unfenced and keeps them.
         fenced: bool,
     },
     /// Fence a broker, which takes away its leaderships.
@@ -176,13 +175,13 @@ pub enum Operation {
         /// Its broker epoch.
         broker_epoch: i64,
         /// The partitions, each with the epoch of its leader.
-        partitions: Vec<Led>,
+        partitions: Vec<PartitionAtEpoch>,
     },
     /// Elect replicas that may lack committed records, for partitions without a leader.
     ForceLeaders(Vec<ForcedLeader>),
     /// Record that all replicas have passed an offset ([`crate::Safety::settled`]). Does nothing for a partition with a
     /// replica that is not in sync.
-    Settle(Vec<(Led, i64)>),
+    Settle(Vec<(PartitionAtEpoch, i64)>),
     /// Change where replicas and leaders are, or should be.
     Steer(crate::steering::Steer),
     /// Change exchanges, queues or bindings.
@@ -215,19 +214,19 @@ pub enum Operation {
     },
 }
 
-/// What a node's folder may have lost since the node last ran.
+/// What a node's data directory may have lost since the node last ran.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Loss {
-    /// The process did not stop in order, so relaxed topics may lack their last records.
+    /// The process did not shut down cleanly, so relaxed topics may lack their last records.
     Crash {
         /// Whether the node's own settings make topics relaxed.
         is_relaxed: bool,
     },
-    /// Any replica may lack its last records, because the folder was copied while it was in use.
+    /// Any replica may lack its last records, because the data directory was copied while it was in use.
     Unsure,
     /// The replicas in these log directories lack records, because the directories are old copies.
     Directories(Vec<Uuid>),
-    /// The folder is empty, or older than what the node has promised.
+    /// The data directory is empty, or older than what the node has acknowledged.
     Everything,
 }
 
@@ -235,7 +234,7 @@ pub enum Loss {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForcedLeader {
     /// The partition as it was when the replicas were asked.
-    pub of: Led,
+    pub of: PartitionAtEpoch,
     /// The replica. `None` begins the partition again on another node, if all its nodes were removed.
     pub leader: Option<NodeId>,
     /// The end of its log.
@@ -414,7 +413,7 @@ pub enum Outcome {
     /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier`, `Restore` and `Mirror`.
     Noted(Result<(), Refusal>),
     /// The result of `ChangeTopology`.
-    TopologyChanged(Result<(), crate::topology::objection::Objection>),
+    TopologyChanged(Result<(), crate::topology::objection::TopologyRefusal>),
 }
 
 /// A topic that was created, or that a validation found could be.
@@ -440,7 +439,8 @@ pub struct ProducerIdBlock {
 }
 
 impl Operation {
-    /// Keeps a copy of a cluster from deleting or replacing the objects of the original.
+    /// The operation that makes the bucket read-only. It keeps a copy of a cluster from deleting or replacing the objects of the
+    /// original.
     #[must_use]
     pub fn protect_bucket() -> Operation {
         let edit = ("remote.storage.read.only".to_owned(), ConfigEdit::Set("true".to_owned()));

@@ -61,14 +61,14 @@ pub(crate) fn spread(
     }
 
     let racks: BTreeSet<&str> = ring.iter().map(|candidate| candidate.rack).collect();
-    let chance = below(random, ring.len());
-    let start = (chance..chance + ring.len())
-        .min_by_key(|place| {
-            ring.get(place % ring.len()).map(|candidate| loads.leads(candidate.node))
+    let random_start = below(random, ring.len());
+    let start = (random_start..random_start + ring.len())
+        .min_by_key(|position| {
+            ring.get(position % ring.len()).map(|candidate| loads.leads(candidate.node))
         })
-        .unwrap_or(chance);
+        .unwrap_or(random_start);
     let first_shift = below(random, ring.len());
-    let candidate = |place: usize| ring.get(place % ring.len());
+    let candidate = |position: usize| ring.get(position % ring.len());
     let lists = (0..count).map(|partition| {
         let leader = start + partition;
         let shift = first_shift + partition / ring.len();
@@ -114,8 +114,9 @@ pub(crate) fn another(image: &Image, replicas: &[NodeId], loads: &Loads) -> Opti
     let free =
         image.brokers().filter(|new| image.takes_replicas(new.id) && !replicas.contains(&new.id));
     let best = free.min_by_key(|new| {
-        let beside = replicas.iter().filter(|node| rack(**node) == new.rack.as_deref()).count();
-        (beside, loads.replicas(new.id))
+        let in_same_rack =
+            replicas.iter().filter(|node| rack(**node) == new.rack.as_deref()).count();
+        (in_same_rack, loads.replicas(new.id))
     });
     best.map(|broker| broker.id)
 }
@@ -155,9 +156,10 @@ impl Loads {
         self.0.clear();
     }
 
+    /// Counts the replicas of one partition, and the first of them as its preferred leader.
     pub(crate) fn add(&mut self, replicas: &[NodeId]) {
-        for (place, node) in replicas.iter().enumerate() {
-            let leads = usize::from(place == 0);
+        for (position, node) in replicas.iter().enumerate() {
+            let leads = usize::from(position == 0);
             match self.find(*node) {
                 Ok(at) => {
                     self.0[at].replicas += 1;
@@ -170,10 +172,10 @@ impl Loads {
 
     /// Takes back what [`Loads::add`] counted.
     pub(crate) fn remove(&mut self, replicas: &[NodeId]) {
-        for (place, node) in replicas.iter().enumerate() {
+        for (position, node) in replicas.iter().enumerate() {
             if let Ok(at) = self.find(*node) {
                 self.0[at].replicas -= 1;
-                self.0[at].leads -= usize::from(place == 0);
+                self.0[at].leads -= usize::from(position == 0);
             }
         }
     }
@@ -202,14 +204,15 @@ fn ring(image: &Image) -> Vec<Candidate<'_>> {
 
     let longest = racks.values().map(Vec::len).max().unwrap_or(0);
     (0..longest)
-        .flat_map(|place| {
+        .flat_map(|position| {
             racks.iter().filter_map(move |(rack, nodes)| {
-                nodes.get(place).map(|node| Candidate { node: *node, rack })
+                nodes.get(position).map(|node| Candidate { node: *node, rack })
             })
         })
         .collect()
 }
 
+/// A random number below `bound`.
 fn below(random: &dyn Random, bound: usize) -> usize {
     let bound = u64::try_from(bound.max(1)).unwrap_or(1);
     usize::try_from(random.next_u64() % bound).unwrap_or(0)

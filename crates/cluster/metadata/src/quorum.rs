@@ -12,7 +12,7 @@
 //! | `monitor`, `readings`, `outliers`, `demote`, `slow_nodes` | which nodes are slow, and what the leader does about them |
 //! | `clocks` | the time that the majority has |
 //! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
-//! | `folder`, `recover` | whether a folder is old or foreign, and what a person can do without a majority |
+//! | `folder`, `recover` | whether a data directory is old or foreign, and what an operator can do without a majority |
 //! | `messages`, `peers`, `network`, `answer`, `snapshots_in` | what nodes say to each other |
 //! | `state_machine`, `published`, `types`, `opened` | replay, images, files |
 //!
@@ -82,7 +82,7 @@ pub use config::QuorumConfig;
 pub use error::QuorumError;
 pub use published::{Change, Observer, Watch};
 pub use recover::Survivors;
-pub use seek::{Admission, Found, Seeker};
+pub use seek::{Admission, SeekOutcome, Seeker};
 pub use status::{MemberStatus, PeerStatus, QuorumStatus, Reach};
 
 pub use crate::files::incarnation::Trust;
@@ -94,10 +94,10 @@ use crate::limits::OPERATIONS_WAITING_MAX;
 use crate::operation::{Loss, Operation, Outcome};
 use contact::{Contact, ISOLATED_AFTER};
 use controller::Controller;
-use folder::{Content, Folder};
+use folder::{Content, DataDirectory};
 use messages::Message;
 use node::Node;
-use opened::Opened;
+use opened::OpenedFiles;
 use peers::{Lane, Peers, Sender};
 use types::{Raft, StoredMembership};
 
@@ -118,7 +118,7 @@ pub struct Quorum {
 struct Inner {
     raft: Raft,
     node: Arc<Node>,
-    beginning: Beginning,
+    start_mode: StartMode,
     config: QuorumConfig,
     writer: Writer,
     /// `None` once the quorum has stopped.
@@ -131,9 +131,9 @@ struct Running {
     writer: env::thread::Thread,
 }
 
-/// What a node has to do before it can serve.
+/// What a node has to do after opening its files, before it can serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Beginning {
+enum StartMode {
     /// Lead a quorum that needs nobody else.
     Lead {
         /// Whether the files are new.
@@ -141,7 +141,7 @@ enum Beginning {
         /// Whether it still leads, according to its last vote.
         led_before: bool,
     },
-    /// Listen whether the copy of a folder is from before other nodes joined, and lead if not.
+    /// The directory is a copy of a lone node. Listen for nodes that joined after the copy was made, and lead if none calls.
     Listen,
     /// Become a member and replay the log.
     Join,
@@ -149,25 +149,31 @@ enum Beginning {
     Return,
 }
 
-impl Beginning {
-    fn of(node: NodeId, opened: &Opened, config: &QuorumConfig, trust: Trust) -> Option<Beginning> {
+impl StartMode {
+    /// Chooses how a node starts. `None` if its files belong to another node.
+    fn of(
+        node: NodeId,
+        opened: &OpenedFiles,
+        config: &QuorumConfig,
+        trust: Trust,
+    ) -> Option<StartMode> {
         let is_member = opened.members.nodes().any(|(member, _)| *member == node);
         let has_address = config.address.is_some();
         match trust {
             _ if opened.members.nodes().next().is_none() && trust == Trust::Lost => {
-                Some(Beginning::Join)
+                Some(StartMode::Join)
             }
             Trust::Copied if is_alone(node, &opened.members) && has_address => {
-                Some(Beginning::Listen)
+                Some(StartMode::Listen)
             }
             Trust::Whole | Trust::Copied if is_alone(node, &opened.members) => {
-                Some(Beginning::Lead {
+                Some(StartMode::Lead {
                     is_new: opened.log_store_is_empty,
                     led_before: opened.led_by == Some(node),
                 })
             }
-            // One that is no member stopped before it had the entry that makes it one, or was removed.
-            _ => (is_member || has_address).then_some(Beginning::Return),
+            // A node that is no member either stopped before it had the entry that makes it one, or was removed.
+            _ => (is_member || has_address).then_some(StartMode::Return),
         }
     }
 }
@@ -235,29 +241,29 @@ impl Quorum {
         id: NodeId,
         config: QuorumConfig,
     ) -> Result<Quorum, QuorumError> {
-        let mut opened = Opened::open(&env, &dir, &config)?;
+        let mut opened = OpenedFiles::open(&env, &dir, &config)?;
         let content = match opened.log_store_is_empty {
             false => Content::Entries { has_company: !is_alone(id, &opened.members) },
             true if config.join.is_empty() || config.address.is_none() => Content::Founding,
             true => Content::Joining(config.identity.clone()),
         };
-        let begun = Folder::open(&env, &dir, id, content).and_then(|folder| {
+        let begun = DataDirectory::open(&env, &dir, id, content).and_then(|folder| {
             let found = opened.members.nodes().map(|(member, _)| *member).collect();
-            let beginning = Beginning::of(id, &opened, &config, folder.trust());
+            let start_mode = StartMode::of(id, &opened, &config, folder.trust());
             Ok((
                 Arc::new(folder),
-                beginning.ok_or(QuorumError::OtherNode { dir, node: id, found })?,
+                start_mode.ok_or(QuorumError::OtherNode { dir, node: id, found })?,
             ))
         });
-        let (folder, beginning) = match begun {
+        let (folder, start_mode) = match begun {
             Ok(begun) => begun,
             Err(error) => {
                 let _ = opened.writer.run(|done| Job::Stop { done }).await;
                 return Err(error);
             }
         };
-        let leads_alone = matches!(beginning, Beginning::Lead { .. });
-        opened.alone.store(leads_alone || beginning == Beginning::Listen, Ordering::Release);
+        let leads_alone = matches!(start_mode, StartMode::Lead { .. });
+        opened.alone.store(leads_alone || start_mode == StartMode::Listen, Ordering::Release);
         if !leads_alone {
             opened.log.forget_leadership(id);
         }
@@ -309,8 +315,8 @@ impl Quorum {
             removed: Mutex::default(),
             join: config.join.clone(),
             promised: Mutex::default(),
-            incoming: node::Incoming::default(),
-            stands: node::Stands::default(),
+            incoming: node::IncomingSnapshot::default(),
+            candidacy: node::Candidacy::default(),
             told: Mutex::default(),
             queue: Mutex::new(Some(queue)),
             is_stopping: AtomicBool::new(false),
@@ -328,7 +334,7 @@ impl Quorum {
             inner: Arc::new(Inner {
                 raft,
                 node,
-                beginning,
+                start_mode,
                 config,
                 writer: opened.writer,
                 running: Mutex::new(Some(running)),
@@ -336,8 +342,8 @@ impl Quorum {
         })
     }
 
-    /// What the folder has lost since the node last ran, as far as the quorum can tell. The node has to report that
-    /// before it registers. `is_relaxed` is its default for topics.
+    /// What the data directory has lost since the node last ran, as far as the quorum can tell. The node has to report that
+    /// before it registers. `is_relaxed` says whether the node's topics are relaxed by default.
     #[must_use]
     pub fn loss(&self, is_relaxed: bool) -> Option<Loss> {
         let stored = self.inner.node.folder.serve();
@@ -348,8 +354,8 @@ impl Quorum {
         }
     }
 
-    /// Begins a new incarnation of the folder, once the node has reported its loss and has registered. It votes from
-    /// now on, and earlier copies of the folder count as old.
+    /// Begins a new incarnation of the data directory, once the node has reported its loss and has registered. The node votes
+    /// from now on, and earlier copies of the directory count as old.
     pub async fn confirm_folder(&self) -> Result<(), QuorumError> {
         let folder = &self.inner.node.folder;
         folder.note_registration();
@@ -387,7 +393,7 @@ impl Quorum {
         saved.await.map_err(|error| QuorumError::Storage { reason: error.to_string() })
     }
 
-    /// Notes that the node has stored records, so that copies of its folder from before soon count as old.
+    /// Notes that the node has stored records, so that earlier copies of its data directory soon count as old.
     pub fn note_progress(&self) {
         self.inner.node.folder.note_progress();
     }
@@ -435,7 +441,7 @@ impl Quorum {
     /// Whether the node has to answer other nodes before it is ready.
     #[must_use]
     pub fn waits_for_others(&self) -> bool {
-        !matches!(self.inner.beginning, Beginning::Lead { .. })
+        !matches!(self.inner.start_mode, StartMode::Lead { .. })
     }
 
     /// Decides an operation against the newest image and returns its outcome after the records are
@@ -482,7 +488,7 @@ impl Quorum {
         self.time_doubt_ms() > 0
     }
 
-    /// How much later the time may then turn out to be.
+    /// While the clocks are in dispute, how much later the cluster's time may turn out to be. 0 otherwise.
     #[must_use]
     pub fn time_doubt_ms(&self) -> i64 {
         self.inner.node.clock.doubt_ms()
@@ -562,20 +568,20 @@ impl Quorum {
 
     /// Tells the other nodes that this one stops, so that they need not find out.
     async fn leave(&self) {
-        let mut told = env::JoinSet::new();
+        let mut notices = env::JoinSet::new();
         for other in self.inner.node.others() {
             let peers = self.inner.node.peers.clone();
-            told.spawn(async move {
+            notices.spawn(async move {
                 let _ = peers.ask(other, Lane::Pulse, Message::Leaving, LEAVE_WITHIN).await;
             });
         }
-        let all = async { while told.join_next().await.is_some() {} };
+        let all = async { while notices.join_next().await.is_some() {} };
         let _ = env::clock::timeout(LEAVE_WITHIN, all).await;
     }
 }
 
 impl Drop for Inner {
-    /// The tasks hold what they use, so they would keep the quorum running.
+    /// Aborts the tasks. They hold their own references to the node, so they would keep the quorum running.
     fn drop(&mut self) {
         if let Some(running) = self.running.lock().take() {
             running.controller.abort();
@@ -593,7 +599,8 @@ impl Quorum {
                 || self.is_cut_off_by_hung_disk())
     }
 
-    /// Keeps a node that was cut off in that state until it has also applied what it has missed.
+    /// Registers the channel with the metadata version that this node's partitions have applied. A node that was cut off counts
+    /// as cut off until that version includes what it has missed.
     pub fn wait_for_roles(&self, applied: watch::Receiver<u64>) {
         let _ = self.inner.node.contact.applied.set(applied);
     }

@@ -190,7 +190,7 @@ pub enum MetadataRecord {
         /// The topic.
         id: TopicId,
     },
-    /// A person has drained a node, is removing it, or has taken either back.
+    /// An operator has drained a node, is removing it, or has reverted either.
     Service {
         /// The node.
         node: NodeId,
@@ -204,7 +204,7 @@ pub enum MetadataRecord {
         /// The ids of the directories.
         directories: Vec<Uuid>,
     },
-    /// The cluster places the replicas of a topic, unless a person has.
+    /// Who places the replicas of a topic: the cluster or an operator.
     Placing {
         /// The topic.
         topic: TopicId,
@@ -242,16 +242,16 @@ pub enum MetadataRecord {
     },
     /// The nodes have agreed on these values.
     AgreedSettings(SharedValues),
-    /// A partition may have lost its end.
+    /// A partition may have lost its last records.
     Losses {
         /// The topic.
         topic: TopicId,
         /// The partition.
         partition: i32,
-        /// When.
+        /// The leader epochs in which that may have happened.
         losses: Losses,
     },
-    /// The cluster's objects are in this folder of the bucket. This kind and the next three begin with [`Level::TIERS`].
+    /// The cluster's objects are under this key prefix of the bucket. This kind and the next three begin with [`Level::TIERS`].
     BucketFolder(Uuid),
     /// The part of a partition that is in the bucket has changed.
     Remote {
@@ -278,7 +278,7 @@ pub enum MetadataRecord {
         /// `None` deletes it.
         mirror: Option<Box<Mirror>>,
     },
-    /// A mirror copies a topic, or has let it go.
+    /// A mirror copies a topic, or no longer does.
     MirroredTopic {
         /// The topic.
         topic: TopicId,
@@ -426,6 +426,7 @@ impl MetadataRecord {
         }
     }
 
+    /// The record that adds a partition in this state.
     pub(crate) fn partition(topic: TopicId, number: i32, image: &PartitionImage) -> MetadataRecord {
         MetadataRecord::Partition {
             topic,
@@ -438,6 +439,7 @@ impl MetadataRecord {
         }
     }
 
+    /// The record that changes a partition to this state.
     pub(crate) fn partition_change(
         topic: TopicId,
         number: i32,
@@ -494,18 +496,21 @@ pub(crate) mod epoch_numbers {
 }
 
 impl Safety {
-    /// The records that turn `before` into this.
+    /// The records that turn `before` into this state: one for the losses and one for all other fields, each only if it differs.
     pub(crate) fn records(
         &self,
         before: &Safety,
         topic: TopicId,
         partition: i32,
     ) -> impl Iterator<Item = MetadataRecord> + use<> {
-        let rest = |it: &Safety| Safety { losses: Losses::default(), ..it.clone() };
-        let safety = rest(self);
+        let without_losses = |it: &Safety| Safety { losses: Losses::default(), ..it.clone() };
+        let safety = without_losses(self);
         let losses = self.losses;
-        let safety =
-            (safety != rest(before)).then_some(MetadataRecord::Safety { topic, partition, safety });
+        let safety = (safety != without_losses(before)).then_some(MetadataRecord::Safety {
+            topic,
+            partition,
+            safety,
+        });
         safety.into_iter().chain((losses != before.losses).then_some(MetadataRecord::Losses {
             topic,
             partition,

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::delta::{Delta, Touched};
+use crate::delta::{Delta, TouchedItems};
 use crate::ids::{NodeId, TopicId};
 use crate::image::Image;
 use crate::image::broker::BrokerImage;
@@ -53,7 +53,7 @@ impl Image {
     /// Applies the records of one log entry. Returns the new image and what changed.
     pub fn try_apply(&self, records: &[MetadataRecord]) -> Result<(Image, Delta), ReplayError> {
         let mut next = self.clone();
-        let mut touched = Touched::default();
+        let mut touched = TouchedItems::default();
         for record in records {
             next.replay(record, &mut touched)
                 .map_err(|reason| ReplayError { version: self.version, reason })?;
@@ -69,7 +69,7 @@ impl Image {
     /// # Panics
     /// If a record does not fit the image.
     pub(crate) fn extend(&mut self, records: &[MetadataRecord]) {
-        let mut touched = Touched::default();
+        let mut touched = TouchedItems::default();
         for record in records {
             if let Err(reason) = self.replay(record, &mut touched) {
                 panic!("{}", ReplayError { version: self.version, reason });
@@ -77,7 +77,12 @@ impl Image {
         }
     }
 
-    fn replay(&mut self, record: &MetadataRecord, touched: &mut Touched) -> Result<(), String> {
+    /// Applies one record in place, and notes what it changes in `touched`. The error says why the record does not fit.
+    fn replay(
+        &mut self,
+        record: &MetadataRecord,
+        touched: &mut TouchedItems,
+    ) -> Result<(), String> {
         match record {
             MetadataRecord::ClusterId { id } => {
                 if self.cluster_id.is_some() {
@@ -139,8 +144,8 @@ impl Image {
                         .retain(|(other, node), _| other != partition || replicas.contains(node));
                 }
 
-                let place = usize::try_from(*partition).map_err(|_| unknown())?;
-                let image = image.partitions.get_mut(place).ok_or_else(unknown)?;
+                let index = usize::try_from(*partition).map_err(|_| unknown())?;
+                let image = image.partitions.get_mut(index).ok_or_else(unknown)?;
                 *image = PartitionImage {
                     leader: *leader,
                     leader_epoch: *leader_epoch,
@@ -401,7 +406,8 @@ impl Image {
         };
     }
 
-    /// Leaves out exclusive queues, whose many random names would push the others out.
+    /// Adds a topic's name to those of the recently deleted ones. Leaves out exclusive queues, whose many random names would push
+    /// the others out.
     fn remember_name(&mut self, topic: &TopicImage) {
         let is_exclusive = self
             .topology
@@ -442,7 +448,12 @@ impl Image {
         Ok(Arc::make_mut(topic))
     }
 
-    fn fence(&mut self, node: NodeId, fenced: bool, touched: &mut Touched) -> Result<(), String> {
+    fn fence(
+        &mut self,
+        node: NodeId,
+        fenced: bool,
+        touched: &mut TouchedItems,
+    ) -> Result<(), String> {
         touched.brokers.insert(node);
         let broker = Arc::make_mut(&mut self.brokers)
             .get_mut(&node)

@@ -52,7 +52,7 @@ pub fn sample_incarnation() -> Vec<u8> {
     let incarnations = [(NodeId(1), 7), (NodeId(2), 1_000_003)].into();
     incarnation::encode(
         5,
-        &incarnation::Stored { incarnations, born_ns: Some(1), ..Default::default() },
+        &incarnation::IncarnationState { incarnations, born_ns: Some(1), ..Default::default() },
     )
 }
 

@@ -15,7 +15,7 @@ use crate::node_list::NodeList;
 pub struct Identity {
     /// Drawn at random when the cluster is founded, upgraded or recovered.
     pub id: Uuid,
-    /// Set if a person made this cluster from the survivors of another.
+    /// Set if an operator made this cluster from the survivors of another.
     pub recovery: Option<Recovery>,
 }
 
@@ -24,7 +24,7 @@ pub struct Identity {
 pub struct Recovery {
     /// The identity of the cluster that lost its majority.
     pub previous: Option<Uuid>,
-    /// The only nodes whose folders pass from that cluster to this one.
+    /// The only nodes whose data directories pass from that cluster to this one.
     pub survivors: NodeList,
 }
 
@@ -39,14 +39,14 @@ pub struct Safety {
     pub(crate) forced_epoch: i32,
     pub(crate) settled: i64,
     pub(crate) compared_epoch: i32,
-    /// It has a record of its own.
+    /// Not serialized here, because it has a metadata record of its own.
     #[serde(skip)]
     pub(crate) losses: Losses,
 }
 
-/// The first and the last leader epoch whose log may lack records that readers had seen: after an unclean election, or
-/// after a crash of the last complete replica of a relaxed topic, or when a crashed replica has waited in vain for a second.
-/// Both are 0 if there was none since [`crate::Level::CONTRACT`].
+/// The first and the last leader epoch whose log may lack records that consumers had seen: after an unclean election, or after a
+/// crash of the last complete replica of a relaxed topic, or when a crashed replica has waited in vain for a second one. Both are
+/// 0 if there was none since [`crate::Level::CONTRACT`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
     first: i32,
@@ -54,6 +54,7 @@ pub struct Losses {
 }
 
 impl Losses {
+    /// These losses, and one more in `epoch`.
     pub(crate) fn and(self, epoch: i32) -> Losses {
         Losses {
             first: if self.first == 0 { epoch } else { self.first },
@@ -63,34 +64,35 @@ impl Losses {
 }
 
 impl Safety {
-    /// The last of the [`Losses`]. A position from an earlier epoch is right only up to the end of that epoch.
+    /// The last epoch of the [`Losses`]. A stored offset from an earlier epoch is valid only up to the end of that epoch.
     #[must_use]
     pub fn last_loss(&self) -> LeaderEpoch {
         LeaderEpoch(self.losses.last)
     }
 
-    /// Whether a log may have been cut after an epoch, also by what a release without [`Losses`] has recorded.
+    /// Whether a log may have been truncated after `epoch`. This also covers elections that a release without [`Losses`] has
+    /// recorded.
     #[must_use]
     pub fn may_be_cut_after(&self, epoch: LeaderEpoch) -> bool {
         self.forced_epoch.max(self.compared_epoch).max(self.losses.last) > epoch.0
     }
 
-    /// The epoch to assume for a position that has none; `None` if it needs no check. All positions get an epoch from the first
-    /// loss on, so this one is older.
+    /// The leader epoch to assume for a stored offset that has none; `None` if it needs no check. From the first loss on, all
+    /// offsets are stored with an epoch, so one without is older than that loss.
     #[must_use]
     pub fn undated_epoch(&self) -> Option<LeaderEpoch> {
         (self.losses.first > 0).then(|| LeaderEpoch(self.losses.first - 1))
     }
 
-    /// The newest epoch that began with an unclean election; 0 if none did. Followers give up records of earlier
-    /// epochs that their leader lacks.
+    /// The newest epoch that began with an unclean election; 0 if none did. Followers discard records of earlier epochs that
+    /// their leader lacks.
     #[must_use]
     pub fn forced_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(self.forced_epoch)
     }
 
-    /// The newest epoch that began by comparing logs after a crash; 0 if none did. A replica that did not take part
-    /// keeps a copy of what it has to cut.
+    /// The newest epoch that began by comparing logs after a crash; 0 if none did. A replica that did not take part quarantines
+    /// the records that it has to truncate.
     #[must_use]
     pub fn compared_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(self.compared_epoch)

@@ -54,8 +54,8 @@ impl<T> SharedList<T> {
 
     /// Returns the value at an index.
     #[must_use]
-    pub fn get(&self, place: usize) -> Option<&T> {
-        self.chunks.get(place / CHUNK_MAX)?.get(place % CHUNK_MAX)
+    pub fn get(&self, index: usize) -> Option<&T> {
+        self.chunks.get(index / CHUNK_MAX)?.get(index % CHUNK_MAX)
     }
 
     /// Iterates over the values in order.
@@ -65,9 +65,9 @@ impl<T> SharedList<T> {
 }
 
 impl<T: Clone> SharedList<T> {
-    pub(crate) fn get_mut(&mut self, place: usize) -> Option<&mut T> {
-        let chunk = self.chunks.get_mut(place / CHUNK_MAX)?;
-        Arc::make_mut(chunk).get_mut(place % CHUNK_MAX)
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut T> {
+        let chunk = self.chunks.get_mut(index / CHUNK_MAX)?;
+        Arc::make_mut(chunk).get_mut(index % CHUNK_MAX)
     }
 
     pub(crate) fn push(&mut self, value: T) {

@@ -80,8 +80,8 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         let chunk = self.chunks.get(self.chunk_of(key))?;
-        let place = chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
-        chunk.get(place).map(|(_, value)| value)
+        let index = chunk.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
+        chunk.get(index).map(|(_, value)| value)
     }
 
     pub(crate) fn get_mut<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<&mut V>
@@ -89,10 +89,10 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.chunk_of(key);
-        let place =
+        let index =
             self.chunks.get(at)?.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
         let chunk = Arc::make_mut(Arc::make_mut(&mut self.chunks).get_mut(at)?);
-        chunk.get_mut(place).map(|(_, value)| value)
+        chunk.get_mut(index).map(|(_, value)| value)
     }
 
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
@@ -106,14 +106,14 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
 
         let chunk = Arc::make_mut(chunk);
         match chunk.binary_search_by(|(other, _)| other.cmp(&key)) {
-            Ok(place) => chunk.get_mut(place).map(|(_, old)| std::mem::replace(old, value)),
-            Err(place) => {
-                chunk.insert(place, (key, value));
+            Ok(index) => chunk.get_mut(index).map(|(_, old)| std::mem::replace(old, value)),
+            Err(index) => {
+                chunk.insert(index, (key, value));
                 self.len += 1;
                 if chunk.len() > CHUNK_MAX {
                     // Keep chunks full when keys are inserted in ascending order; split in half
                     // otherwise.
-                    let cut = if place + 1 == chunk.len() { CHUNK_MAX } else { CHUNK_MAX / 2 };
+                    let cut = if index + 1 == chunk.len() { CHUNK_MAX } else { CHUNK_MAX / 2 };
                     let upper = chunk.split_off(cut);
                     chunks.insert(at + 1, Arc::new(upper));
                 }
@@ -127,11 +127,11 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         K: Borrow<Q>,
     {
         let at = self.chunk_of(key);
-        let place =
+        let index =
             self.chunks.get(at)?.binary_search_by(|(other, _)| other.borrow().cmp(key)).ok()?;
         let chunks = Arc::make_mut(&mut self.chunks);
         let chunk = Arc::make_mut(chunks.get_mut(at)?);
-        let (_, value) = chunk.remove(place);
+        let (_, value) = chunk.remove(index);
         self.len -= 1;
         if chunk.is_empty() {
             chunks.remove(at);

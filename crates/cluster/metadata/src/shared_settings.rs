@@ -1,13 +1,13 @@
-//! The broker settings that have one value for the whole cluster, because they decide what is kept or where a message goes.
+//! The broker settings that have one value for the whole cluster, because they decide what is retained or where a message goes.
 //!
 //! Each node announces its start settings. The *agreed* value changes when all nodes have announced the same new one. If that
-//! keeps less, the last of them must have changed its own. Where a cluster has none yet, the value that keeps most wins.
+//! retains less data, the last of them must have changed its own. Where a cluster has none yet, the value that retains most wins.
 //!
-//! Leaving something out destroys nothing: a default never replaces a value that keeps more, and start settings never take a
-//! topic away from MQTT.
+//! Omitting a setting destroys nothing: a default never replaces a value that retains more, and start settings never take a topic
+//! away from MQTT.
 //!
-//! A change at run time for all brokers comes before the agreed value. A change for single brokers counts if all have it, or if it
-//! keeps more.
+//! A change at run time for all brokers comes before the agreed value. A change for single brokers counts if all have it, or if
+//! it retains more.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -18,62 +18,62 @@ use crate::image::settings::{ConfigResource, SharedValues};
 use crate::level::Level;
 use crate::record::MetadataRecord;
 
-/// Which of several values keeps most.
+/// How to choose, among differing values of a setting, the one that retains the most data.
 #[derive(Clone, Copy, Debug)]
-pub enum Keeps {
+pub enum SafestValue {
     /// The highest number. A negative one sets no limit.
     Highest,
     /// This word.
     Word(&'static str),
-    /// The policies of cleanup that all have.
+    /// The cleanup policies that all values have in common.
     CommonPolicies,
-    /// None does. The most frequent one wins, and then the longest.
+    /// No value is safer than another. The most frequent one wins, and then the longest.
     Frequent,
 }
 
 /// The settings. `log.retention.ms` stands for those in minutes and hours too.
-pub const SHARED_SETTINGS: [(&str, Keeps); 22] = [
-    ("errors.deadletterqueue.topic.name.prefix", Keeps::Frequent),
-    ("group.share.delivery.count.limit", Keeps::Highest),
-    ("group.share.max.delivery.count.limit", Keeps::Highest),
-    ("log.cleaner.delete.retention.ms", Keeps::Highest),
-    ("log.cleaner.max.compaction.lag.ms", Keeps::Highest),
-    ("log.cleaner.min.compaction.lag.ms", Keeps::Highest),
-    ("log.cleanup.policy", Keeps::CommonPolicies),
-    ("log.durability", Keeps::Word("fsync")),
-    ("log.message.timestamp.type", Keeps::Frequent),
-    ("log.retention.bytes", Keeps::Highest),
-    ("log.retention.hold", Keeps::Word("true")),
-    ("log.retention.ms", Keeps::Highest),
-    ("min.insync.replicas", Keeps::Highest),
-    ("mqtt.max.retained.bytes", Keeps::Highest),
-    ("mqtt.max.session.expiry.seconds", Keeps::Highest),
-    ("mqtt.rules", Keeps::Frequent),
-    ("mqtt.topic", Keeps::Frequent),
-    ("notify.retention.ms", Keeps::Highest),
-    ("offsets.retention.minutes", Keeps::Highest),
-    ("producer.id.expiration.ms", Keeps::Highest),
-    ("transactional.id.expiration.ms", Keeps::Highest),
-    ("unclean.leader.election.enable", Keeps::Word("false")),
+pub const SHARED_SETTINGS: [(&str, SafestValue); 22] = [
+    ("errors.deadletterqueue.topic.name.prefix", SafestValue::Frequent),
+    ("group.share.delivery.count.limit", SafestValue::Highest),
+    ("group.share.max.delivery.count.limit", SafestValue::Highest),
+    ("log.cleaner.delete.retention.ms", SafestValue::Highest),
+    ("log.cleaner.max.compaction.lag.ms", SafestValue::Highest),
+    ("log.cleaner.min.compaction.lag.ms", SafestValue::Highest),
+    ("log.cleanup.policy", SafestValue::CommonPolicies),
+    ("log.durability", SafestValue::Word("fsync")),
+    ("log.message.timestamp.type", SafestValue::Frequent),
+    ("log.retention.bytes", SafestValue::Highest),
+    ("log.retention.hold", SafestValue::Word("true")),
+    ("log.retention.ms", SafestValue::Highest),
+    ("min.insync.replicas", SafestValue::Highest),
+    ("mqtt.max.retained.bytes", SafestValue::Highest),
+    ("mqtt.max.session.expiry.seconds", SafestValue::Highest),
+    ("mqtt.rules", SafestValue::Frequent),
+    ("mqtt.topic", SafestValue::Frequent),
+    ("notify.retention.ms", SafestValue::Highest),
+    ("offsets.retention.minutes", SafestValue::Highest),
+    ("producer.id.expiration.ms", SafestValue::Highest),
+    ("transactional.id.expiration.ms", SafestValue::Highest),
+    ("unclean.leader.election.enable", SafestValue::Word("false")),
 ];
 
 /// Under this key, an announcement lists the settings for which the node was given no value, with commas between them.
 pub const LEFT_OUT: &str = "left.out";
 
-impl Keeps {
-    /// The value that keeps most; `None` if there is no value.
+impl SafestValue {
+    /// The one of `values` that retains the most data; `None` if there is no value.
     #[must_use]
     pub fn most<'a>(self, values: &[&'a str]) -> Option<&'a str> {
         let all = || values.iter().copied();
         match self {
             _ if all().all(|value| Some(value) == all().next()) => all().next(),
             // Only `min.insync.replicas` can be empty. It is then 1 or 2, by the number of replicas.
-            Keeps::Highest => all().max_by_key(|value| match value.parse::<i64>() {
+            SafestValue::Highest => all().max_by_key(|value| match value.parse::<i64>() {
                 Ok(number) => (number < 0, number, false),
                 Err(_) => (false, 1, true),
             }),
-            Keeps::Word(word) => Some(word),
-            Keeps::CommonPolicies => {
+            SafestValue::Word(word) => Some(word),
+            SafestValue::CommonPolicies => {
                 let is_common = |policy: &&str| all().all(|list| list.contains(policy));
                 Some(match ["compact", "delete"].map(|policy| is_common(&policy)) {
                     [true, true] => "compact,delete",
@@ -82,7 +82,7 @@ impl Keeps {
                     [false, false] => "",
                 })
             }
-            Keeps::Frequent => all().max_by_key(|value| {
+            SafestValue::Frequent => all().max_by_key(|value| {
                 (all().filter(|other| other == value).count(), value.len(), Reverse(*value))
             }),
         }
@@ -96,6 +96,7 @@ impl Image {
         self.shared_among(key, |_| true)
     }
 
+    /// The value of a shared setting if only the brokers that pass `counts` were in the cluster.
     fn shared_among(&self, key: &str, counts: impl Fn(&NodeId) -> bool) -> Option<&str> {
         let (_, keeps) = SHARED_SETTINGS.iter().find(|(name, _)| *name == key)?;
         let agreed = self.agreed.get(key)?;
@@ -134,48 +135,57 @@ impl Image {
     }
 }
 
-/// Records a node's start settings, and what the nodes agree on then.
+/// The records for a node's announcement of its start settings: those settings, and any new agreed values. A value is agreed once
+/// all nodes have announced it, unless it could lose data without an operator having meant that.
 pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Vec<MetadataRecord> {
     if !image.knows(Level::CONTRACT) || image.broker(node).is_none() {
         return Vec::new();
     }
 
     let mut agreed = (*image.agreed).clone();
-    let of = |other: NodeId, key: &str| match other == node {
-        true => values.get(key).map(String::as_str),
-        false => image.announced(other, key),
+    let announced_by = |other: NodeId, key: &str| {
+        if other == node {
+            values.get(key).map(String::as_str)
+        } else {
+            image.announced(other, key)
+        }
     };
 
     for (key, keeps) in SHARED_SETTINGS {
-        let Some(all) = image.brokers().map(|it| of(it.id, key)).collect::<Option<Vec<_>>>() else {
+        let Some(all) =
+            image.brokers().map(|it| announced_by(it.id, key)).collect::<Option<Vec<_>>>()
+        else {
             continue;
         };
 
         let Some(most) = keeps.most(&all) else { continue };
-        let is_taken = agreed.get(key).is_none_or(|old| {
+        let is_agreed = agreed.get(key).is_none_or(|old| {
             // A node that has always differed may be the last one left, after a removal or a recovery.
             let is_edited = image.announced(node, key).is_some_and(|before| before != most);
             let keeps_more = keeps.most(&[old, most]) == Some(most);
-            let lacks_it = |other| of(other, LEFT_OUT).is_some_and(|list| has_item(list, key));
+            let has_omitted =
+                |other| announced_by(other, LEFT_OUT).is_some_and(|list| has_item(list, key));
             let was_left_out =
                 image.announced(node, LEFT_OUT).is_some_and(|list| has_item(list, key));
 
-            let is_meant = match image.brokers().all(|it| lacks_it(it.id)) {
-                true => keeps_more && !matches!(keeps, Keeps::Frequent),
-                false => keeps_more || ((is_edited || was_left_out) && !lacks_it(node)),
+            let is_meant = if image.brokers().all(|broker| has_omitted(broker.id)) {
+                keeps_more && !matches!(keeps, SafestValue::Frequent)
+            } else {
+                keeps_more || ((is_edited || was_left_out) && !has_omitted(node))
             };
             all.iter().all(|value| *value == most)
                 && is_meant
                 && !unmaps_topic(image, key, old, most)
         });
-        if is_taken {
+        if is_agreed {
             agreed.insert(key.to_owned(), most.to_owned());
         }
     }
 
-    let own = (image.start_settings.get(&node) != Some(values))
+    let start_record = (image.start_settings.get(&node) != Some(values))
         .then(|| MetadataRecord::StartSettings { node, values: values.clone() });
-    own.into_iter()
+    start_record
+        .into_iter()
         .chain((agreed != *image.agreed).then_some(MetadataRecord::AgreedSettings(agreed)))
         .collect()
 }
@@ -217,7 +227,8 @@ pub fn mqtt_stem(prefix: &str) -> &str {
     prefix.strip_suffix("/#").or(prefix.strip_suffix('/')).unwrap_or(prefix)
 }
 
-/// The records that keep a value in force which a person has set only for brokers that now leave. They set it for all.
+/// The records that keep shared settings in force when brokers leave. A value that an operator has set only for brokers that do
+/// not pass `stays` becomes the default for all.
 pub(crate) fn outlast(image: &Image, stays: impl Fn(&NodeId) -> bool) -> Vec<MetadataRecord> {
     let ending = SHARED_SETTINGS.iter().filter_map(|&(key, _)| {
         let value = image.shared_setting(key)?;

@@ -1,4 +1,4 @@
-//! What steers the placement of replicas and leaders: the requests of people, and the disks that cannot write.
+//! What steers the placement of replicas and leaders: the requests of operators, and the disks that cannot write.
 //!
 //! Release 4ae1dc5 knows none of this, so the controller writes it only once [`Image::is_upgraded`](crate::Image::is_upgraded).
 
@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::ids::{NodeId, TopicId};
 use crate::node_list::NodeList;
 
-/// What a person wants of a node.
+/// Whether a node serves, is drained or is leaving, as an operator has set it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Service {
@@ -21,31 +21,31 @@ pub enum Service {
     Leaving,
 }
 
-/// The cluster places the replicas of a topic, unless a person has.
+/// Who places the replicas of a topic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placing {
     /// The cluster.
     #[default]
     Free,
-    /// A person. A replica moves only when its node is removed.
+    /// An operator. A replica moves only when its node is removed.
     Pinned,
     /// The cluster, which gives each partition this many replicas.
     Factor(u16),
 }
 
-/// Why the balancer evens out the nodes.
+/// Why a round of balancing runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Round {
     /// A node has come or gone, or the nodes have grown apart.
     Due,
-    /// A person has asked, which counts even if balancing is switched off.
+    /// An operator has asked, which counts even if balancing is switched off.
     Asked,
 }
 
 /// The state of the balancer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Balancing {
-    /// Whether a node has joined or a person has asked. Until then, an upgraded cluster keeps its placement.
+    /// Whether a node has joined or an operator has asked for balancing. Until then, an upgraded cluster keeps its placement.
     pub is_awake: bool,
     /// Whether it begins no move.
     pub is_paused: bool,
@@ -57,13 +57,13 @@ pub struct Balancing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Reason {
-    /// An earlier move cannot end, so the partition keeps replicas that it was to give up.
+    /// An earlier move cannot finish, so the partition keeps replicas that it was to drop.
     Cancel,
-    /// A person removes a node.
+    /// An operator removes a node.
     Removal,
     /// A node stays dead.
     DeadNode,
-    /// A person has changed the number of replicas.
+    /// An operator has changed the replication factor.
     Factor,
     /// A disk is nearly full.
     FullDisk,
@@ -97,11 +97,11 @@ pub struct Move {
 /// An operation on the placement. The order of the variants is part of the messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Steer {
-    /// A person drains a node, removes it, or takes either back.
+    /// An operator drains a node, removes it, or reverts either.
     Serve(NodeId, Service),
-    /// A person gives a topic this many replicas, and leaves their places to the cluster.
+    /// An operator sets the replication factor of a topic, and leaves the placement to the cluster.
     SetFactor(String, u16),
-    /// A person pauses the balancer, or lets it go on.
+    /// An operator pauses the balancer with `true`, or resumes it.
     Pause(bool),
     /// The balancer begins to even out the nodes.
     Begin(Round),
@@ -111,7 +111,7 @@ pub enum Steer {
     Move(Vec<Move>),
     /// The balancer removes a node that is leaving, unless a partition still needs it.
     Dismiss(NodeId),
-    /// A process, with its broker epoch, tells of its replicas.
+    /// A node, with its broker epoch, reports trouble with its replicas.
     Report(NodeId, i64, Trouble),
     /// The quorum's leader demotes a slow node, or ends that.
     Demote(NodeId, Option<crate::latencies::Symptom>),
@@ -120,10 +120,10 @@ pub enum Steer {
 /// What keeps replicas of a node from their work.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trouble {
-    /// These log directories are full or have failed, and no others. Their replicas give up the lead.
+    /// These log directories are full or have failed, and no others. Their replicas hand over the leadership.
     Ailing(Vec<Uuid>),
     /// These followers cannot store records. They leave the in-sync sets, so that their leaders need not wait.
-    Stuck(Vec<Led>),
+    Stuck(Vec<PartitionAtEpoch>),
     /// This replica is damaged. It is dropped and added again, so that it copies the partition anew.
     Damaged {
         /// The topic.
@@ -133,7 +133,7 @@ pub enum Trouble {
         /// A replica that has found no damage in its own log, and its broker epoch.
         intact: (NodeId, i64),
     },
-    /// These replicas have damage that could not be repaired at once, and no others. They give up the lead.
+    /// These replicas have damage that could not be repaired at once, and no others. They hand over the leadership.
     Unrepaired(Vec<(TopicId, i32)>),
 }
 
@@ -146,7 +146,7 @@ impl Move {
 
 /// A partition in one leader epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Led {
+pub struct PartitionAtEpoch {
     /// The topic.
     pub topic: TopicId,
     /// The partition.

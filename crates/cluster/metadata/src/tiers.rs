@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::ids::TopicId;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
 /// The topic setting that switches tiering on.
 pub(crate) const ENABLE: &str = "remote.storage.enable";
@@ -38,22 +38,22 @@ pub struct Remote {
     /// Leader epochs that may have begun after a loss of records, each with its first offset.
     pub cuts: Vec<(i32, i64)>,
     /// The transactions whose markers come after `end`.
-    pub crossing: Vec<Crossing>,
+    pub crossing: Vec<CrossingTransaction>,
 }
 
 /// A transaction that has ended, with records in the bucket and its marker only on the disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Crossing {
+pub struct CrossingTransaction {
     /// The id of its producer.
     pub producer: i64,
-    /// The epoch of that.
+    /// The producer's epoch.
     pub epoch: i16,
     /// Whether it was committed.
     pub is_committed: bool,
 }
 
 impl Remote {
-    /// A part without records.
+    /// An empty range that begins and ends at the offset `at`.
     #[must_use]
     pub fn empty(revision: u64, at: Offset) -> Remote {
         Remote { revision, start: at.0, end: at.0, max_timestamp: -1, ..Remote::default() }
@@ -69,7 +69,7 @@ impl Remote {
         }
     }
 
-    /// Where an epoch ends at the latest, if a loss may have followed it.
+    /// The offset at which `epoch` ends at the latest, if a loss of records may have followed it.
     #[must_use]
     pub fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<Offset> {
         self.cuts.iter().find(|(later, _)| *later > epoch.0).map(|(_, first)| Offset(*first))
@@ -88,12 +88,12 @@ pub struct Generation {
 /// An operation on the records in the bucket. The order of the variants is part of the messages between nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Tier {
-    /// A node has made a folder with this name in the bucket. The first one becomes the cluster's.
+    /// A node has created this key prefix in the bucket. The first claim becomes the cluster's.
     Claim(Uuid),
     /// A leader has uploaded records, or applied retention.
     Commit {
         /// The partition.
-        of: Led,
+        of: PartitionAtEpoch,
         /// The number of the topic's generation.
         generation: u32,
         /// The revision that it has built on.
@@ -102,7 +102,7 @@ pub enum Tier {
         remote: Box<Remote>,
     },
     /// A leader deletes the records below an offset.
-    Trim(Led, i64),
+    Trim(PartitionAtEpoch, i64),
     /// The objects of a discarded generation are deleted.
     Forget(Generation),
     /// A complete backup has the cluster as it was at this time. It needs [`Level::STREAMS`](crate::Level::STREAMS).

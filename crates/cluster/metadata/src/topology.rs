@@ -21,12 +21,12 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
-pub use self::arguments::{MARKS, Overflow, Rules};
+pub use self::arguments::{MARKS, Overflow, QueueArguments};
 pub use self::model::{
     Author, Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Owner, Policy, QueueType,
     Route, SHARED_EXCHANGE, Scope, Target, table,
 };
-pub use self::objection::Objection;
+pub use self::objection::TopologyRefusal;
 pub use self::parameters::{
     Description, KeyPatterns, Limit, Parameter, Parameters, TopicPermission, TopicUser,
 };

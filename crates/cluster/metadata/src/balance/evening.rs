@@ -10,47 +10,54 @@ use super::model::{Host, Model};
 use super::situation::Tolerance;
 use crate::steering::{Reason, Service};
 
-/// A search for a replica to move looks at this many at most,
+/// The most replicas that one search for a replica to move examines.
 const LOOKS_MAX: usize = 4_096;
 
-/// and chooses among this many that could move.
+/// The most movable replicas that one search chooses among.
 const CHOICES_MAX: usize = 64;
 
-/// The distance between two looks. It is a prime, so a search meets every replica once, and many topics soon.
+/// The step between two examined replicas. It is a prime, so a search visits no replica twice, and reaches many topics early.
 const STRIDE: usize = 1_000_003;
 
+/// Plans moves among the serving hosts that accept replicas: first to spread racks, then to even out bytes, then replica counts.
 pub(super) fn even_out(model: &mut Model<'_>, tolerance: Tolerance) {
-    let is_member =
-        |host: &usize| model.hosts[*host].takes && model.hosts[*host].service == Service::Serving;
+    let is_member = |host: &usize| {
+        model.hosts[*host].accepts_replicas && model.hosts[*host].service == Service::Serving
+    };
     let members = Vec::from_iter((0..model.hosts.len()).filter(is_member));
     spread_over_racks(model, &members);
     level(model, members.clone(), Reason::Bytes, tolerance.percent, tolerance.bytes);
     level(model, members, Reason::Replicas, tolerance.percent, tolerance.replicas);
 }
 
-/// Whether `to` has room. On a crowded disk that takes a source that is as full, as with nodes that share a disk.
+/// Whether host `to` has room for the replica of partition `at` that is now on host `from`. A crowded disk qualifies only if the
+/// source disk is as full, as with nodes that share a disk.
 fn has_room(model: &Model<'_>, at: usize, from: usize, to: usize) -> bool {
     model.disk_for(at, to).is_some_and(|disk| {
-        let is_no_fuller = |own: &crate::balance::situation::DiskUse| {
-            disk.percent_with(model.parts[at].bytes) <= own.percent_with(0) + 1
+        let is_no_fuller = |source: &crate::balance::situation::DiskUse| {
+            disk.percent_with(model.parts[at].bytes) <= source.percent_with(0) + 1
         };
         model.is_roomy(at, disk) || model.disk_of(at, from).is_some_and(is_no_fuller)
     })
 }
 
+/// Moves each replica that shares its rack with others of its partition to the least loaded member in a rack with fewer of them.
 fn spread_over_racks(model: &mut Model<'_>, members: &[usize]) {
     let racks: HashSet<&str> = members.iter().map(|host| model.hosts[*host].rack).collect();
     for &from in members.iter().filter(|_| racks.len() > 1) {
-        for place in 0..model.hosts[from].movable.len() {
-            let at = model.hosts[from].movable[place];
-            let beside = model.beside(at, from, Some(from));
-            if beside == 0 || model.is_full() || !model.replicas(at).contains(&model.hosts[from].id)
+        for index in 0..model.hosts[from].movable.len() {
+            let at = model.hosts[from].movable[index];
+            let in_same_rack = model.replicas_in_rack(at, from, Some(from));
+            if in_same_rack == 0
+                || model.is_full()
+                || !model.replicas(at).contains(&model.hosts[from].id)
             {
                 continue;
             }
 
             let is_better = |to: &usize| {
-                model.beside(at, *to, Some(from)) < beside && has_room(model, at, from, *to)
+                model.replicas_in_rack(at, *to, Some(from)) < in_same_rack
+                    && has_room(model, at, from, *to)
             };
             let load = |to: &usize| {
                 (model.hosts[*to].weight * model.weight(at).min(1), model.hosts[*to].count)
@@ -62,12 +69,19 @@ fn spread_over_racks(model: &mut Model<'_>, members: &[usize]) {
     }
 }
 
-/// Moves replicas from the fullest hosts to the emptiest, until they differ by `percent` of the mean or by `least`.
-fn level(model: &mut Model<'_>, mut members: Vec<usize>, reason: Reason, percent: u64, least: u64) {
+/// Moves replicas from the most loaded hosts to the least loaded, until they differ by at most `percent` of the mean or by
+/// `gap_min`, whichever is more. The load is the weight for [`Reason::Bytes`], and the number of replicas otherwise.
+fn level(
+    model: &mut Model<'_>,
+    mut members: Vec<usize>,
+    reason: Reason,
+    percent: u64,
+    gap_min: u64,
+) {
     let load = |host: &Host<'_>| if reason == Reason::Bytes { host.weight } else { host.count };
     let mean = members.iter().map(|host| load(&model.hosts[*host])).sum::<u64>()
         / members.len().max(1) as u64;
-    let gap_max = least.max(mean.saturating_mul(percent) / 100);
+    let gap_max = gap_min.max(mean.saturating_mul(percent) / 100);
     let mut fruitless = HashSet::new();
     let mut searches = 0;
     while !model.is_full() {
@@ -98,7 +112,8 @@ fn level(model: &mut Model<'_>, mut members: Vec<usize>, reason: Reason, percent
     }
 }
 
-/// The best replica to move between two hosts. It is one of a topic that `to` has too little of.
+/// Chooses the partition whose replica should move from host `from` to host `to`. It prefers a replica that is small for the gap
+/// between the hosts, then one of a topic that `to` has too few replicas of. `start` varies where the search begins.
 fn choose(
     model: &mut Model<'_>,
     from: usize,
@@ -109,18 +124,19 @@ fn choose(
     let source = &model.hosts[from];
     let gap = source.weight.saturating_sub(model.hosts[to].weight);
     // A replica of nearly the whole gap would only swap the two hosts.
-    let (list, weight_max) =
+    let (candidates, weight_max) =
         if reason == Reason::Bytes { (&source.heavy, gap / 3 * 2) } else { (&source.movable, gap) };
     let may_move = |at: &usize| {
         model.weight(*at) <= weight_max
             && model.replicas(*at).contains(&source.id)
             && has_room(model, *at, from, to)
-            && model.beside(*at, to, Some(from)) <= model.beside(*at, from, Some(from))
+            && model.replicas_in_rack(*at, to, Some(from))
+                <= model.replicas_in_rack(*at, from, Some(from))
     };
 
-    let looks =
-        (0..list.len().min(LOOKS_MAX)).map(|look| list[(start + look) * STRIDE % list.len()]);
-    let choices = Vec::from_iter(looks.filter(may_move).take(CHOICES_MAX));
+    let sampled = (0..candidates.len().min(LOOKS_MAX))
+        .map(|step| candidates[(start + step) * STRIDE % candidates.len()]);
+    let choices = Vec::from_iter(sampled.filter(may_move).take(CHOICES_MAX));
     choices.into_iter().max_by_key(|&at| {
         let weight = model.weight(at);
         let is_modest = if reason == Reason::Bytes { weight <= gap / 2 } else { weight == 0 };

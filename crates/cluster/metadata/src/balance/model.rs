@@ -1,6 +1,7 @@
 //! The cluster as it will be once all running and planned moves have ended.
 //!
-//! Partitions and hosts are named by their places in two lists, which never change.
+//! Partitions and hosts are identified by their indexes in two lists, which never change. `at` is the index of a partition, and
+//! `host`, `from` and `to` are indexes of hosts. The *weight* of a replica is its size in bytes, or 0 if it is small.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,24 +13,24 @@ use crate::image::topic::{PartitionImage, TopicImage};
 use crate::node_list::NodeList;
 use crate::steering::{Move, Placing, Reason, Service};
 
-/// A replica has no weight if it is smaller than the mean divided by this,
+/// A replica has no weight if it is smaller than the mean size divided by this.
 const LIGHT_DIVISOR: u64 = 16;
 
-/// or no larger than this. Such replicas even out the numbers without disturbing the bytes.
+/// A replica of at most this size has no weight either. Such replicas even out the counts without disturbing the bytes.
 const LIGHT_BYTES: u64 = 64 << 10;
 
-/// A disk is roomy while it stays this many points below the mark at which it sheds.
+/// A disk is *roomy* while its usage stays this many percentage points below `Situation::full_percent`.
 const ROOMY_POINTS: u64 = 5;
 
-/// A disk that would be past that mark takes only a replica of at most this size,
+/// A disk that would reach `Situation::full_percent` accepts only replicas of at most this size.
 const TINY_BYTES: u64 = 1 << 20;
 
-/// and only if this many of them would fit.
+/// Such a disk accepts a tiny replica only if this many copies of it would fit.
 const TINY_COPIES: u64 = 1_000;
 
-/// A partition.
+/// A partition, with the size of its largest replica.
 #[derive(Clone, Copy)]
-pub(super) struct Part<'a> {
+pub(super) struct SizedPartition<'a> {
     pub topic: &'a TopicImage,
     pub number: i32,
     pub image: &'a PartitionImage,
@@ -44,22 +45,25 @@ pub(super) struct Host<'a> {
     /// Its disks that work, with the planned replicas taken off their free space.
     pub disks: Vec<DiskUse>,
     /// Whether it may get a replica.
-    pub takes: bool,
+    pub accepts_replicas: bool,
+    /// The number of its replicas.
     pub count: u64,
+    /// The sum of the weights of its replicas.
     pub weight: u64,
-    /// The partitions that may move away from it for balance: those with weight, and all.
+    /// The partitions of `movable` that have weight.
     pub heavy: Vec<usize>,
+    /// The partitions whose replicas may move away from it for balance.
     pub movable: Vec<usize>,
 }
 
 pub(super) struct Model<'a> {
     pub image: &'a Image,
     pub situation: &'a Situation<'a>,
-    pub parts: Vec<Part<'a>>,
+    pub parts: Vec<SizedPartition<'a>>,
     /// Sorted by id.
     pub hosts: Vec<Host<'a>>,
     pub plan: Plan,
-    /// The place of a partition's move in the plan.
+    /// For the index of a partition, the index of its move in the plan.
     planned: HashMap<usize, usize>,
     /// How many replicas of a topic each host has. Counted on first use.
     spread: HashMap<TopicId, Vec<i64>>,
@@ -67,14 +71,14 @@ pub(super) struct Model<'a> {
     moves_max: usize,
 }
 
-impl Part<'_> {
+impl SizedPartition<'_> {
     pub fn is_moving(&self) -> bool {
         self.topic.reassignments.contains_key(&self.number)
     }
 }
 
 /// The replicas of a partition after the move that is under way.
-fn destined(topic: &TopicImage, number: i32) -> &[NodeId] {
+fn target_replicas(topic: &TopicImage, number: i32) -> &[NodeId] {
     match topic.reassignments.get(&number) {
         Some(moving) => &moving.target,
         None => topic.partition(number).map_or(&[], |partition| &partition.replicas),
@@ -82,12 +86,12 @@ fn destined(topic: &TopicImage, number: i32) -> &[NodeId] {
 }
 
 /// All partitions, each with the size of its largest replica.
-fn parts<'a>(image: &'a Image, situation: &Situation<'_>) -> Vec<Part<'a>> {
+fn parts<'a>(image: &'a Image, situation: &Situation<'_>) -> Vec<SizedPartition<'a>> {
     let mut parts = Vec::new();
-    let mut first = BTreeMap::new();
+    let mut ranges = BTreeMap::new();
     for topic in image.topics_by_id() {
-        first.insert(topic.id, parts.len()..parts.len() + topic.partitions.len());
-        parts.extend((0..).zip(&topic.partitions).map(|(number, image)| Part {
+        ranges.insert(topic.id, parts.len()..parts.len() + topic.partitions.len());
+        parts.extend((0..).zip(&topic.partitions).map(|(number, image)| SizedPartition {
             topic,
             number,
             image,
@@ -96,7 +100,8 @@ fn parts<'a>(image: &'a Image, situation: &Situation<'_>) -> Vec<Part<'a>> {
     }
 
     for (topic, sizes) in situation.usage.values().flat_map(|usage| &usage.sizes) {
-        let Some(of_topic) = first.get(topic).and_then(|range| parts.get_mut(range.clone())) else {
+        let Some(of_topic) = ranges.get(topic).and_then(|range| parts.get_mut(range.clone()))
+        else {
             continue;
         };
         for (number, bytes) in sizes {
@@ -116,7 +121,7 @@ impl<'a> Model<'a> {
                 id: broker.id,
                 rack: broker.rack.as_deref().unwrap_or_default(),
                 service: image.service(broker.id),
-                takes: image.takes_replicas(broker.id) && disks.is_some(),
+                accepts_replicas: image.takes_replicas(broker.id) && disks.is_some(),
                 disks: disks.unwrap_or_default(),
                 count: 0,
                 weight: 0,
@@ -129,7 +134,9 @@ impl<'a> Model<'a> {
         let parts = parts(image, situation);
         let mean = parts.iter().map(|part| part.bytes).sum::<u64>() / parts.len().max(1) as u64;
         let is_missing = |host: &Host<'_>| {
-            host.service == Service::Serving && !host.takes && !situation.dead.contains(&host.id)
+            host.service == Service::Serving
+                && !host.accepts_replicas
+                && !situation.dead.contains(&host.id)
         };
         let mut model = Model {
             plan: Plan { waits_for_node: hosts.iter().any(is_missing), ..Plan::default() },
@@ -146,8 +153,9 @@ impl<'a> Model<'a> {
         model
     }
 
+    /// Adds the replicas of partition `at` to the loads of their hosts, and its running move, if any, to the plan.
     fn count(&mut self, at: usize) {
-        let part @ Part { topic, number, image, bytes } = self.parts[at];
+        let part @ SizedPartition { topic, number, image, bytes } = self.parts[at];
         let weight = self.weight(at);
         let is_movable = self.is_movable(at) && image.is_whole();
         if !image.is_whole() && self.is_movable(at) {
@@ -157,7 +165,7 @@ impl<'a> Model<'a> {
                 .all(|node| self.image.is_alive(*node) && self.image.ailing(*node).is_empty());
         }
 
-        for node in destined(topic, number) {
+        for node in target_replicas(topic, number) {
             let Some(host) = self.find(*node).map(|host| &mut self.hosts[host]) else { continue };
             host.count += 1;
             host.weight += weight;
@@ -177,7 +185,8 @@ impl<'a> Model<'a> {
         }
     }
 
-    fn occupy(&mut self, part: Part<'_>, node: NodeId, directory: Option<uuid::Uuid>) {
+    /// Subtracts the size of a replica from the free space of the disk that will hold it.
+    fn occupy(&mut self, part: SizedPartition<'_>, node: NodeId, directory: Option<uuid::Uuid>) {
         let disks = self.find(node).map(|host| &mut self.hosts[host].disks);
         if let Some(disk) = disks.into_iter().flatten().find(|disk| Some(disk.id) == directory) {
             // An empty replica counts a little, so that new ones spread over the disks.
@@ -185,16 +194,20 @@ impl<'a> Model<'a> {
         }
     }
 
+    /// The index of the host with this node id.
     pub fn find(&self, node: NodeId) -> Option<usize> {
         self.hosts.binary_search_by_key(&node, |host| host.id).ok()
     }
 
+    /// Whether the plan has as many moves as it may have.
     pub fn is_full(&self) -> bool {
         self.plan.moves.len() >= self.moves_max
     }
 
+    /// The size of partition `at` in bytes, or 0 if it is too small to matter.
     pub fn weight(&self, at: usize) -> u64 {
-        Some(self.parts[at].bytes).filter(|bytes| *bytes > self.light_bytes).unwrap_or(0)
+        let bytes = self.parts[at].bytes;
+        if bytes > self.light_bytes { bytes } else { 0 }
     }
 
     /// Whether a move of the partition could begin. The controller itself replaces replicas on removed nodes.
@@ -206,7 +219,7 @@ impl<'a> Model<'a> {
             && (part.image.is_whole() || part.image.replicas.iter().all(is_registered))
     }
 
-    /// Whether the balancer may begin a move of the partition that no person has asked for.
+    /// Whether the balancer may begin a move of the partition that no operator has asked for.
     pub fn is_movable(&self, at: usize) -> bool {
         self.parts[at].topic.placing != Placing::Pinned && self.is_steady(at)
     }
@@ -218,21 +231,22 @@ impl<'a> Model<'a> {
             .map_or(&self.parts[at].image.replicas, |proposal| &self.plan.moves[*proposal].target)
     }
 
-    /// How many of a partition's replicas, apart from `but`, are in the rack of `host`.
-    pub fn beside(&self, at: usize, host: usize, but: Option<usize>) -> usize {
+    /// How many replicas of partition `at`, apart from the one on host `except`, are in the rack of `host`.
+    pub fn replicas_in_rack(&self, at: usize, host: usize, except: Option<usize>) -> usize {
         let others = self
             .replicas(at)
             .iter()
             .filter_map(|node| self.find(*node))
-            .filter(|other| Some(*other) != but);
+            .filter(|other| Some(*other) != except);
         others.filter(|other| self.hosts[*other].rack == self.hosts[host].rack).count()
     }
 
-    /// The disk of `host` that would get a new replica, if it can take one.
+    /// The disk of `host` that would get a new replica of partition `at`. `None` if the host has one already, or cannot accept
+    /// one.
     pub fn disk_for(&self, at: usize, host: usize) -> Option<&DiskUse> {
         let part = &self.parts[at];
         let host = &self.hosts[host];
-        if !host.takes
+        if !host.accepts_replicas
             || part.image.replicas.contains(&host.id)
             || self.replicas(at).contains(&host.id)
         {
@@ -247,7 +261,7 @@ impl<'a> Model<'a> {
         fitting.max_by_key(|disk| (self.is_roomy(at, disk), disk.free))
     }
 
-    /// The disk on which `host` has its replica.
+    /// The disk on which `host` has its replica of partition `at`.
     pub fn disk_of(&self, at: usize, host: usize) -> Option<&DiskUse> {
         let part = &self.parts[at];
         let host = &self.hosts[host];
@@ -255,6 +269,7 @@ impl<'a> Model<'a> {
         host.disks.iter().find(|disk| disk.id == id)
     }
 
+    /// Whether `disk` stays well below the limit of its usage with a replica of partition `at`.
     pub fn is_roomy(&self, at: usize, disk: &DiskUse) -> bool {
         disk.percent_with(self.parts[at].bytes) + ROOMY_POINTS < self.situation.full_percent
     }
@@ -265,12 +280,13 @@ impl<'a> Model<'a> {
         spread[from] - spread[to]
     }
 
+    /// The number of replicas of `topic` on each host, by the host's index.
     fn spread_of(&mut self, topic: &TopicImage) -> &mut Vec<i64> {
         let hosts = &self.hosts;
         self.spread.entry(topic.id).or_insert_with(|| {
             let mut counts = vec![0; hosts.len()];
             let nodes =
-                (0..).zip(&topic.partitions).flat_map(|(number, _)| destined(topic, number));
+                (0..).zip(&topic.partitions).flat_map(|(number, _)| target_replicas(topic, number));
             nodes
                 .filter_map(|node| hosts.binary_search_by_key(node, |host| host.id).ok())
                 .for_each(|host| counts[host] += 1);
@@ -278,8 +294,8 @@ impl<'a> Model<'a> {
         })
     }
 
-    /// Plans that a replica leaves `from`, that one comes to `to`, or both. The new one takes the place of the old one in
-    /// the order of leaders.
+    /// Plans that partition `at` loses its replica on host `from`, gains one on host `to`, or both. The new replica takes the
+    /// position of the old one in the replica list, which is the order of preferred leaders.
     pub fn shift(&mut self, at: usize, from: Option<usize>, to: Option<usize>, reason: Reason) {
         let part = self.parts[at];
         let weight = self.weight(at);
@@ -311,11 +327,11 @@ impl<'a> Model<'a> {
         proposal.directories.extend(new.zip(directory));
     }
 
-    /// The partition's move in the plan. A new one changes nothing yet.
+    /// Returns the planned move of partition `at`. If there is none, adds one whose target is still its `origin`.
     pub fn proposal(&mut self, at: usize, origin: NodeList, reason: Reason) -> &mut Move {
-        let Part { topic, number, bytes, .. } = self.parts[at];
+        let SizedPartition { topic, number, bytes, .. } = self.parts[at];
         let moves = &mut self.plan.moves;
-        let place = *self.planned.entry(at).or_insert_with(|| {
+        let index = *self.planned.entry(at).or_insert_with(|| {
             moves.push(Move {
                 topic: topic.id,
                 partition: number,
@@ -327,6 +343,6 @@ impl<'a> Model<'a> {
             });
             moves.len() - 1
         });
-        &mut moves[place]
+        &mut moves[index]
     }
 }

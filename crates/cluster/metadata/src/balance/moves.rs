@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 use crate::ids::{NodeId, TopicId};
 use crate::steering::Move;
 
-/// A node copies this many small replicas at a time,
+/// A node copies this many small replicas at a time.
 const SMALL_AT_ONCE: usize = 32;
 
-/// and a large one counts as this many. More at once would only make each of them slower.
+/// A large replica counts as this many small ones. More copies at once would only make each of them slower.
 const LARGE_COST: usize = 8;
 
 /// The size from which a replica is large.
 const LARGE_BYTES: u64 = 16 << 20;
 
-/// What is to be done.
+/// The balancer's result: the moves to make, and what holds up others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The moves, the most urgent first. Each partition has at most one.
@@ -55,16 +55,18 @@ impl Plan {
                 .for_each(|node| *busy.entry(*node).or_default() += cost(running.bytes));
         }
 
-        let fits = |proposal: &&Move| {
+        let mut next = Vec::new();
+        for proposal in &self.moves {
             let fits = proposal
                 .added()
                 .all(|node| busy.get(&node).is_none_or(|busy| *busy < SMALL_AT_ONCE));
-            proposal
-                .added()
-                .filter(|_| fits)
-                .for_each(|node| *busy.entry(node).or_default() += cost(proposal.bytes));
-            fits
-        };
-        self.moves.iter().filter(fits).cloned().collect()
+            if fits {
+                for node in proposal.added() {
+                    *busy.entry(node).or_default() += cost(proposal.bytes);
+                }
+                next.push(proposal.clone());
+            }
+        }
+        next
     }
 }

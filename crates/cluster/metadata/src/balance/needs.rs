@@ -2,15 +2,16 @@
 
 use std::cmp::Reverse;
 
-use super::model::{Model, Part};
+use super::model::{Model, SizedPartition};
 use crate::ids::NodeId;
 use crate::steering::{Placing, Reason, Service};
 
-/// Cancels moves that cannot end, or that a person has taken back. The next plan finds another node.
+/// Cancels running moves that cannot finish, or whose change of the replication factor an operator has reverted. The next plan
+/// finds another node.
 pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
     let image = model.image;
     for at in 0..model.parts.len() {
-        let Part { topic, number, image: partition, .. } = model.parts[at];
+        let SizedPartition { topic, number, image: partition, .. } = model.parts[at];
         let Some(moving) = topic.reassignments.get(&number) else { continue };
         let is_leaving = |node: &NodeId| image.service(*node) == Service::Leaving;
         let dead = model.situation.dead;
@@ -25,12 +26,12 @@ pub(super) fn cancel_hopeless(model: &mut Model<'_>) {
                 && (is_gone(node) || is_ailing || is_leaving(node))
         };
 
-        let is_ours = topic.placing != Placing::Pinned || moving.origin.iter().any(is_leaving);
+        let may_cancel = topic.placing != Placing::Pinned || moving.origin.iter().any(is_leaving);
         let has_factor = |nodes: &[NodeId]| matches!(topic.placing, Placing::Factor(factor) if usize::from(factor) == nodes.len());
-        let is_taken_back = has_factor(&moving.origin) && !has_factor(&moving.target);
-        if is_ours && (is_taken_back || moving.target.iter().any(is_hopeless)) {
+        let is_reverted = has_factor(&moving.origin) && !has_factor(&moving.target);
+        if may_cancel && (is_reverted || moving.target.iter().any(is_hopeless)) {
             model.proposal(at, moving.origin.clone(), Reason::Cancel);
-        } else if is_ours
+        } else if may_cancel
             && moving.target.iter().all(|node| is_gone(node) || partition.isr.contains(node))
             && let Some(lost) = moving.target.iter().find(|node| !partition.isr.contains(node))
             && let Some(kept) = partition.isr.iter().find(|node| !moving.target.contains(node))
@@ -57,13 +58,22 @@ fn eviction(model: &Model<'_>, at: usize, host: usize) -> Option<Reason> {
     }
 }
 
-/// The best host for a replica that leaves `from`, or for one more.
+/// The best host for a new replica of partition `at`. It replaces the one on host `from`, or is an additional one if that is
+/// `None`.
 fn best_host(model: &Model<'_>, at: usize, from: Option<usize>) -> Option<usize> {
     let is_heavy = model.weight(at) > 0;
     let ranked = model.hosts.iter().enumerate().filter_map(|(to, host)| {
         let is_crowded = !model.is_roomy(at, model.disk_for(at, to)?);
         let load = (if is_heavy { host.weight } else { 0 }, host.count);
-        Some(((model.beside(at, to, from), is_crowded, host.service != Service::Serving, load), to))
+        Some((
+            (
+                model.replicas_in_rack(at, to, from),
+                is_crowded,
+                host.service != Service::Serving,
+                load,
+            ),
+            to,
+        ))
     });
     ranked.min().map(|(_, to)| to)
 }
@@ -72,7 +82,7 @@ fn hosts_of(model: &Model<'_>, at: usize) -> Vec<usize> {
     model.replicas(at).iter().filter_map(|node| model.find(*node)).collect()
 }
 
-/// Gives partitions the number of replicas that a person has set, and replaces replicas on nodes that leave or stay dead.
+/// Gives partitions the replication factor that an operator has set, and replaces replicas on nodes that leave or stay dead.
 pub(super) fn replace_and_resize(model: &mut Model<'_>) {
     let evicts = model.hosts.iter().any(|host| host.service == Service::Leaving)
         || !model.situation.dead.is_empty();
@@ -89,21 +99,21 @@ pub(super) fn replace_and_resize(model: &mut Model<'_>) {
             continue;
         }
 
-        let is_done = match model.is_steady(at) {
-            true => resize(model, at, factor) & replace(model, at),
-            false => {
-                factor == part.image.replicas.len()
-                    && hosts_of(model, at).iter().all(|host| eviction(model, at, *host).is_none())
-            }
+        let is_done = if model.is_steady(at) {
+            // `&` does not short-circuit: replicas are replaced even if the resize is blocked.
+            resize(model, at, factor) & replace(model, at)
+        } else {
+            factor == part.image.replicas.len()
+                && hosts_of(model, at).iter().all(|host| eviction(model, at, *host).is_none())
         };
         model.plan.blocked += usize::from(!is_done);
     }
 }
 
-/// Returns whether the partition gets that many replicas.
+/// Plans to drop or add replicas until partition `at` has `factor` of them. Returns whether it reaches that number.
 fn resize(model: &mut Model<'_>, at: usize, factor: usize) -> bool {
     while model.replicas(at).len() > factor {
-        let Part { topic, number, image, .. } = model.parts[at];
+        let SizedPartition { topic, number, image, .. } = model.parts[at];
         let is_heavy = model.weight(at) > 0;
         let worst = hosts_of(model, at).into_iter().max_by_key(|&from| {
             let host = &model.hosts[from];
@@ -112,7 +122,7 @@ fn resize(model: &mut Model<'_>, at: usize, factor: usize) -> bool {
                 !image.isr.contains(&host.id),
                 model.image.is_damaged(host.id, topic.id, number),
                 eviction(model, at, from).is_some(),
-                model.beside(at, from, None),
+                model.replicas_in_rack(at, from, None),
                 load,
             )
         });
@@ -126,21 +136,21 @@ fn resize(model: &mut Model<'_>, at: usize, factor: usize) -> bool {
     true
 }
 
-/// Returns whether every replica that must leave its host can.
+/// Plans a new host for each replica of partition `at` that must leave its host. Returns whether all of them can leave.
 fn replace(model: &mut Model<'_>, at: usize) -> bool {
     let mut is_done = true;
     for from in hosts_of(model, at) {
         let Some(reason) = eviction(model, at, from) else { continue };
         match best_host(model, at, Some(from)) {
             Some(to) => model.shift(at, Some(from), Some(to), reason),
-            None => is_done &= reason == Reason::Removal && is_everywhere(model, at),
+            None => is_done &= reason == Reason::Removal && is_in_sync_on_all_staying(model, at),
         }
     }
     is_done
 }
 
 /// Whether every node that stays has the partition in sync, so that a node may leave with its replica.
-fn is_everywhere(model: &Model<'_>, at: usize) -> bool {
+fn is_in_sync_on_all_staying(model: &Model<'_>, at: usize) -> bool {
     let mut staying = model.hosts.iter().filter(|host| host.service != Service::Leaving);
     staying.all(|host| model.parts[at].image.isr.contains(&host.id))
 }
@@ -174,7 +184,7 @@ pub(super) fn shed(model: &mut Model<'_>) {
                 continue;
             };
 
-            let Part { topic, number, bytes, .. } = model.parts[at];
+            let SizedPartition { topic, number, bytes, .. } = model.parts[at];
             let leaves = match topic.reassignments.get(&number) {
                 Some(moving) => !moving.target.contains(&node),
                 None if !model.replicas(at).contains(&node) => true,
@@ -189,12 +199,17 @@ pub(super) fn shed(model: &mut Model<'_>) {
     }
 }
 
-/// Returns whether a roomy disk takes the replica, at no loss of racks.
+/// Plans to move the replica of partition `at` from host `from` to a roomy disk, without putting the partition on fewer racks.
+/// Returns whether there is such a disk.
 fn move_to_room(model: &mut Model<'_>, at: usize, from: usize) -> bool {
     let is_better = |to: &usize| {
         model.disk_for(at, *to).is_some_and(|disk| model.is_roomy(at, disk))
-            && model.beside(at, *to, Some(from)) <= model.beside(at, from, Some(from))
+            && model.replicas_in_rack(at, *to, Some(from))
+                <= model.replicas_in_rack(at, from, Some(from))
     };
     let to = (0..model.hosts.len()).filter(is_better).min_by_key(|to| model.hosts[*to].weight);
-    to.inspect(|to| model.shift(at, Some(from), Some(*to), Reason::FullDisk)).is_some()
+    let Some(to) = to else { return false };
+
+    model.shift(at, Some(from), Some(to), Reason::FullDisk);
+    true
 }

@@ -7,7 +7,7 @@ use uuid::Uuid;
 
 use crate::ids::{NodeId, TopicId};
 
-/// What a node tells of its disks.
+/// What a node reports about its disks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Usage {
     /// Its log directories that work.
@@ -36,21 +36,22 @@ impl DiskUse {
     }
 }
 
-/// How far two nodes may differ.
+/// How far the loads of two nodes may differ. The larger of the relative and the absolute limit applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Tolerance {
-    /// This share of the mean,
+    /// The relative limit, in percent of the mean load.
     pub(super) percent: u64,
-    /// or this many bytes,
+    /// The absolute limit for bytes.
     pub(super) bytes: u64,
-    /// or this many replicas.
+    /// The absolute limit for the number of replicas.
     pub(super) replicas: u64,
 }
 
 impl Tolerance {
-    /// Where a round ends.
+    /// A round of balancing ends once the nodes are within this tolerance.
     pub const TIGHT: Tolerance = Tolerance { percent: 10, bytes: 1 << 20, replicas: 1 };
-    /// Where one begins by itself. The distance between the two keeps logs that grow and shrink from causing moves.
+    /// A round of balancing begins by itself once the nodes exceed this tolerance. The distance to [`Self::TIGHT`] keeps logs
+    /// that grow and shrink from causing moves.
     pub const LOOSE: Tolerance = Tolerance { percent: 30, bytes: 4 << 30, replicas: 3 };
 }
 
@@ -63,7 +64,7 @@ pub struct Situation<'a> {
     pub dead: &'a BTreeSet<NodeId>,
     /// A disk that is this full gets only tiny replicas, in percent.
     pub full_percent: u64,
-    /// Whether such a disk sheds replicas.
+    /// Whether replicas are moved off a disk that has reached `full_percent`.
     pub sheds: bool,
     /// How even the nodes are to be; `None` leaves them as they are.
     pub evening: Option<Tolerance>,

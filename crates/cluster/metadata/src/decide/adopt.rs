@@ -12,6 +12,7 @@ use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 use crate::topic_name::{check_topic_name, colliding};
 
+/// Adopts `topics` with `node` as their only replica, and raises the next producer id to at least `next_producer_id`.
 pub(super) fn adopt(
     draft: &mut Draft,
     node: NodeId,
@@ -24,6 +25,7 @@ pub(super) fn adopt(
     draft.each(topics, |image, topic| Ok((records(image, node, topic)?, ())))
 }
 
+/// The records that create one adopted topic, whose partitions `node` leads in their old leader epochs.
 fn records(
     image: &Image,
     node: NodeId,

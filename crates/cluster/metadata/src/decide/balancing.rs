@@ -6,11 +6,12 @@ use crate::image::topic::TopicImage;
 use crate::record::MetadataRecord;
 use crate::steering::{Balancing, Placing, Round};
 
+/// The record that sets the balancer's state, or none if it is unchanged.
 pub(super) fn set(image: &Image, balancing: Balancing) -> Vec<MetadataRecord> {
     Vec::from_iter((balancing != image.balancing()).then_some(MetadataRecord::Balancing(balancing)))
 }
 
-/// Begins a round, unless balancing is switched off and nobody has asked.
+/// The record that begins a round of balancing. A round that is only due does not begin while balancing is switched off.
 pub(super) fn begin(View { image, defaults }: View<'_>, round: Round) -> Vec<MetadataRecord> {
     let before = image.balancing();
     let round = match round {
@@ -21,6 +22,8 @@ pub(super) fn begin(View { image, defaults }: View<'_>, round: Round) -> Vec<Met
     set(image, Balancing { is_awake: true, round, ..before })
 }
 
+/// The record that sets who places the replicas of `topic`. `None` if that is unchanged, or the cluster is too old for the
+/// record.
 pub(super) fn place(image: &Image, topic: &TopicImage, placing: Placing) -> Option<MetadataRecord> {
     (image.is_upgraded() && topic.placing != placing)
         .then_some(MetadataRecord::Placing { topic: topic.id, placing })

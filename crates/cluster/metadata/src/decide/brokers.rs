@@ -6,7 +6,7 @@ use super::changes::View;
 use super::checks::check_epoch;
 use super::defaults::is_relaxed;
 use super::mutant::{Mutant, is_planted};
-use super::partitions::{Harm, Turn, follow};
+use super::partitions::{BrokerChange, DataLoss, partition_changes};
 use crate::ids::NodeId;
 use crate::image::broker::{BrokerImage, Directory, Endpoint};
 use crate::image::topic::TopicImage;
@@ -41,18 +41,22 @@ pub(super) fn register(
     let node = new.node;
     let before = image.directories(node);
     let after = if new.directories.is_empty() { before } else { new.directories };
-    let known = image.broker(node);
-    if let Some(known) = known {
-        let same = known.incarnation == new.incarnation;
-        let unchanged = known.endpoints == new.endpoints
-            && known.rack.as_deref() == new.rack
+    let registered = image.broker(node);
+    if let Some(registered) = registered {
+        let is_same_process = registered.incarnation == new.incarnation;
+        let is_unchanged = registered.endpoints == new.endpoints
+            && registered.rack.as_deref() == new.rack
             && before == after;
-        if same && unchanged {
-            return Ok((Vec::new(), known.epoch));
+        if is_same_process && is_unchanged {
+            return Ok((Vec::new(), registered.epoch));
         }
 
-        check_previous(new, known)?;
-        if !same && !known.fenced && new.fenced && !is_successor(before, new.directories) {
+        check_previous(new, registered)?;
+        if !is_same_process
+            && !registered.fenced
+            && new.fenced
+            && !is_successor(before, new.directories)
+        {
             return Err(Refusal::DuplicateBroker { node });
         }
     } else if new.previous.is_some() {
@@ -60,7 +64,7 @@ pub(super) fn register(
     }
 
     let next = i64::try_from(image.version()).unwrap_or(i64::MAX - 1) + 1;
-    let epoch = known.map_or(next, |known| next.max(known.epoch + 1));
+    let epoch = registered.map_or(next, |registered| next.max(registered.epoch + 1));
     let mut records = vec![MetadataRecord::RegisterBroker {
         node,
         epoch,
@@ -72,7 +76,7 @@ pub(super) fn register(
     if before != after {
         records.push(MetadataRecord::Directories { node, directories: after.to_vec() });
     }
-    if known.is_none() && image.brokers().next().is_some() {
+    if registered.is_none() && image.brokers().next().is_some() {
         records.extend(crate::decide::balancing::begin(view, Round::Due));
     }
 
@@ -80,10 +84,11 @@ pub(super) fn register(
     let home = before.first().map(|home| home.id);
     let harm = |topic: &TopicImage, partition: i32| match topic.directory(partition, node).or(home)
     {
-        Some(id) if !is_listed(id) || new.replaced.contains(&id) => Harm::Replaced,
-        Some(_) | None => Harm::None,
+        Some(id) if !is_listed(id) || new.replaced.contains(&id) => DataLoss::Replaced,
+        Some(_) | None => DataLoss::None,
     };
-    records.extend(follow(view, &Turn { node, alive: !new.fenced, harm: &harm }));
+    records
+        .extend(partition_changes(view, &BrokerChange { node, alive: !new.fenced, harm: &harm }));
 
     if let Some(home) = after.first() {
         // A replica whose directory is gone starts again in the home directory.
@@ -110,23 +115,25 @@ fn check_previous(new: &Registration<'_>, known: &BrokerImage) -> Result<(), Ref
     Err(Refusal::StaleBrokerEpoch { node: new.node, given, current: known.epoch })
 }
 
-/// Whether a process with the directories `after` must be the successor of the one with `before`.
-/// Missing directories are listed too, so a common one says nothing. But a process that runs
+/// Whether a process with the directories `after` must be the successor of the one with `before`: it lists no directory that the
+/// earlier one did not list. Missing directories are listed too, so one common directory proves nothing. But a process that runs
 /// elsewhere has a directory of its own.
 fn is_successor(before: &[Directory], after: &[Directory]) -> bool {
     let is_known = |new: &Directory| before.iter().any(|old| old.id == new.id);
     !after.is_empty() && after.iter().all(is_known)
 }
 
+/// Fences a broker, and takes its leaderships and its ISR memberships away.
 pub(super) fn fence(view @ View { image, .. }: View<'_>, node: NodeId, epoch: i64) -> Decision<()> {
     if check_epoch(image, node, epoch)?.fenced {
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::FenceBroker { node }];
-    records.extend(follow(view, &Turn::unharmed(node, false)));
+    records.extend(partition_changes(view, &BrokerChange::unharmed(node, false)));
     Ok((records, ()))
 }
 
+/// Unfences a broker, and elects it for the leaderless partitions that it may lead.
 pub(super) fn unfence(
     view @ View { image, .. }: View<'_>,
     node: NodeId,
@@ -136,15 +143,16 @@ pub(super) fn unfence(
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::UnfenceBroker { node }];
-    records.extend(follow(view, &Turn::unharmed(node, true)));
+    records.extend(partition_changes(view, &BrokerChange::unharmed(node, true)));
     Ok((records, ()))
 }
 
+/// Removes a broker from the cluster, after taking its leaderships and its ISR memberships away.
 pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> Decision<()> {
     if image.broker(node).is_none() {
         return Err(Refusal::UnknownBroker { node });
     }
-    let mut records = follow(view, &Turn::unharmed(node, false));
+    let mut records = partition_changes(view, &BrokerChange::unharmed(node, false));
     records.extend(crate::shared_settings::outlast(image, |other| *other != node));
     records.push(MetadataRecord::UnregisterBroker { node });
     if image.balancing().is_awake {
@@ -170,22 +178,26 @@ pub(super) fn report_loss(
 
     let home = image.directories(node).first().map(|home| home.id);
     let harm = |topic: &TopicImage, partition: i32| match loss {
-        _ if is_planted(Mutant::LossIsIgnored) => Harm::None,
-        Loss::Crash { .. } if is_planted(Mutant::CrashIsIgnored) => Harm::None,
+        _ if is_planted(Mutant::LossIsIgnored) => DataLoss::None,
+        Loss::Crash { .. } if is_planted(Mutant::CrashIsIgnored) => DataLoss::None,
         Loss::Crash { is_relaxed: default } if is_relaxed(image, topic, node, *default) => {
-            Harm::Unsynced
+            DataLoss::Unsynced
         }
-        Loss::Crash { .. } => Harm::Crashed,
-        Loss::Unsure => Harm::Doubt,
+        Loss::Crash { .. } => DataLoss::Crashed,
+        Loss::Unsure => DataLoss::Doubt,
         Loss::Directories(ids) => {
             let directory = topic.directory(partition, node).or(home);
-            if directory.is_some_and(|id| ids.contains(&id)) { Harm::Lost } else { Harm::None }
+            if directory.is_some_and(|id| ids.contains(&id)) {
+                DataLoss::Lost
+            } else {
+                DataLoss::None
+            }
         }
-        Loss::Everything => Harm::Lost,
+        Loss::Everything => DataLoss::Lost,
     };
 
     let mut records =
         Vec::from_iter(image.is_alive(node).then_some(MetadataRecord::FenceBroker { node }));
-    records.extend(follow(view, &Turn { node, alive: false, harm: &harm }));
+    records.extend(partition_changes(view, &BrokerChange { node, alive: false, harm: &harm }));
     Ok((records, ()))
 }

@@ -1,10 +1,10 @@
-//! Turns a change of a partition into records, and keeps its eligible replicas (KIP-966).
+//! Turns a change of a partition into records, and maintains its eligible replicas (KIP-966).
 //!
 //! A replica that leaves the ISR stays eligible if too few replicas are left to commit anything. The leader does not
 //! rely on its own settings for that: it commits nothing while the metadata names an eligible replica. So every member
 //! of the ISR and every eligible replica holds all committed records.
 //!
-//! Every change also passes the lead from a replica that is demoted, drained or unable to write to one that is in sync.
+//! Every change also passes the leadership from a replica that is demoted, drained or unable to write to one that is in sync.
 
 use records::LeaderEpoch;
 
@@ -59,27 +59,31 @@ impl View<'_> {
             .collect()
     }
 
+    /// How unfit the replica of a partition on `node` is to lead.
     pub(super) fn reluctance(
         self,
         (topic, number): (&TopicImage, i32),
         node: NodeId,
     ) -> Reluctance {
-        let least = match self.image.is_damaged(node, topic.id, number) {
-            true => Reluctance::Damaged,
-            false => Reluctance::None,
+        let least = if self.image.is_damaged(node, topic.id, number) {
+            Reluctance::Damaged
+        } else {
+            Reluctance::None
         };
         least.max(self.image.reluctance(node, topic.directory(number, node)))
     }
 
-    /// The in-sync replica that takes over from a leader which is drained or cannot write.
+    /// The in-sync replica that takes over from a leader which is demoted, drained, damaged or unable to write. `None` if the
+    /// leader is fit, or no replica is fitter. The successor must be in the ISR both `before` the change and after it, in
+    /// `partition`.
     fn successor(
         self,
         at: (&TopicImage, i32),
         before: &PartitionImage,
         partition: &PartitionImage,
     ) -> Option<NodeId> {
-        let own =
-            Some(self.reluctance(at, partition.leader?)).filter(|it| *it > Reluctance::None)?;
+        let of_leader = Some(self.reluctance(at, partition.leader?))
+            .filter(|reluctance| *reluctance > Reluctance::None)?;
         let may_lead = |node: &NodeId| {
             partition.isr.contains(node) && before.isr.contains(node) && self.image.is_alive(*node)
         };
@@ -89,10 +93,10 @@ impl View<'_> {
             .copied()
             .filter(may_lead)
             .min_by_key(|node| self.reluctance(at, *node))?;
-        (self.reluctance(at, best) < own).then_some(best)
+        (self.reluctance(at, best) < of_leader).then_some(best)
     }
 
-    /// Takes the lead from `node` wherever another replica is less reluctant.
+    /// The records that move the leadership away from `node` wherever another in-sync replica is less reluctant to lead.
     pub(super) fn relieve(self, node: NodeId) -> Vec<MetadataRecord> {
         let mut records = Vec::new();
         for topic in self.image.topics_by_id() {
@@ -105,6 +109,8 @@ impl View<'_> {
         records
     }
 
+    /// The eligible replicas of a partition that changes from `before` to `next`: those that had all committed records and are
+    /// outside the new ISR, except `lost`. Empty if the new ISR is large enough to commit records without them.
     fn eligible(
         self,
         topic: &TopicImage,
@@ -121,18 +127,18 @@ impl View<'_> {
         }
 
         let lost = lost.filter(|_| !is_planted(Mutant::LostReplicaStaysEligible));
-        let is_left = |node: &NodeId| {
+        let is_outside_isr = |node: &NodeId| {
             next.replicas.contains(node) && !next.isr.contains(node) && Some(*node) != lost
         };
-        let left: NodeList = before.complete().filter(is_left).collect();
+        let outside_isr: NodeList = before.complete().filter(is_outside_isr).collect();
         let commits = || {
             next.leader.is_some()
                 && next.isr.len() >= self.defaults.min_in_sync(self.image, topic, number)
         };
-        if left.is_empty() || commits() || is_planted(Mutant::NobodyIsEligible) {
+        if outside_isr.is_empty() || commits() || is_planted(Mutant::NobodyIsEligible) {
             return NodeList::default();
         }
-        left
+        outside_isr
     }
 
     /// Clears the eligible replicas of partitions that have enough in sync since `min.insync.replicas` was lowered.
@@ -149,6 +155,7 @@ impl View<'_> {
     }
 }
 
+/// Sets the leader of a partition, and begins a new leader epoch even if the leader stays the same.
 pub(super) fn lead(partition: &mut PartitionImage, leader: Option<NodeId>) {
     partition.leader = leader;
     partition.leader_epoch = LeaderEpoch(partition.leader_epoch.0 + 1);

@@ -17,7 +17,7 @@ use crate::refusal::Refusal;
 
 type Overrides = BTreeMap<String, String>;
 
-/// All groups that one rule allows have one share.
+/// Whether one more group may have settings. All groups that one ACL allows count against one common part of the limit.
 fn has_room_for_group(image: &Image, id: &str) -> bool {
     share::admits((image.configured_groups().count(), CONFIGURED_GROUPS_MAX), 1, || {
         let scope = image.policy().acls().scope(Resource::group(id));
@@ -26,6 +26,7 @@ fn has_room_for_group(image: &Image, id: &str) -> bool {
     })
 }
 
+/// Changes the overrides of one resource. Returns the records, and the overrides that result.
 pub(super) fn alter(
     image: &Image,
     alteration: &ConfigAlteration,
@@ -89,7 +90,8 @@ pub(super) fn alter(
     ))
 }
 
-/// Protects records that `delivery.delay` holds back. The caller cannot do that: its image may be behind.
+/// Refuses settings that would lose the records that `delivery.delay` holds back: switching it off, or using it on an internal or
+/// compacted topic. The requesting node cannot check that, because its image may be behind.
 pub(super) fn check_delay(
     is_internal: bool,
     before: &Overrides,
@@ -108,6 +110,7 @@ pub(super) fn check_delay(
     Err(Refusal::InvalidConfig { reason: reason.to_owned() })
 }
 
+/// Applies incremental edits to a copy of `before`. Refuses two edits of one key.
 fn edit_all(before: &Overrides, edits: &[(String, ConfigEdit)]) -> Result<Overrides, Refusal> {
     let mut after = before.clone();
     let mut seen = std::collections::BTreeSet::new();

@@ -75,7 +75,8 @@ impl Image {
     }
 }
 
-/// A value in the metadata, by its name for topics and its name for brokers.
+/// Looks up a setting of `topic` in the metadata: in the topic's overrides, the shared settings, the overrides of `node`, then
+/// the cluster's defaults. The setting may have one name for topics and another for brokers.
 fn setting<'a>(
     image: &'a Image,
     topic: &TopicImage,

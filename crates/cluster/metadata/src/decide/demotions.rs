@@ -1,6 +1,7 @@
 //! Takes the followers of demoted nodes out of the in-sync sets that can spare them.
 //!
-//! A leader takes such a follower back only if it needs it. That rule is looser than this one, so the two do not fight.
+//! A leader takes such a follower back only if it needs it. That condition is looser than the one here, so the two do not undo
+//! each other.
 
 use super::changes::View;
 use crate::ids::NodeId;
@@ -19,7 +20,7 @@ pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
 
     for topic in view.image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
-            if let Some(next) = without(&kept_out, view, topic, number, partition) {
+            if let Some(next) = without_demoted(&kept_out, view, topic, number, partition) {
                 records.extend(view.change(topic, number, next, None));
             }
         }
@@ -27,7 +28,9 @@ pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
     records
 }
 
-fn without(
+/// The partition with the followers on the `kept_out` nodes removed from its ISR. `None` if it has no such member, is moving, or
+/// has too few healthy members to spare them.
+fn without_demoted(
     kept_out: &[NodeId],
     view: View<'_>,
     topic: &TopicImage,

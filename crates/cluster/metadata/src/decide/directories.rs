@@ -1,6 +1,7 @@
 //! Gives each new replica a log directory: the working one of its node that has the fewest partitions.
 //!
-//! The choice is part of the entry that adds the replica, so its place is never unknown. A node with one directory costs nothing.
+//! The choice is part of the entry that adds the replica, so its directory is never unknown. A node with one directory needs no
+//! record.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +12,8 @@ use crate::image::Image;
 use crate::operation::DirectoryLoads;
 use crate::record::MetadataRecord;
 
-/// Adds the directories of the replicas that `records` add to `image`. `asking` is what the requesting node knows of its own.
+/// Appends to `records` the directory of each replica that they add to `image`. `asking` has the partition counts that the
+/// requesting node reports for its own directories.
 pub(super) fn place(
     image: &Image,
     records: &mut Vec<MetadataRecord>,

@@ -6,8 +6,8 @@ use crate::image::Image;
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 
-/// The records of all items so far, and the working image, which follows them when the next item
-/// needs it. So the last item, often the only one, is not replayed here.
+/// The records of all items of an operation so far, and the working image. The records are replayed on that image only when the
+/// next item needs it. So the last item, often the only one, is not replayed here.
 pub(super) struct Draft {
     pub(super) image: Image,
     pub(super) defaults: Defaults,
@@ -25,6 +25,7 @@ impl Draft {
         }
     }
 
+    /// The working image, after replaying the records that it does not contain yet.
     pub(super) fn image(&mut self) -> &Image {
         self.image.extend(self.records.get(self.replayed..).unwrap_or_default());
         self.replayed = self.records.len();
@@ -59,6 +60,7 @@ impl Draft {
         results.collect()
     }
 
+    /// Adds the records of a successful decision to the draft, and returns its result.
     pub(super) fn one<D>(
         &mut self,
         decision: Result<(Vec<MetadataRecord>, D), Refusal>,

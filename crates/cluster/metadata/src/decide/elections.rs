@@ -6,22 +6,24 @@ use records::{LeaderEpoch, Offset};
 use super::changes::{View, lead};
 use super::checks::find;
 use super::draft::Draft;
-use super::partitions::{Harm, Turn, elect, follow_in};
+use super::partitions::{BrokerChange, DataLoss, elect, partition_change_in};
 use crate::ids::{NodeId, TopicId};
 use crate::image::topic::{PartitionImage, TopicImage};
 use crate::operation::ForcedLeader;
 use crate::placement::{Loads, another};
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
-type Elected = (TopicId, i32, Result<(), Refusal>);
+/// A topic, a partition number, and the result of the election there.
+type ElectionResult = (TopicId, i32, Result<(), Refusal>);
 
+/// Handles `ElectLeaders`. `None` stands for all partitions, and then the results leave out those that needed no election.
 pub(super) fn on_request(
     draft: &mut Draft,
     partitions: Option<&[(TopicId, i32)]>,
     unclean: bool,
-) -> Vec<Elected> {
+) -> Vec<ElectionResult> {
     let all: Vec<(TopicId, i32)>;
     let asked = match partitions {
         Some(asked) => asked,
@@ -38,17 +40,18 @@ pub(super) fn on_request(
     };
 
     let results = draft.each_in_view(asked, |view, (topic, partition)| {
-        Ok((one(view, *topic, *partition, unclean)?, ()))
+        Ok((elect_one(view, *topic, *partition, unclean)?, ()))
     });
     let elected =
         asked.iter().zip(results).map(|((topic, number), result)| (*topic, *number, result));
-    let is_news = |(_, _, result): &Elected| {
+    let is_reported = |(_, _, result): &ElectionResult| {
         partitions.is_some() || *result != Err(Refusal::ElectionNotNeeded)
     };
-    elected.filter(is_news).collect()
+    elected.filter(is_reported).collect()
 }
 
-fn one(
+/// Elects the preferred leader of one partition, or with `unclean` a leader for a partition that has none.
+fn elect_one(
     view @ View { image, .. }: View<'_>,
     topic: TopicId,
     number: i32,
@@ -79,14 +82,16 @@ fn one(
     Ok(view.change(topic, number, next, None))
 }
 
-/// Gives partitions without a leader the replicas that their logs have spoken for.
-pub(super) fn force(draft: &mut Draft, choices: &[ForcedLeader]) -> Vec<Elected> {
+/// Gives partitions without a leader the replicas that were chosen by comparing their logs.
+pub(super) fn force(draft: &mut Draft, choices: &[ForcedLeader]) -> Vec<ElectionResult> {
     let mut loads = Loads::of(draft.image());
     let results =
         draft.each_in_view(choices, |view, choice| Ok((force_one(view, choice, &mut loads)?, ())));
     choices.iter().zip(results).map(|(it, result)| (it.of.topic, it.of.partition, result)).collect()
 }
 
+/// Makes the chosen replica the leader and only ISR member of a leaderless partition, and records whether committed records may
+/// be lost. If the nodes of all replicas were removed, another node starts with an empty log.
 fn force_one(
     view @ View { image, .. }: View<'_>,
     choice: &ForcedLeader,
@@ -146,24 +151,24 @@ fn force_one(
     Ok(records)
 }
 
-/// A leader lacks committed records: a follower has them, or the leader itself cannot open its log. Another
-/// complete replica takes over. If there is none, the partition waits for a person.
+/// Deposes a leader that lacks committed records, as the replica on `witness` reports: a follower has them, or the leader itself
+/// cannot open its log. Another complete replica takes over. If there is none, the partition waits for an operator.
 pub(super) fn dispute(
     view: View<'_>,
     witness: NodeId,
-    led: Led,
+    led: PartitionAtEpoch,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = in_epoch(view, led)?;
     let deposed = partition.leader.filter(|_| partition.replicas.contains(&witness));
     let Some(node) = deposed else { return Ok(Vec::new()) };
-    let turn = Turn { node, alive: true, harm: &|_, _| Harm::Lost };
-    Ok(follow_in(view, topic, led.partition, partition, &turn))
+    let broker_change = BrokerChange { node, alive: true, harm: &|_, _| DataLoss::Lost };
+    Ok(partition_change_in(view, topic, led.partition, partition, &broker_change))
 }
 
-/// The partition, if it is still in that leader epoch.
+/// Finds the partition that `led` names. Refuses if its leader epoch is no longer the one in `led`.
 pub(super) fn in_epoch(
     view: View<'_>,
-    led: Led,
+    led: PartitionAtEpoch,
 ) -> Result<(&TopicImage, &PartitionImage), Refusal> {
     let (topic, partition) = find(view.image, led.topic, led.partition)?;
     let given = led.leader_epoch;

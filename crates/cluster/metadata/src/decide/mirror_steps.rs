@@ -10,14 +10,16 @@ use crate::image::topic::{PartitionImage, TopicImage};
 use crate::mirrors::{MirroredPartition, MirroredTopic, Phase, Reversal, Seal, Stage, Step};
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
-/// So many elections at the source need no new epoch here.
+/// How far the leader epoch here stays above the source's. That many elections at the source need no new epoch here.
 const EPOCHS_AHEAD: i32 = 100;
-/// So many elections at the source, after its last contact, cannot reach the epochs of this cluster's own batches.
+/// How far a seal raises the leader epoch. That many elections at the source, after its last contact, cannot reach the epochs of
+/// this cluster's own batches.
 const EPOCHS_AFTER_SEAL: i32 = 5_000;
 
-pub(super) fn changed(led: Led, mirror: Option<MirroredPartition>) -> MetadataRecord {
+/// The record that sets the mirror state of a partition, or clears it with `None`.
+pub(super) fn changed(led: PartitionAtEpoch, mirror: Option<MirroredPartition>) -> MetadataRecord {
     MetadataRecord::MirroredPartition {
         topic: led.topic,
         partition: led.partition,
@@ -25,11 +27,15 @@ pub(super) fn changed(led: Led, mirror: Option<MirroredPartition>) -> MetadataRe
     }
 }
 
-pub(super) fn in_phase(led: Led, known: &MirroredPartition, phase: Phase) -> MetadataRecord {
+pub(super) fn in_phase(
+    led: PartitionAtEpoch,
+    known: &MirroredPartition,
+    phase: Phase,
+) -> MetadataRecord {
     changed(led, Some(MirroredPartition { phase, ..*known }))
 }
 
-/// The epoch that keeps clear of one of the source.
+/// A leader epoch that is safely above the source's epoch `source`. Refuses if that leaves no room for a later promotion.
 pub(super) fn above(source: i32) -> Result<i32, Refusal> {
     let epoch = source.max(0).saturating_add(EPOCHS_AHEAD);
     match LeaderEpoch(epoch.saturating_add(EPOCHS_AFTER_SEAL)).of_next_era() {
@@ -38,14 +44,15 @@ pub(super) fn above(source: i32) -> Result<i32, Refusal> {
     }
 }
 
-/// Gives the same leader a new epoch, at least this one.
+/// The records that keep the partition's leader and give it a new leader epoch of at least `epoch`.
 fn raise(view: View<'_>, topic: &TopicImage, number: i32, epoch: i32) -> Vec<MetadataRecord> {
     let Some(known) = topic.partition(number) else { return Vec::new() };
     let leader_epoch = LeaderEpoch(epoch.max(known.leader_epoch.0 + 1));
     view.change(topic, number, PartitionImage { leader_epoch, ..known.clone() }, None)
 }
 
-/// Marks a new partition, whose source has this start and this epoch.
+/// The records that mark a new partition as mirrored. `start` and `epoch` are the log start offset and leader epoch of its
+/// source.
 pub(super) fn begin(
     view: View<'_>,
     id: TopicId,
@@ -61,29 +68,36 @@ pub(super) fn begin(
         synced_epoch: 0,
         source_end: 0,
     };
-    let marked = changed(Led { topic: id, partition: number, leader_epoch: 0 }, Some(mirror));
+    let marked =
+        changed(PartitionAtEpoch { topic: id, partition: number, leader_epoch: 0 }, Some(mirror));
     raise(view, topic, number, above(epoch).unwrap_or(0)).into_iter().chain([marked]).collect()
 }
 
-pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<MetadataRecord>, Refusal> {
+/// The records for one step that the leader of a mirrored partition reports: its next phase, and a new leader epoch where the
+/// step needs one. A step that does not fit the current phase changes nothing.
+pub(super) fn take(
+    view: View<'_>,
+    led: PartitionAtEpoch,
+    step: &Step,
+) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = in_epoch(view, led)?;
     let mirror = topic.mirror.as_ref().and_then(|it| view.image.mirror(&it.mirror));
-    let Some((mirror, known)) = mirror.zip(partition.mirror.as_deref()) else {
+    let Some((mirror, current)) = mirror.zip(partition.mirror.as_deref()) else {
         return Ok(Vec::new());
     };
 
-    let copying = MirroredPartition { phase: Phase::Copying, ..*known };
-    let is_copying = matches!(known.phase, Phase::Copying | Phase::Skipping);
-    let (next, epoch) = match (step, &known.phase) {
-        (Step::Pass(source), _) if is_copying => (known.clone(), Some(above(*source)?)),
-        (Step::Start(start), _) if is_copying && *start > known.start => {
+    let copying = MirroredPartition { phase: Phase::Copying, ..*current };
+    let is_copying = matches!(current.phase, Phase::Copying | Phase::Skipping);
+    let (next, epoch) = match (step, &current.phase) {
+        (Step::Pass(source), _) if is_copying => (current.clone(), Some(above(*source)?)),
+        (Step::Start(start), _) if is_copying && *start > current.start => {
             (MirroredPartition { start: *start, ..copying }, Some(0))
         }
         (Step::Synced(time), _) if is_copying => (
             MirroredPartition { synced_ms: *time, synced_epoch: led.leader_epoch, ..copying },
             None,
         ),
-        // A partition that has set all aside begins where its source does.
+        // A partition that has quarantined all its records begins where its source does.
         (Step::Cut(0), Phase::Cutting(1..)) => {
             (MirroredPartition { synced_ms: 0, ..copying }, None)
         }
@@ -100,7 +114,7 @@ pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<Metadata
             let epoch = clear.max(led.leader_epoch.saturating_add(1));
             // A leader that has lost sealed records no longer asks the source.
             let source_end = if mirror.stage == Stage::Opening {
-                known.source_end.max(*source_end)
+                current.source_end.max(*source_end)
             } else {
                 *source_end
             };
@@ -118,28 +132,33 @@ pub(super) fn take(view: View<'_>, led: Led, step: &Step) -> Result<Vec<Metadata
 }
 
 /// Makes a topic follow the cluster that has promoted its copy. As after an unclean election, each leader is the only replica in
-/// sync, so the others set aside what it gives up.
+/// sync, so the followers quarantine the records that it truncates.
 pub(super) fn reverse(
     view: View<'_>,
     name: &str,
-    it: &Reversal,
+    reversal: &Reversal,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
-    let topic = view.image.topic_by_id(it.topic).ok_or(Refusal::UnknownTopicId { id: it.topic })?;
-    view.image.check_reversal(topic, it).map_err(invalid)?;
+    let topic = view
+        .image
+        .topic_by_id(reversal.topic)
+        .ok_or(Refusal::UnknownTopicId { id: reversal.topic })?;
+    view.image.check_reversal(topic, reversal).map_err(invalid)?;
     let mirror = MirroredTopic {
         mirror: name.to_owned(),
-        source_id: it.promoted_id,
+        source_id: reversal.promoted_id,
         settings: Default::default(),
         waiting: Default::default(),
     };
 
     let mut records =
         vec![MetadataRecord::MirroredTopic { topic: topic.id, mirror: Some(Box::new(mirror)) }];
-    for ((number, own), (theirs, epoch)) in (0..).zip(&topic.partitions).zip(&it.partitions) {
-        let (Phase::Open(seal), Some(leader)) = (&theirs.phase, own.leader) else { continue };
+    for ((number, local), (promoted, epoch)) in
+        (0..).zip(&topic.partitions).zip(&reversal.partitions)
+    {
+        let (Phase::Open(seal), Some(leader)) = (&promoted.phase, local.leader) else { continue };
         let leader_epoch = LeaderEpoch(above(seal.epoch.max(*epoch))?);
-        let safety = own.safety.forced(leader_epoch, Offset(seal.end.max(0)));
-        let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..own.clone() };
+        let safety = local.safety.forced(leader_epoch, Offset(seal.end.max(0)));
+        let next = PartitionImage { leader_epoch, isr: [leader].into(), safety, ..local.clone() };
         records.extend(view.change(topic, number, next, None));
 
         let mirror = MirroredPartition {
@@ -147,11 +166,11 @@ pub(super) fn reverse(
             start: 0,
             synced_epoch: leader_epoch.0,
             source_end: 0,
-            ..*theirs
+            ..*promoted
         };
 
         records.push(changed(
-            Led { topic: topic.id, partition: number, leader_epoch: 0 },
+            PartitionAtEpoch { topic: topic.id, partition: number, leader_epoch: 0 },
             Some(mirror),
         ));
     }

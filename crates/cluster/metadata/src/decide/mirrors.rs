@@ -1,4 +1,4 @@
-//! Decisions about whole mirrors: their stages, their topics and their rules.
+//! Decisions about whole mirrors: their stages, their topics and their ACLs.
 
 use std::collections::BTreeSet;
 
@@ -64,6 +64,7 @@ fn record(name: &str, mirror: Mirror) -> MetadataRecord {
     MetadataRecord::Mirror { name: name.to_owned(), mirror: Some(Box::new(mirror)) }
 }
 
+/// The records for a request about the mirror `name`. Adoptions are decided by [`adopt`] instead.
 fn change(
     view: View<'_>,
     name: &str,
@@ -75,7 +76,7 @@ fn change(
         MirrorChange::Create(mirror, reversals) => create(view, name, mirror, reversals)?,
         MirrorChange::Choose(choice) => {
             let mirror = Mirror { choice: choice.clone(), ..following(image, name)?.clone() };
-            check_alone(image, name, &mirror)?;
+            check_no_overlap(image, name, &mirror)?;
             vec![record(name, mirror)]
         }
         MirrorChange::Resume { cluster_id, accepts_gaps } => {
@@ -126,11 +127,12 @@ fn change(
                 MetadataRecord::MirroredTopic { topic: *topic, mirror }
             }))
         }
-        MirrorChange::Rules(wanted) => rules(image, name, wanted)?,
+        MirrorChange::Rules(wanted) => copy_acls(image, name, wanted)?,
         MirrorChange::Adopt(_) => Vec::new(),
     })
 }
 
+/// The records that create a mirror, and that turn each local topic in `reversals` into a follower of its promoted copy.
 fn create(
     view: View<'_>,
     name: &str,
@@ -147,7 +149,7 @@ fn create(
         return Err(invalid(format!("A cluster has at most {MIRRORS_MAX} mirrors.")));
     }
 
-    check_alone(view.image, name, mirror)?;
+    check_no_overlap(view.image, name, mirror)?;
     let mut records = vec![record(name, mirror.clone())];
     let mut seen = BTreeSet::new();
     for reversal in reversals.iter().filter(|it| seen.insert(it.topic)) {
@@ -156,16 +158,18 @@ fn create(
     Ok(records)
 }
 
-/// The promotion of one mirror would unlock the subjects of another, and keep rules that the source takes back.
-fn check_alone(image: &Image, name: &str, own: &Mirror) -> Result<(), Refusal> {
-    let overlaps = |it: &Mirror| {
-        (own.choice.schemas && it.choice.schemas)
-            || (own.choice.acls && it.choice.acls && own.cluster_id == it.cluster_id)
+/// Refuses a mirror if another unpromoted one also copies schemas, or ACLs of the same cluster. The promotion of one mirror would
+/// unlock the subjects of the other, and retain ACLs that the source revokes.
+fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Refusal> {
+    let overlaps = |existing: &Mirror| {
+        (mirror.choice.schemas && existing.choice.schemas)
+            || (mirror.choice.acls
+                && existing.choice.acls
+                && mirror.cluster_id == existing.cluster_id)
     };
-    match image
-        .mirrors()
-        .find(|(other, it)| *other != name && it.stage != Stage::Promoted && overlaps(it))
-    {
+    match image.mirrors().find(|(other, existing)| {
+        *other != name && existing.stage != Stage::Promoted && overlaps(existing)
+    }) {
         Some((other, _)) => Err(invalid(format!(
             "The mirror '{other}' copies the rules or the schemas already, and only one can."
         ))),
@@ -173,6 +177,7 @@ fn check_alone(image: &Image, name: &str, own: &Mirror) -> Result<(), Refusal> {
     }
 }
 
+/// The records that delete a mirror and leave its topics as ordinary ones. Refuses while one of them is read-only.
 fn delete(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
     find(image, name)?;
     if image.mirrored(name).any(|it| it.1.is_read_only()) {
@@ -189,14 +194,16 @@ fn delete(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
     Ok(partitions.chain(topics).chain([end]).collect())
 }
 
-fn rules(
+/// The records that make the ACLs copied by mirror `name` equal to `wanted`. The mirror owns only the ACLs that it added, so it
+/// never removes one that existed here before.
+fn copy_acls(
     image: &Image,
     name: &str,
     wanted: &BTreeSet<Acl>,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let mirror = following(image, name)?;
     let policy = image.policy();
-    let mut own = BTreeSet::from_iter(mirror.acls.intersection(wanted).cloned());
+    let mut owned = BTreeSet::from_iter(mirror.acls.intersection(wanted).cloned());
     let mut changes = Vec::from_iter(
         mirror
             .acls
@@ -208,35 +215,43 @@ fn rules(
 
     for acl in wanted.iter().filter(|it| !policy.acls().contains(it)) {
         changes.push(Change::AddAcl(acl.clone()));
-        own.insert(acl.clone());
+        owned.insert(acl.clone());
     }
 
-    // All or none, because a rule that denies may be among them.
+    // All changes or none, because an ACL that denies may be among them.
     let mut next = (**policy).clone();
     for change in &changes {
         next.check(change).map_err(|error| invalid(format!("Cannot {change}: {error}")))?;
         next.apply(change);
     }
 
-    let noted = (own != mirror.acls).then(|| record(name, Mirror { acls: own, ..mirror.clone() }));
-    Ok(changes.into_iter().map(Box::new).map(MetadataRecord::Policy).chain(noted).collect())
+    let mirror_record =
+        (owned != mirror.acls).then(|| record(name, Mirror { acls: owned, ..mirror.clone() }));
+    Ok(changes.into_iter().map(Box::new).map(MetadataRecord::Policy).chain(mirror_record).collect())
 }
 
-/// The new partitions are read-only from their first moment on.
-fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> Result<(), Refusal> {
+/// Creates a mirrored topic, or adds the partitions that its source has gained. The new partitions are read-only from the start.
+fn adopt(
+    draft: &mut Draft,
+    name: &str,
+    adoption: &Adoption,
+    random: &dyn Random,
+) -> Result<(), Refusal> {
     following(draft.image(), name)?;
-    it.partitions.iter().try_for_each(|it| mirror_steps::above(it.1).map(drop))?;
-    let topic = &it.topic.name;
-    let total = i32::try_from(it.partitions.len()).unwrap_or(i32::MAX);
+    adoption.partitions.iter().try_for_each(|&(_, epoch)| mirror_steps::above(epoch).map(drop))?;
+
+    let topic = &adoption.topic.name;
+    let total = i32::try_from(adoption.partitions.len()).unwrap_or(i32::MAX);
     let (id, known) = match draft.image().topic(topic).cloned() {
         None => {
-            let id =
-                topics::create(draft, std::slice::from_ref(&it.topic), false, random).remove(0)?.id;
+            let id = topics::create(draft, std::slice::from_ref(&adoption.topic), false, random)
+                .remove(0)?
+                .id;
             let mirror = name.to_owned();
-            let settings = it.settings.clone();
+            let settings = adoption.settings.clone();
             let mirror = Some(Box::new(MirroredTopic {
                 mirror,
-                source_id: it.source_id,
+                source_id: adoption.source_id,
                 settings,
                 waiting: BTreeSet::new(),
             }));
@@ -247,7 +262,7 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
             if known
                 .mirror
                 .as_ref()
-                .is_some_and(|own| own.mirror == name && own.is_of(it.source_id)) =>
+                .is_some_and(|own| own.mirror == name && own.is_of(adoption.source_id)) =>
         {
             let more = NewPartitions { name: topic.clone(), total, assignments: None };
             topics::grow(draft, &[more], true, random).remove(0)?;
@@ -257,7 +272,7 @@ fn adopt(draft: &mut Draft, name: &str, it: &Adoption, random: &dyn Random) -> R
     };
 
     let view = draft.view();
-    let added = (0..).zip(&it.partitions).skip(known);
+    let added = (0..).zip(&adoption.partitions).skip(known);
     let records = added
         .flat_map(|(number, &(start, epoch))| mirror_steps::begin(view, id, number, start, epoch))
         .collect();

@@ -58,7 +58,8 @@ pub(super) fn reassign(
     Ok(records)
 }
 
-/// Gives a partition the replicas that a move adds, and ends the move if it can.
+/// Adds the new replicas of the move's target to a partition, and ends the move at once if that is safe. Refuses a cancellation
+/// that cannot end at once.
 pub(super) fn redirect(
     view @ View { image, .. }: View<'_>,
     topic: &TopicImage,
@@ -85,7 +86,7 @@ pub(super) fn redirect(
     Ok(records)
 }
 
-/// Leaves a partition with the target of its move, if that is safe. Returns whether it was.
+/// Ends a move, if that is safe: reduces the partition's replicas to the move's target. Returns whether it did.
 ///
 /// All new replicas must be in sync. As far as the target has room for them, as many copies must stay in sync
 /// as the origin has now, and two if there are two.

@@ -7,7 +7,7 @@ pub(super) enum Mutant {
     NobodyIsEligible,
     /// A replica that has lost its data stays eligible.
     LostReplicaStaysEligible,
-    /// A node that reports a loss keeps its places.
+    /// A node that reports a loss stays in its in-sync and eligible sets.
     LossIsIgnored,
     /// An offset counts as settled while a replica is away.
     SettlesWithoutAll,

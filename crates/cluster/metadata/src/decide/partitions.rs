@@ -50,9 +50,9 @@ pub(super) fn alter(
         });
     }
 
-    for (place, (member, epoch)) in change.isr.iter().enumerate() {
+    for (index, (member, epoch)) in change.isr.iter().enumerate() {
         if !partition.replicas.contains(member)
-            || change.isr.iter().skip(place + 1).any(|(other, _)| other == member)
+            || change.isr.iter().skip(index + 1).any(|(other, _)| other == member)
         {
             return Err(Refusal::InvalidRequest {
                 reason: format!("In-sync replica {member} is no replica or is listed twice."),
@@ -82,102 +82,110 @@ pub(super) fn void(image: &Image, change: &IsrChange, member: NodeId) -> Option<
     Some(MetadataRecord::partition_change(change.topic, change.partition, next))
 }
 
-/// What has become of a replica's records.
+/// What has become of a replica's records, from no loss to the loss of all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Harm {
+pub(super) enum DataLoss {
     None,
-    /// Its process crashed, which costs a synced topic nothing. But a snapshot of a running node looks the same, so a
-    /// replica that stays complete leads only if no live one has more.
+    /// Its process crashed, which loses nothing of a topic that syncs. But a node restored from a disk snapshot looks the same,
+    /// so a replica that stays complete leads only if no live one has a longer log.
     Crashed,
     /// Its process crashed, and the topic is relaxed. The replica stays complete only if no other one does.
     Unsynced,
-    /// The last ones may be missing. If no other replica is complete, the longest of all logs leads.
+    /// Its last records may be missing. If no other replica is complete, the longest of all logs leads.
     Doubt,
-    /// A person has given up its disk. A partition with a single replica starts empty.
+    /// An operator has declared its disk replaced. A partition with a single replica starts empty.
     Replaced,
-    /// They are missing, and may be on a disk that is not mounted, or in a backup.
+    /// Its records are missing, and may be on a disk that is not mounted, or in a backup.
     Lost,
 }
 
-/// What happens to a broker.
-pub(super) struct Turn<'a> {
+/// A change of a broker that affects its partitions: it is fenced or unfenced, or has lost records.
+pub(super) struct BrokerChange<'a> {
     pub(super) node: NodeId,
-    /// Whether it may lead from now on. If not, it loses its leaderships and its places in ISRs.
+    /// Whether it may lead from now on. If not, it loses its leaderships and leaves the ISRs.
     pub(super) alive: bool,
     /// What has become of its replica of a partition.
-    pub(super) harm: &'a dyn Fn(&TopicImage, i32) -> Harm,
+    pub(super) harm: &'a dyn Fn(&TopicImage, i32) -> DataLoss,
 }
 
-impl Turn<'_> {
+impl BrokerChange<'_> {
     /// The broker is fenced or unfenced, and has all its records.
-    pub(super) fn unharmed(node: NodeId, alive: bool) -> Turn<'static> {
-        Turn { node, alive, harm: &|_, _| Harm::None }
+    pub(super) fn unharmed(node: NodeId, alive: bool) -> BrokerChange<'static> {
+        BrokerChange { node, alive, harm: &|_, _| DataLoss::None }
     }
 }
 
 /// Returns the changes of all partitions that follow from what happens to a broker.
-pub(super) fn follow(view: View<'_>, turn: &Turn<'_>) -> Vec<MetadataRecord> {
+pub(super) fn partition_changes(
+    view: View<'_>,
+    broker_change: &BrokerChange<'_>,
+) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     for topic in view.image.topics_by_id() {
         for (number, partition) in (0..).zip(&topic.partitions) {
-            if partition.replicas.contains(&turn.node) {
-                records.extend(follow_in(view, topic, number, partition, turn));
+            if partition.replicas.contains(&broker_change.node) {
+                records.extend(partition_change_in(view, topic, number, partition, broker_change));
             }
         }
     }
     records
 }
 
-/// Returns the change of one partition that follows from what happens to a broker.
-pub(super) fn follow_in(
+/// Returns the records for one partition after a change of a broker that has a replica of it. The replica leaves the ISR if it is
+/// fenced or has lost records, a new leader is elected if needed, and a possible loss of committed records is noted.
+pub(super) fn partition_change_in(
     view: View<'_>,
     topic: &TopicImage,
     number: i32,
     partition: &PartitionImage,
-    turn: &Turn<'_>,
+    broker_change: &BrokerChange<'_>,
 ) -> Vec<MetadataRecord> {
-    let node = turn.node;
+    let node = broker_change.node;
     let is_complete = partition.complete().any(|complete| complete == node);
-    let harm = if is_complete { (turn.harm)(topic, number) } else { Harm::None };
+    let harm = if is_complete { (broker_change.harm)(topic, number) } else { DataLoss::None };
     let is_last = partition.complete().count() == 1;
     let is_replicated = partition.replicas.len() > 1;
     let lost = match harm {
-        Harm::None | Harm::Crashed => false,
-        Harm::Unsynced => !is_last,
-        Harm::Doubt | Harm::Replaced => is_replicated,
-        Harm::Lost => true,
+        DataLoss::None | DataLoss::Crashed => false,
+        DataLoss::Unsynced => !is_last,
+        DataLoss::Doubt | DataLoss::Replaced => is_replicated,
+        DataLoss::Lost => true,
     };
 
     let mut next = partition.clone();
-    if lost || (!turn.alive && partition.isr.len() > 1) {
+    if lost || (!broker_change.alive && partition.isr.len() > 1) {
         next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
     }
 
     if lost && next.isr.is_empty() && !view.image.is_upgraded() {
-        // An unclean election takes the first live replica then. This one has the least to offer.
+        // In a cluster that is not upgraded, an unclean election takes the first live replica. This one has lost records, so it
+        // goes last.
         let others = next.replicas.iter().copied().filter(|member| *member != node);
         next.replicas = others.chain([node]).collect();
     }
 
-    if partition.leader.is_none_or(|leader| leader == node && (lost || !turn.alive)) {
+    if partition.leader.is_none_or(|leader| leader == node && (lost || !broker_change.alive)) {
         if lost {
             next.safety.eligible =
                 next.safety.eligible.iter().copied().filter(|it| *it != node).collect();
         }
         let may_lead =
-            |member| if member == node { turn.alive } else { view.image.is_alive(member) };
+            |member| if member == node { broker_change.alive } else { view.image.is_alive(member) };
         elect(&mut next, may_lead, || takes_any(view, topic));
     }
 
-    if !is_replicated && matches!(harm, Harm::Doubt | Harm::Replaced) && view.image.is_upgraded() {
-        // The only replica goes on with what it has. Readers with a stored position have to learn of that.
+    if !is_replicated
+        && matches!(harm, DataLoss::Doubt | DataLoss::Replaced)
+        && view.image.is_upgraded()
+    {
+        // The only replica goes on with the records it has. Consumers with a stored offset have to learn of that.
         let leader = next.leader;
         lead(&mut next, leader);
         next.safety = next.safety.forced(next.leader_epoch, Offset::ZERO);
     }
 
-    if is_last && matches!(harm, Harm::Unsynced) {
-        // The epoch of its next leader.
+    if is_last && matches!(harm, DataLoss::Unsynced) {
+        // The loss is noted for the epoch of the partition's next leader.
         let is_elected = next.leader.is_some() && next.leader_epoch > partition.leader_epoch;
         next.safety.losses = next.safety.losses.and(next.leader_epoch.0 + i32::from(!is_elected));
         if let leader @ Some(_) = next.leader.filter(|_| !is_elected) {
@@ -186,11 +194,13 @@ pub(super) fn follow_in(
     }
 
     next.safety.awaits_longest = match harm {
-        // `View::change` takes that back if the replica does not stay complete.
-        Harm::Crashed | Harm::Unsynced => is_replicated,
-        Harm::Doubt if is_last => is_replicated,
-        Harm::Replaced | Harm::Lost if is_last => false,
-        Harm::None | Harm::Doubt | Harm::Replaced | Harm::Lost => partition.safety.awaits_longest,
+        // `View::change` clears the flag again if the replica does not stay complete.
+        DataLoss::Crashed | DataLoss::Unsynced => is_replicated,
+        DataLoss::Doubt if is_last => is_replicated,
+        DataLoss::Replaced | DataLoss::Lost if is_last => false,
+        DataLoss::None | DataLoss::Doubt | DataLoss::Replaced | DataLoss::Lost => {
+            partition.safety.awaits_longest
+        }
     };
     view.change(topic, number, next, lost.then_some(node))
 }

@@ -20,7 +20,7 @@ use crate::safety::Safety;
 /// The size at which a part is full. Each part is one entry of the log.
 const PART_BYTES: usize = 4 << 20;
 
-/// The operations that give the new cluster of `node` the image that `saved` builds.
+/// Splits the records of a backup, `saved`, into the operations that restore them in the new cluster of `node`.
 pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation>, Refusal> {
     let mut parts = Vec::new();
     let mut part = Vec::new();
@@ -38,7 +38,8 @@ pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation
     Ok(parts)
 }
 
-/// Whether the cluster of a backup has demanded logins. An older backup does not say so, and its users count as the sign.
+/// Whether the cluster of a backup required authentication. An older backup does not say so, and then having users counts as a
+/// yes.
 #[must_use]
 pub fn was_secured(saved: &Image) -> bool {
     let policy = saved.policy();
@@ -46,7 +47,8 @@ pub fn was_secured(saved: &Image) -> bool {
         || (!saved.knows(crate::level::Level::PROVENANCE) && !policy.users().is_empty())
 }
 
-/// The last part has the producer ids, so a cluster takes no further one.
+/// Accepts one part of a backup, if the cluster is new and has one node. The last part sets the next producer id, so the cluster
+/// accepts no part after it.
 pub(super) fn decide(
     image: &Image,
     part: &[MetadataRecord],
@@ -57,7 +59,7 @@ pub(super) fn decide(
     image.try_apply(part).map(|_| part.to_vec()).map_err(|error| invalid(error.to_string()))
 }
 
-/// The records, in groups that have to stay together.
+/// Rewrites the records of a backup for a cluster whose only node is `node`. Returns them in groups that must share a log entry.
 fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRecord>>, Refusal> {
     let (old, _) = Image::default().try_apply(saved).map_err(|error| invalid(error.to_string()))?;
     let mut groups = Vec::new();
@@ -69,7 +71,7 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
         }];
 
         for (number, partition) in (0..).zip(&topic.partitions) {
-            // The first cluster may have been recovered since the backup, and have skipped as many.
+            // The original cluster may have been recovered since the backup, and each recovery skips `EPOCHS_SKIPPED` epochs.
             let leader_epoch =
                 LeaderEpoch(partition.leader_epoch.0.saturating_add(10 * EPOCHS_SKIPPED));
             let mut safety = partition.safety.forced(leader_epoch, Offset::ZERO);

@@ -1,4 +1,4 @@
-//! Decides what people and the balancer want of the placement. [`crate::balance`] plans the moves.
+//! Decides the requests of operators and the balancer about the placement of replicas. [`crate::balance`] plans the moves.
 //!
 //! The balancer works from an image that may be old, so each of its proposals is checked again here.
 
@@ -80,8 +80,8 @@ fn hosted(
     all.filter(move |(.., partition)| partition.replicas.contains(&node))
 }
 
-/// How many replicas must be in sync to take records, in a cluster of `nodes`.
-fn needed(
+/// The `min.insync.replicas` that a partition would have in a cluster with `nodes` nodes.
+fn min_in_sync_among(
     View { image, defaults }: View<'_>,
     topic: &TopicImage,
     number: i32,
@@ -95,6 +95,8 @@ fn needed(
     )
 }
 
+/// The records that mark a node as serving, drained or leaving. Refuses to let it leave if it is the last node, or if a topic
+/// would be left with fewer replicas than its `min.insync.replicas`.
 fn serve(
     view @ View { image, .. }: View<'_>,
     node: NodeId,
@@ -116,7 +118,7 @@ fn serve(
         }
 
         let is_short = |&(topic, number, _): &(&TopicImage, i32, _)| {
-            topic.factor(number) > others && needed(view, topic, number, others) > others
+            topic.factor(number) > others && min_in_sync_among(view, topic, number, others) > others
         };
         if let Some((topic, ..)) = hosted(image, node).find(is_short) {
             return Err(invalid(format!(
@@ -133,7 +135,8 @@ fn serve(
     Ok(records)
 }
 
-/// Whether a node that is leaving can go. It may keep replicas that no other node can take, if enough others are in sync, and two if there are two.
+/// Whether a node that is leaving can be unregistered now. It may still hold replicas that no other node can take, if enough
+/// others are in sync: at least two, where two nodes stay.
 #[must_use]
 pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
     let view = View { image, defaults };
@@ -143,13 +146,16 @@ pub fn may_leave(image: &Image, defaults: &Defaults, node: NodeId) -> bool {
             others.iter().filter(|other| partition.isr.contains(other) && image.is_alive(**other));
         !topic.reassignments.contains_key(&number)
             && others.iter().all(|other| partition.replicas.contains(other))
-            && in_sync.count() >= needed(view, topic, number, others.len()).max(others.len().min(2))
+            && in_sync.count()
+                >= min_in_sync_among(view, topic, number, others.len()).max(others.len().min(2))
     };
     image.service(node) == Service::Leaving
         && !others.is_empty()
         && hosted(image, node).all(is_spare)
 }
 
+/// The records that set a topic's replication factor, which the balancer then carries out. Refuses a factor above the number of
+/// nodes or below `min.insync.replicas`.
 fn set_factor(
     View { image, defaults }: View<'_>,
     name: &str,
@@ -173,6 +179,7 @@ fn set_factor(
     Err(Refusal::InvalidReplicationFactor { reason })
 }
 
+/// The records that begin or cancel a move as the balancer proposes. None if the proposal is outdated or not allowed.
 fn begin_move(
     view @ View { image, .. }: View<'_>,
     proposal: &Move,

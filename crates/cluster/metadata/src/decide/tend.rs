@@ -1,9 +1,9 @@
 //! What the controller does by itself, a little at a time: the end of moves, replicas for topics that
 //! have too few, in-sync sets without demoted nodes, and an even spread of leaders.
 //!
-//! It converges, because each change of a preferred leader evens out their numbers: first within a
-//! topic, then over all topics. A broker that is down keeps its share, so that a restart moves
-//! nothing but leadership, there and back.
+//! It converges, because each change of a preferred leader evens out their numbers: first within a topic, then over all topics. A
+//! broker that is down stays the preferred leader of its partitions, so that a restart moves nothing but leadership, there and
+//! back.
 
 use super::changes::{View, lead};
 use super::partitions::{elect, takes_any};
@@ -16,20 +16,22 @@ use crate::placement::{Loads, another};
 use crate::record::MetadataRecord;
 use crate::steering::Placing;
 
+/// The records for the controller's next periodic step. It stops after about `TENDED_PARTITIONS_MAX` records, and returns none
+/// once there is nothing left to do.
 pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
     let mut records = super::demotions::shrink_in_sync_sets(view);
     if !records.is_empty() {
         return records;
     }
 
-    let mut everywhere = Loads::of(image);
-    let mut within = Loads::default();
+    let mut cluster_loads = Loads::of(image);
+    let mut topic_loads = Loads::default();
     let is_evening = image.balancing().round.is_some() && !image.balancing().is_paused;
     for topic in image.topics_by_id() {
-        within.clear();
+        topic_loads.clear();
         let evens_leaders = !topic.fixed_factor || (is_evening && topic.placing != Placing::Pinned);
         if evens_leaders {
-            topic.partitions.iter().for_each(|partition| within.add(&partition.replicas));
+            topic.partitions.iter().for_each(|partition| topic_loads.add(&partition.replicas));
         }
 
         for (number, partition) in (0..).zip(&topic.partitions) {
@@ -41,23 +43,28 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
             // Without a leader, there is nothing to copy from.
             let may_change = next.leader.is_some() && !topic.reassignments.contains_key(&number);
             if may_change && topic.fixed_factor {
-                replace_removed(image, &mut next, &everywhere);
+                replace_removed(image, &mut next, &cluster_loads);
             } else if may_change {
-                add_replicas(image, &mut next, &everywhere);
+                add_replicas(image, &mut next, &cluster_loads);
             }
 
             if may_change
                 && evens_leaders
-                && let Some(first) =
-                    better_first(view, (topic, number), &next, &within, &everywhere)
+                && let Some(first) = better_preferred_leader(
+                    view,
+                    (topic, number),
+                    &next,
+                    &topic_loads,
+                    &cluster_loads,
+                )
             {
                 let others = next.replicas.iter().copied().filter(|node| *node != first);
                 next.replicas = std::iter::once(first).chain(others).collect();
             }
 
             if next.replicas != partition.replicas {
-                for loads in
-                    std::iter::once(&mut everywhere).chain(evens_leaders.then_some(&mut within))
+                for loads in std::iter::once(&mut cluster_loads)
+                    .chain(evens_leaders.then_some(&mut topic_loads))
                 {
                     loads.remove(&partition.replicas);
                     loads.add(&next.replicas);
@@ -139,7 +146,8 @@ fn add_replicas(image: &Image, partition: &mut PartitionImage, loads: &Loads) {
     }
 }
 
-/// Puts live brokers in the places of removed ones, so that a topic keeps the number of replicas that a person chose.
+/// Replaces the replicas on removed brokers with ones on live brokers, so that a topic keeps the replication factor that an
+/// operator chose.
 fn replace_removed(image: &Image, partition: &mut PartitionImage, loads: &Loads) {
     while let Some(removed) =
         partition.replicas.iter().copied().find(|node| image.broker(*node).is_none())
@@ -152,12 +160,12 @@ fn replace_removed(image: &Image, partition: &mut PartitionImage, loads: &Loads)
 
 /// Returns the replica that should become the preferred leader instead of the current one, so that
 /// leaders are spread more evenly. It must be able to lead at once.
-fn better_first(
+fn better_preferred_leader(
     view: View<'_>,
     at: (&TopicImage, i32),
     partition: &PartitionImage,
-    within: &Loads,
-    everywhere: &Loads,
+    topic_loads: &Loads,
+    cluster_loads: &Loads,
 ) -> Option<NodeId> {
     let (first, others) = partition.replicas.split_first()?;
     let is_fit = |node: &NodeId| {
@@ -168,11 +176,11 @@ fn better_first(
     }
 
     let others = others.iter().copied().filter(is_fit);
-    let best = others.min_by_key(|node| (within.leads(*node), everywhere.leads(*node)))?;
-    let of_topic = within.leads(*first).checked_sub(within.leads(best))?;
-    let of_all = everywhere.leads(*first).saturating_sub(everywhere.leads(best));
+    let best = others.min_by_key(|node| (topic_loads.leads(*node), cluster_loads.leads(*node)))?;
+    let of_topic = topic_loads.leads(*first).checked_sub(topic_loads.leads(best))?;
+    let of_all = cluster_loads.leads(*first).saturating_sub(cluster_loads.leads(best));
 
     // Moving a leader interrupts its clients for a moment, which a small difference is not worth.
-    let slack = everywhere.leads(best) / 10;
+    let slack = cluster_loads.leads(best) / 10;
     (of_topic > 1 || (of_topic == 1 && of_all > 1 + slack)).then_some(best)
 }

@@ -15,7 +15,8 @@ fn is_on(overrides: &Overrides, key: &str) -> bool {
     overrides.get(key).is_some_and(|value| value == "true")
 }
 
-/// Refuses settings that would lose records in the bucket. The caller cannot do that: its image may be behind.
+/// Refuses settings that would lose records in the bucket. The requesting node cannot check that, because its image may be
+/// behind.
 pub(super) fn check(
     image: &Image,
     is_internal: bool,

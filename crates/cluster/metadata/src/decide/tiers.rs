@@ -1,4 +1,5 @@
-//! Decisions about records in the bucket. Only the present leader changes a partition's part, so the bucket needs no conditional writes.
+//! Decisions about records in the bucket. Only the current leader changes a partition's range there, so the bucket needs no
+//! conditional writes.
 
 use records::Offset;
 
@@ -8,11 +9,12 @@ use super::elections::in_epoch;
 use crate::image::topic::TopicImage;
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 use crate::tiers::{Remote, Tier};
 
+/// The record for a request about the bucket, or none if it changes nothing. Refuses a commit that is based on an outdated state.
 pub(super) fn decide(view: View<'_>, tier: &Tier) -> Result<Vec<MetadataRecord>, Refusal> {
-    let record = |led: &Led, remote| MetadataRecord::Remote {
+    let record = |led: &PartitionAtEpoch, remote| MetadataRecord::Remote {
         topic: led.topic,
         partition: led.partition,
         remote: Box::new(remote),
@@ -26,17 +28,17 @@ pub(super) fn decide(view: View<'_>, tier: &Tier) -> Result<Vec<MetadataRecord>,
             Some(MetadataRecord::Discarded { generation: *generation, is_left: false })
         }
         Tier::Trim(led, to) => {
-            let (_, known) = tiered(view, *led)?;
+            let (_, current) = tiered(view, *led)?;
             let trimmed =
-                known.map_or_else(|| Remote::empty(0, Offset(*to)), |it| it.trimmed(Offset(*to)));
-            (known != Some(&trimmed)).then(|| record(led, trimmed))
+                current.map_or_else(|| Remote::empty(0, Offset(*to)), |it| it.trimmed(Offset(*to)));
+            (current != Some(&trimmed)).then(|| record(led, trimmed))
         }
         Tier::Commit { of, generation, previous, remote } => {
-            let (topic, known) = tiered(view, *of)?;
+            let (topic, current) = tiered(view, *of)?;
             let follows =
-                known.is_none_or(|it| remote.end >= it.end && remote.revision >= it.revision);
+                current.is_none_or(|it| remote.end >= it.end && remote.revision >= it.revision);
             if topic.generation != *generation
-                || known.map(|it| it.revision) != *previous
+                || current.map(|it| it.revision) != *previous
                 || !follows
                 || remote.start > remote.end
             {
@@ -44,15 +46,20 @@ pub(super) fn decide(view: View<'_>, tier: &Tier) -> Result<Vec<MetadataRecord>,
                     "The partition's part in the bucket has changed meanwhile.".to_owned(),
                 ));
             }
-            Some(record(of, remote.trimmed(Offset(known.map_or(0, |it| it.start)))))
+            Some(record(of, remote.trimmed(Offset(current.map_or(0, |it| it.start)))))
         }
     }))
 }
 
-fn tiered(view: View<'_>, led: Led) -> Result<(&TopicImage, Option<&Remote>), Refusal> {
+/// Finds a partition in the leader epoch of `led`, and returns its topic and its range in the bucket. Refuses a topic that is not
+/// tiered.
+fn tiered(
+    view: View<'_>,
+    led: PartitionAtEpoch,
+) -> Result<(&TopicImage, Option<&Remote>), Refusal> {
     let (topic, partition) = in_epoch(view, led)?;
-    match view.image.is_tiered(topic) {
-        true => Ok((topic, partition.remote.as_deref())),
-        false => Err(invalid("The topic is not tiered.".to_owned())),
+    if !view.image.is_tiered(topic) {
+        return Err(invalid("The topic is not tiered.".to_owned()));
     }
+    Ok((topic, partition.remote.as_deref()))
 }

@@ -24,26 +24,27 @@ use crate::topic_name::{check_topic_name, colliding};
 
 type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
 
+/// Creates topics, with one result for each. With `is_for_queue`, a name may differ from an existing one only in `.` and `_`.
 pub(super) fn create(
     draft: &mut Draft,
     topics: &[NewTopic],
     is_for_queue: bool,
     random: &dyn Random,
 ) -> Vec<Result<CreatedTopic, Refusal>> {
-    let doubled = doubled(topics.iter().map(|topic| topic.name.as_str()));
-    let mut left = PARTITIONS_PER_OPERATION_MAX;
+    let duplicates = duplicates(topics.iter().map(|topic| topic.name.as_str()));
+    let mut partitions_left = PARTITIONS_PER_OPERATION_MAX;
     let mut loads = Loads::to_place(draft.image());
     draft.each(topics, |image, topic| {
-        refuse_doubled(&doubled, &topic.name)?;
+        refuse_duplicate(&duplicates, &topic.name)?;
         check_topic_name(&topic.name)?;
         if image.topic(&topic.name).is_some() {
             return Err(Refusal::TopicExists { name: topic.name.clone() });
         }
 
         // Groups may differ only in `.` and `_`, and each needs a topic for its dead letters. So may queues.
-        let takes_letters =
+        let is_dead_letter_topic =
             topic.configs.get("errors.deadletterqueue.group.enable").is_some_and(|it| it == "true");
-        if !takes_letters
+        if !is_dead_letter_topic
             && !is_for_queue
             && let Some(other) = colliding(image, &topic.name)
         {
@@ -59,12 +60,12 @@ pub(super) fn create(
         let replicas = match &topic.placement {
             Placement::Spread { partitions, replication_factor } => {
                 let count = positive(*partitions)?;
-                take(&mut left, count)?;
+                take_from_budget(&mut partitions_left, count)?;
                 let factor = factor(image, topic.fixed_factor, *replication_factor);
                 spread(image, count, factor, &mut loads, random)?
             }
             Placement::Manual(assignments) => {
-                take(&mut left, assignments.len())?;
+                take_from_budget(&mut partitions_left, assignments.len())?;
                 let lists: Vec<&[NodeId]> = consecutive(assignments)?;
                 check_assignments(image, &lists, None)?;
                 lists.into_iter().map(NodeList::from).collect()
@@ -125,17 +126,18 @@ pub(super) fn delete(image: &Image, id: TopicId) -> Decision<String> {
     Ok((vec![MetadataRecord::RemoveTopic { id }], topic.name.to_string()))
 }
 
+/// Adds partitions to topics, with one result for each. A read-only mirrored topic grows only with `is_for_mirror`.
 pub(super) fn grow(
     draft: &mut Draft,
     topics: &[NewPartitions],
     is_for_mirror: bool,
     random: &dyn Random,
 ) -> Vec<Result<(), Refusal>> {
-    let doubled = doubled(topics.iter().map(|topic| topic.name.as_str()));
+    let duplicates = duplicates(topics.iter().map(|topic| topic.name.as_str()));
     let mut left = PARTITIONS_PER_OPERATION_MAX;
     let mut loads = Loads::to_place(draft.image());
     draft.each(topics, |image, wanted| {
-        refuse_doubled(&doubled, &wanted.name)?;
+        refuse_duplicate(&duplicates, &wanted.name)?;
         let topic = image
             .topic(&wanted.name)
             .ok_or_else(|| Refusal::UnknownTopic { name: wanted.name.clone() })?;
@@ -173,7 +175,7 @@ pub(super) fn grow(
         }
 
         let more = total - now;
-        take(&mut left, more)?;
+        take_from_budget(&mut left, more)?;
         let factor = match topic.placing {
             Placing::Factor(wanted) => usize::from(wanted),
             Placing::Free | Placing::Pinned => topic.factor(0),
@@ -220,12 +222,12 @@ fn add_partitions(
     replicas: Vec<NodeList>,
 ) {
     for (partition, list) in (first..).zip(replicas) {
-        records.push(MetadataRecord::partition(topic, partition, &fresh(image, list)));
+        records.push(MetadataRecord::partition(topic, partition, &new_partition(image, list)));
     }
 }
 
 /// A new partition. Its ISR is the live replicas, and the first of them leads, unless it is reluctant.
-fn fresh(image: &Image, replicas: NodeList) -> PartitionImage {
+fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
     let isr: NodeList = replicas.iter().copied().filter(|node| image.is_alive(*node)).collect();
     PartitionImage {
         safety: Default::default(),
@@ -259,7 +261,8 @@ fn positive(partitions: i32) -> Result<usize, Refusal> {
     }
 }
 
-fn take(left: &mut usize, count: usize) -> Result<(), Refusal> {
+/// Subtracts `count` from the number of partitions that the operation may still create. Refuses if too few are `left`.
+fn take_from_budget(left: &mut usize, count: usize) -> Result<(), Refusal> {
     *left = left.checked_sub(count).ok_or_else(|| Refusal::PolicyViolation {
         reason: format!(
             "Excessively large number of partitions per request: at most \
@@ -339,13 +342,14 @@ pub(super) fn check_assignments(
     Ok(())
 }
 
-fn doubled<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
+/// The names that occur more than once.
+fn duplicates<'a>(names: impl Iterator<Item = &'a str>) -> BTreeSet<&'a str> {
     let mut seen = BTreeSet::new();
     names.filter(|name| !seen.insert(*name)).collect()
 }
 
-fn refuse_doubled(doubled: &BTreeSet<&str>, name: &str) -> Result<(), Refusal> {
-    if doubled.contains(name) {
+fn refuse_duplicate(duplicates: &BTreeSet<&str>, name: &str) -> Result<(), Refusal> {
+    if duplicates.contains(name) {
         return Err(Refusal::InvalidRequest { reason: format!("Duplicate topic name {name}.") });
     }
     Ok(())

@@ -5,10 +5,10 @@ use crate::image::Image;
 use crate::image::settings::ConfigResource;
 use crate::new_topic::NewTopic;
 use crate::record::MetadataRecord;
-use crate::topology::arguments::Rules;
+use crate::topology::arguments::QueueArguments;
 use crate::topology::model::Author;
 use crate::topology::naming::topic_of;
-use crate::topology::objection::Objection;
+use crate::topology::objection::TopologyRefusal;
 use crate::topology::request::TopologyRequest;
 use crate::topology::state::{Change, Queue};
 
@@ -17,7 +17,7 @@ pub(crate) fn decide(
     image: &Image,
     request: &TopologyRequest,
     create: impl FnOnce(&NewTopic) -> Result<TopicId, crate::refusal::Refusal>,
-) -> Result<Option<MetadataRecord>, Objection> {
+) -> Result<Option<MetadataRecord>, TopologyRefusal> {
     let topology = image.topology();
     if !topology.is_changed_by(request)? {
         return Ok(None);
@@ -30,10 +30,12 @@ pub(crate) fn decide(
         TopologyRequest::DeleteExchange { name, .. } => Change::RemoveExchange(name),
         TopologyRequest::DeclareQueue { declared, id, topic, may_adopt } => {
             let (topic, owns_topic) = match image.topic(&topic.name) {
-                None => (create(&topic).map_err(|it| Objection::Refused(it.to_string()))?, true),
+                None => {
+                    (create(&topic).map_err(|it| TopologyRefusal::Refused(it.to_string()))?, true)
+                }
                 Some(it) if may_adopt && topology.queue_of(it.id).is_none() => (it.id, false),
                 Some(it) => {
-                    return Err(Objection::Forbidden(format!(
+                    return Err(TopologyRefusal::Forbidden(format!(
                         "access to topic '{}' refused",
                         it.name
                     )));
@@ -47,7 +49,7 @@ pub(crate) fn decide(
                 topic,
                 owns_topic,
                 was_consumed: false,
-                rules: Rules::default(),
+                rules: QueueArguments::default(),
                 policy: None,
                 operator_policy: None,
             })
@@ -93,8 +95,8 @@ pub(crate) fn attribute(
         .then(|| MetadataRecord::Topology(Box::new(Change::SetAuthor(route, author.cloned()))))
 }
 
-/// The records that keep the messages of each queue whose at-least-once dead letters a change of a policy ends. They come with
-/// that change, because the queue may have no leader at the moment.
+/// The records that retain the messages of each queue for which a change of a policy ends at-least-once dead-lettering. They are
+/// written with that change, because the queue may have no leader at the moment.
 pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<MetadataRecord> {
     let change = match request {
         _ if !image.knows(crate::level::Level::PROVENANCE) => return Vec::new(),
@@ -105,12 +107,12 @@ pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<Meta
     let mut after = image.topology().clone();
     after.apply(&change);
 
-    let promises = |queue: &Queue| {
+    let is_at_least_once = |queue: &Queue| {
         queue.rules.keeps_unroutable_letters && queue.rules.dead_letter_exchange.is_some()
     };
     let mut records = Vec::new();
-    for queue in image.topology().queues().filter(|queue| promises(queue)) {
-        if after.queue_of(queue.topic).is_some_and(|queue| !promises(queue)) {
+    for queue in image.topology().queues().filter(|queue| is_at_least_once(queue)) {
+        if after.queue_of(queue.topic).is_some_and(|queue| !is_at_least_once(queue)) {
             let count = image.topic_by_id(queue.topic).map_or(0, |topic| topic.partitions.len());
             let changes = (0..)
                 .take(count)
@@ -122,7 +124,7 @@ pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<Meta
 }
 
 /// The records that give the topics of stream queues their retention, for a new queue or a change of a policy. A setting that the
-/// change does not affect keeps the value that a person may have given it.
+/// change does not affect keeps the value that an operator may have given it.
 pub(crate) fn retain_streams(
     image: &Image,
     record: Option<&MetadataRecord>,

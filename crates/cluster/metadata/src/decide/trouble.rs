@@ -1,4 +1,5 @@
-//! Replicas that cannot write, or that are damaged, get out of the way of the others.
+//! Takes replicas that cannot write, or that are damaged, out of the leadership or the ISR, so that they do not hold up the
+//! others.
 //!
 //! Invariant: only a member of the ISR takes over, and no partition stops taking records because of a report, unless it
 //! needs all its replicas for that.
@@ -12,8 +13,9 @@ use crate::image::topic::Reassignment;
 use crate::node_list::NodeList;
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
-use crate::steering::{Led, Trouble};
+use crate::steering::{PartitionAtEpoch, Trouble};
 
+/// Writes the records that follow from a node's report of a bad disk, or of stuck or damaged replicas.
 pub(super) fn report(draft: &mut Draft, node: NodeId, trouble: &Trouble) -> Result<(), Refusal> {
     let records = match trouble {
         Trouble::Ailing(directories) if draft.image().ailing(node) == directories => Vec::new(),
@@ -45,7 +47,11 @@ fn without(nodes: &NodeList, node: NodeId) -> NodeList {
 }
 
 /// Takes a follower out of the ISR, if the others can commit without it.
-fn withdraw(view: View<'_>, node: NodeId, led: Led) -> Result<Vec<MetadataRecord>, Refusal> {
+fn withdraw(
+    view: View<'_>,
+    node: NodeId,
+    led: PartitionAtEpoch,
+) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = in_epoch(view, led)?;
     let mut next = partition.clone();
     next.isr = without(&partition.isr, node);
@@ -57,7 +63,8 @@ fn withdraw(view: View<'_>, node: NodeId, led: Led) -> Result<Vec<MetadataRecord
     Ok(view.change(topic, led.partition, next, None))
 }
 
-/// Drops a replica, which makes its node delete the files. The end of this move adds it again.
+/// Drops the damaged replica on `node`, which makes that node delete the files, and begins a move whose end adds it again. The
+/// replica on `intact`, whose broker epoch is `epoch`, becomes the leader.
 fn copy_anew(
     view: View<'_>,
     node: NodeId,

@@ -2,7 +2,7 @@
 //!
 //! On a full disk, the only way out may be to delete a topic or shorten its retention. Both write an
 //! entry to this log first. So space for many entries is allocated before it is needed, and part of it
-//! is reserved for operations that free space ([`Ahead::has_room`]).
+//! is reserved for operations that free space ([`ReservedSpace::has_room`]).
 //!
 //! The blocks belong to the newest segment and lie past its end, so its length and content do not
 //! change. On a file system that does not support this, the allocation does nothing but reports success.
@@ -27,9 +27,9 @@ const ENTRY_OVERHEAD: u64 = 256;
 /// The number of bytes allocated past the end of the log. The writer thread updates it, and the
 /// controller reads it.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Ahead(Arc<AtomicU64>);
+pub(crate) struct ReservedSpace(Arc<AtomicU64>);
 
-impl Ahead {
+impl ReservedSpace {
     /// Whether the allocated space has room for an entry with `records_len` bytes of records.
     pub(crate) fn has_room(&self, records_len: u64, frees_space: bool) -> bool {
         needed(records_len, frees_space) <= self.0.load(Ordering::Acquire)
@@ -44,15 +44,15 @@ pub(crate) fn needed(records_len: u64, frees_space: bool) -> u64 {
 
 /// Allocates space in the newest segment.
 #[derive(Debug, Default)]
-pub(crate) struct Allocated {
-    ahead: Ahead,
+pub(crate) struct Preallocator {
+    ahead: ReservedSpace,
     /// The newest segment has blocks up to this position.
     end: u64,
 }
 
-impl Allocated {
-    pub(crate) fn new(ahead: Ahead) -> Allocated {
-        Allocated { ahead, end: 0 }
+impl Preallocator {
+    pub(crate) fn new(ahead: ReservedSpace) -> Preallocator {
+        Preallocator { ahead, end: 0 }
     }
 
     /// Starts over for a new segment.

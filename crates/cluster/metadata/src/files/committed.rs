@@ -12,7 +12,7 @@ use records::Cursor;
 
 use super::entry::{put_log_id, take_log_id};
 use super::error::FileError;
-use super::in_place::{self, InPlace};
+use super::in_place::{self, InPlaceFile};
 use crate::quorum::types::LogId;
 
 const MAGIC: [u8; 8] = *b"WALSCOMM";
@@ -22,9 +22,10 @@ const LEN: usize = 8 + 2 + 21 + 4;
 
 /// The file, kept open.
 #[derive(Debug, Default)]
-pub(crate) struct CommittedFile(InPlace);
+pub(crate) struct CommittedFile(InPlaceFile);
 
 impl CommittedFile {
+    /// Records `id` as the newest committed entry. A failure is only logged.
     pub(crate) fn put(&mut self, disk: &dyn Disk, dir: &Path, id: &LogId) {
         let mut bytes = Vec::with_capacity(LEN);
         bytes.extend(MAGIC);
@@ -35,6 +36,7 @@ impl CommittedFile {
     }
 }
 
+/// Reads the newest entry known to be committed. `None` if the file is missing or invalid.
 pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<LogId>, FileError> {
     let bytes = in_place::read::<LEN>(disk, &dir.join("committed"))?;
     Ok(bytes.and_then(|bytes| {

@@ -13,7 +13,7 @@ use env::Disk;
 use records::Cursor;
 
 use super::error::FileError;
-use super::in_place::{self, InPlace};
+use super::in_place::{self, InPlaceFile};
 
 const MAGIC: [u8; 8] = *b"WALSDEND";
 const VERSION: u16 = 1;
@@ -61,7 +61,7 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<DurableEnd>, Fi
 
 /// Writes the durable end and keeps its file open.
 #[derive(Debug, Default)]
-pub(crate) struct DurableEndFile(InPlace);
+pub(crate) struct DurableEndFile(InPlaceFile);
 
 impl DurableEndFile {
     /// Records how far the log is synced.

@@ -128,6 +128,7 @@ pub(crate) fn put_log_id(id: Option<&LogId>, bytes: &mut Vec<u8>) {
     bytes.extend(id.index.to_be_bytes());
 }
 
+/// Reads what [`put_log_id`] wrote. The outer `None` means that the bytes are truncated.
 pub(crate) fn take_log_id(cursor: &mut Cursor<'_>) -> Option<Option<LogId>> {
     let present = cursor.u8()?;
     let id = log_id(cursor.u64()?, NodeId(cursor.i32()?), cursor.u64()?);

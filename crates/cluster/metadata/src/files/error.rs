@@ -37,7 +37,7 @@ impl FileError {
         move |source| FileError::Io { path, source }
     }
 
-    /// Callers use this to read the kind of the failure.
+    /// Converts to an I/O error. A full disk keeps its error kind, so that callers can recognize it with [`is_full`].
     pub(crate) fn into_io(self) -> io::Error {
         match self {
             FileError::Io { source, .. } if is_full(&source) => source,

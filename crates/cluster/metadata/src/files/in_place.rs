@@ -15,14 +15,14 @@ use super::error::FileError;
 
 /// Writes the file and keeps it open.
 #[derive(Debug, Default)]
-pub(super) struct InPlace {
+pub(super) struct InPlaceFile {
     file: Option<Arc<dyn File>>,
     /// Whether the last write failed, so that repeated failures are logged only once.
     failed: bool,
 }
 
-impl InPlace {
-    /// Writes `content` and its checksum. A failure is only logged, with what it means.
+impl InPlaceFile {
+    /// Writes `content` and its checksum. A failure is only logged, with `loss` as the description of its consequence.
     pub(super) fn put(&mut self, disk: &dyn Disk, path: &Path, content: &[u8], loss: &str) {
         let put = self.try_put(disk, path, content);
         if let Err(error) = &put
@@ -61,6 +61,7 @@ pub(super) fn read<const LEN: usize>(
     }
 }
 
+/// Whether the last four bytes are the checksum of those before them.
 pub(super) fn is_valid(bytes: &[u8]) -> bool {
     let parts = bytes.len().checked_sub(4).and_then(|cut| bytes.split_at_checked(cut));
     parts.is_some_and(|(covered, crc)| crc32c(covered).to_be_bytes() == crc)

@@ -1,4 +1,4 @@
-//! The file `incarnation`: how far this folder has come, and what it knows of the other nodes' folders.
+//! The file `incarnation`: the incarnation that this metadata directory has reached, and those it knows of the other nodes.
 //!
 //! The file has two slots, which are overwritten in turn and synced. So a crash leaves the old state or the new one, a
 //! full disk does not stop a write, and the file keeps the time of its creation, which a copy of it cannot have.
@@ -26,10 +26,10 @@ const VERSION: u16 = 1;
 /// Enough for twice [`crate::limits::INCARNATIONS_MAX`] nodes.
 const SLOT_BYTES: usize = 8_192;
 
-/// How far a node can rely on its folder.
+/// How far a node can rely on its metadata directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Trust {
-    /// Nothing speaks against it.
+    /// There is no sign that the directory is a copy or has lost data.
     #[default]
     Whole,
     /// It is a copy, and may be an old one. The node votes once all other voters have answered.
@@ -42,18 +42,19 @@ pub enum Trust {
 
 /// The content of a slot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Stored {
+pub(crate) struct IncarnationState {
     pub(crate) identity: Option<Identity>,
     /// The newest incarnation that is known of each node, this one included.
     pub(crate) incarnations: BTreeMap<NodeId, u64>,
     pub(crate) trust: Trust,
-    /// The node has registered in a cluster, and has not stopped in order since.
+    /// The node has registered in a cluster, and has not shut down cleanly since.
     pub(crate) is_in_use: bool,
-    /// The folder was copied while it was in use, and the node has not told the controller yet.
+    /// The directory was copied while it was in use, and the node has not told the controller yet.
     pub(crate) is_unsure: bool,
     /// The broker epoch in which each of the node's other log directories was last used.
     pub(crate) directories: BTreeMap<Uuid, i64>,
-    /// When the file was created in which this was written. A copy keeps the original's time until its node has registered.
+    /// The creation time of the file to which this slot was written. A copy keeps the original's time until its node has
+    /// registered.
     pub(crate) born_ns: Option<i128>,
 }
 
@@ -73,12 +74,12 @@ fn path(dir: &Path) -> PathBuf {
 }
 
 impl IncarnationFile {
-    /// Opens the file and reads its newer valid slot. A missing or damaged file says nothing, and so claims no more
-    /// than an empty folder.
+    /// Opens the file and reads its newer valid slot. A missing or damaged file yields `None`, and so claims no more than an
+    /// empty directory.
     pub(crate) fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
-    ) -> Result<(IncarnationFile, Option<Stored>), FileError> {
+    ) -> Result<(IncarnationFile, Option<IncarnationState>), FileError> {
         let mut opened = IncarnationFile { disk, dir: dir.to_owned(), file: None, sequence: 0 };
         let path = path(dir);
         if !opened.disk.exists(&path) {
@@ -109,14 +110,14 @@ impl IncarnationFile {
     }
 
     /// Makes `stored` durable.
-    pub(crate) fn write(&mut self, stored: &Stored) -> io::Result<()> {
+    pub(crate) fn write(&mut self, stored: &IncarnationState) -> io::Result<()> {
         let file = match &self.file {
             Some(file) => file.clone(),
             None => self.disk.open(&path(&self.dir), OpenMode::Create)?,
         };
         let sequence = self.sequence.saturating_add(1);
         let born_ns = stored.born_ns.or_else(|| file.born_ns());
-        let mut bytes = encode(sequence, &Stored { born_ns, ..stored.clone() });
+        let mut bytes = encode(sequence, &IncarnationState { born_ns, ..stored.clone() });
         if bytes.len() > SLOT_BYTES {
             return Err(io::Error::other("too many nodes for the file"));
         }
@@ -140,7 +141,7 @@ impl IncarnationFile {
     }
 }
 
-pub(crate) fn encode(sequence: u64, stored: &Stored) -> Vec<u8> {
+pub(crate) fn encode(sequence: u64, stored: &IncarnationState) -> Vec<u8> {
     let mut bytes = [&MAGIC[..], &VERSION.to_be_bytes(), &sequence.to_be_bytes()].concat();
     // Encoding to memory cannot fail for these types.
     put_sized(&mut bytes, |bytes| bytes.extend(postcard::to_stdvec(stored).unwrap_or_default()));
@@ -148,7 +149,8 @@ pub(crate) fn encode(sequence: u64, stored: &Stored) -> Vec<u8> {
     bytes
 }
 
-pub(crate) fn decode(slot: &[u8]) -> Option<(u64, Stored)> {
+/// Decodes a slot into its sequence number and content. `None` if it is damaged or of an unknown format.
+pub(crate) fn decode(slot: &[u8]) -> Option<(u64, IncarnationState)> {
     let mut cursor = Cursor(slot);
     if cursor.take(MAGIC.len())? != MAGIC || cursor.u16()? != VERSION {
         return None;
@@ -156,6 +158,8 @@ pub(crate) fn decode(slot: &[u8]) -> Option<(u64, Stored)> {
     let sequence = cursor.u64()?;
     let content = cursor.sized()?;
     let covered = slot.get(..slot.len() - cursor.0.len())?;
-    (cursor.u32()? == crc32c(covered)).then_some(())?;
+    if cursor.u32()? != crc32c(covered) {
+        return None;
+    }
     Some((sequence, postcard::from_bytes(content).ok()?))
 }

@@ -16,7 +16,7 @@ use openraft::{EntryPayload, OptionalSend, RaftLogReader, StorageIOError};
 use parking_lot::Mutex;
 
 use super::entry::records_len;
-use super::recovery::Recovered;
+use super::recovery::RecoveredLog;
 use super::segment::{self, Origin};
 use super::writer::{Frame, Job, Writer};
 use crate::ids::NodeId;
@@ -61,7 +61,7 @@ impl State {
 impl LogStore {
     pub(crate) fn new(
         writer: Writer,
-        recovered: Recovered,
+        recovered: RecoveredLog,
         vote: Option<Vote>,
         committed: Option<LogId>,
         grown: Arc<AtomicU64>,
@@ -71,7 +71,7 @@ impl LogStore {
         LogStore { writer, state: Arc::new(Mutex::new(state)), vote, committed, grown, alone }
     }
 
-    /// Keeps openraft from leading on without an election. The folder may be an old copy, and the node would give its
+    /// Keeps openraft from resuming as leader without an election. The directory may be an old copy, and the node would give its
     /// new entries the ids of those that it has lost.
     pub(crate) fn forget_leadership(&mut self, node: NodeId) {
         if let Some(vote) = self.vote.as_mut().filter(|vote| vote.leader_id.node_id == node) {

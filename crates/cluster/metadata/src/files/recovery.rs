@@ -30,7 +30,7 @@ pub(crate) struct Segment {
 
 /// The recovered log.
 #[derive(Debug, Default)]
-pub(crate) struct Recovered {
+pub(crate) struct RecoveredLog {
     pub(crate) segments: VecDeque<Segment>,
     /// The entry before the first one in `entries`.
     pub(crate) purged: Option<LogId>,
@@ -39,7 +39,7 @@ pub(crate) struct Recovered {
 }
 
 /// Reads all segments and truncates an unacknowledged tail.
-pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, FileError> {
+pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<RecoveredLog, FileError> {
     let mut sequences: Vec<u64> = disk
         .read_dir(dir)
         .map_err(FileError::io(dir))?
@@ -54,19 +54,19 @@ pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> Result<Recovered, FileErro
         return Err(FileError::damaged(&path, 0, "the segment is missing"));
     }
 
-    let mut log = Recovered::default();
-    for (place, sequence) in sequences.iter().enumerate() {
+    let mut log = RecoveredLog::default();
+    for (index, sequence) in sequences.iter().enumerate() {
         let path = segment::path(dir, *sequence);
-        if place > 0 && sequences.get(place - 1) != sequence.checked_sub(1).as_ref() {
+        if index > 0 && sequences.get(index - 1) != sequence.checked_sub(1).as_ref() {
             return Err(FileError::damaged(&path, 0, "the segment before it is missing"));
         }
         let durable = durable.filter(|end| end.sequence == *sequence);
-        log.read(disk, dir, *sequence, place + 1 == sequences.len(), durable)?;
+        log.read(disk, dir, *sequence, index + 1 == sequences.len(), durable)?;
     }
     Ok(log)
 }
 
-/// Whether there is neither a snapshot nor an entry. A file that cannot be read may have one.
+/// Whether the directory has neither a snapshot nor a log entry. A file that cannot be read counts as having one.
 pub(crate) fn is_empty(disk: &dyn Disk, dir: &Path) -> bool {
     let has_entry = |name: &str| match segment::sequence(name) {
         Some(1) => disk.read(&dir.join(name), SEGMENT_BYTES_MAX).map_or(true, |bytes| {
@@ -86,7 +86,7 @@ pub(crate) fn is_empty(disk: &dyn Disk, dir: &Path) -> bool {
 pub(crate) fn sync_recovered(
     disk: &dyn Disk,
     dir: &Path,
-    log: &Recovered,
+    log: &RecoveredLog,
 ) -> Result<(), FileError> {
     // Older segments need no sync: each was synced before the next one was created.
     if let Some(newest) = log.segments.back() {
@@ -115,7 +115,7 @@ pub(crate) fn sync_recovered(
     Ok(())
 }
 
-impl Recovered {
+impl RecoveredLog {
     pub(crate) fn last(&self) -> Option<LogId> {
         self.entries.back().map(|entry| entry.log_id).or(self.purged)
     }
@@ -123,8 +123,11 @@ impl Recovered {
     /// Whether the log has exactly this entry.
     pub(crate) fn contains(&self, id: &LogId) -> bool {
         let first = self.entries.front().map_or(u64::MAX, |entry| entry.log_id.index);
-        let place = id.index.checked_sub(first).and_then(|place| usize::try_from(place).ok());
-        place.and_then(|place| self.entries.get(place)).is_some_and(|entry| entry.log_id == *id)
+        let position =
+            id.index.checked_sub(first).and_then(|position| usize::try_from(position).ok());
+        position
+            .and_then(|position| self.entries.get(position))
+            .is_some_and(|entry| entry.log_id == *id)
     }
 
     /// The newest members of the quorum, if the log has an entry about them.
@@ -137,6 +140,8 @@ impl Recovered {
         })
     }
 
+    /// Reads one segment and appends its entries. An unfinished header or tail is removed only in the `newest` segment, and only
+    /// past its `durable` end. Anywhere else it is damage.
     fn read(
         &mut self,
         disk: &dyn Disk,
@@ -169,8 +174,8 @@ impl Recovered {
         while let Some(rest) = bytes.get(position..).filter(|rest| !rest.is_empty()) {
             let Some((body, len)) = segment::frame(rest) else {
                 check_reaches(durable, &path, position)?;
-                let behind = rest.get(1..).unwrap_or_default();
-                if !newest || segment::any_frame(behind) {
+                let following = rest.get(1..).unwrap_or_default();
+                if !newest || segment::any_frame(following) {
                     let reason =
                         "a frame's checksum does not match, and acknowledged frames follow it";
                     return Err(FileError::damaged(&path, position, reason));
@@ -262,6 +267,7 @@ fn check_reaches(
     }
 }
 
+/// Truncates a file at `position`, and syncs it.
 fn cut(disk: &dyn Disk, path: &Path, position: usize) -> Result<(), FileError> {
     let file = disk.open(path, OpenMode::Write).map_err(FileError::io(path))?;
     let len = u64::try_from(position).unwrap_or(u64::MAX);

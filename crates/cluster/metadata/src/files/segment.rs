@@ -153,11 +153,12 @@ pub(crate) fn frame(bytes: &[u8]) -> Option<(&[u8], usize)> {
 
 /// Whether a valid frame starts anywhere in `bytes`.
 pub(crate) fn any_frame(bytes: &[u8]) -> bool {
-    let magic_at =
-        |place: &usize| bytes.get(*place..).is_some_and(|rest| rest.starts_with(&FRAME_MAGIC));
+    let magic_at = |position: &usize| {
+        bytes.get(*position..).is_some_and(|rest| rest.starts_with(&FRAME_MAGIC))
+    };
     (0..bytes.len())
         .filter(magic_at)
-        .any(|place| bytes.get(place..).is_some_and(|rest| frame(rest).is_some()))
+        .any(|position| bytes.get(position..).is_some_and(|rest| frame(rest).is_some()))
 }
 
 /// Decodes the entries in a frame's body.
@@ -167,9 +168,9 @@ pub(crate) fn entries(body: &[u8]) -> Result<Vec<Entry>, String> {
     let first = cursor.u64().ok_or_else(short)?;
     let count = cursor.u32().ok_or_else(short)?;
     let mut entries = Vec::new();
-    for place in 0..u64::from(count) {
+    for delta in 0..u64::from(count) {
         let bytes = cursor.sized().ok_or_else(short)?;
-        let index = first.checked_add(place).ok_or("entry index overflows")?;
+        let index = first.checked_add(delta).ok_or("entry index overflows")?;
         entries.push(entry::decode(bytes, index)?);
     }
     if cursor.0.is_empty() { Ok(entries) } else { Err("frame has extra bytes".to_owned()) }

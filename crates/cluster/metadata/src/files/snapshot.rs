@@ -65,7 +65,7 @@ impl Snapshot {
     }
 }
 
-/// Checks a snapshot, and reads everything up to the image.
+/// Verifies a snapshot's checksum and version. Returns its last log id, its voters, and a cursor at the start of the image.
 fn head(bytes: &[u8]) -> Result<(Option<LogId>, StoredMembership, Cursor<'_>), String> {
     let (covered, crc) = bytes
         .len()
@@ -145,8 +145,8 @@ pub(crate) fn write(
     kept_from(disk, dir)
 }
 
-/// Returns the same as [`write()`]. `None` means that fewer snapshots exist than are kept, so that
-/// the whole log must stay.
+/// The index of the oldest snapshot that is retained, from which on the log must be kept. `None` means that fewer than [`KEPT`]
+/// snapshots exist, so that the whole log must stay.
 pub(crate) fn kept_from(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, FileError> {
     Ok(list(disk, dir)?.get(KEPT - 1).map(|(index, _)| *index))
 }

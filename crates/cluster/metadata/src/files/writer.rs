@@ -25,7 +25,7 @@ use env::thread::{Receiver, Sender, Thread, channel};
 use openraft::storage::LogFlushed;
 use tokio::sync::oneshot;
 
-use super::ahead::{AHEAD_BYTES, Ahead, Allocated};
+use super::ahead::{AHEAD_BYTES, Preallocator, ReservedSpace};
 use super::committed::CommittedFile;
 use super::durable_end::{DurableEnd, DurableEndFile};
 use super::error::{FileError, is_full};
@@ -71,7 +71,7 @@ pub(crate) struct Frame {
 pub(crate) struct Writer {
     jobs: Sender<Job>,
     /// The space allocated for future entries.
-    pub(crate) ahead: Ahead,
+    pub(crate) ahead: ReservedSpace,
     stopping: Arc<AtomicBool>,
 }
 
@@ -114,16 +114,16 @@ pub(crate) const KEEP_ALL: u64 = u64::MAX;
 /// Starts the writer thread.
 pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(Writer, Thread)> {
     let (jobs, queue) = channel();
-    let ahead = Ahead::default();
+    let ahead = ReservedSpace::default();
     let stopping = Arc::new(AtomicBool::new(false));
     let writer = Writer { jobs, ahead: ahead.clone(), stopping: stopping.clone() };
     let thread = supervisor.spawn_thread("metadata-log".to_owned(), move || {
-        let work = Work {
+        let work = WriterThread {
             files,
             open: None,
             durable_end: DurableEndFile::default(),
             committed: CommittedFile::default(),
-            allocated: Allocated::new(ahead),
+            allocated: Preallocator::new(ahead),
             held: VecDeque::new(),
             stopping,
             failed: None,
@@ -133,16 +133,19 @@ pub(crate) fn start(supervisor: &env::Supervisor, files: Files) -> io::Result<(W
     Ok((writer, thread))
 }
 
-struct Work {
+/// The state of the writer thread.
+struct WriterThread {
     files: Files,
     /// The newest segment; opened by the first write to it.
     open: Option<Arc<dyn File>>,
     durable_end: DurableEndFile,
     committed: CommittedFile,
-    allocated: Allocated,
+    allocated: Preallocator,
     /// Frames that were acknowledged but not written, because the disk is full.
     held: VecDeque<Frame>,
+    /// Whether the quorum is stopping, so that jobs no longer wait for disk space.
     stopping: Arc<AtomicBool>,
+    /// The reason of the first failure. Once it is set, nothing more is written.
     failed: Option<String>,
 }
 
@@ -151,7 +154,7 @@ const ROOM_WAIT: Duration = Duration::from_millis(100);
 /// How often writing the held frames is tried again.
 const HELD_WAIT: Duration = Duration::from_secs(1);
 
-impl Work {
+impl WriterThread {
     /// Waits for the next job. Meanwhile, keeps trying to write held frames.
     fn next(&mut self, queue: &Receiver<Job>) -> Option<Job> {
         while !self.held.is_empty() && self.failed.is_none() {
@@ -171,7 +174,7 @@ impl Work {
         while let Some(job) = self.next(queue) {
             match job {
                 Job::Append { frame, done } => {
-                    done.log_io_completed(self.unless_failed(|work| work.take(frame)));
+                    done.log_io_completed(self.unless_failed(|work| work.write_or_hold(frame)));
                 }
                 Job::SetAside { bytes, done } => {
                     let _ = done.send(self.unless_failed(|work| work.set_aside(bytes)));
@@ -214,7 +217,11 @@ impl Work {
         }
     }
 
-    fn unless_failed(&mut self, work: impl FnOnce(&mut Work) -> io::Result<()>) -> io::Result<()> {
+    /// Runs `work`, unless an earlier job has failed. If `work` fails, all later jobs fail too.
+    fn unless_failed(
+        &mut self,
+        work: impl FnOnce(&mut WriterThread) -> io::Result<()>,
+    ) -> io::Result<()> {
         if let Some(reason) = &self.failed {
             return Err(io::Error::other(reason.clone()));
         }
@@ -230,9 +237,9 @@ impl Work {
         })
     }
 
-    /// Writes a frame after all held ones. On a full disk, a renewed frame is held too, and any other
-    /// waits for space.
-    fn take(&mut self, frame: Frame) -> io::Result<()> {
+    /// Writes a frame after all held ones. On a full disk, a frame that the next start would write again is held too, and any
+    /// other waits for space.
+    fn write_or_hold(&mut self, frame: Frame) -> io::Result<()> {
         let written = self.write_held().and_then(|()| self.append(&frame));
         match written {
             Err(error) if is_full(&error) && frame.is_renewed => {
@@ -255,6 +262,7 @@ impl Work {
         }
     }
 
+    /// Writes the frames that were held back on a full disk, in order. Those that cannot be written stay held.
     fn write_held(&mut self) -> io::Result<()> {
         while let Some(frame) = self.held.pop_front() {
             if let Err(error) = self.append(&frame) {
@@ -268,13 +276,13 @@ impl Work {
     /// Repeats `work` until it no longer fails for lack of disk space.
     fn wait_for_room(
         &mut self,
-        mut work: impl FnMut(&mut Work) -> io::Result<()>,
+        mut work: impl FnMut(&mut WriterThread) -> io::Result<()>,
     ) -> io::Result<()> {
-        let mut is_told = false;
+        let mut is_logged = false;
         loop {
             match work(self) {
                 Err(error) if is_full(&error) && !self.stopping.load(Ordering::Acquire) => {
-                    if !std::mem::replace(&mut is_told, true) {
+                    if !std::mem::replace(&mut is_logged, true) {
                         tracing::error!(
                             dir = %self.files.dir.display(), %error,
                             "the disk is full: the metadata log waits for free space"
@@ -287,6 +295,7 @@ impl Work {
         }
     }
 
+    /// Writes the held frames, then preallocates `bytes` for future entries. A full disk is not an error here.
     fn set_aside(&mut self, bytes: u64) -> io::Result<()> {
         match self.write_held() {
             Err(error) if is_full(&error) => return Ok(()),
@@ -295,6 +304,7 @@ impl Work {
         self.top_up(bytes)
     }
 
+    /// Preallocates at least `bytes` past the end of the newest segment, as far as the disk has space.
     fn top_up(&mut self, bytes: u64) -> io::Result<()> {
         if let Some(len) = self.files.segments.back().map(|newest| newest.len) {
             let file = self.newest()?;
@@ -303,6 +313,7 @@ impl Work {
         Ok(())
     }
 
+    /// Writes and syncs a frame, in a new segment if the newest one is full.
     fn append(&mut self, frame: &Frame) -> io::Result<()> {
         let added = u64::try_from(frame.bytes.len()).unwrap_or(u64::MAX);
         let full = self
@@ -340,6 +351,7 @@ impl Work {
         }
     }
 
+    /// The file of the newest segment, which is opened on first use.
     fn newest(&mut self) -> io::Result<Arc<dyn File>> {
         if let Some(file) = &self.open {
             return Ok(file.clone());
@@ -351,6 +363,7 @@ impl Work {
         Ok(file)
     }
 
+    /// Creates the next segment durably, with a header that says it continues after the entry `previous`.
     fn begin(&mut self, origin: Origin, previous: Option<LogId>) -> io::Result<()> {
         let sequence = self.files.segments.back().map_or(1, |newest| newest.sequence + 1);
         let header = Header { sequence, origin, previous }.encode();
@@ -373,7 +386,7 @@ impl Work {
 
         file.sync_data().map_err(io::Error::other)?;
         self.files.disk.sync_dir(&self.files.dir).map_err(io::Error::other)?;
-        self.give_back();
+        self.release_preallocated();
         self.open = Some(file);
 
         let len = u64::try_from(header.len()).unwrap_or(u64::MAX);
@@ -383,7 +396,7 @@ impl Work {
     }
 
     /// Frees the space allocated past the end of a segment that is no longer the newest.
-    fn give_back(&mut self) {
+    fn release_preallocated(&mut self) {
         self.allocated.begin();
         if let (Some(file), Some(newest)) = (self.open.take(), self.files.segments.back()) {
             // If this fails, the space is freed when the segment is deleted.

@@ -7,7 +7,7 @@ use super::topic::TopicImage;
 use crate::ids::TopicId;
 use crate::mirrors::{Mirror, MirroredPartition, Phase, Reversal, Stage};
 use crate::record::MetadataRecord;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
 impl Image {
     /// All mirrors, sorted by name.
@@ -15,13 +15,13 @@ impl Image {
         self.mirrors.iter().map(|(name, it)| (&**name, &**it))
     }
 
-    /// One of them.
+    /// A mirror by name.
     #[must_use]
     pub fn mirror(&self, name: &str) -> Option<&Mirror> {
         self.mirrors.get(name).map(|it| &**it)
     }
 
-    /// Whether `walser backup restore` has not finished to fill a topic.
+    /// Whether `walser backup restore` is still filling a topic.
     #[must_use]
     pub fn is_restoring(&self, topic: TopicId) -> bool {
         let mirror =
@@ -39,11 +39,11 @@ impl Image {
         self.topics().filter(move |it| it.mirror.as_ref().is_some_and(|it| it.mirror == name))
     }
 
-    /// Their partitions, each in its present epoch.
+    /// The partitions that mirror `name` copies or has copied, each with its current leader epoch.
     pub fn mirrored<'a>(
         &'a self,
         name: &'a str,
-    ) -> impl Iterator<Item = (Led, &'a MirroredPartition)> {
+    ) -> impl Iterator<Item = (PartitionAtEpoch, &'a MirroredPartition)> {
         self.topics_of_mirror(name).flat_map(|it| it.mirrored())
     }
 
@@ -66,12 +66,12 @@ impl Image {
             return refuse("it has other partitions than were copied; delete it to copy it anew");
         }
 
-        for (own, (theirs, _)) in topic.partitions.iter().zip(&copy.partitions) {
-            let (Phase::Open(seal), Some(_)) = (&theirs.phase, own.leader) else {
+        for (local, (promoted, _)) in topic.partitions.iter().zip(&copy.partitions) {
+            let (Phase::Open(seal), Some(_)) = (&promoted.phase, local.leader) else {
                 return refuse("a partition has no leader here, or is not promoted there");
             };
-            if own.leader_epoch.0 >= seal.epoch
-                || own.in_bucket().is_some_and(|it| it.end > seal.end)
+            if local.leader_epoch.0 >= seal.epoch
+                || local.in_bucket().is_some_and(|it| it.end > seal.end)
             {
                 return refuse(
                     "it has gone on too far since the promotion; delete it to copy it anew",
@@ -83,10 +83,11 @@ impl Image {
 }
 
 impl TopicImage {
-    /// Its partitions that are or were copied, each in its present epoch.
-    pub fn mirrored(&self) -> impl Iterator<Item = (Led, &MirroredPartition)> {
+    /// The topic's partitions that are or were mirrored, each with its current leader epoch.
+    pub fn mirrored(&self) -> impl Iterator<Item = (PartitionAtEpoch, &MirroredPartition)> {
         (0..).zip(&self.partitions).filter_map(|(partition, it)| {
-            let led = Led { topic: self.id, partition, leader_epoch: it.leader_epoch.0 };
+            let led =
+                PartitionAtEpoch { topic: self.id, partition, leader_epoch: it.leader_epoch.0 };
             Some((led, it.mirror.as_deref()?))
         })
     }

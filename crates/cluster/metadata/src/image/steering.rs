@@ -8,7 +8,7 @@ use crate::ids::{NodeId, TopicId};
 use crate::latencies::Symptom;
 use crate::steering::{Balancing, Service};
 
-/// How little a replica wants to lead. An in-sync replica that is less reluctant takes over.
+/// Why a replica should not lead, from the weakest reason to the strongest. An in-sync replica that is less reluctant takes over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Reluctance {
     None,
@@ -16,14 +16,14 @@ pub(crate) enum Reluctance {
     Demoted,
     /// Its node is drained or leaving.
     Drained,
-    /// Its readers would wait.
+    /// It is damaged, so its consumers would wait.
     Damaged,
-    /// It would refuse records.
+    /// Its log directory is full or has failed, so it would refuse records.
     Ailing,
 }
 
 impl Image {
-    /// What a person wants of a node.
+    /// Whether a node serves, is drained or is leaving, as an operator has set it.
     #[must_use]
     pub fn service(&self, node: NodeId) -> Service {
         self.services.get(&node).copied().unwrap_or_default()
@@ -41,7 +41,7 @@ impl Image {
         self.damaged.get(&node).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Whether a replica is one of those.
+    /// Whether the replica of a partition on `node` has damage that could not be repaired at once.
     #[must_use]
     pub fn is_damaged(&self, node: NodeId, topic: TopicId, partition: i32) -> bool {
         self.damaged(node).binary_search(&(topic, partition)).is_ok()
@@ -53,8 +53,9 @@ impl Image {
         self.demotions.get(&node).copied()
     }
 
-    /// Whether a node is demoted, and stays out of the in-sync sets that have enough members without it. It does not while
-    /// another live node is about to stop or has a bad disk. With two racks, it may have the only copies of its site.
+    /// Whether a node is demoted, and stays out of the in-sync sets that have enough members without it. It is not kept out while
+    /// another live node is drained or has a bad disk. Nor is it in a cluster with two racks, where it may have the only copies
+    /// of its site.
     #[must_use]
     pub fn is_kept_out_of_sync(&self, node: NodeId) -> bool {
         let needs_relief = |other: NodeId| {
@@ -83,7 +84,8 @@ impl Image {
         topic.directory(number, node).or_else(|| Some(self.directories(node).first()?.id))
     }
 
-    /// `directory` is that of the replica; `None` stands for the node's home.
+    /// How unfit a replica on `node` is to lead, judged by its node and its log directory. A `directory` of `None` stands for the
+    /// node's home directory.
     pub(crate) fn reluctance(&self, node: NodeId, directory: Option<Uuid>) -> Reluctance {
         let is_ailing = self.ailing.get(&node).is_some_and(|ailing| {
             let home = || Some(self.directories(node).first()?.id);
@@ -97,7 +99,8 @@ impl Image {
         }
     }
 
-    /// Whether only one complete replica is back after a crash, while a node is down that could show its disk to be rolled back.
+    /// Whether a crashed partition has only one complete replica back, while another replica is still down. Only a comparison
+    /// with that second replica could show that the disk of the first was rolled back.
     #[must_use]
     pub fn lacks_second_replica(&self, partition: &PartitionImage) -> bool {
         self.lacks_second_replica_without(partition, &[])

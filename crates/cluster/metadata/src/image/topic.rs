@@ -29,7 +29,7 @@ pub struct TopicImage {
     /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
     /// replicas when brokers join.
     pub fixed_factor: bool,
-    /// The cluster places its replicas, unless a person has.
+    /// Who places its replicas: the cluster or an operator.
     pub placing: Placing,
     /// The log directory of each replica that is not in its node's home directory.
     pub directories: BTreeMap<(i32, NodeId), Uuid>,
@@ -87,10 +87,11 @@ pub struct PartitionImage {
     pub replicas: NodeList,
     /// The in-sync replicas.
     pub isr: NodeList,
-    /// Not part of an outcome, whose encoding release 4ae1dc5 has fixed.
+    /// What protects its committed records. Not serialized in an [`Outcome`](crate::Outcome), whose encoding release 4ae1dc5 has
+    /// fixed.
     #[serde(skip)]
     pub safety: Safety,
-    /// Its part in the bucket. Not part of an outcome either.
+    /// Its records in the bucket. Not serialized in an outcome either.
     #[serde(skip)]
     pub remote: Option<Arc<Remote>>,
     /// Set if a mirror copies it, or has copied it. Not part of an outcome either.
@@ -99,7 +100,7 @@ pub struct PartitionImage {
 }
 
 impl PartitionImage {
-    /// Its part in the bucket.
+    /// The range of its records that is in the bucket, if any.
     #[must_use]
     pub fn in_bucket(&self) -> Option<&Remote> {
         self.remote.as_deref()

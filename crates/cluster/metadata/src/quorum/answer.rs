@@ -3,7 +3,7 @@
 //! A message for another node or another cluster is refused. An error means that the message was not
 //! acted on.
 //!
-//! A node that cannot rely on its folder may have forgotten whom it voted for. It votes for nobody, and takes entries
+//! A node that cannot rely on its data directory may have forgotten whom it voted for. It votes for nobody, and accepts entries
 //! only from a leader that a majority of the others has followed since this process began.
 
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::contact::VOTER_SILENCE;
 use super::error::QuorumError;
 use super::folder::{ClusterMatch, Stamp};
 use super::join;
-use super::messages::{Appended, Ballot, Envelope, Message, Ping, Place, Pong, Reply};
+use super::messages::{Appended, Envelope, Message, Ping, Pong, Reply, WireLogId, WireVote};
 use super::node::Node;
 use super::status::Reach;
 use super::types::{LogId, Vote};
@@ -25,6 +25,7 @@ use crate::ids::NodeId;
 use crate::level::Levels;
 use crate::operation::Operation;
 
+/// Decodes a message of another node, acts on it if it is meant for this node, and returns the encoded reply.
 pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u8>, QuorumError> {
     let (envelope, stamp, body) = Envelope::decode(&bytes)?;
     if let Some(reason) = misdirected(&node, &envelope) {
@@ -46,7 +47,7 @@ pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u
     reply.encode(Some(&node.folder.stamp()))
 }
 
-/// Takes in what a message says about its sender.
+/// Checks whether the sender of a message belongs to this cluster. If so, records its address and that it is alive.
 fn observe_peer(node: &Node, envelope: &Envelope, stamp: Option<&Stamp>) -> ClusterMatch {
     let Some(from) = envelope.from else { return ClusterMatch::Same };
     let cluster_match = node.folder.observe_peer(Some(from), stamp);
@@ -58,7 +59,8 @@ fn observe_peer(node: &Node, envelope: &Envelope, stamp: Option<&Stamp>) -> Clus
     cluster_match
 }
 
-/// Why a message is not for this node.
+/// The reason to refuse a message: it is for another node or cluster, or its sender uses an id that is taken. `None` if it is in
+/// order.
 fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
     let own = node.peers.cluster_id();
     let theirs = &envelope.cluster_id;
@@ -80,7 +82,7 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
     }
 
     if let Some(from) = envelope.from
-        && node.standing().leads
+        && node.leadership().leads
         && node.sessions.get(from).is_some_and(|session| session.answers(node.contact.now()))
         && let Some(address) = node.peers.address(from).filter(|known| *known != envelope.address)
     {
@@ -91,7 +93,8 @@ fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
     Some(format!("this is node {}, not node {to}", node.id))
 }
 
-/// Notes a call from another cluster, and returns what the caller has to know.
+/// Handles a call from a node of another cluster, and returns the reason to give it. If the caller takes this node for a member,
+/// logs advice for the operator, or halts if this node has founded its own cluster by mistake.
 fn stranger(node: &Node, envelope: &Envelope) -> String {
     let dir = node.folder.path.display();
     let caller = &envelope.address;
@@ -111,6 +114,7 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
     format!("the folder {dir} at {} belongs to another cluster", node.peers.sender.address)
 }
 
+/// Carries out a message from a node of this cluster.
 async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply, QuorumError> {
     let from = envelope.from;
     Ok(match &envelope.message {
@@ -137,7 +141,7 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
         Message::Leaving => {
             if let Some(from) = from {
                 node.sessions.gone(from);
-                if node.standing().leader == Some(from) {
+                if node.leadership().leader == Some(from) {
                     node.contact.leader_gone();
                 }
             }
@@ -156,15 +160,15 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
             let request = VoteRequest::new(Vote::from(*vote), last.map(LogId::from));
             let response = node.raft.vote(request).await.map_err(|error| failed(&error))?;
             Reply::Voted {
-                vote: Ballot::from(&response.vote),
+                vote: WireVote::from(&response.vote),
                 granted: response.vote_granted,
-                last: response.last_log_id.map(Place::from),
+                last: response.last_log_id.map(WireLogId::from),
             }
         }
         Message::Append { vote, previous, committed } => {
             let entries = if body.is_empty() { Vec::new() } else { entries(body)? };
-            let places = entries.iter().map(|entry| Place::from(entry.log_id));
-            check_history(node, *vote, places.chain(*previous).chain(*committed))?;
+            let log_ids = entries.iter().map(|entry| WireLogId::from(entry.log_id));
+            check_history(node, *vote, log_ids.chain(*previous).chain(*committed))?;
             let request = AppendEntriesRequest {
                 vote: Vote::from(*vote),
                 prev_log_id: previous.map(LogId::from),
@@ -177,10 +181,12 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
                 node.raft.append_entries(request).await.map_err(|error| failed(&error))?;
             Reply::Appended(match response {
                 AppendEntriesResponse::Success => Appended::All,
-                AppendEntriesResponse::PartialSuccess(id) => Appended::UpTo(id.map(Place::from)),
+                AppendEntriesResponse::PartialSuccess(id) => {
+                    Appended::UpTo(id.map(WireLogId::from))
+                }
                 AppendEntriesResponse::Conflict => Appended::Conflict,
                 AppendEntriesResponse::HigherVote(vote) => {
-                    Appended::HigherVote(Ballot::from(&vote))
+                    Appended::HigherVote(WireVote::from(&vote))
                 }
             })
         }
@@ -192,17 +198,17 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
     })
 }
 
-/// Stops the node if its leader lacks an entry that is committed here. openraft would take that for impossible, and mix
-/// the two histories.
+/// Halts the node if its leader lacks an entry that is committed here, which shows in one of the leader's `log_ids`. openraft
+/// would take that for impossible, and mix the two histories.
 pub(super) fn check_history(
     node: &Node,
-    vote: Ballot,
-    mut places: impl Iterator<Item = Place>,
+    vote: WireVote,
+    mut log_ids: impl Iterator<Item = WireLogId>,
 ) -> Result<(), QuorumError> {
-    let committed = node.raft.data_metrics().borrow().last_applied.map(Place::from);
-    let is_deposed = || vote < Ballot::from(&node.raft.server_metrics().borrow().vote);
+    let committed = node.raft.data_metrics().borrow().last_applied.map(WireLogId::from);
+    let is_deposed = || vote < WireVote::from(&node.raft.server_metrics().borrow().vote);
     let Some(committed) =
-        committed.filter(|it| places.any(|place| place.contradicts(*it)) && !is_deposed())
+        committed.filter(|it| log_ids.any(|log_id| log_id.contradicts(*it)) && !is_deposed())
     else {
         return Ok(());
     };
@@ -231,7 +237,8 @@ fn failed(error: &impl std::fmt::Display) -> QuorumError {
     QuorumError::Storage { reason: error.to_string() }
 }
 
-/// Answers a sign of life. A node that can no longer follow must not look as if it did.
+/// Answers a ping. If it comes from the current or a newer leader, also extends this node's contact and corrects its clock. Fails
+/// if this node can no longer follow, so that it does not look as if it did.
 async fn pong(
     node: &Node,
     from: Option<NodeId>,
@@ -241,7 +248,7 @@ async fn pong(
     node.check_running()?;
     let timing = postcard::from_bytes::<Timing>(body).ok();
     let is_timed = timing.is_some();
-    let vote = Ballot::from(&node.raft.server_metrics().borrow().vote);
+    let vote = WireVote::from(&node.raft.server_metrics().borrow().vote);
     let version = node.published.image().version();
 
     if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {
@@ -259,22 +266,22 @@ async fn pong(
     Ok(if is_timed { Reply::TimedPong(pong, node.clock.read()) } else { Reply::Pong(pong) })
 }
 
-/// Whether this voter would elect the sender now.
-fn would_elect(node: &Node, from: Option<NodeId>, last: Option<Place>) -> bool {
-    let standing = node.standing();
-    let has_leader = if standing.leads {
+/// Whether this voter would elect the node `from` now, whose log ends with the entry `last`.
+fn would_elect(node: &Node, from: Option<NodeId>, last: Option<WireLogId>) -> bool {
+    let leadership = node.leadership();
+    let has_leader = if leadership.leads {
         !node.contact.is_lost()
     } else {
-        standing.leader.is_some()
-            && standing.leader != from
+        leadership.leader.is_some()
+            && leadership.leader != from
             && !node.contact.leader_lost(VOTER_SILENCE)
     };
 
-    let own = node.last_entry();
-    // Of two that ask each other, one must give way.
-    let gives_way = !node.stands.now() || (last, from) > (own, Some(node.id));
+    let own_last = node.last_entry();
+    // If two candidates canvass each other, the one with the shorter log, or else the lower id, gives way.
+    let gives_way = !node.candidacy.now() || (last, from) > (own_last, Some(node.id));
     !has_leader
-        && last >= own
+        && last >= own_last
         && gives_way
         && node.folder.may_vote()
         && node.check_running().is_ok()

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::error::QuorumError;
 use super::seek::LISTEN_FOR;
 use super::types::{Batch, Voter};
-use super::{Beginning, Quorum, join, peers};
+use super::{Quorum, StartMode, join, peers};
 use crate::files::incarnation::Trust;
 use crate::ids::base64url;
 use crate::level::Level;
@@ -27,13 +27,14 @@ const LOOK_EVERY: Duration = Duration::from_millis(5);
 const LOOK_LATER_EVERY: Duration = Duration::from_millis(50);
 
 impl Quorum {
+    /// Starts the node as its [`StartMode`] says, and waits until it is ready. Shuts the quorum down if that fails.
     pub(super) async fn get_ready(&self) -> Result<(), QuorumError> {
         let begin = async {
-            match self.inner.beginning {
-                Beginning::Lead { is_new, led_before } => self.lead(is_new, led_before).await,
-                Beginning::Listen => self.listen().await,
-                Beginning::Join => self.join().await,
-                Beginning::Return => self.up_to_date().await,
+            match self.inner.start_mode {
+                StartMode::Lead { is_new, led_before } => self.lead(is_new, led_before).await,
+                StartMode::Listen => self.listen().await,
+                StartMode::Join => self.join().await,
+                StartMode::Return => self.up_to_date().await,
             }
         };
 
@@ -84,6 +85,8 @@ impl Quorum {
         self.bootstrap().await
     }
 
+    /// Waits [`LISTEN_FOR`] for a node to show that this copy of a lone node's directory is old. Leads if none does, and
+    /// otherwise catches up with the cluster.
     async fn listen(&self) -> Result<(), QuorumError> {
         let node = &self.inner.node;
         let until = env::clock::Deadline::after(LISTEN_FOR);
@@ -118,6 +121,7 @@ impl Quorum {
         Ok(())
     }
 
+    /// Waits until a joining node is up to date. Fails if the leader has sent no entry at all within [`START_WAIT`].
     async fn join(&self) -> Result<(), QuorumError> {
         if let Some(ready) = env::clock::timeout(START_WAIT, self.up_to_date()).await {
             return ready;

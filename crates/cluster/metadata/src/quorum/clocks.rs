@@ -3,7 +3,7 @@
 //! Each answer to a ping carries the node's wall clock. The leader takes the median, and its next ping tells the node what the
 //! time was at that answer. Every node counts on from there with its monotonic clock. A node whose wall clock is off by more than
 //! [`TOLERANCE_MS`] uses that count instead. So a clock that jumps deletes, expires and fires nothing, not even for a moment, and
-//! a lifetime is stamped and judged on one clock.
+//! a TTL is stamped and judged on one clock.
 //!
 //! Without a majority, the nodes keep the time that they last agreed on. If there is none, the earliest clock counts, because it
 //! deletes least. New messages then get the time of the latest clock, which may turn out to be the right one.
@@ -88,7 +88,8 @@ struct Answer {
 }
 
 impl Answer {
-    /// Of the origins that fit a time in this answer, the one next to `near`.
+    /// The origin that follows from the time `wall_ms` in this answer. The node read its clock somewhere between the ping and the
+    /// answer's arrival, so a range of origins fits. Returns the one closest to `near`.
     fn origin(&self, wall_ms: i64, near: i64) -> i64 {
         near.min(wall_ms.saturating_sub(self.sent_ms)).max(wall_ms.saturating_sub(self.arrived_ms))
     }
@@ -138,11 +139,12 @@ impl ClusterClock {
         self.doubt_ms.load(Ordering::Relaxed)
     }
 
+    /// The cluster's time, counted from the origin with the monotonic clock. `None` without an origin.
     fn counted_ms(&self) -> Option<i64> {
         Some(self.origin()?.saturating_add(ms(self.monotonic())))
     }
 
-    /// This node has no other to compare its clock with.
+    /// Forgets the cluster's time, because this node has no other to compare its clock with.
     pub(super) fn stand_alone(&self) {
         *self.state.lock() = State { was_alone: true, ..State::default() };
         self.origin.store(NO_ORIGIN, Ordering::Relaxed);
@@ -157,8 +159,9 @@ impl ClusterClock {
         Reading { wall_ms, agreed_ms: self.counted_ms().filter(|_| state.is_agreed) }
     }
 
-    /// Takes in a ping of the leader. The time that the ping was on its way does not matter.
-    pub(super) fn follow(&self, own: NodeId, timing: Timing) {
+    /// Adopts the cluster's time from a ping of the leader. The correction refers to this node's last answer, so the delay of the
+    /// ping does not matter. An agreed time is never replaced by a disputed one.
+    pub(super) fn follow(&self, own_id: NodeId, timing: Timing) {
         let mut state = self.state.lock();
         if let (Some((wall_ms, then_ms)), Some((corrected, cluster_ms))) =
             (state.answered, timing.correction)
@@ -169,7 +172,7 @@ impl ClusterClock {
             self.doubt_ms.store(timing.doubt_ms, Ordering::Relaxed);
             state.is_agreed = timing.is_agreed;
         }
-        state.report(own, timing.far_off);
+        state.report(own_id, timing.far_off);
     }
 
     /// What the leader's next ping tells a node.
@@ -187,10 +190,12 @@ impl ClusterClock {
         }
     }
 
-    /// The leader takes in the answer of `node` to a ping that it has `sent`, and finds the time of a majority of all `members`.
+    /// On the leader: records the `reading` with which `node` answered a ping from the time `sent`, and recomputes the cluster's
+    /// time. That is the median if a majority of all `members` agrees with it, else the last agreed time, else the earliest
+    /// clock.
     pub(super) fn compare(
         &self,
-        own: NodeId,
+        own_id: NodeId,
         members: usize,
         node: NodeId,
         reading: Reading,
@@ -212,11 +217,12 @@ impl ClusterClock {
 
         let median = origins[(origins.len() - 1) / 2];
         let agreeing = origins.iter().filter(|it| it.abs_diff(median) <= AGREE_MS).count();
-        let told = |answer: &Answer| Some(answer.origin(answer.reading.agreed_ms?, before));
+        let agreed_origin =
+            |answer: &Answer| Some(answer.origin(answer.reading.agreed_ms?, before));
         let agreed = (2 * agreeing > members)
             .then_some(median)
             .or((state.is_agreed || state.was_alone).then_some(before))
-            .or_else(|| state.answers.values().find_map(told));
+            .or_else(|| state.answers.values().find_map(agreed_origin));
         let origin = agreed.unwrap_or(origins[0]);
         state.is_agreed = agreed.is_some();
         self.origin.store(origin, Ordering::Relaxed);
@@ -224,9 +230,9 @@ impl ClusterClock {
         let latest = agreed.unwrap_or(origins[origins.len() - 1]);
         self.doubt_ms.store(latest.saturating_sub(origin), Ordering::Relaxed);
         let ahead = state.answers.iter().map(|(node, answer)| (*node, answer.ahead_ms(origin)));
-        let ahead = ahead.chain([(own, machine.saturating_sub(origin))]);
+        let ahead = ahead.chain([(own_id, machine.saturating_sub(origin))]);
         let far_off = ahead.filter(|(_, ms)| ms.unsigned_abs() > REPORTED_MS).collect();
-        state.report(own, far_off);
+        state.report(own_id, far_off);
     }
 
     /// Whether this node has compared its clock with another, or needs none.
@@ -241,8 +247,10 @@ impl ClusterClock {
 }
 
 impl State {
-    fn report(&mut self, own: NodeId, far_off: BTreeMap<NodeId, i64>) {
-        if let Some(ahead_ms) = far_off.get(&own).filter(|_| !self.far_off.contains_key(&own)) {
+    /// Stores which nodes have clocks that are far off, and warns when this node becomes one of them.
+    fn report(&mut self, own_id: NodeId, far_off: BTreeMap<NodeId, i64>) {
+        if let Some(ahead_ms) = far_off.get(&own_id).filter(|_| !self.far_off.contains_key(&own_id))
+        {
             tracing::warn!(
                 ahead_ms,
                 "this machine's clock differs from those of the other nodes, so the node uses their time; set the clock"

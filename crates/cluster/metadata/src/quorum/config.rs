@@ -1,8 +1,8 @@
 //! Settings of the quorum, and the part of them that openraft gets.
 //!
-//! openraft's own timers stay off. They would wake a node that is alone several times a second, and
-//! they count a follower with a slow disk as lost. This crate sends the signs of life itself
-//! ([`super::sessions`]) and decides when to hold an election ([`super::follow`]).
+//! openraft's own timers stay off. They would wake a node that is alone several times a second, and they count a follower with a
+//! slow disk as lost. This crate sends the heartbeats itself ([`super::sessions`]) and decides when to hold an election
+//! ([`super::follow`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -22,7 +22,7 @@ use env::Clock;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use super::messages::{Ballot, Echo};
+use super::messages::{Echo, WireVote};
 use crate::ids::NodeId;
 
 /// How often the leader pings each node.
@@ -58,19 +58,19 @@ pub(super) struct Contact {
     clock: Arc<dyn Clock>,
     /// The contact's end in milliseconds of the monotonic clock.
     until: AtomicU64,
-    leader: Mutex<Seen>,
+    leader: Mutex<LeaderSighting>,
     /// Wakes the task that watches the leader when that is gone.
     gone: Notify,
     /// When the leader last sent entries or what is committed, in milliseconds.
     appended: AtomicU64,
-    pinging: Mutex<Option<Pinging>>,
+    pinging: Mutex<Option<PingingLeader>>,
     /// The version of the metadata from which the partitions of this node have their roles.
     pub(super) applied: OnceLock<watch::Receiver<u64>>,
 }
 
 /// The leader that pings this process.
 #[derive(Clone, Copy, Debug)]
-struct Pinging {
+struct PingingLeader {
     /// Its term and its id.
     leader: (u64, NodeId),
     /// When its first ping arrived, in milliseconds.
@@ -81,7 +81,7 @@ struct Pinging {
 
 /// What this node has seen of its leader.
 #[derive(Clone, Copy, Debug, Default)]
-struct Seen {
+struct LeaderSighting {
     heard: Duration,
     /// Whether no process listens at its address any more.
     gone: bool,
@@ -97,7 +97,8 @@ fn ms(time: Duration) -> u64 {
 
 impl Contact {
     pub(super) fn new(clock: Arc<dyn Clock>, needs_nobody: bool) -> Contact {
-        let leader = Mutex::new(Seen { heard: clock.monotonic(), ..Seen::default() });
+        let leader =
+            Mutex::new(LeaderSighting { heard: clock.monotonic(), ..LeaderSighting::default() });
         let until = AtomicU64::new(if needs_nobody { ALWAYS } else { 0 });
         Contact {
             clock,
@@ -128,23 +129,25 @@ impl Contact {
         until != ALWAYS && self.now_ms() > until.saturating_add(ms(time))
     }
 
-    /// This node is the only voter.
+    /// Makes the contact last for ever, because this node is the only voter.
     pub(super) fn needs_nobody(&self) {
         self.until.store(ALWAYS, Ordering::Relaxed);
     }
 
-    /// This node leads, and a majority followed it at `time`.
+    /// Extends the contact of this node as the leader, because a majority followed it at `time`.
     pub(super) fn led_at(&self, time: Option<Duration>) {
         self.extend(time.map_or(0, |time| ms(time + CONTACT)));
     }
 
-    /// Contact with an earlier leader lasts as long as it was granted.
+    /// Extends the contact to `end`, in monotonic milliseconds. It does not shorten it, because contact with an earlier leader
+    /// lasts as long as it was granted. Only the unlimited contact of a sole voter is replaced.
     fn extend(&self, end: u64) {
         let old = self.until.load(Ordering::Relaxed);
         self.until.store(if old == ALWAYS { end } else { end.max(old) }, Ordering::Relaxed);
     }
 
-    /// A ping of the leader arrived, whose image has `version`. That of this node has `own_version`.
+    /// Handles a ping of the leader, whose image has `version`; this node's has `own_version`. Extends the contact from the time
+    /// in `echo`. A node that was cut off regains it only after applying the metadata that it has missed.
     pub(super) fn heard(&self, echo: Option<Echo>, version: u64, own_version: u64) {
         let was_cut_off = self.is_lost() && self.until.load(Ordering::Relaxed) > 0;
         let end = |echo: Echo| (echo.clock_ms + ms(CONTACT)).saturating_sub(echo.lag_ms);
@@ -152,7 +155,7 @@ impl Contact {
         let end = echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end);
         let mut seen = self.leader.lock();
         let missed = seen.missed.or(Some(version)).filter(|_| was_cut_off && end >= self.now_ms());
-        *seen = Seen { heard: self.now(), gone: false, version: Some(version), missed };
+        *seen = LeaderSighting { heard: self.now(), gone: false, version: Some(version), missed };
         drop(seen);
 
         // A node that starts has applied nothing, and has no role to lose.
@@ -173,21 +176,21 @@ impl Contact {
                 known.is_confirmed |= followed.is_some_and(|at| at >= known.since_ms);
             }
             Some(known) if known.leader > leader => {}
-            other => *other = Some(Pinging { leader, since_ms: now, is_confirmed: false }),
+            other => *other = Some(PingingLeader { leader, since_ms: now, is_confirmed: false }),
         }
     }
 
     /// Whether a majority has followed a leader since this process began.
-    pub(super) fn is_confirmed(&self, vote: Ballot) -> bool {
+    pub(super) fn is_confirmed(&self, vote: WireVote) -> bool {
         self.pinging.lock().is_some_and(|it| it.is_confirmed && it.leader == (vote.term, vote.node))
     }
 
     /// Gives a new leader time to send its first ping.
     pub(super) fn new_leader(&self) {
-        *self.leader.lock() = Seen { heard: self.now(), ..Seen::default() };
+        *self.leader.lock() = LeaderSighting { heard: self.now(), ..LeaderSighting::default() };
     }
 
-    /// The leader sent entries or what is committed.
+    /// Notes the time at which the leader sent entries or its commit index, which starts a [`LEASE`].
     pub(super) fn appended(&self) {
         self.appended.store(self.now_ms(), Ordering::Relaxed);
     }
@@ -198,7 +201,7 @@ impl Contact {
         Duration::from_millis((end + 2).saturating_sub(self.now_ms()))
     }
 
-    /// The leader's process has ended.
+    /// Notes that the leader's process has ended, and wakes the task that watches it.
     pub(super) fn leader_gone(&self) {
         self.leader.lock().gone = true;
         self.gone.notify_one();
@@ -207,10 +210,10 @@ impl Contact {
     /// Returns when the leader is gone or has been silent for [`LEADER_SILENCE`].
     pub(super) async fn until_lost(&self) {
         while !self.leader_lost(LEADER_SILENCE) {
-            // Pings move the end of the patience meanwhile.
-            let patience = env::clock::sleep(self.patience() + Duration::from_millis(1));
+            // Pings postpone the deadline meanwhile, so the loop checks again.
+            let deadline = env::clock::sleep(self.silence_left() + Duration::from_millis(1));
             tokio::select! {
-                () = patience => {}
+                () = deadline => {}
                 () = self.gone.notified() => {}
             }
         }
@@ -222,8 +225,8 @@ impl Contact {
         seen.gone || self.now().saturating_sub(seen.heard) >= silence
     }
 
-    /// How long the leader may stay silent until it counts as lost.
-    fn patience(&self) -> Duration {
+    /// How much longer the leader may stay silent until it counts as lost.
+    fn silence_left(&self) -> Duration {
         let heard = self.leader.lock().heard;
         (heard + LEADER_SILENCE).saturating_sub(self.now())
     }
@@ -245,7 +248,7 @@ mod tests {
         let sim = Sim::new(1);
         let contact = Contact::new(sim.clock.clone(), false);
         let leader = (4, NodeId(1));
-        let vote = Ballot { term: 4, node: NodeId(1), committed: true };
+        let vote = WireVote { term: 4, node: NodeId(1), committed: true };
         let check = |lag_ms: u64, is_confirmed: bool| {
             sim.clock.advance(Duration::from_secs(1));
             contact.pinged_by(leader, Some(Echo { clock_ms: contact.now_ms(), lag_ms }));
@@ -254,7 +257,7 @@ mod tests {
         check(0, false);
         check(1_001, false);
         check(200, true);
-        assert!(!contact.is_confirmed(Ballot { term: 3, ..vote }));
+        assert!(!contact.is_confirmed(WireVote { term: 3, ..vote }));
     }
 
     #[test]

@@ -13,7 +13,7 @@
 //! back. When space is short, operations are decided one by one, so that those that free space are not
 //! refused with the others.
 //!
-//! One decision depends on more than the image: a leader that has started from a copied folder adds
+//! One decision depends on more than the image: a leader that has started from a copied data directory adds
 //! [`Operation::protect_bucket`] to each registration, until it has registered itself.
 
 use std::sync::Arc;
@@ -71,6 +71,7 @@ impl Controller {
         }
     }
 
+    /// Carries out or forwards the `waiting` operations, and retries until each has an outcome or has expired.
     async fn process(&self, mut waiting: Vec<Submission>) {
         while !waiting.is_empty() {
             let tried = match self.leader() {
@@ -99,13 +100,13 @@ impl Controller {
     fn leader(&self) -> Result<NodeId, Failure> {
         let node = &self.node;
         node.check_running().map_err(Failure::Final)?;
-        let standing = node.standing();
+        let leadership = node.leadership();
         let none = |reason: &str| Err(Failure::NotTaken(reason.to_owned()));
-        match standing.leader {
-            Some(_) if standing.leads && node.contact.is_lost() => {
+        match leadership.leader {
+            Some(_) if leadership.leads && node.contact.is_lost() => {
                 none("this node leads, but no majority answers it")
             }
-            Some(leader) if standing.leads || !node.contact.leader_lost(LEADER_SILENCE) => {
+            Some(leader) if leadership.leads || !node.contact.leader_lost(LEADER_SILENCE) => {
                 Ok(leader)
             }
             Some(leader) => {
@@ -115,7 +116,8 @@ impl Controller {
         }
     }
 
-    /// Refuses the operations whose time is up.
+    /// Refuses the operations that may not wait for a leader any longer: expired ones, forwarded ones, and all if the node is
+    /// stopping.
     fn expire(&self, waiting: &mut Vec<Submission>, reason: &str) {
         let now = self.node.contact.now();
         let is_stopping = self.node.is_stopping.load(Ordering::Acquire);
@@ -233,8 +235,8 @@ impl Controller {
         (Batch::new(newest.version(), Arc::new(records)), outcomes)
     }
 
-    /// A copy that leads makes the bucket read-only with the first registration. So no node of a copied cluster ever serves
-    /// without that setting, whichever leads later.
+    /// Decides one operation. A leader that runs from a copied directory also makes the bucket read-only with the first
+    /// registration. So no node of a copied cluster ever serves without that setting, whichever leads later.
     fn decide_one(&self, image: &Image, operation: &Operation) -> (Vec<MetadataRecord>, Outcome) {
         let decide =
             |it: &Operation| decide(image, it, &self.node.defaults, &*self.node.env.random);
@@ -271,6 +273,8 @@ impl Controller {
         }
     }
 
+    /// Proposes a batch, and waits until it is committed and replayed. Fails with [`Failure::NotTaken`] only if the batch
+    /// certainly never reached the log.
     async fn commit(&self, batch: Batch) -> Result<Applied, Failure> {
         let proposed = batch.proposed.clone();
         let unconfirmed =

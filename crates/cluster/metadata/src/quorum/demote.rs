@@ -14,11 +14,12 @@ use crate::level::Level;
 use crate::operation::Operation;
 use crate::steering::Steer;
 
-/// A leader that nobody has replaced after this time goes on, until the second time has passed. That doubles with each failure,
-/// because all nodes lose contact meanwhile.
+/// A leader that steps aside resumes its pings if nobody has replaced it after this time.
 const SILENT_FOR: Duration = Duration::from_secs(4);
+/// The time until it tries to step aside again. That doubles with each failure, because all nodes lose contact meanwhile.
 const TRY_AGAIN_AFTER: Duration = Duration::from_secs(60);
 
+/// The leader's task that demotes slow nodes, and ends demotions. Runs until dropped.
 pub(super) async fn demote_outliers(node: Arc<Node>) {
     let mut outliers = Outliers::default();
     loop {
@@ -41,6 +42,8 @@ pub(super) async fn demote_outliers(node: Arc<Node>) {
     }
 }
 
+/// The leader's task that pauses its pings while it is itself slow, so that the other voters elect a new leader. Runs until
+/// dropped.
 pub(super) async fn make_way_if_unfit(node: Arc<Node>) {
     let mut pause = TRY_AGAIN_AFTER;
     let is_due = || node.is_unfit_to_lead() && super::pings::has_majority_without(&node, node.id);

@@ -1,4 +1,4 @@
-//! Why the quorum did not carry out an operation, and what a person can do about it.
+//! Why the quorum did not carry out an operation, and what an operator can do about it.
 
 use std::path::PathBuf;
 
@@ -56,7 +56,7 @@ pub enum QuorumError {
     /// Going on could lose or falsify records, so the node has to stop.
     #[error("{reason}")]
     Halted {
-        /// What is wrong with which folder, and what to do.
+        /// What is wrong with which data directory, and what to do.
         reason: String,
     },
     /// The cluster must not be recovered, or cannot be. Nothing was changed.

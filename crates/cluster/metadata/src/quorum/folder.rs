@@ -1,9 +1,9 @@
-//! Whether this node's folder still holds what the node has promised, and whether it belongs to this cluster.
+//! Whether this node's data directory still holds what the node has acknowledged, and whether it belongs to this cluster.
 //!
-//! A folder stores an *incarnation*: a number that rises when the node registers, when it stops, and once a second while
-//! it writes. The number is durable before any other node hears of it. Every message carries the newest numbers that
-//! its sender knows ([`Stamp`]), and every node stores them. So a node that hears of a higher number for itself knows
-//! that its folder is an old copy. [`Trust`] says what follows from that.
+//! A data directory stores an *incarnation*: a number that rises when the node registers, when it stops, and once a second while
+//! it writes. The number is durable before any other node hears of it. Every message carries the newest numbers that its sender
+//! knows ([`Stamp`]), and every node stores them. So a node that hears of a higher number for itself knows that its directory is
+//! an old copy. [`Trust`] says what follows from that.
 //!
 //! Lock order: `file`, which is held while it is written, then `state`, which is held for a comparison.
 
@@ -21,12 +21,13 @@ use tokio::sync::{Notify, watch};
 use super::error::QuorumError;
 use super::published::{Change, Observer};
 use crate::files::error::FileError;
-use crate::files::incarnation::{IncarnationFile, Stored, Trust};
+use crate::files::incarnation::{IncarnationFile, IncarnationState, Trust};
 use crate::ids::NodeId;
 use crate::limits::INCARNATIONS_MAX;
 use crate::safety::Identity;
 
-/// A folder that was lost goes on this far above its newest known incarnation. A node that is down may know a few more.
+/// A node that lost its directory continues this far above its newest known incarnation. A node that is down may know a higher
+/// one.
 const INCARNATIONS_SKIPPED: u64 = 1_000_000;
 
 /// What a node says about itself with every message and reply. Release 4ae1dc5 says nothing.
@@ -41,19 +42,19 @@ pub(super) struct Stamp {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ClusterMatch {
     Same,
-    /// A person has recovered the cluster without the other node.
+    /// An operator has recovered the cluster without the other node.
     LeftBehind,
     /// The two clusters only share a `cluster.id`.
     Different,
 }
 
-/// This node's folder.
+/// This node's data directory: its incarnation, and how far it can be trusted.
 #[derive(Debug)]
-pub(super) struct Folder {
+pub(super) struct DataDirectory {
     node: NodeId,
     /// The log directory, as messages name it.
     pub(super) path: PathBuf,
-    /// The start found no file, or a copy.
+    /// The file `incarnation` was missing or out of date at the start, or the directory was not trusted.
     is_unwritten: bool,
     /// The file is a copy, from which no earlier process has registered.
     is_copy: bool,
@@ -71,7 +72,7 @@ pub(super) struct Folder {
 
 #[derive(Debug, Default)]
 struct State {
-    stored: Stored,
+    stored: IncarnationState,
     /// The newest incarnation that others know of this node.
     claimed: u64,
     /// This process has led, or has begun to register. It is too late to start over then.
@@ -80,12 +81,13 @@ struct State {
     is_confirmed: bool,
     /// This process has registered. A recovery does not count.
     has_registered: bool,
-    /// The nodes that must answer before a copy counts as whole, and those that have.
+    /// The nodes that must answer before a copy is trusted.
     witnesses: BTreeSet<NodeId>,
+    /// The nodes that this process has heard from.
     heard: BTreeSet<NodeId>,
 }
 
-/// What the metadata log of a folder holds at the start.
+/// What the metadata log holds at the start.
 #[derive(Clone, Debug)]
 pub(super) enum Content {
     /// Nothing, and the node founds a cluster.
@@ -96,33 +98,33 @@ pub(super) enum Content {
     Entries { has_company: bool },
 }
 
-impl Folder {
+impl DataDirectory {
     /// Reads the state of the metadata directory `dir`, and notices if that is a copy.
     pub(super) fn open(
         env: &Env,
         dir: &Path,
         node: NodeId,
         content: Content,
-    ) -> Result<Folder, QuorumError> {
+    ) -> Result<DataDirectory, QuorumError> {
         let (mut file, found) = IncarnationFile::open(env.disk.clone(), dir)?;
         let path = dir.parent().unwrap_or(dir).to_owned();
         let mut stored = found.clone().unwrap_or_default();
         let is_copy = stored.born_ns.zip(file.born_ns()).is_some_and(|(then, now)| then != now);
         match content {
-            Content::Founding => stored = Stored::default(),
+            Content::Founding => stored = IncarnationState::default(),
             Content::Joining(identity) => {
-                stored = Stored {
+                stored = IncarnationState {
                     identity: identity.or(stored.identity),
                     trust: Trust::Lost,
-                    ..Stored::default()
+                    ..IncarnationState::default()
                 };
             }
             Content::Entries { .. } if stored.trust == Trust::Forked => {
                 return Err(QuorumError::Halted { reason: forked(&path, node) });
             }
             Content::Entries { has_company } => {
-                // A founder registers while it is alone, and writes nothing then. Its first orderly stop in company
-                // gives it an incarnation.
+                // A founder registers while it is alone, and writes nothing then. Only its first clean shutdown after others have
+                // joined gives it an incarnation.
                 stored.is_in_use |= has_company && !stored.incarnations.contains_key(&node);
                 if is_copy {
                     stored.is_unsure |= stored.is_in_use;
@@ -139,7 +141,7 @@ impl Folder {
             file.write(&stored).map_err(FileError::io(dir))?;
         }
 
-        Ok(Folder {
+        Ok(DataDirectory {
             node,
             path,
             is_unwritten,
@@ -153,7 +155,7 @@ impl Folder {
         })
     }
 
-    pub(super) fn stored(&self) -> Stored {
+    pub(super) fn stored(&self) -> IncarnationState {
         self.state.lock().stored.clone()
     }
 
@@ -183,13 +185,19 @@ impl Folder {
     }
 
     pub(super) fn stamp(&self) -> Stamp {
-        let Stored { identity, incarnations, .. } = self.stored();
+        let IncarnationState { identity, incarnations, .. } = self.stored();
         Stamp { identity, incarnations, may_vote: self.may_vote() }
     }
 
     /// Makes the node stop. The first reason stays.
     pub(super) fn halt(&self, reason: String) {
-        self.halt.send_if_modified(|known| known.is_none() && known.replace(reason).is_none());
+        self.halt.send_if_modified(|current| {
+            let is_first = current.is_none();
+            if is_first {
+                *current = Some(reason);
+            }
+            is_first
+        });
         self.has_halted.store(true, Ordering::Release);
     }
 
@@ -211,27 +219,28 @@ impl Folder {
             return ClusterMatch::Different;
         }
 
-        let mut is_news = state.adopt(theirs);
+        let mut has_changed = state.adopt(theirs);
         for (&node, &incarnation) in stamp.iter().flat_map(|stamp| &stamp.incarnations) {
             if node == self.node {
                 state.claimed = state.claimed.max(incarnation);
             } else if state.incarnation(node) < incarnation {
                 state.stored.incarnations.insert(node, incarnation);
-                is_news = true;
+                has_changed = true;
             }
         }
 
-        is_news |= self.judge(&mut state);
+        has_changed |= self.detect_old_copy(&mut state);
         state.heard.extend(from);
         state.review_copy();
-        if is_news {
+        if has_changed {
             self.changed.notify_one();
         }
         ClusterMatch::Same
     }
 
-    /// Compares the folder with what others know of it. Returns whether it turned out to be old.
-    fn judge(&self, state: &mut State) -> bool {
+    /// Compares this directory's incarnation with the newest that others know of it. Returns whether it just turned out to be an
+    /// old copy. The node then stops voting, or halts if it has already acted on that copy.
+    fn detect_old_copy(&self, state: &mut State) -> bool {
         let own = state.incarnation(self.node);
         let known = state.claimed;
         if own >= known || matches!(state.stored.trust, Trust::Lost | Trust::Forked) {
@@ -259,24 +268,26 @@ impl Folder {
         state.review_copy();
     }
 
-    /// Nobody has spoken against the copy of a node that is alone.
+    /// Trusts the copied directory of a node that is alone, because no other node has shown it to be old.
     pub(super) fn accept_copy(&self) {
         self.state.lock().replace_trust(Trust::Copied, Trust::Whole);
     }
 
-    /// Makes the next start listen for other nodes first.
+    /// Marks the directory as a copy, so that the next start listens for other nodes first.
     pub(super) fn doubt(&self) {
         self.state.lock().replace_trust(Trust::Whole, Trust::Copied);
     }
 
-    /// From now on, the node acts on its folder. Returns the state that it acts on.
-    pub(super) fn serve(&self) -> Stored {
+    /// Notes that the node acts on its directory from now on, so that it must halt if that turns out to be old. Returns the
+    /// stored state.
+    pub(super) fn serve(&self) -> IncarnationState {
         let mut state = self.state.lock();
         state.has_served = true;
         state.stored.clone()
     }
 
-    /// The cluster knows what this folder may have lost, and the node has caught up with the metadata.
+    /// Begins a new incarnation and trusts the directory again. Call it once the cluster knows what the directory may have lost,
+    /// and the node has caught up with the metadata.
     ///
     /// Only a registration ends the status as a copy, because the controller protects the original's bucket with it.
     pub(super) async fn confirm(self: &Arc<Self>, has_registered: bool) -> io::Result<()> {
@@ -290,7 +301,9 @@ impl Folder {
                 stored.trust = Trust::Whole;
                 stored.is_in_use = true;
                 stored.is_unsure = false;
-                stored.born_ns.take_if(|_| has_registered);
+                if has_registered {
+                    stored.born_ns = None;
+                }
             }
         })
         .await?;
@@ -298,7 +311,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Like [`Folder::confirm`] for a node that is alone. It writes only a new file or a copy, so that a start costs no
+    /// Like [`DataDirectory::confirm`] for a node that is alone. It writes only a new file or a copy, so that a start costs no
     /// sync.
     pub(super) async fn confirm_alone(self: &Arc<Self>) {
         if self.is_unwritten
@@ -310,7 +323,7 @@ impl Folder {
         self.confirm_unwritten();
     }
 
-    /// Counts the folder as confirmed although its file could not be written.
+    /// Counts the directory as confirmed, without writing its file.
     pub(super) fn confirm_unwritten(&self) {
         self.state.lock().is_confirmed = true;
     }
@@ -337,7 +350,7 @@ impl Folder {
     /// Writes the state with a change. The change counts only once it is durable.
     pub(super) async fn save(
         self: &Arc<Self>,
-        change: impl Fn(&mut Stored) + Send + 'static,
+        change: impl Fn(&mut IncarnationState) + Send + 'static,
     ) -> io::Result<()> {
         let folder = self.clone();
         let write = move || {
@@ -351,7 +364,7 @@ impl Folder {
         env::blocking(write).await.map_err(io::Error::other)?
     }
 
-    /// Takes over the identity in the metadata, unless the folder knows a newer one.
+    /// Adopts the cluster identity from the metadata, unless the directory knows a newer one.
     pub(super) fn adopt(&self, identity: Option<&Identity>) {
         if self.state.lock().adopt(identity) {
             self.changed.notify_one();
@@ -366,7 +379,7 @@ impl Folder {
     }
 }
 
-impl Observer for Folder {
+impl Observer for DataDirectory {
     fn changed(&self, change: &Change) {
         self.adopt(change.image.identity());
         self.note_progress();
@@ -378,6 +391,7 @@ impl State {
         self.stored.incarnations.get(&node).copied().unwrap_or(0)
     }
 
+    /// Stores `identity` if there is none yet, or if it comes from a recovery of the stored one. Returns whether it did.
     fn adopt(&mut self, identity: Option<&Identity>) -> bool {
         let own = self.stored.identity.as_ref();
         let is_newer =
@@ -388,6 +402,7 @@ impl State {
         is_newer
     }
 
+    /// Trusts a copied directory once all witnesses have been heard, and none has shown it to be old.
     fn review_copy(&mut self) {
         if !self.witnesses.is_empty() && self.witnesses.is_subset(&self.heard) {
             self.replace_trust(Trust::Copied, Trust::Whole);
@@ -401,7 +416,7 @@ impl State {
     }
 }
 
-/// The survivors, if `newer` was recovered from `older`. A folder without an identity is older than any recovery.
+/// The survivors, if `newer` was recovered from `older`. A directory without an identity is older than any recovery.
 fn recovered_from<'a>(
     older: Option<&Identity>,
     newer: Option<&'a Identity>,

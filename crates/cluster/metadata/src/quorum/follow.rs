@@ -1,4 +1,4 @@
-//! What a node does that does not lead: it watches the leader, and replaces it when it is lost.
+//! What a follower does: it watches the leader, and replaces it when it is lost.
 //!
 //! A leader is lost if its process is gone (its connection closes and its address refuses a new one) or if
 //! it is silent for [`LEADER_SILENCE`]. Before a voter stands for election, it asks the others whether
@@ -14,8 +14,8 @@ use std::time::Duration;
 use env::JoinSet;
 
 use super::contact::LEADER_SILENCE;
-use super::messages::{Ballot, Message, Reply};
-use super::node::{Node, Standing};
+use super::messages::{Message, Reply, WireVote};
+use super::node::{Leadership, Node};
 use super::peers::{AskError, Lane};
 use crate::ids::NodeId;
 
@@ -34,27 +34,28 @@ const QUICK: Duration = Duration::from_millis(250);
 /// How long a voter may take to store its vote.
 const VOTE_WITHIN: Duration = Duration::from_secs(5);
 
-/// Follows until dropped, which happens when the node's standing changes.
-pub(super) async fn follow(node: Arc<Node>, standing: Standing) {
+/// Watches the leader, and stands for election or searches for a new one when it is lost. Runs until dropped, which happens when
+/// `leadership` changes.
+pub(super) async fn follow(node: Arc<Node>, leadership: Leadership) {
     node.contact.new_leader();
     loop {
-        match standing.leader {
+        match leadership.leader {
             Some(leader) => watch(&node, leader).await,
             // An election may be under way.
-            None if standing.is_voter && !node.is_only_voter() => {
+            None if leadership.is_voter && !node.is_only_voter() => {
                 env::clock::sleep(ELECTION_WAIT + node.jitter(ELECTION_WAIT)).await;
             }
             None => {}
         }
 
         if node.is_unfit_to_lead() {
-            // It still stands if nobody else wins, because it may have the longest log.
+            // A slow node lets others go first. It still stands if nobody else wins, because it may have the longest log.
             env::clock::sleep(ELECTION_WAIT).await;
         }
 
         let mut pause = RETRY;
-        while standing.leader.is_none() || node.contact.leader_lost(LEADER_SILENCE) {
-            if standing.is_voter && node.folder.may_vote() && stand(&node, standing).await {
+        while leadership.leader.is_none() || node.contact.leader_lost(LEADER_SILENCE) {
+            if leadership.is_voter && node.folder.may_vote() && stand(&node, leadership).await {
                 // The next election is due if nobody wins this one.
                 env::clock::sleep(ELECTION_WAIT + node.jitter(ELECTION_WAIT)).await;
             }
@@ -86,24 +87,24 @@ async fn watch(node: &Node, leader: NodeId) {
     }
 }
 
-/// Starts an election if a majority of the voters would elect this node.
-async fn stand(node: &Arc<Node>, standing: Standing) -> bool {
+/// Starts an election if a majority of the voters would elect this node. Returns whether it did.
+async fn stand(node: &Arc<Node>, leadership: Leadership) -> bool {
     let last = node.last_entry();
-    let _stands = node.stands.begin();
+    let _candidacy = node.candidacy.begin();
     let would_elect = |reply: &Reply| matches!(reply, Reply::WouldElect(true));
     if !majority(node, Lane::Pulse, &Message::Canvass { last }, QUICK, would_elect).await {
         return false;
     }
     env::clock::sleep(node.contact.lease()).await;
-    if !node.folder.may_vote() || !is_current(node, standing).await {
+    if !node.folder.may_vote() || !is_current(node, leadership).await {
         return false;
     }
-    let vote = Ballot { term: standing.term + 1, node: node.id, committed: false };
+    let vote = WireVote { term: leadership.term + 1, node: node.id, committed: false };
     // Only an election raises this node's term. So a later vote must not prevent one, or the node with the longest log
     // could stay behind in terms for ever.
     let has_stored = |reply: &Reply| matches!(reply, Reply::Voted { granted, vote: theirs, .. } if *granted || *theirs > vote);
     if !majority(node, Lane::Log, &Message::Vote { vote, last }, VOTE_WITHIN, has_stored).await
-        || !is_current(node, standing).await
+        || !is_current(node, leadership).await
     {
         return false;
     }
@@ -117,9 +118,9 @@ async fn stand(node: &Arc<Node>, standing: Standing) -> bool {
 
 /// Whether this node is still in the same term, and does not lead. openraft reports a win only once the vote is stored,
 /// so a node with a slow disk would otherwise stand against itself.
-async fn is_current(node: &Node, standing: Standing) -> bool {
+async fn is_current(node: &Node, leadership: Leadership) -> bool {
     let asked = node.raft.with_raft_state(move |state| {
-        state.vote_ref().leader_id().term == standing.term && !state.server_state.is_leader()
+        state.vote_ref().leader_id().term == leadership.term && !state.server_state.is_leader()
     });
     asked.await.unwrap_or(false)
 }
@@ -181,7 +182,7 @@ pub(super) async fn search(node: &Arc<Node>) {
     }
 }
 
-/// Follows a hint to the leader.
+/// If a reply names the leader, notes its address and introduces this node to it.
 async fn introduce(node: &Arc<Node>, reply: Reply) {
     if let Reply::Leader(Some((leader, address))) = reply
         && leader != node.id

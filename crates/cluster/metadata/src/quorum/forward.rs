@@ -87,7 +87,8 @@ impl Node {
 
     /// Returns when `leader` is lost or no longer leads.
     async fn leader_changed(&self, leader: NodeId) {
-        while self.standing().leader == Some(leader) && !self.contact.leader_lost(LEADER_SILENCE) {
+        while self.leadership().leader == Some(leader) && !self.contact.leader_lost(LEADER_SILENCE)
+        {
             env::clock::sleep(LAST_CHANCE / 2).await;
         }
         env::clock::sleep(LAST_CHANCE).await;

@@ -18,7 +18,8 @@ use crate::level::Levels;
 /// How long a majority may take to accept a new member.
 const ADD_WITHIN: Duration = Duration::from_secs(10);
 
-/// Answers an empty node at `address`. Without an id of its own, it takes the place of the member that had this address.
+/// Answers an empty node at `address` that wants to join. Without an id of its own, it gets that of the member that had this
+/// address.
 pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: Levels) -> Reply {
     let level = node.published.image().level();
     if !levels.contains(level) {
@@ -55,7 +56,7 @@ pub(super) fn admit(node: &Node, wanted: Option<NodeId>) -> Reply {
 fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
     // A new leader may not have replayed the cluster's id yet, or the ids that are in use.
     let replayed = node.raft.data_metrics().borrow().last_applied;
-    let is_current = replayed.is_some_and(|last| last.leader_id.term == node.standing().term);
+    let is_current = replayed.is_some_and(|last| last.leader_id.term == node.leadership().term);
     if !node.leads() || !is_current || node.published.image().cluster_id().is_empty() {
         return Reply::Leader(node.known_leader());
     }
@@ -84,7 +85,7 @@ fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
 
 /// Answers a node that introduces itself, and makes it a member if it is none.
 pub(super) fn welcome(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> Reply {
-    if !node.standing().leads {
+    if !node.leadership().leads {
         return Reply::Leader(node.known_leader());
     }
 
@@ -108,9 +109,9 @@ pub(super) fn welcome(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> 
 
 /// Whether this node has a leader, and has replayed what that had when it last pinged.
 pub(super) fn is_up_to_date(node: &Node) -> bool {
-    let standing = node.standing();
+    let leadership = node.leadership();
     let version = node.published.image().version();
-    if standing.leads {
+    if leadership.leads {
         return !node.contact.is_lost()
             && node.last_entry().is_none_or(|last| version >= last.index);
     }
@@ -118,16 +119,16 @@ pub(super) fn is_up_to_date(node: &Node) -> bool {
     is_heard && node.contact.leader_version().is_some_and(|theirs| version >= theirs)
 }
 
-/// Whether every other broker that counts as alive follows the leader. After a power cut, a node that registered
-/// earlier would leave its places in in-sync sets to a machine that stays off.
+/// Whether the leader has lately heard from every other broker that counts as alive. A starting node waits for that before it
+/// registers: after a power cut, it would otherwise leave the in-sync sets to a machine that stays off.
 pub(super) fn is_settled(node: &Node) -> bool {
     let status = node.status();
     let image = node.published.image();
     let limit = u64::try_from(VOTER_SILENCE.as_millis()).unwrap_or(u64::MAX);
     let mut members = status.voters.iter().chain(&status.observers);
-    members.all(|it| {
-        it.node == node.id
-            || !image.is_alive(it.node)
-            || it.heard_ms_ago.is_some_and(|ago| ago < limit)
+    members.all(|member| {
+        member.node == node.id
+            || !image.is_alive(member.node)
+            || member.heard_ms_ago.is_some_and(|ago| ago < limit)
     })
 }

@@ -12,8 +12,8 @@ use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
 use super::demote;
 use super::follow::search;
 use super::members::{Member, wanted_voters};
-use super::messages::Ballot;
-use super::node::{Node, Standing};
+use super::messages::WireVote;
+use super::node::{Leadership, Node};
 use super::pings::{self, majority_at};
 use crate::ids::NodeId;
 use crate::level::Level;
@@ -28,14 +28,15 @@ const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// The shortest time between two rounds of [`Operation::Tend`].
 const TEND_EVERY: Duration = Duration::from_secs(1);
 
-/// Leads until dropped. `old_leader` is the leader before this one.
-pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option<NodeId>) {
+/// The leader's loop: pings all nodes, fences lost ones, changes the voters, and tends the cluster. Runs until dropped.
+/// `old_leader` is the leader before this one.
+pub(super) async fn lead(node: Arc<Node>, leadership: Leadership, old_leader: Option<NodeId>) {
     node.folder.serve();
     let begun = node.contact.now();
     let heard = begun.saturating_sub(VOTER_SILENCE);
     node.sessions.restart(old_leader.map(|old| (old, heard)));
 
-    let own = Ballot { term: standing.term, node: node.id, committed: true };
+    let own_vote = WireVote { term: leadership.term, node: node.id, committed: true };
     let mut pings = JoinSet::supervised(&node.env.supervisor);
     pings.spawn(demote::demote_outliers(node.clone()));
     pings.spawn(demote::make_way_if_unfit(node.clone()));
@@ -45,7 +46,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
     let mut fencing = BTreeSet::new();
     let mut changing = false;
     let mut searching = false;
-    let mut tended = Tended { at: begun, version: 0, now: false };
+    let mut tended = Tended { at: begun, version: 0, is_running: false };
     loop {
         if node.is_only_voter() && !changing {
             node.contact.needs_nobody();
@@ -66,7 +67,9 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             stays
         });
         for peer in others {
-            pinged.entry(peer).or_insert_with(|| pings.spawn(pings::keep(node.clone(), peer, own)));
+            pinged
+                .entry(peer)
+                .or_insert_with(|| pings.spawn(pings::ping_peer(node.clone(), peer, own_vote)));
         }
 
         for (lost, epoch) in lost_brokers(&node) {
@@ -74,7 +77,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
                 let node = node.clone();
                 work.spawn(async move {
                     fence(&node, lost, epoch).await;
-                    Done::Fenced(lost)
+                    FinishedTask::Fenced(lost)
                 });
             }
         }
@@ -86,7 +89,7 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             let node = node.clone();
             work.spawn(async move {
                 change_members(&node, change).await;
-                Done::Changed
+                FinishedTask::Changed
             });
         }
 
@@ -97,19 +100,19 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             work.spawn(async move {
                 search(&node).await;
                 env::clock::sleep(PING_EVERY).await;
-                Done::Searched
+                FinishedTask::Searched
             });
         }
 
         if tended.is_due(&node) {
-            tended.now = true;
+            tended.is_running = true;
             let node = node.clone();
             work.spawn(async move {
                 let version = node.published.image().version();
                 let operation = next_level(&node).map_or(Operation::Tend, Operation::Upgrade);
                 match node.decide(operation).await {
-                    Ok(_) => Done::Tended(version),
-                    Err(_) => Done::Tended(0),
+                    Ok(_) => FinishedTask::Tended(version),
+                    Err(_) => FinishedTask::Tended(0),
                 }
             });
         }
@@ -118,11 +121,11 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
             () = env::clock::sleep(PING_EVERY) => {}
             () = node.sessions.changed.notified() => {}
             Some(done) = work.join_next() => match done {
-                Ok(Done::Fenced(fenced)) => { fencing.remove(&fenced); }
-                Ok(Done::Changed) => changing = false,
-                Ok(Done::Searched) => searching = false,
-                Ok(Done::Tended(version)) => {
-                    tended = Tended { at: node.contact.now(), version, now: false };
+                Ok(FinishedTask::Fenced(fenced)) => { fencing.remove(&fenced); }
+                Ok(FinishedTask::Changed) => changing = false,
+                Ok(FinishedTask::Searched) => searching = false,
+                Ok(FinishedTask::Tended(version)) => {
+                    tended = Tended { at: node.contact.now(), version, is_running: false };
                 }
                 Err(error) => tracing::error!(%error, "a task of the metadata leader failed"),
             },
@@ -130,7 +133,8 @@ pub(super) async fn lead(node: Arc<Node>, standing: Standing, old_leader: Option
     }
 }
 
-enum Done {
+/// Which background task of the leader has finished.
+enum FinishedTask {
     Fenced(NodeId),
     Changed,
     Searched,
@@ -138,18 +142,18 @@ enum Done {
     Tended(u64),
 }
 
-/// The last round of [`Operation::Tend`]. It decides by the image alone, so it is asked only after changes.
+/// The last run of [`Operation::Tend`]. That decides by the image alone, so it is submitted only after changes.
 struct Tended {
     at: Duration,
     version: u64,
-    /// Whether a round is under way.
-    now: bool,
+    /// Whether a run is under way.
+    is_running: bool,
 }
 
 impl Tended {
     fn is_due(&self, node: &Node) -> bool {
         let image = node.published.image();
-        !self.now
+        !self.is_running
             && (image.version() > self.version || next_level(node).is_some())
             && node.contact.now().saturating_sub(self.at) >= TEND_EVERY
             && !node.contact.is_lost()
@@ -218,8 +222,8 @@ fn wanted_change(node: &Node) -> Option<Change> {
     let has_left = |id: NodeId| {
         // Its directories stay in the image. The leader that removed it may have died before it took its vote.
         let was_registered = !image.directories(id).is_empty();
-        let patience = if was_registered { SESSION_SILENCE } else { FORGOTTEN_AFTER };
-        image.broker(id).is_none() && (removed.contains(&id) || silence(id) > patience)
+        let silence_max = if was_registered { SESSION_SILENCE } else { FORGOTTEN_AFTER };
+        image.broker(id).is_none() && (removed.contains(&id) || silence(id) > silence_max)
     };
 
     let end = metrics.last_log_index.unwrap_or(0);

@@ -34,18 +34,19 @@ pub(super) fn wanted_voters(
 ) -> Option<BTreeSet<NodeId>> {
     let votes = |member: &Member<'_>| voters.contains(&member.node);
     // A silent voter does no more harm than a missing one.
-    let mut left: Vec<&Member<'_>> = members.iter().filter(|it| it.is_ready || votes(it)).collect();
-    let count = (left.len().checked_sub(1)? / 2 * 2 + 1).min(VOTERS_MAX);
+    let mut candidates: Vec<&Member<'_>> =
+        members.iter().filter(|it| it.is_ready || votes(it)).collect();
+    let count = (candidates.len().checked_sub(1)? / 2 * 2 + 1).min(VOTERS_MAX);
     let shrinks = count < voters.len();
 
     let mut chosen: Vec<&Member<'_>> = Vec::new();
     while chosen.len() < count {
-        let (best, _) = left.iter().enumerate().min_by_key(|(_, it)| {
+        let (best, _) = candidates.iter().enumerate().min_by_key(|(_, it)| {
             let is_unfit = it.silence >= REPLACED_AFTER || (shrinks && !it.is_ready);
-            let beside = chosen.iter().filter(|other| other.rack == it.rack).count();
-            (it.node != leader, is_unfit, beside, !votes(it), it.node)
+            let in_same_rack = chosen.iter().filter(|other| other.rack == it.rack).count();
+            (it.node != leader, is_unfit, in_same_rack, !votes(it), it.node)
         })?;
-        chosen.push(left.swap_remove(best));
+        chosen.push(candidates.swap_remove(best));
     }
 
     let wanted: BTreeSet<NodeId> = chosen.iter().map(|member| member.node).collect();

@@ -1,13 +1,12 @@
 //! What nodes say to each other about the quorum, and its encoding.
 //!
-//! A message is a version byte, an [`Envelope`] in postcard, and a body without a length. In version 2, a [`Stamp`]
-//! comes before the envelope. A node sends it once all nodes know it. A reply always has version 1, and its stamp in
-//! the place of a body, where release 4ae1dc5 does not look. The [`Levels`] of its sender follow the stamp, where release
-//! 4a70d7a does not look. Neither release reads the body of a `Seek`, which has the levels, or of a `Ping`, which has a `Timing`.
+//! A message is a version byte, an [`Envelope`] in postcard, and a body without a length. In version 2, a [`Stamp`] comes before
+//! the envelope. A node sends it once all nodes know it. A reply always has version 1, and its stamp instead of a body, where
+//! release 4ae1dc5 does not look. The [`Levels`] of its sender follow the stamp, where release 4a70d7a does not look. Neither
+//! release reads the body of a `Seek`, which has the levels, or of a `Ping`, which has a `Timing`.
 //!
-//! Entries travel
-//! as a frame of the log and snapshots as pieces of the file, so that their checksums and limits hold on
-//! the way too. The types are our own: openraft's may change with its versions.
+//! Entries travel as a frame of the log and snapshots as pieces of the file, so that their checksums and limits hold in transit
+//! too. The types are our own: openraft's may change with its versions.
 
 use openraft::CommittedLeaderId;
 use serde::de::DeserializeOwned;
@@ -52,28 +51,28 @@ pub(super) enum Message {
     Hello,
     /// The sender is about to stop.
     Leaving,
-    /// A sign of life of the leader.
+    /// A heartbeat of the leader.
     Ping(Ping),
     /// Asks whether the voter would elect the sender. Changes nothing.
-    Canvass { last: Option<Place> },
+    Canvass { last: Option<WireLogId> },
     /// Asks for a vote.
-    Vote { vote: Ballot, last: Option<Place> },
+    Vote { vote: WireVote, last: Option<WireLogId> },
     /// Entries, as a frame in the body, or none.
-    Append { vote: Ballot, previous: Option<Place>, committed: Option<Place> },
+    Append { vote: WireVote, previous: Option<WireLogId>, committed: Option<WireLogId> },
     /// A piece of a snapshot, in the body.
-    Snapshot { vote: Ballot, position: u64, is_last: bool },
+    Snapshot { vote: WireVote, position: u64, is_last: bool },
     /// Operations of the sender's callers.
     Submit { operations: Vec<Operation> },
     /// Like `Admit`, from a node that may found the cluster if there is none.
     Seek { node: Option<NodeId> },
     /// Asks what a node has left of the cluster. Changes nothing.
     Probe,
-    /// Those of the sender, for a voter. From [`Level::LATENCIES`] on.
+    /// The sender's latencies, for a voter. From [`Level::LATENCIES`] on.
     Latencies(Latencies),
 }
 
 impl Message {
-    /// Whether release 4ae1dc5 does not know it.
+    /// Whether the message is always sent with a stamp, because release 4ae1dc5 does not know it anyway.
     pub(super) fn needs_stamp(&self) -> bool {
         matches!(self, Message::Seek { .. } | Message::Probe)
     }
@@ -96,26 +95,26 @@ pub(super) enum Reply {
     /// To `Canvass`.
     WouldElect(bool),
     /// To `Vote`.
-    Voted { vote: Ballot, granted: bool, last: Option<Place> },
+    Voted { vote: WireVote, granted: bool, last: Option<WireLogId> },
     /// To `Append`.
     Appended(Appended),
     /// To `Snapshot`.
-    SnapshotTaken { vote: Ballot },
+    SnapshotTaken { vote: WireVote },
     /// To `Submit`: one result per operation, and the version of the image that has them.
     Submitted(Vec<Result<(Outcome, u64), Fault>>),
     /// To `Seek`: the sender may join.
     Enrolled { cluster_id: String, node: NodeId, identity: Option<Identity> },
-    /// To `Seek`: the receiver's folder is empty too. `founder` is the address of the node that it waits for.
+    /// To `Seek`: the receiver's data directory is empty too. `founder` is the address of the node that it waits for.
     Empty { address: String, process: u128, founder: Option<String> },
     /// To `Probe`.
-    Probed { last: Option<Place>, has_leader: bool, may_vote: bool },
+    Probed { last: Option<WireLogId>, has_leader: bool, may_vote: bool },
     /// To a `Ping` with a body.
     TimedPong(Pong, Reading),
-    /// To `Latencies`: those of the voter.
+    /// To `Latencies`: the voter's own latencies.
     Latencies(Latencies),
 }
 
-/// A sign of life of the leader.
+/// A heartbeat of the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Ping {
     pub(super) term: u64,
@@ -138,30 +137,31 @@ pub(super) struct Echo {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Pong {
     /// The newest vote of the node.
-    pub(super) vote: Ballot,
+    pub(super) vote: WireVote,
     pub(super) clock_ms: u64,
     /// The node's newest image.
     pub(super) version: u64,
 }
 
+/// A Raft vote, as messages carry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Ballot {
+pub(super) struct WireVote {
     pub(super) term: u64,
     pub(super) node: NodeId,
     pub(super) committed: bool,
 }
 
-/// A log id.
+/// A Raft log id, as messages carry it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Place {
+pub(super) struct WireLogId {
     pub(super) term: u64,
     node: NodeId,
     pub(super) index: u64,
 }
 
-impl Place {
+impl WireLogId {
     /// Whether no log can have both entries: the later one would be of an earlier leader.
-    pub(super) fn contradicts(self, other: Place) -> bool {
+    pub(super) fn contradicts(self, other: WireLogId) -> bool {
         let by_leader = (self.term, self.node).cmp(&(other.term, other.node));
         by_leader.is_ne() && by_leader != self.index.cmp(&other.index)
     }
@@ -170,9 +170,9 @@ impl Place {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) enum Appended {
     All,
-    UpTo(Option<Place>),
+    UpTo(Option<WireLogId>),
     Conflict,
-    HigherVote(Ballot),
+    HigherVote(WireVote),
 }
 
 /// Why the leader did not carry out a forwarded operation.
@@ -189,29 +189,29 @@ pub(super) enum Fault {
     Unconfirmed(String),
 }
 
-impl From<&Vote> for Ballot {
-    fn from(vote: &Vote) -> Ballot {
+impl From<&Vote> for WireVote {
+    fn from(vote: &Vote) -> WireVote {
         let leader = vote.leader_id();
-        Ballot { term: leader.term, node: leader.node_id, committed: vote.is_committed() }
+        WireVote { term: leader.term, node: leader.node_id, committed: vote.is_committed() }
     }
 }
 
-impl From<Ballot> for Vote {
-    fn from(ballot: Ballot) -> Vote {
+impl From<WireVote> for Vote {
+    fn from(ballot: WireVote) -> Vote {
         let mut vote = Vote::new(ballot.term, ballot.node);
         vote.committed = ballot.committed;
         vote
     }
 }
 
-impl From<LogId> for Place {
-    fn from(id: LogId) -> Place {
-        Place { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
+impl From<LogId> for WireLogId {
+    fn from(id: LogId) -> WireLogId {
+        WireLogId { term: id.leader_id.term, node: id.leader_id.node_id, index: id.index }
     }
 }
 
-impl From<Place> for LogId {
-    fn from(place: Place) -> LogId {
+impl From<WireLogId> for LogId {
+    fn from(place: WireLogId) -> LogId {
         LogId::new(CommittedLeaderId::new(place.term, place.node), place.index)
     }
 }
@@ -260,7 +260,7 @@ impl Envelope {
         Ok(bytes)
     }
 
-    /// Returns the stamp and the body too.
+    /// Decodes a message into its envelope, its stamp if it has one, and its body.
     pub(super) fn decode(bytes: &[u8]) -> Result<(Envelope, Option<Stamp>, &[u8]), QuorumError> {
         match bytes.split_first() {
             Some((&VERSION, rest)) => take(rest).map(|(envelope, body)| (envelope, None, body)),
@@ -304,7 +304,7 @@ fn put<T: Serialize>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, QuorumError> 
         .map_err(|error| QuorumError::Message { reason: error.to_string() })
 }
 
-/// The lengths in a value are checked against the bytes that are left.
+/// Decodes a value, and returns it with the remaining bytes. The lengths in it are checked against the bytes that are left.
 fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), QuorumError> {
     postcard::take_from_bytes(bytes)
         .map_err(|error| QuorumError::Message { reason: error.to_string() })

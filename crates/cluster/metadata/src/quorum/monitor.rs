@@ -18,11 +18,11 @@ use crate::latencies::Latencies;
 use crate::level::Level;
 use crate::steering::Service;
 
-/// On average.
+/// The average time between two reports.
 const REPORT_EVERY: Duration = Duration::from_millis(400);
 
 impl Node {
-    /// Those of a node that has lately reported, or of this one.
+    /// The latencies of a node: measured if it is this one, and otherwise from its last report. `None` without a recent report.
     pub(super) fn latencies_of(&self, node: NodeId) -> Option<Latencies> {
         let now = self.contact.now();
         if node == self.id {
@@ -31,6 +31,7 @@ impl Node {
         self.readings.of_other(node, now)
     }
 
+    /// Returns once another node is or was a member.
     pub(super) async fn until_in_cluster(&self) {
         while self.alone.load(std::sync::atomic::Ordering::Acquire) {
             self.published.replayed(self.published.image().version() + 1).await;
@@ -52,6 +53,7 @@ impl Node {
         self.is_hung(self.id) || self.published.image().demotion(self.id).is_some()
     }
 
+    /// Collects the latencies and the state of all nodes, to compare them.
     pub(super) fn compare(&self) -> Comparison {
         let image = self.published.image();
         // The image of a starting node may lack members.
@@ -70,7 +72,7 @@ impl Node {
     }
 }
 
-/// Runs until dropped.
+/// Exchanges latencies with each voter periodically, and measures how late the timer fires. Runs until dropped.
 pub(super) async fn run(node: Arc<Node>) {
     let mut exchanges = JoinSet::supervised(&node.env.supervisor);
     let mut asked = Vec::new();
@@ -99,7 +101,8 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Returns the voter. One that does not answer may be down, which says nothing about this node.
+/// Exchanges latencies with `voter`, records the round trip, and returns `voter`. A missing answer is not recorded: the voter may
+/// be down, which says nothing about this node.
 async fn exchange(node: Arc<Node>, voter: NodeId) -> NodeId {
     let sent = node.contact.now();
     let message = Message::Latencies(node.readings.own(sent));

@@ -18,7 +18,7 @@ use openraft::raft::{
 };
 use openraft::{OptionalSend, Snapshot};
 
-use super::messages::{Appended, Ballot, Message, Place, Reply};
+use super::messages::{Appended, Message, Reply, WireLogId, WireVote};
 use super::peers::{AskError, Lane, Peers};
 use super::types::{LogId, NOBODY, Types, Vote, Voter};
 use crate::files::segment;
@@ -34,7 +34,7 @@ const INSTALL_WITHIN: Duration = Duration::from_secs(60);
 
 /// The pause before the next request to a node that could not be reached.
 const BACKOFF: Duration = Duration::from_millis(100);
-/// The pause after so many attempts.
+/// The pause after [`BACKOFFS`] failed attempts.
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 const BACKOFFS: usize = 100;
 
@@ -57,7 +57,7 @@ impl RaftNetworkFactory<Types> for Network {
     }
 }
 
-type Refused<E> = RPCError<NodeId, Voter, E>;
+type RpcError<E> = RPCError<NodeId, Voter, E>;
 
 impl Link {
     async fn ask(
@@ -75,9 +75,10 @@ fn unexpected() -> Unreachable {
     Unreachable::new(&AskError::Refused("the answer does not fit the request".to_owned()))
 }
 
-/// The vote in an answer, as openraft may see it. A node collects votes before openraft stands, so a voter can hold a
-/// later vote for this very node. openraft would adopt that vote and go on leading without having won its term.
-fn answered_vote(own: Ballot, theirs: Ballot) -> Vote {
+/// Converts the vote in a voter's answer, `theirs`, for openraft. A node collects votes before openraft stands, so a voter can
+/// hold a later vote for this very node. openraft would adopt that vote and go on leading without having won its term, so such a
+/// vote is attributed to nobody.
+fn answered_vote(own: WireVote, theirs: WireVote) -> Vote {
     if theirs.node == own.node && theirs.term > own.term {
         return Vote::new(theirs.term, NOBODY);
     }
@@ -89,12 +90,12 @@ impl RaftNetwork<Types> for Link {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<NodeId>, Refused<RaftError<NodeId>>> {
-        let own = Ballot::from(&request.vote);
+    ) -> Result<AppendEntriesResponse<NodeId>, RpcError<RaftError<NodeId>>> {
+        let own = WireVote::from(&request.vote);
         let message = Message::Append {
             vote: own,
-            previous: request.prev_log_id.map(Place::from),
-            committed: request.leader_commit.map(Place::from),
+            previous: request.prev_log_id.map(WireLogId::from),
+            committed: request.leader_commit.map(WireLogId::from),
         };
         let body = if request.entries.is_empty() {
             Vec::new()
@@ -120,7 +121,7 @@ impl RaftNetwork<Types> for Link {
         &mut self,
         _: InstallSnapshotRequest<Types>,
         _: RPCOption,
-    ) -> Result<InstallSnapshotResponse<NodeId>, Refused<RaftError<NodeId, InstallSnapshotError>>>
+    ) -> Result<InstallSnapshotResponse<NodeId>, RpcError<RaftError<NodeId, InstallSnapshotError>>>
     {
         Err(unexpected().into())
     }
@@ -135,12 +136,12 @@ impl RaftNetwork<Types> for Link {
         let content = snapshot.snapshot.into_inner();
         let link = &*self;
         let send = async move {
-            let mut newest = Ballot::from(&vote);
+            let mut newest = WireVote::from(&vote);
             let mut position = 0;
             let mut pieces = content.chunks(MESSAGE_BYTES).peekable();
             while let Some(piece) = pieces.next() {
                 let is_last = pieces.peek().is_none();
-                let message = Message::Snapshot { vote: Ballot::from(&vote), position, is_last };
+                let message = Message::Snapshot { vote: WireVote::from(&vote), position, is_last };
                 let within = if is_last { INSTALL_WITHIN } else { STORE_WITHIN };
                 let Reply::SnapshotTaken { vote: theirs } =
                     link.ask(message, piece, within).await?
@@ -149,12 +150,12 @@ impl RaftNetwork<Types> for Link {
                 };
 
                 newest = theirs;
-                if theirs > Ballot::from(&vote) {
+                if theirs > WireVote::from(&vote) {
                     break;
                 }
                 position += u64::try_from(piece.len()).unwrap_or(0);
             }
-            Ok(SnapshotResponse::new(answered_vote(Ballot::from(&vote), newest)))
+            Ok(SnapshotResponse::new(answered_vote(WireVote::from(&vote), newest)))
         };
 
         tokio::select! {
@@ -167,9 +168,9 @@ impl RaftNetwork<Types> for Link {
         &mut self,
         request: VoteRequest<NodeId>,
         _: RPCOption,
-    ) -> Result<VoteResponse<NodeId>, Refused<RaftError<NodeId>>> {
-        let vote = Ballot::from(&request.vote);
-        let last = request.last_log_id.map(Place::from);
+    ) -> Result<VoteResponse<NodeId>, RpcError<RaftError<NodeId>>> {
+        let vote = WireVote::from(&request.vote);
+        let last = request.last_log_id.map(WireLogId::from);
         match self.ask(Message::Vote { vote, last }, &[], STORE_WITHIN).await? {
             Reply::Voted { vote: theirs, granted, last } => {
                 Ok(VoteResponse::new(answered_vote(vote, theirs), last.map(LogId::from), granted))

@@ -12,10 +12,10 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::contact::{Contact, LEADER_SILENCE};
 use super::error::QuorumError;
-use super::folder::Folder;
-use super::messages::Place;
+use super::folder::DataDirectory;
+use super::messages::WireLogId;
 use super::peers::Peers;
-use super::published::Published;
+use super::published::PublishedImage;
 use super::readings::Readings;
 use super::sessions::Sessions;
 use super::state_machine::Snapshots;
@@ -39,7 +39,7 @@ pub(super) struct Node {
     pub(super) env: Env,
     pub(super) id: NodeId,
     pub(super) raft: Raft,
-    pub(super) published: Arc<Published>,
+    pub(super) published: Arc<PublishedImage>,
     pub(super) peers: Arc<Peers>,
     pub(super) contact: Contact,
     pub(super) clock: Arc<crate::quorum::clocks::ClusterClock>,
@@ -50,7 +50,7 @@ pub(super) struct Node {
     pub(super) alone: Arc<AtomicBool>,
     /// Wakes the node's task when it turns out not to be alone without a change of the members.
     pub(super) has_company: Notify,
-    pub(super) folder: Arc<Folder>,
+    pub(super) folder: Arc<DataDirectory>,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) defaults: Defaults,
     /// See [`super::QuorumConfig::expects_others`].
@@ -64,9 +64,9 @@ pub(super) struct Node {
     /// The highest id that was promised to a new node.
     pub(super) promised: Mutex<i32>,
     /// The snapshot that is arriving.
-    pub(super) incoming: Incoming,
+    pub(super) incoming: IncomingSnapshot,
     /// Whether this node is asking for votes.
-    pub(super) stands: Stands,
+    pub(super) candidacy: Candidacy,
     /// What the leader last said about the members.
     pub(super) told: Mutex<Vec<crate::quorum::status::MemberStatus>>,
     pub(super) queue: Mutex<Option<mpsc::Sender<Submission>>>,
@@ -81,14 +81,14 @@ pub(super) struct Node {
 
 /// Whether this node is asking for votes.
 #[derive(Debug, Default)]
-pub(super) struct Stands(AtomicBool);
+pub(super) struct Candidacy(AtomicBool);
 
-impl Stands {
+impl Candidacy {
     pub(super) fn now(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// True until the result is dropped, also if the task is cancelled.
+    /// Sets the flag until the returned guard is dropped, also if the task is cancelled.
     pub(super) fn begin(&self) -> impl Drop {
         struct End<'a>(&'a AtomicBool);
         impl Drop for End<'_> {
@@ -101,9 +101,9 @@ impl Stands {
     }
 }
 
-/// The leader that this node knows of.
+/// The current term and leader as this node knows them, and its own role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct Leadership {
     pub(super) term: u64,
     pub(super) leader: Option<NodeId>,
     /// Whether this node leads.
@@ -111,10 +111,10 @@ pub(super) struct Standing {
     pub(super) is_voter: bool,
 }
 
-impl Standing {
-    pub(super) fn of(metrics: &ServerMetrics) -> Standing {
+impl Leadership {
+    pub(super) fn of(metrics: &ServerMetrics) -> Leadership {
         let leads = metrics.state.is_leader() && metrics.current_leader == Some(metrics.id);
-        Standing {
+        Leadership {
             term: metrics.vote.leader_id().term,
             leader: metrics.current_leader.filter(|leader| leads || *leader != metrics.id),
             leads,
@@ -124,8 +124,8 @@ impl Standing {
 }
 
 impl Node {
-    pub(super) fn standing(&self) -> Standing {
-        Standing::of(&self.raft.server_metrics().borrow())
+    pub(super) fn leadership(&self) -> Leadership {
+        Leadership::of(&self.raft.server_metrics().borrow())
     }
 
     /// Whether this node is the only voter.
@@ -146,8 +146,8 @@ impl Node {
     }
 
     /// The last entry of this node's log.
-    pub(super) fn last_entry(&self) -> Option<Place> {
-        self.raft.data_metrics().borrow().last_log.map(Place::from)
+    pub(super) fn last_entry(&self) -> Option<WireLogId> {
+        self.raft.data_metrics().borrow().last_log.map(WireLogId::from)
     }
 
     /// Returns an error if the quorum can no longer write on this node.
@@ -161,21 +161,22 @@ impl Node {
 
     /// Whether this node leads and a majority follows it.
     pub(super) fn leads(&self) -> bool {
-        self.standing().leads && !self.contact.is_lost() && self.check_running().is_ok()
+        self.leadership().leads && !self.contact.is_lost() && self.check_running().is_ok()
     }
 
     /// Whether this node is in contact with a leader that a majority follows.
     pub(super) fn has_leader(&self) -> bool {
-        self.standing().leader.is_some() && !self.contact.is_lost()
+        self.leadership().leader.is_some() && !self.contact.is_lost()
     }
 
     pub(super) fn is_voter(&self, node: NodeId) -> bool {
         self.raft.server_metrics().borrow().membership_config.voter_ids().any(|voter| voter == node)
     }
 
-    /// If this node leads, takes the vote of a node that has just been unregistered.
+    /// If this node leads, removes a node that has just been unregistered from the voters. Waits for that up to
+    /// [`VOTE_TAKEN_WITHIN`].
     pub(super) async fn take_vote(&self, removed: NodeId) {
-        if !self.standing().leads
+        if !self.leadership().leads
             || self.others().is_empty()
             || self.published.image().broker(removed).is_some()
         {
@@ -193,7 +194,7 @@ impl Node {
     /// Where to find the leader, for a node that asks.
     pub(super) fn known_leader(&self) -> Option<(NodeId, String)> {
         let leader =
-            self.standing().leader.filter(|_| !self.contact.leader_lost(LEADER_SILENCE))?;
+            self.leadership().leader.filter(|_| !self.contact.leader_lost(LEADER_SILENCE))?;
         Some((leader, self.peers.address(leader)?))
     }
 
@@ -211,6 +212,7 @@ impl Node {
         Ok(outcome)
     }
 
+    /// Queues an operation, and waits for its outcome. After the removal of a node, also waits until that has lost its vote.
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         let removed = match operation {
             Operation::UnregisterBroker { node }
@@ -225,8 +227,8 @@ impl Node {
         Ok(outcome)
     }
 
-    /// Submits what only the leader may want. Fails if this node does not lead any more: the new leader has
-    /// heard from other nodes.
+    /// Submits an operation that this node wants as the leader. It is never forwarded: if another node leads by now, that one has
+    /// its own knowledge of the other nodes, so the operation fails.
     pub(super) async fn decide(&self, operation: Operation) -> Result<Outcome, QuorumError> {
         let outcome = self.enqueue(operation, true).await?;
         Ok(outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0)
@@ -258,9 +260,9 @@ impl Node {
     }
 
     pub(super) fn status(&self) -> QuorumStatus {
-        let standing = self.standing();
+        let leadership = self.leadership();
         let members =
-            if standing.leads { self.sessions.members(self) } else { self.told.lock().clone() };
+            if leadership.leads { self.sessions.members(self) } else { self.told.lock().clone() };
         let (voters, observers) = members.into_iter().partition(|member| member.is_voter);
         let peer = |node: NodeId| PeerStatus {
             node,
@@ -280,8 +282,8 @@ impl Node {
             trust: self.folder.trust(),
             clocks_far_off: self.clock.far_off(),
             stranger: stranger.map(|(address, _)| address),
-            leader: standing.leader,
-            term: standing.term,
+            leader: leadership.leader,
+            term: leadership.term,
             committed: self.published.image().version(),
             voters,
             observers,
@@ -300,6 +302,6 @@ pub(super) struct Submission {
     pub(super) is_forwarded: bool,
 }
 
-/// The pieces so far. A new snapshot replaces an unfinished one. The lock is held for a copy.
+/// The pieces of an arriving snapshot. A new snapshot replaces an unfinished one. The lock is held for a copy.
 #[derive(Debug, Default)]
-pub(super) struct Incoming(pub(super) Mutex<Vec<u8>>);
+pub(super) struct IncomingSnapshot(pub(super) Mutex<Vec<u8>>);

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 use super::config::QuorumConfig;
 use super::error::QuorumError;
-use super::published::Published;
+use super::published::PublishedImage;
 use super::state_machine::{Snapshots, StateMachine};
 use super::types::{self, StoredMembership};
 use crate::files::error::FileError;
@@ -21,7 +21,7 @@ use crate::ids::NodeId;
 use crate::limits::SEGMENT_BYTES_MAX;
 
 /// The opened files, ready to start the quorum on.
-pub(super) struct Opened {
+pub(super) struct OpenedFiles {
     pub(super) log: LogStore,
     pub(super) log_store_is_empty: bool,
     /// The members of the quorum according to the newest entry about them, committed or not.
@@ -29,7 +29,7 @@ pub(super) struct Opened {
     /// The leader according to the stored vote, if its election succeeded.
     pub(super) led_by: Option<NodeId>,
     pub(super) state_machine: StateMachine,
-    pub(super) published: Arc<Published>,
+    pub(super) published: Arc<PublishedImage>,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) writer: Writer,
     pub(super) thread: env::thread::Thread,
@@ -39,12 +39,12 @@ pub(super) struct Opened {
     pub(super) alone: Arc<AtomicBool>,
 }
 
-impl Opened {
+impl OpenedFiles {
     pub(super) fn open(
         env: &Env,
         dir: &Path,
         config: &QuorumConfig,
-    ) -> Result<Opened, QuorumError> {
+    ) -> Result<OpenedFiles, QuorumError> {
         let disk = &*env.disk;
         disk.create_dir_all(dir).map_err(FileError::io(dir))?;
         let vote = vote::read(disk, dir)?;
@@ -75,7 +75,7 @@ impl Opened {
             voters: StoredMembership::default(),
             image: Arc::default(),
         });
-        let published = Arc::new(Published::new(state.image.clone()));
+        let published = Arc::new(PublishedImage::new(state.image.clone()));
         let snapshots = Arc::new(Snapshots {
             disk: env.disk.clone(),
             dir: dir.to_owned(),
@@ -85,7 +85,7 @@ impl Opened {
             closed: Mutex::default(),
         });
         let alone = Arc::new(AtomicBool::new(false));
-        Ok(Opened {
+        Ok(OpenedFiles {
             log_store_is_empty: log.last().is_none() && state.last.is_none(),
             members: log.members().unwrap_or_else(|| state.voters.clone()),
             led_by: vote.filter(|vote| vote.committed).map(|vote| vote.leader_id.node_id),
@@ -106,7 +106,7 @@ fn check_consistent(
     dir: &Path,
     vote: Option<&types::Vote>,
     snapshot: Option<&Snapshot>,
-    log: &recovery::Recovered,
+    log: &recovery::RecoveredLog,
 ) -> Result<(), FileError> {
     let snapshot_end = snapshot.and_then(|snapshot| snapshot.last).map(|last| last.index);
     let log_start = log.purged.map(|purged| purged.index);

@@ -12,7 +12,7 @@ use crate::latencies::{Latencies, Symptom};
 const TIMES_SLOWER: u32 = 5;
 /// A node is demoted when it has been an outlier for so long.
 const DEMOTE_AFTER: Duration = Duration::from_secs(2);
-/// A demotion ends when the node has been well for so long. Each relapse doubles that time, up to the second.
+/// A demotion ends when the node has been well for so long. Each relapse doubles that time, up to [`PROBATION_MAX`].
 const PROBATION: Duration = Duration::from_secs(15);
 const PROBATION_MAX: Duration = Duration::from_mins(16);
 
@@ -52,7 +52,8 @@ impl Comparison {
         })
     }
 
-    /// What makes a node an outlier. A demoted one has to do twice as well as any other.
+    /// The symptom that makes a node an outlier, if it is one. The latencies of a demoted node count double, so it has to do
+    /// twice as well as any other to recover.
     fn symptom_of(&self, report: &Report) -> Option<Symptom> {
         let own =
             report.latencies.map(|own| if report.is_demoted { own.doubled() } else { own })?;
@@ -62,6 +63,8 @@ impl Comparison {
         })
     }
 
+    /// Whether the cluster can do without `spared`: the other serving nodes that pass `is_quick` are a majority of all nodes, and
+    /// of the voters.
     fn can_spare(&self, spared: &Report, is_quick: impl Fn(&Report) -> bool) -> bool {
         let helps = |other: &Report| {
             other.node != spared.node && other.is_serving && !other.is_demoted && is_quick(other)
@@ -70,12 +73,13 @@ impl Comparison {
             && self.is_majority(helps)
     }
 
+    /// Whether a majority of the voters passes `counts`.
     fn is_majority(&self, counts: impl Fn(&Report) -> bool) -> bool {
         let voters = || self.reports.iter().filter(|it| it.is_voter);
         2 * voters().filter(|voter| counts(voter)).count() > voters().count()
     }
 
-    /// The second site of a cluster is far away on purpose.
+    /// Whether the node is in a cluster with exactly two racks. Those may be two sites, which are far apart on purpose.
     fn is_in_one_of_two_racks(&self, report: &Report) -> bool {
         report.rack.is_some()
             && BTreeSet::from_iter(self.reports.iter().map(|it| &it.rack)).len() == 2
@@ -102,7 +106,8 @@ pub(super) struct Verdict {
 }
 
 impl Outliers {
-    /// Returns one change that is due. The next one has to see its result.
+    /// Updates each node's history, and returns one demotion that is due to begin or end. Only one, because the next verdict has
+    /// to see its result.
     pub(super) fn judge(&mut self, all: &Comparison, now: Duration) -> Option<Verdict> {
         let first_probation = env::scheduler::limit(PROBATION, DEMOTE_AFTER);
         let mut verdict = None;

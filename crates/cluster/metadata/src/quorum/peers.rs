@@ -1,8 +1,8 @@
 //! The other nodes: where they are, and the connections to them.
 //!
-//! The address that a node last gave itself is used first, then the one in its broker's registration,
-//! then the one with which it joined. There are several connections to a node ([`Lane`]), because a
-//! connection answers in order, and a sign of life must not wait for a disk.
+//! The address that a node last gave itself is used first, then the one in its broker's registration, then the one with which it
+//! joined. There are several connections to a node ([`Lane`]), because a connection answers in order, and a heartbeat must not
+//! wait for a disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -16,9 +16,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::error::QuorumError;
-use super::folder::{ClusterMatch, Folder, Stamp};
+use super::folder::{ClusterMatch, DataDirectory, Stamp};
 use super::messages::{self, Envelope, Message, Reply};
-use super::published::Published;
+use super::published::PublishedImage;
 use super::status::Reach;
 use super::types::{StoredMembership, Voter};
 use crate::ids::NodeId;
@@ -71,29 +71,30 @@ pub(super) struct Sender {
 pub(super) struct Peers {
     env: Env,
     pub(super) sender: Sender,
-    published: Arc<Published>,
+    published: Arc<PublishedImage>,
     node_listener: String,
     /// `None` while the node looks for its cluster.
-    folder: Option<Arc<Folder>>,
-    known: Mutex<BTreeMap<NodeId, Known>>,
+    folder: Option<Arc<DataDirectory>>,
+    known: Mutex<BTreeMap<NodeId, PeerState>>,
 }
 
+/// What this node knows of another one, and its connections to it.
 #[derive(Clone, Debug, Default)]
-struct Known {
+struct PeerState {
     /// Where the node says it is.
     heard: Option<String>,
     /// Where it was when it joined.
     joined: Option<String>,
-    lanes: [Arc<Line>; LANES],
+    lanes: [Arc<LaneConnection>; LANES],
     /// What its last message or reply has shown, and when that arrived.
     reach: Option<(Reach, Duration)>,
     /// The highest level that it knew in its last reply.
     level: Option<Level>,
 }
 
-/// One connection, and how to give it up.
+/// The connection of one lane, and the signal that abandons it.
 #[derive(Debug, Default)]
-struct Line {
+struct LaneConnection {
     open: tokio::sync::Mutex<Option<Connection>>,
     given_up: Notify,
 }
@@ -108,6 +109,7 @@ fn options() -> ClientOptions {
     ClientOptions { connect_timeout: CONNECT_WITHIN, ..ClientOptions::named("walser-node") }
 }
 
+/// Formats `host:port`, with brackets around an IPv6 address.
 fn join(host: &str, port: u16) -> String {
     if host.contains(':') && !host.starts_with('[') {
         format!("[{host}]:{port}")
@@ -126,9 +128,9 @@ impl Peers {
     pub(super) fn new(
         env: Env,
         sender: Sender,
-        published: Arc<Published>,
+        published: Arc<PublishedImage>,
         node_listener: String,
-        folder: Option<Arc<Folder>>,
+        folder: Option<Arc<DataDirectory>>,
     ) -> Peers {
         Peers { env, sender, published, node_listener, folder, known: Mutex::default() }
     }
@@ -231,28 +233,28 @@ impl Peers {
         within: Duration,
     ) -> Result<Reply, AskError> {
         let bytes = self.envelope(Some(node), message, body)?;
-        let line = self.line(node, lane);
-        let connecting = env::clock::timeout(within, self.connection(node, &line)).await;
+        let lane_connection = self.lane_connection(node, lane);
+        let connecting = env::clock::timeout(within, self.connection(node, &lane_connection)).await;
         let connection = connecting.unwrap_or_else(|| {
             Err(AskError::Failed(format!("node {node} accepts no connection")))
         })?;
         tokio::select! {
             answer = self.exchange(Some(node), &connection, bytes, within) => answer,
-            () = line.given_up.notified() => {
+            () = lane_connection.given_up.notified() => {
                 Err(AskError::Unanswered(format!("the connection to node {node} was given up")))
             }
         }
     }
 
-    /// Gives up a connection on which a request may have been lost, and ends requests that wait on it. The
-    /// next request opens another one.
+    /// Abandons a connection on which a request may have been lost, and fails the requests that wait on it. The next request
+    /// opens another one.
     pub(super) fn give_up(&self, node: NodeId, lane: Lane) {
-        let line = self.line(node, lane);
+        let lane_connection = self.lane_connection(node, lane);
         // If it is locked, a new connection is being opened.
-        if let Ok(mut open) = line.open.try_lock() {
+        if let Ok(mut open) = lane_connection.open.try_lock() {
             *open = None;
         }
-        line.given_up.notify_waiters();
+        lane_connection.given_up.notify_waiters();
     }
 
     /// Asks the node that listens at an address. The body announces this node's levels.
@@ -274,10 +276,12 @@ impl Peers {
         bytes: Vec<u8>,
         within: Duration,
     ) -> Result<Bytes, AskError> {
-        let connection = self.connection(node, &Line::default()).await?;
+        let connection = self.connection(node, &LaneConnection::default()).await?;
         connection.ask_node(bytes, within).await.map_err(|error| not_answered(&error))
     }
 
+    /// Sends an encoded message and decodes the reply. Records what the reply shows about the node, and turns a refusal or a
+    /// reply from another cluster into an error.
     async fn exchange(
         &self,
         node: Option<NodeId>,
@@ -324,6 +328,7 @@ impl Peers {
         }
     }
 
+    /// Encodes a message with this node's address, and with its stamp if the receiver can read one.
     fn envelope(
         &self,
         to: Option<NodeId>,
@@ -349,7 +354,7 @@ impl Peers {
         known.unwrap_or(&self.sender.cluster_id).to_owned()
     }
 
-    fn line(&self, node: NodeId, lane: Lane) -> Arc<Line> {
+    fn lane_connection(&self, node: NodeId, lane: Lane) -> Arc<LaneConnection> {
         let mut known = self.known.lock();
         let [pulse, log, operations, latencies] = &known.entry(node).or_default().lanes;
         match lane {
@@ -361,28 +366,32 @@ impl Peers {
     }
 
     /// The connection to a node, opened if there is none.
-    async fn connection(&self, node: NodeId, line: &Line) -> Result<Connection, AskError> {
+    async fn connection(
+        &self,
+        node: NodeId,
+        lane_connection: &LaneConnection,
+    ) -> Result<Connection, AskError> {
         let address = self.address(node);
         let address =
             address.ok_or_else(|| AskError::Failed(format!("node {node} has no known address")))?;
-        let mut place = line.open.lock().await;
+        let mut slot = lane_connection.open.lock().await;
         let usable = |open: &&Connection| !open.is_lost() && open.address() == address;
-        if let Some(open) = place.as_ref().filter(usable) {
+        if let Some(open) = slot.as_ref().filter(usable) {
             return Ok(open.clone());
         }
 
-        *place = None;
+        *slot = None;
         let opened = Connection::connect(&self.env, &address, &options())
             .await
             .map_err(|error| not_sent(&error))?;
-        *place = Some(opened.clone());
+        *slot = Some(opened.clone());
         Ok(opened)
     }
 
     /// Returns when the connection to a node is lost. Opens one if there is none, and returns at once if that
     /// fails.
     pub(super) async fn closed(&self, node: NodeId, lane: Lane) {
-        if let Ok(connection) = self.connection(node, &self.line(node, lane)).await {
+        if let Ok(connection) = self.connection(node, &self.lane_connection(node, lane)).await {
             connection.closed().await;
         }
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
 use super::members;
-use super::messages::{Ballot, Message, Ping, Reply, body};
+use super::messages::{Message, Ping, Reply, WireVote, body};
 use super::node::Node;
 use super::peers::{AskError, Lane};
 use super::sessions::Sessions;
@@ -42,8 +42,8 @@ impl Sessions {
     }
 }
 
-/// Pings one node for as long as this node leads in `own`'s term.
-pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
+/// Pings one node and updates its session, for as long as this node leads with `own_vote`.
+pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, own_vote: WireVote) {
     node.sessions.begin(peer, node.contact.now());
     // A new leader may not have replayed all that is committed. Its own image must not count as up to date then.
     let inherited = node.last_entry().map_or(0, |last| last.index);
@@ -58,7 +58,7 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
 
         let version = node.published.image().version().max(inherited);
         let ping = Ping {
-            term: own.term,
+            term: own_vote.term,
             echo: node.sessions.echo(peer, majority_at(&node)),
             version,
             members: node.sessions.members(&node),
@@ -71,7 +71,7 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
         }
         match reply {
             Ok(Reply::Pong(pong) | Reply::TimedPong(pong, _)) => {
-                // Its answers do not count until it is fenced, so its contact ends first.
+                // A stalled node's answers do not count until it is fenced, so its contact ends first.
                 if is_stalled(&node, peer, &mut stall, pong.version) {
                     let _ = node.raft.trigger().heartbeat().await;
                     env::clock::sleep(PING_EVERY).await;
@@ -80,12 +80,12 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
 
                 let is_first =
                     node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
-                let counted = Some(own).filter(|_| node.peers.reach(peer) == Reach::Answers);
+                let counted = Some(own_vote).filter(|_| node.peers.reach(peer) == Reach::Answers);
                 if node.sessions.answered(peer, sent, node.contact.now(), &pong, counted) {
                     node.peers.give_up(peer, Lane::Log);
                 }
                 // Tells the node what is committed. Its answer tells this one if another was elected.
-                if pong.version < version || pong.vote.term > own.term {
+                if pong.version < version || pong.vote.term > own_vote.term {
                     let _ = node.raft.trigger().heartbeat().await;
                 }
                 if is_first {
@@ -108,7 +108,7 @@ pub(super) async fn keep(node: Arc<Node>, peer: NodeId, own: Ballot) {
     }
 }
 
-/// Whether a node has to be fenced, or stay so, although it answers.
+/// Whether a node has to be fenced, or stay so, although it answers pings: its disk hangs, or it stores no metadata.
 fn is_stalled(node: &Node, peer: NodeId, stall: &mut Stall, version: u64) -> bool {
     let image = node.published.image();
     let takes_no_metadata = stall.observe(version, image.version(), node.contact.now());
@@ -116,7 +116,8 @@ fn is_stalled(node: &Node, peer: NodeId, stall: &mut Stall, version: u64) -> boo
         || (takes_no_metadata && image.is_alive(peer) && has_majority_without(node, peer))
 }
 
-/// A voter that has lost its data reports quick disks, but cannot confirm a leader yet.
+/// Whether the majority depends on `peer` because another voter has lost its data. That voter reports quick disks, but cannot
+/// confirm a leader yet.
 fn is_needed_beside_wiped_voter(node: &Node, peer: NodeId) -> bool {
     let answers_without_vote = |other: NodeId| {
         other != peer
@@ -140,6 +141,7 @@ pub(super) fn majority_at(node: &Node) -> Option<Duration> {
     majority_among(node, |_| true)
 }
 
+/// When a majority of the voters last followed this leader, counting only the voters that pass `counts`.
 fn majority_among(node: &Node, counts: impl Fn(NodeId) -> bool) -> Option<Duration> {
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     let now = node.contact.now();

@@ -53,8 +53,9 @@ impl Watch {
     }
 }
 
+/// The newest image, and the observers of its changes.
 #[derive(Default)]
-pub(crate) struct Published {
+pub(crate) struct PublishedImage {
     image: ArcSwap<Image>,
     observers: Mutex<Observers>,
     /// The version that all observers have seen.
@@ -67,7 +68,7 @@ struct Observers {
     watches: Vec<mpsc::UnboundedSender<Change>>,
 }
 
-impl fmt::Debug for Published {
+impl fmt::Debug for PublishedImage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Published")
             .field("version", &self.image().version())
@@ -75,10 +76,10 @@ impl fmt::Debug for Published {
     }
 }
 
-impl Published {
-    pub(crate) fn new(image: Arc<Image>) -> Published {
+impl PublishedImage {
+    pub(crate) fn new(image: Arc<Image>) -> PublishedImage {
         let seen = watch::Sender::new(image.version());
-        Published { image: ArcSwap::new(image), observers: Mutex::default(), seen }
+        PublishedImage { image: ArcSwap::new(image), observers: Mutex::default(), seen }
     }
 
     pub(crate) fn image(&self) -> Arc<Image> {

@@ -18,16 +18,17 @@ pub(super) struct Readings {
     pub disks: Mutex<Vec<Arc<DiskLatency>>>,
     pub timer: Latency,
     pub round_trips: Mutex<BTreeMap<NodeId, Latency>>,
-    others: Mutex<BTreeMap<NodeId, Heard>>,
+    others: Mutex<BTreeMap<NodeId, ReceivedReport>>,
 }
 
 #[derive(Debug)]
-struct Heard {
+struct ReceivedReport {
     latencies: Latencies,
     at: Duration,
 }
 
 impl Readings {
+    /// This node's latencies: those of its slowest disk, and its quickest round trip to a voter.
     pub(super) fn own(&self, now: Duration) -> Latencies {
         let round_trip = self.round_trips.lock().values().filter_map(|it| it.average(now)).min();
         let disks = self.disks.lock();
@@ -48,6 +49,6 @@ impl Readings {
     }
 
     pub(super) fn heard(&self, node: NodeId, latencies: Latencies, now: Duration) {
-        self.others.lock().insert(node, Heard { latencies, at: now });
+        self.others.lock().insert(node, ReceivedReport { latencies, at: now });
     }
 }

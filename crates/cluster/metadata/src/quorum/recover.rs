@@ -41,7 +41,7 @@ fn refuse<T>(reason: impl Into<String>) -> Result<T, QuorumError> {
     Err(QuorumError::NotRecovered { reason: reason.into() })
 }
 
-/// Asks all nodes. Fails if the cluster can go on by itself.
+/// Asks all nodes which of them are left, and which has the newest metadata. Fails if the cluster can go on by itself.
 pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError> {
     node.check_running()?;
     let others: BTreeSet<NodeId> = node.others().union(&node.peers.recent()).copied().collect();
@@ -99,7 +99,7 @@ pub(super) async fn recover(node: &Arc<Node>, confirmed: &[NodeId]) -> Result<()
         return refuse("other nodes answer now than before; run the command again");
     }
 
-    let term = node.standing().term.max(node.last_entry().map_or(0, |last| last.term)) + 1;
+    let term = node.leadership().term.max(node.last_entry().map_or(0, |last| last.term)) + 1;
     append(node, term, vec![EntryPayload::Blank]).await?;
     let image = node.published.image();
     let id = Uuid::from_bytes(node.env.random.id());

@@ -1,4 +1,4 @@
-//! How a node with an empty folder finds its cluster, or founds it. It writes nothing meanwhile.
+//! How a node with an empty data directory finds its cluster, or founds it. It writes nothing meanwhile.
 //!
 //! A node that is not on its own join list only ever joins. One that is may found the cluster:
 //!
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use super::error::QuorumError;
 use super::messages::{Envelope, Message, Reply};
 use super::peers::{AskError, Peers, Sender};
-use super::published::Published;
+use super::published::PublishedImage;
 use crate::ids::NodeId;
 use crate::safety::Identity;
 
@@ -47,9 +47,9 @@ pub struct Admission {
     pub leader: String,
 }
 
-/// What an empty node has found.
+/// The result of an empty node's search for its cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum SeekOutcome {
     /// A cluster that it may join.
     Cluster(Admission),
     /// No cluster. This node founds it.
@@ -78,8 +78,8 @@ struct State {
     obstacles: BTreeMap<String, String>,
 }
 
-/// What a round has shown of an address.
-enum Seen {
+/// What one round of asking has shown about the node at an address.
+enum AddressStatus {
     Itself,
     Empty {
         address: String,
@@ -110,7 +110,7 @@ impl Seeker {
             peers: Peers::new(
                 env.clone(),
                 sender,
-                Arc::new(Published::default()),
+                Arc::new(PublishedImage::default()),
                 String::new(),
                 None,
             ),
@@ -151,21 +151,21 @@ impl Seeker {
     }
 
     /// Asks until there is a cluster to join, or it is certain that there is none.
-    pub async fn seek(&self) -> Result<Found, QuorumError> {
+    pub async fn seek(&self) -> Result<SeekOutcome, QuorumError> {
         let begun = self.env.clock.monotonic();
         let mut hopeful_at = begun;
         loop {
             let seen = match self.ask_all().await {
-                Ok(admission) => return Ok(Found::Cluster(admission)),
+                Ok(admission) => return Ok(SeekOutcome::Cluster(admission)),
                 Err(seen) => seen,
             };
             let now = self.env.clock.monotonic();
             if self.founds(&seen, now - begun) {
-                return Ok(Found::Nothing);
+                return Ok(SeekOutcome::Nothing);
             }
 
-            let refusal = seen.iter().find(|(_, seen)| matches!(seen, Seen::Refusal(_)));
-            let is_silent = seen.values().all(|seen| matches!(seen, Seen::Silence(_)));
+            let refusal = seen.iter().find(|(_, seen)| matches!(seen, AddressStatus::Refusal(_)));
+            let is_silent = seen.values().all(|seen| matches!(seen, AddressStatus::Silence(_)));
             match refusal
                 .or(seen.iter().next_back().filter(|_| is_silent && !self.state.lock().is_listed))
             {
@@ -181,17 +181,18 @@ impl Seeker {
         }
     }
 
-    /// Notes what a round has shown, and returns whether this node founds the cluster.
-    fn founds(&self, seen: &BTreeMap<String, Seen>, waited: Duration) -> bool {
-        let own = &self.peers.sender.address;
+    /// Records the answers of one round, and returns whether this node founds the cluster: all others are empty too, and name it
+    /// as the founder.
+    fn founds(&self, seen: &BTreeMap<String, AddressStatus>, waited: Duration) -> bool {
+        let own_address = &self.peers.sender.address;
         let mut state = self.state.lock();
-        state.is_listed |= seen.values().any(|seen| matches!(seen, Seen::Itself));
-        let others = || seen.iter().filter(|(_, seen)| !matches!(seen, Seen::Itself));
+        state.is_listed |= seen.values().any(|seen| matches!(seen, AddressStatus::Itself));
+        let others = || seen.iter().filter(|(_, seen)| !matches!(seen, AddressStatus::Itself));
         state.obstacles =
             others().map(|(address, seen)| (address.clone(), seen.obstacle())).collect();
 
         let empty = others().map(|(_, seen)| match seen {
-            Seen::Empty { address, founder } => Some((address, founder)),
+            AddressStatus::Empty { address, founder } => Some((address, founder)),
             _ => None,
         });
         let Some(empty) = empty.collect::<Option<Vec<_>>>().filter(|_| state.callers.is_empty())
@@ -201,15 +202,16 @@ impl Seeker {
         };
 
         let addresses = empty.iter().map(|(address, _)| *address);
-        state.founder = addresses.chain(state.is_listed.then_some(own)).min().cloned();
-        let is_named = |founder: &Option<String>| founder.as_ref() == Some(own);
+        state.founder = addresses.chain(state.is_listed.then_some(own_address)).min().cloned();
+        let is_named = |founder: &Option<String>| founder.as_ref() == Some(own_address);
         is_named(&state.founder)
             && empty.iter().all(|(_, founder)| is_named(founder))
             && (!empty.is_empty() || waited >= LISTEN_FOR)
     }
 
-    /// Asks the list, the callers, and the leaders that they name.
-    async fn ask_all(&self) -> Result<Admission, BTreeMap<String, Seen>> {
+    /// Asks the join list, the callers, and the leaders that they name. Returns the first admission, or else what each address
+    /// has shown.
+    async fn ask_all(&self) -> Result<Admission, BTreeMap<String, AddressStatus>> {
         let mut addresses = self.members.clone();
         {
             let state = self.state.lock();
@@ -229,15 +231,19 @@ impl Seeker {
                 Ok(Reply::Admitted { cluster_id, node }) => {
                     return Ok(Admission { cluster_id, node, identity: None, leader: address });
                 }
-                Ok(Reply::Empty { process, .. }) if process == self.process => Seen::Itself,
-                Ok(Reply::Empty { address, founder, .. }) => Seen::Empty { address, founder },
+                Ok(Reply::Empty { process, .. }) if process == self.process => {
+                    AddressStatus::Itself
+                }
+                Ok(Reply::Empty { address, founder, .. }) => {
+                    AddressStatus::Empty { address, founder }
+                }
                 Ok(Reply::Leader(Some((_, leader)))) => {
                     addresses.push(leader.clone());
-                    Seen::Follows(leader)
+                    AddressStatus::Follows(leader)
                 }
-                Ok(_) => Seen::Leaderless,
-                Err(AskError::Refused(reason)) => Seen::Refusal(reason),
-                Err(error) => Seen::Silence(error.to_string()),
+                Ok(_) => AddressStatus::Leaderless,
+                Err(AskError::Refused(reason)) => AddressStatus::Refusal(reason),
+                Err(error) => AddressStatus::Silence(error.to_string()),
             };
             all.insert(address, seen);
         }
@@ -257,13 +263,17 @@ impl Seeker {
     }
 }
 
-impl Seen {
+impl AddressStatus {
     fn obstacle(&self) -> String {
         match self {
-            Seen::Itself | Seen::Empty { .. } => "its folder is empty too".to_owned(),
-            Seen::Leaderless => "it knows no leader; a majority of the voters must run".to_owned(),
-            Seen::Follows(leader) => format!("its leader is {leader}"),
-            Seen::Refusal(reason) | Seen::Silence(reason) => reason.clone(),
+            AddressStatus::Itself | AddressStatus::Empty { .. } => {
+                "its folder is empty too".to_owned()
+            }
+            AddressStatus::Leaderless => {
+                "it knows no leader; a majority of the voters must run".to_owned()
+            }
+            AddressStatus::Follows(leader) => format!("its leader is {leader}"),
+            AddressStatus::Refusal(reason) | AddressStatus::Silence(reason) => reason.clone(),
         }
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::contact::SESSION_SILENCE;
-use super::messages::{Ballot, Echo, Pong};
+use super::messages::{Echo, Pong, WireVote};
 use crate::ids::NodeId;
 
 /// The sessions. The lock is held for a look-up.
@@ -57,7 +57,7 @@ impl Session {
 }
 
 impl Sessions {
-    /// Forgets all sessions, for a new leader. `old_leader` was last heard at `heard`.
+    /// Forgets all sessions, for a new leader. `old_leader` names the previous one, and when it was last heard.
     pub(super) fn restart(&self, old_leader: Option<(NodeId, Duration)>) {
         let mut all = self.all.lock();
         all.clear();
@@ -88,7 +88,8 @@ impl Sessions {
         self.all.lock().entry(node).or_insert(new);
     }
 
-    /// A message of the node arrived, so a new process may have taken the place of one that was gone.
+    /// Notes that a message of the node arrived. That revives a session that was gone, because a new process may have replaced
+    /// the old one.
     pub(super) fn heard(&self, node: NodeId, now: Duration) {
         if let Some(session) = self.all.lock().get_mut(&node)
             && session.is_gone
@@ -98,7 +99,7 @@ impl Sessions {
         }
     }
 
-    /// The node's process has ended.
+    /// Notes that the node's process has ended, and wakes the leader's task.
     pub(super) fn gone(&self, node: NodeId) {
         let was_gone = match self.all.lock().get_mut(&node) {
             Some(session) => {
@@ -113,15 +114,15 @@ impl Sessions {
         }
     }
 
-    /// Notes an answer. Returns whether the node had been out of reach. `own` is this leader's ballot, or `None` if the
-    /// node may not vote, and so cannot confirm a leader.
+    /// Notes the answer to a ping that was `sent` at that time. Returns whether the node had been out of reach. `own_vote` is
+    /// this leader's vote, or `None` if the node may not vote, and so cannot confirm a leader.
     pub(super) fn answered(
         &self,
         node: NodeId,
         sent: Duration,
         now: Duration,
         pong: &Pong,
-        own: Option<Ballot>,
+        own_vote: Option<WireVote>,
     ) -> bool {
         let mut all = self.all.lock();
         let Some(session) = all.get_mut(&node) else { return false };
@@ -131,8 +132,10 @@ impl Sessions {
         session.is_gone = false;
         session.answer = Some((pong.clock_ms, now));
 
-        match own {
-            Some(own) if (pong.vote.term, pong.vote.node) <= (own.term, own.node) => {
+        match own_vote {
+            Some(own_vote)
+                if (pong.vote.term, pong.vote.node) <= (own_vote.term, own_vote.node) =>
+            {
                 session.followed = Some(sent);
             }
             Some(_) => {}
@@ -140,13 +143,14 @@ impl Sessions {
         }
 
         drop(all);
-        if is_first && own.is_some() {
+        if is_first && own_vote.is_some() {
             self.changed.notify_one();
         }
         was_dead
     }
 
-    /// What a node needs to know how long its contact lasts. `majority` is when a majority last followed.
+    /// The echo for the next ping to `node`, from which that computes how long its contact lasts. `majority` is when a majority
+    /// last followed this leader.
     pub(super) fn echo(&self, node: NodeId, majority: Option<Duration>) -> Option<Echo> {
         let (clock_ms, arrived) = self.get(node)?.answer?;
         let lag = arrived.saturating_sub(majority?);

@@ -4,24 +4,24 @@ use std::io::Cursor;
 
 use super::answer::check_history;
 use super::error::QuorumError;
-use super::messages::{Ballot, Place};
-use super::node::{Incoming, Node};
+use super::messages::{WireLogId, WireVote};
+use super::node::{IncomingSnapshot, Node};
 use super::types::Vote;
 use crate::files::snapshot;
 use crate::limits::SNAPSHOT_BYTES_MAX;
 
-impl Incoming {
+impl IncomingSnapshot {
     /// Takes a piece, and installs the snapshot after the last one. Returns this node's vote, which is
     /// higher than the sender's if that no longer leads.
     pub(super) async fn take(
         &self,
         node: &Node,
-        vote: Ballot,
+        vote: WireVote,
         position: u64,
         piece: &[u8],
         is_last: bool,
-    ) -> Result<Ballot, QuorumError> {
-        let own = Ballot::from(&node.raft.server_metrics().borrow().vote);
+    ) -> Result<WireVote, QuorumError> {
+        let own = WireVote::from(&node.raft.server_metrics().borrow().vote);
         if own > vote {
             return Ok(own);
         }
@@ -48,7 +48,7 @@ impl Incoming {
         };
 
         let meta = snapshot::meta(&content).map_err(refuse)?;
-        check_history(node, vote, meta.last_log_id.map(Place::from).into_iter())?;
+        check_history(node, vote, meta.last_log_id.map(WireLogId::from).into_iter())?;
         // openraft drops the log while it still installs the snapshot, so the file has to be there first. On a full
         // disk, the leader sends it again.
         let content = node
@@ -58,6 +58,6 @@ impl Incoming {
             .map_err(|error| refuse(error.to_string()))?;
         let snapshot = openraft::Snapshot { meta, snapshot: Box::new(Cursor::new(content)) };
         let response = node.raft.install_full_snapshot(Vote::from(vote), snapshot).await?;
-        Ok(Ballot::from(&response.vote))
+        Ok(WireVote::from(&response.vote))
     }
 }

@@ -14,7 +14,7 @@ use openraft::storage::RaftStateMachine;
 use openraft::{EntryPayload, OptionalSend, RaftSnapshotBuilder, StorageIOError};
 use parking_lot::Mutex;
 
-use super::published::{Change, Published};
+use super::published::{Change, PublishedImage};
 use super::types::{Applied, Entry, LogId, SnapshotMeta, StorageError, StoredMembership, Types};
 use crate::delta::Delta;
 use crate::files::error::{FileError, is_full};
@@ -23,7 +23,7 @@ use crate::limits::SNAPSHOT_BYTES_MAX;
 use crate::replay::ReplayError;
 
 /// A snapshot, with its content if the disk had no room for it.
-type Known = (SnapshotMeta, Option<Arc<[u8]>>);
+type NewestSnapshot = (SnapshotMeta, Option<Arc<[u8]>>);
 
 /// The snapshot files.
 #[derive(Debug)]
@@ -31,7 +31,7 @@ pub(crate) struct Snapshots {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
     /// The newest snapshot that openraft knows.
-    pub(crate) newest: Mutex<Option<Known>>,
+    pub(crate) newest: Mutex<Option<NewestSnapshot>>,
     pub(crate) keep_from: Arc<AtomicU64>,
     /// Bytes appended to the log since the last snapshot.
     pub(crate) grown: Arc<AtomicU64>,
@@ -84,6 +84,7 @@ impl Snapshots {
         .await
     }
 
+    /// Writes a snapshot file, and updates how much of the log has to stay.
     fn write(&self, last: Option<LogId>, content: &[u8]) -> io::Result<()> {
         let kept =
             snapshot::write(&*self.disk, &self.dir, last, content).map_err(FileError::into_io)?;
@@ -106,19 +107,20 @@ impl Snapshots {
 #[derive(Debug)]
 pub(crate) struct StateMachine {
     state: Snapshot,
-    published: Arc<Published>,
+    published: Arc<PublishedImage>,
     snapshots: Arc<Snapshots>,
 }
 
 impl StateMachine {
     pub(crate) fn new(
         state: Snapshot,
-        published: Arc<Published>,
+        published: Arc<PublishedImage>,
         snapshots: Arc<Snapshots>,
     ) -> StateMachine {
         StateMachine { state, published, snapshots }
     }
 
+    /// Applies one committed entry and publishes the new image. Records that were decided against another image are skipped.
     fn replay(&mut self, entry: &Entry) -> Result<Applied, ReplayError> {
         let id = entry.log_id;
         let before = &self.state.image;

@@ -24,7 +24,7 @@ pub struct QuorumStatus {
     pub observers: Vec<MemberStatus>,
     /// The other members, as this node hears them itself. While there is a leader, two observers do not call each other.
     pub peers: Vec<PeerStatus>,
-    /// How far this node can rely on its folder.
+    /// How far this node can rely on its data directory.
     pub trust: Trust,
     /// The address of a node of another cluster that has lately taken this one for a member.
     pub stranger: Option<String>,
@@ -41,22 +41,22 @@ pub struct PeerStatus {
     pub address: Option<String>,
     /// Whether it is one of the voters.
     pub is_voter: bool,
-    /// What it has lately shown.
+    /// Whether and how it has lately answered.
     pub reach: Reach,
     /// The highest level that it knew in its last reply.
     pub level: Level,
 }
 
-/// What a node has lately shown.
+/// Whether and how a node has lately answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reach {
     /// It takes part.
     Answers,
-    /// It answers, but does not vote, because its folder is empty, old or a copy.
+    /// It answers, but does not vote, because its data directory is empty, old or a copy.
     CatchesUp,
     /// The process at its address refuses this node, for this reason.
     Refuses(String),
-    /// Nothing.
+    /// It has not answered lately.
     Silent,
 }
 

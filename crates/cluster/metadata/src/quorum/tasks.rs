@@ -1,5 +1,5 @@
-//! The task that does what the node's standing demands: [`lead()`], [`follow()`], or nothing while the node
-//! is alone. Beside that, it keeps the folder's incarnation.
+//! The task that does what the node's role demands: [`lead()`], [`follow()`], or nothing while the node is alone. Beside that, it
+//! maintains the incarnation of the data directory.
 //!
 //! It sleeps until openraft reports a change, so a node that is alone has no timer.
 
@@ -11,14 +11,14 @@ use openraft::error::Fatal;
 
 use super::follow::{follow, search};
 use super::lead::lead;
-use super::node::{Node, Standing};
+use super::node::{Leadership, Node};
 use super::types::ServerMetrics;
 use crate::ids::NodeId;
 
 /// How often the incarnation rises while the node writes. A snapshot of its disk counts as old after this time.
 const ADVANCE_EVERY: Duration = Duration::from_secs(1);
 
-/// The pause after the folder's state was written, so that news of several nodes share a write.
+/// The pause after the file `incarnation` was written, so that news of several nodes share a write.
 const SAVE_PAUSE: Duration = Duration::from_millis(100);
 
 /// What a node has to do.
@@ -26,17 +26,19 @@ const SAVE_PAUSE: Duration = Duration::from_millis(100);
 enum Duty {
     /// There is nobody else.
     Nothing,
-    Lead(Standing),
-    Follow(Standing),
+    Lead(Leadership),
+    Follow(Leadership),
 }
 
 impl Duty {
     fn of(node: &Node, metrics: &ServerMetrics) -> Duty {
-        let standing = Standing::of(metrics);
-        match node.alone.load(Ordering::Acquire) {
-            true => Duty::Nothing,
-            false if standing.leads => Duty::Lead(standing),
-            false => Duty::Follow(standing),
+        let leadership = Leadership::of(metrics);
+        if node.alone.load(Ordering::Acquire) {
+            Duty::Nothing
+        } else if leadership.leads {
+            Duty::Lead(leadership)
+        } else {
+            Duty::Follow(leadership)
         }
     }
 }
@@ -45,7 +47,7 @@ impl Duty {
 pub(super) async fn run(node: Arc<Node>) {
     tokio::select! {
         () = do_duty(node.clone()) => {}
-        () = keep_folder(&node) => {}
+        () = maintain_incarnation(&node) => {}
         () = super::monitor::run(node.clone()) => {}
     }
 
@@ -54,40 +56,41 @@ pub(super) async fn run(node: Arc<Node>) {
     }
 }
 
-/// Saves what the node hears of others, and raises its own incarnation while it writes.
-async fn keep_folder(node: &Node) {
+/// Saves the incarnations that this node hears of others, and raises its own while it writes records. Runs until dropped.
+async fn maintain_incarnation(node: &Node) {
     let folder = &node.folder;
     let mut advanced_at = Duration::ZERO;
-    let mut is_told = false;
+    let mut is_logged = false;
     let mut saved = folder.stored();
     loop {
-        let counts = || !node.alone.load(Ordering::Acquire) && folder.is_confirmed();
+        let may_advance = || !node.alone.load(Ordering::Acquire) && folder.is_confirmed();
         let is_due = node.contact.now() >= advanced_at + ADVANCE_EVERY;
         folder.prune(|| node.others());
         let mut before = folder.stored();
-        let written = if is_due && counts() && folder.has_progressed.swap(false, Ordering::AcqRel) {
-            advanced_at = node.contact.now();
-            *before.incarnations.entry(node.id).or_default() += 1;
-            folder.advance(true).await
-        } else if before != saved && !node.alone.load(Ordering::Acquire) {
-            folder.save(|_| {}).await
-        } else {
-            if !(counts() && folder.has_progressed.load(Ordering::Acquire)) {
-                // Cleared, so that the next write wakes this task again.
-                folder.has_progressed.fetch_and(counts(), Ordering::AcqRel);
-                folder.changed.notified().await;
+        let written =
+            if is_due && may_advance() && folder.has_progressed.swap(false, Ordering::AcqRel) {
+                advanced_at = node.contact.now();
+                *before.incarnations.entry(node.id).or_default() += 1;
+                folder.advance(true).await
+            } else if before != saved && !node.alone.load(Ordering::Acquire) {
+                folder.save(|_| {}).await
             } else {
-                env::clock::timeout(SAVE_PAUSE, folder.changed.notified()).await;
-            }
-            continue;
-        };
+                if !(may_advance() && folder.has_progressed.load(Ordering::Acquire)) {
+                    // Cleared, so that the next write wakes this task again.
+                    folder.has_progressed.fetch_and(may_advance(), Ordering::AcqRel);
+                    folder.changed.notified().await;
+                } else {
+                    env::clock::timeout(SAVE_PAUSE, folder.changed.notified()).await;
+                }
+                continue;
+            };
 
         match written {
             Ok(()) => {
                 saved = before;
-                is_told = false;
+                is_logged = false;
             }
-            Err(error) if !std::mem::replace(&mut is_told, true) => tracing::warn!(
+            Err(error) if !std::mem::replace(&mut is_logged, true) => tracing::warn!(
                 dir = %folder.path.display(), %error,
                 "cannot write the file incarnation; until this works again, an old copy of a folder may go unnoticed"
             ),
@@ -97,9 +100,10 @@ async fn keep_folder(node: &Node) {
     }
 }
 
+/// Leads, follows or idles, and switches whenever the node's [`Duty`] changes. Returns when openraft stops.
 async fn do_duty(node: Arc<Node>) {
     if !node.alone.load(Ordering::Acquire) {
-        // The others may know that this folder is old. A node that needs no vote of theirs would not hear it in time.
+        // The others may know that this directory is an old copy. A node that needs no vote of theirs would not hear it in time.
         search(&node).await;
     }
 
@@ -123,8 +127,8 @@ async fn do_duty(node: Arc<Node>) {
         let work = async {
             match duty {
                 Duty::Nothing => std::future::pending().await,
-                Duty::Lead(standing) => lead(node.clone(), standing, old_leader).await,
-                Duty::Follow(standing) => follow(node.clone(), standing).await,
+                Duty::Lead(leadership) => lead(node.clone(), leadership, old_leader).await,
+                Duty::Follow(leadership) => follow(node.clone(), leadership).await,
             }
         };
 
@@ -135,7 +139,7 @@ async fn do_duty(node: Arc<Node>) {
         if !is_running {
             return;
         }
-        if let Duty::Follow(Standing { leader: Some(leader), .. }) = duty {
+        if let Duty::Follow(Leadership { leader: Some(leader), .. }) = duty {
             old_leader = Some(leader);
         }
     }

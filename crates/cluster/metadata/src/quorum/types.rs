@@ -42,12 +42,12 @@ pub(crate) struct Batch {
     pub(crate) records: Arc<Vec<MetadataRecord>>,
     /// Not part of the entry.
     #[serde(skip)]
-    pub(crate) proposed: Proposed,
+    pub(crate) proposed: ProposedFlag,
 }
 
 impl Batch {
     pub(crate) fn new(base: u64, records: Arc<Vec<MetadataRecord>>) -> Batch {
-        Batch { base, records, proposed: Proposed::default() }
+        Batch { base, records, proposed: ProposedFlag::default() }
     }
 }
 
@@ -55,9 +55,9 @@ impl Batch {
 /// loss of an entry to a new leader with the same error, but only after the former may the batch be
 /// proposed again.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Proposed(Arc<AtomicBool>);
+pub(crate) struct ProposedFlag(Arc<AtomicBool>);
 
-impl Proposed {
+impl ProposedFlag {
     pub(crate) fn set(&self) {
         self.0.store(true, Ordering::Release);
     }
@@ -67,13 +67,13 @@ impl Proposed {
     }
 }
 
-impl PartialEq for Proposed {
-    fn eq(&self, _: &Proposed) -> bool {
+impl PartialEq for ProposedFlag {
+    fn eq(&self, _: &ProposedFlag) -> bool {
         true
     }
 }
 
-impl Eq for Proposed {}
+impl Eq for ProposedFlag {}
 
 /// What replay did with an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

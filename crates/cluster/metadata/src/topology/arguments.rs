@@ -5,13 +5,13 @@ use std::sync::Arc;
 use fields::{Table, TableBuilder, Value};
 
 use super::model::{Declaration, Exchange, Name, QueueType, table};
-use super::objection::Objection;
+use super::objection::TopologyRefusal;
 use super::stream::{Retention, age_ms};
 use crate::level::Level;
 
 /// RabbitMQ's limit for times: ten years.
 const MILLISECONDS_MAX: i64 = 315_360_000_000;
-/// The highest priority of a queue without [`ALL_PRIORITIES`]. Its stored progress has no place for others.
+/// The highest priority of a queue without [`ALL_PRIORITIES`]. The format of its stored progress has no room for higher ones.
 const EARLIER_PRIORITY_MAX: u8 = 31;
 /// RabbitMQ's default for quorum queues.
 const QUORUM_DELIVERY_LIMIT: i64 = 20;
@@ -57,7 +57,7 @@ const COMPARED: [&str; 11] = [
 /// What a full queue does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Overflow {
-    /// It gives up its oldest messages.
+    /// It discards its oldest messages.
     #[default]
     DropHead,
     /// It refuses new ones.
@@ -68,7 +68,7 @@ pub enum Overflow {
 
 /// The arguments of a queue that have an effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rules {
+pub struct QueueArguments {
     /// `x-message-ttl`.
     pub message_ttl_ms: Option<i64>,
     /// `x-expires`.
@@ -97,22 +97,23 @@ pub struct Rules {
     pub has_single_consumer: bool,
     /// `x-queue-type`.
     pub kind: QueueType,
-    /// What a stream queue keeps.
+    /// The retention of a stream queue.
     pub retention: Retention,
 }
 
 struct Arguments<'a>(&'a Declaration);
 
 impl<'a> Arguments<'a> {
-    fn invalid(&self, key: &str, why: impl std::fmt::Display) -> Objection {
-        Objection::Refused(format!("invalid arg '{key}' for queue {}: {why}", self.0.name))
+    fn invalid(&self, key: &str, why: impl std::fmt::Display) -> TopologyRefusal {
+        TopologyRefusal::Refused(format!("invalid arg '{key}' for queue {}: {why}", self.0.name))
     }
 
+    /// Reads the argument `key` with `convert`. Fails if `convert` rejects its type.
     fn typed<T>(
         &self,
         key: &str,
         convert: impl Fn(Value<'a>) -> Option<T>,
-    ) -> Result<Option<T>, Objection> {
+    ) -> Result<Option<T>, TopologyRefusal> {
         let refuse = |value: Value<'_>| {
             self.invalid(key, format_args!("{{unacceptable_type,{}}}", value.type_name()))
         };
@@ -122,11 +123,16 @@ impl<'a> Arguments<'a> {
             .transpose()
     }
 
-    fn number(&self, key: &str, least: i64, most: i64) -> Result<Option<i64>, Objection> {
-        let odd = table(&self.0.arguments).get(key).filter(|it| it.as_integer().is_none());
-        odd.map_or(Ok(()), |it| {
-            Err(self.invalid(key, format_args!("\"expected integer, got {}\"", it.type_name())))
-        })?;
+    /// Reads the integer argument `key`. Fails unless it is between `least` and `most`, both included.
+    fn number(&self, key: &str, least: i64, most: i64) -> Result<Option<i64>, TopologyRefusal> {
+        if let Some(value) = table(&self.0.arguments).get(key)
+            && value.as_integer().is_none()
+        {
+            return Err(
+                self.invalid(key, format_args!("\"expected integer, got {}\"", value.type_name()))
+            );
+        }
+
         match self.typed(key, Value::as_integer)? {
             Some(it @ ..0) if it < least => {
                 Err(self.invalid(key, format_args!("{{value_negative,{it}}}")))
@@ -139,7 +145,8 @@ impl<'a> Arguments<'a> {
         }
     }
 
-    fn name(&self, key: &str) -> Result<Option<&'a str>, Objection> {
+    /// Reads the text argument `key`, which may have up to 255 bytes.
+    fn name(&self, key: &str) -> Result<Option<&'a str>, TopologyRefusal> {
         self.typed(key, |it| it.as_text().filter(|it| it.len() <= u8::MAX.into()))
     }
 
@@ -147,10 +154,10 @@ impl<'a> Arguments<'a> {
         table(&self.0.arguments).get(key).is_some()
     }
 
-    /// The rules of a stream queue.
-    fn stream(&self) -> Result<Rules, Objection> {
+    /// Reads and checks the arguments of a stream queue.
+    fn stream(&self) -> Result<QueueArguments, TopologyRefusal> {
         if let Some(key) = NOT_FOR_STREAMS.into_iter().find(|key| self.has(key)) {
-            return Err(Objection::Refused(format!(
+            return Err(TopologyRefusal::Refused(format!(
                 "invalid arg '{key}' for queue {} of queue type rabbit_stream_queue",
                 self.0.name
             )));
@@ -165,18 +172,18 @@ impl<'a> Arguments<'a> {
             bytes: self.number("x-max-length-bytes", 0, i64::MAX)?,
             segment_bytes: self.number("x-stream-max-segment-size-bytes", 0, i64::MAX)?,
         };
-        Ok(Rules {
+        Ok(QueueArguments {
             kind: QueueType::Stream,
             retention,
             consumer_timeout_ms: self.number("x-consumer-timeout", 1, MILLISECONDS_MAX)?,
-            ..Rules::default()
+            ..QueueArguments::default()
         })
     }
 }
 
-impl Rules {
+impl QueueArguments {
     /// Reads and checks the arguments of a declaration.
-    pub fn read(queue: &Declaration) -> Result<Rules, Objection> {
+    pub fn read(queue: &Declaration) -> Result<QueueArguments, TopologyRefusal> {
         let read = Arguments(queue);
         let kind = match read.name("x-queue-type")? {
             None | Some("classic") => QueueType::Classic,
@@ -194,7 +201,7 @@ impl Rules {
             ("non-durable", !queue.is_durable),
         ];
         if let Some((property, _)) = unfit.iter().find(|it| it.1 && kind != QueueType::Classic) {
-            return Err(Objection::Refused(format!(
+            return Err(TopologyRefusal::Refused(format!(
                 "invalid property '{property}' for queue {}",
                 queue.name
             )));
@@ -206,7 +213,7 @@ impl Rules {
         let highest = if read.has(ALL_PRIORITIES) { u8::MAX } else { EARLIER_PRIORITY_MAX };
         let priority_max = read.number("x-max-priority", 0, u8::MAX.into())?.unwrap_or(0);
         let delivery_limit = read.number("x-delivery-limit", i64::MIN, i64::MAX)?;
-        let rules = Rules {
+        let rules = QueueArguments {
             message_ttl_ms: read.number("x-message-ttl", 0, MILLISECONDS_MAX)?,
             expires_ms: read.number("x-expires", 1, MILLISECONDS_MAX)?,
             length_max: read.number("x-max-length", 0, i64::MAX)?,
@@ -251,9 +258,10 @@ impl Rules {
     /// The level in which a message with this priority waits. Higher levels go first.
     #[must_use]
     pub fn level_of(&self, priority: u8) -> u8 {
-        match self.has_priority_classes {
-            true => u8::from(priority > NORMAL_PRIORITY_MAX),
-            false => priority.min(self.priority_max),
+        if self.has_priority_classes {
+            u8::from(priority > NORMAL_PRIORITY_MAX)
+        } else {
+            priority.min(self.priority_max)
         }
     }
 
@@ -270,13 +278,13 @@ impl Rules {
     }
 }
 
-/// Compares what was received with what is current.
+/// Compares a received declaration with the current one. Its fields, `queue` or `exchange` and the name, are for error messages.
 struct Comparison<'a>(&'static str, &'a Name);
 
 impl Comparison<'_> {
-    fn differs(&self, key: &str, received: &str, current: &str) -> Result<(), Objection> {
+    fn differs(&self, key: &str, received: &str, current: &str) -> Result<(), TopologyRefusal> {
         let Comparison(what, name) = self;
-        Err(Objection::Refused(format!(
+        Err(TopologyRefusal::Refused(format!(
             "inequivalent arg '{key}' for {what} {name}: received {received} but current is {current}"
         )))
     }
@@ -286,7 +294,7 @@ impl Comparison<'_> {
         key: &str,
         received: T,
         current: T,
-    ) -> Result<(), Objection> {
+    ) -> Result<(), TopologyRefusal> {
         if received == current {
             Ok(())
         } else {
@@ -299,7 +307,7 @@ impl Comparison<'_> {
         key: &str,
         received: Table<'_>,
         current: Table<'_>,
-    ) -> Result<(), Objection> {
+    ) -> Result<(), TopologyRefusal> {
         let quoted = |it: Value<'_>| {
             format!("'{}'", String::from_utf8_lossy(&it.plain().unwrap_or_default()))
         };
@@ -320,13 +328,14 @@ impl Comparison<'_> {
 }
 
 impl Declaration {
-    /// The declaration as it is stored. It gets those of the [`MARKS`] that all nodes read.
+    /// The declaration as it is stored: without any [`MARKS`] that the client sent, and with the one that the queue needs, if
+    /// `knows` says that all nodes can read it.
     pub(crate) fn into_stored(self, knows: impl Fn(Level) -> bool) -> Declaration {
         let is_mark = |name: &[u8]| MARKS.iter().any(|mark| mark.as_bytes() == name);
         let given = table(&self.arguments).filter(|it| !is_mark(it.0));
         let mut arguments: TableBuilder = given.collect();
 
-        let is_quorum = Rules::read(&self).is_ok_and(|it| it.kind == QueueType::Quorum);
+        let is_quorum = QueueArguments::read(&self).is_ok_and(|it| it.kind == QueueType::Quorum);
         let mark = match table(&self.arguments).get("x-max-priority").and_then(Value::as_integer) {
             None if is_quorum && knows(Level::CONTRACT) => Some(PRIORITY_CLASSES),
             Some(highest) if highest > EARLIER_PRIORITY_MAX.into() && knows(Level::STREAMS) => {
@@ -346,10 +355,10 @@ impl Declaration {
         table(&self.arguments).get("x-queue-type") == Some(Value::text("stream"))
     }
 
-    /// Fails unless this declaration means the queue that exists.
-    pub(super) fn agree_with(&self, current: &Declaration) -> Result<(), Objection> {
+    /// Fails unless this declaration is equivalent to the `current` one of the existing queue.
+    pub(super) fn agree_with(&self, current: &Declaration) -> Result<(), TopologyRefusal> {
         if self.owner != current.owner {
-            return Err(Objection::locked(&self.name));
+            return Err(TopologyRefusal::locked(&self.name));
         }
 
         let compare = Comparison("queue", &self.name);
@@ -376,8 +385,8 @@ impl Declaration {
 }
 
 impl Exchange {
-    /// Fails unless this declaration means the exchange that exists.
-    pub(super) fn agree_with(&self, current: &Exchange) -> Result<(), Objection> {
+    /// Fails unless this declaration is equivalent to the `current` one of the existing exchange.
+    pub(super) fn agree_with(&self, current: &Exchange) -> Result<(), TopologyRefusal> {
         let compare = Comparison("exchange", &self.name);
         compare.property("type", self.kind.name(), current.kind.name())?;
         compare.property("durable", self.is_durable, current.is_durable)?;

@@ -60,11 +60,11 @@ pub struct Exchange {
     pub kind: Kind,
     /// Declarations have to agree on this. Every exchange outlives a restart.
     pub is_durable: bool,
-    /// It goes with its last binding.
+    /// It is deleted with its last binding.
     pub is_auto_delete: bool,
     /// Only other exchanges send to it.
     pub is_internal: bool,
-    /// A table.
+    /// Its arguments, as an encoded AMQP table.
     pub arguments: Vec<u8>,
     /// The policy that applies to it.
     #[serde(skip)]
@@ -89,11 +89,11 @@ pub struct Declaration {
     pub name: Name,
     /// Declarations have to agree on this. Every queue without an owner outlives a restart.
     pub is_durable: bool,
-    /// It goes with its last consumer.
+    /// It is deleted when its last consumer leaves.
     pub is_auto_delete: bool,
-    /// It goes with this connection, and no other may use it.
+    /// The connection of an exclusive queue. The queue is deleted when that closes, and no other may use it.
     pub owner: Option<Owner>,
-    /// A table.
+    /// Its arguments, as an encoded AMQP table.
     pub arguments: Vec<u8>,
 }
 
@@ -135,7 +135,7 @@ pub struct Binding {
     pub key: Arc<str>,
     /// Where it leads.
     pub target: Target,
-    /// A table.
+    /// Its arguments, as an encoded AMQP table.
     pub arguments: Arc<[u8]>,
 }
 
@@ -152,7 +152,7 @@ pub enum Route {
     Policy(Name),
 }
 
-/// The user who has set up a [`Route`]. That user's denials apply whenever the broker follows it.
+/// The user who has set up a [`Route`]. The ACLs that deny that user something apply whenever the broker follows the route.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Author {
     /// `User:NAME`.
@@ -162,7 +162,7 @@ pub struct Author {
 }
 
 impl Author {
-    /// The form that the guard takes.
+    /// The principal and the address, as authorization checks take them.
     #[must_use]
     pub fn who(&self) -> (&str, IpAddr) {
         (&self.principal, self.address)
@@ -209,13 +209,13 @@ pub enum Scope {
 pub struct Policy {
     /// Its virtual host and its name.
     pub name: Name,
-    /// The names that it is for.
+    /// Matches the names of the queues or exchanges that it applies to.
     pub pattern: Regex,
-    /// Their kind.
+    /// The kinds of queues or exchanges that it applies to.
     pub scope: Scope,
-    /// The highest one applies.
+    /// Of several matching policies, the one with the highest priority applies.
     pub priority: i64,
-    /// A table.
+    /// Its keys and values, as an encoded AMQP table.
     pub definition: Vec<u8>,
 }
 
@@ -273,7 +273,7 @@ impl Exchange {
     }
 }
 
-/// Stored arguments.
+/// Parses stored arguments as an AMQP table. Invalid bytes give an empty one.
 #[must_use]
 pub fn table(arguments: &[u8]) -> Table<'_> {
     Table::parse(arguments).unwrap_or_default()

@@ -7,28 +7,30 @@ use access::{Hash, Secret};
 use super::model::DEFAULT_HOST;
 use crate::topic_name::check_topic_name;
 
-/// The topics of queues with escaped names begin with this. No usual rule for a prefix covers it.
+/// The topics of queues with escaped names begin with this. No usual prefix ACL covers it.
 const ESCAPED: &str = "_amqp-";
 /// A longer escaped name ends with a digest.
 const CHARS_MAX: usize = 200;
 
+/// Replaces each byte other than an ASCII letter, a digit or `.` with `-` and two hex digits.
 fn escaped(name: &str) -> String {
     name.bytes().fold(String::new(), |mut text, byte| {
-        match byte.is_ascii_alphanumeric() || byte == b'.' {
-            true => text.push(byte.into()),
-            false => _ = write!(text, "-{byte:02X}"),
+        if byte.is_ascii_alphanumeric() || byte == b'.' {
+            text.push(byte.into());
+        } else {
+            let _ = write!(text, "-{byte:02X}");
         }
         text
     })
 }
 
-/// A virtual host as it appears in the names of topics and rules.
+/// A virtual host as it appears in the names of topics and in ACLs.
 #[must_use]
 pub fn escaped_host(host: &str) -> String {
     if host == DEFAULT_HOST { String::new() } else { escaped(host) }
 }
 
-/// The topic of a queue. It has the queue's ACLs.
+/// The name of the topic that stores a queue. The ACLs of that topic are the queue's.
 #[must_use]
 pub fn topic_of(host: &str, queue: &str) -> String {
     let is_reserved = [ESCAPED, "__", "walser-"].iter().any(|it| queue.starts_with(it));
@@ -45,7 +47,7 @@ pub fn topic_of(host: &str, queue: &str) -> String {
     topic
 }
 
-/// The topic resource that stands for an exchange. No real topic has an `@`, and Kafka's tools can manage such rules.
+/// The topic resource that stands for an exchange in ACLs. No real topic has an `@`, and Kafka's tools can manage such ACLs.
 #[must_use]
 pub fn exchange_resource(host: &str, exchange: &str) -> String {
     format!("@{}/{exchange}", escaped_host(host))

@@ -6,7 +6,7 @@ use super::model::Name;
 
 /// Why a request is not granted. The texts are RabbitMQ's, where it has one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-pub enum Objection {
+pub enum TopologyRefusal {
     /// Something does not exist.
     #[error("{0}")]
     NotFound(String),
@@ -21,17 +21,17 @@ pub enum Objection {
     Refused(String),
 }
 
-impl Objection {
+impl TopologyRefusal {
     /// There is no such queue or exchange.
     #[must_use]
-    pub fn no(what: &str, name: &Name) -> Objection {
-        Objection::NotFound(format!("no {what} {name}"))
+    pub fn no(what: &str, name: &Name) -> TopologyRefusal {
+        TopologyRefusal::NotFound(format!("no {what} {name}"))
     }
 
     /// The queue belongs to another connection.
     #[must_use]
-    pub fn locked(name: &Name) -> Objection {
-        Objection::Locked(format!(
+    pub fn locked(name: &Name) -> TopologyRefusal {
+        TopologyRefusal::Locked(format!(
             "cannot obtain exclusive access to locked queue {name}. It could be originally declared on another connection or the \
              exclusive property value does not match that of the original declaration."
         ))

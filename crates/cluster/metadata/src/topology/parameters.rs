@@ -7,7 +7,7 @@ use access::Regex;
 use serde::{Deserialize, Serialize};
 
 use super::model::Name;
-use super::objection::Objection;
+use super::objection::TopologyRefusal;
 use crate::limits::{ARGUMENTS_BYTES_MAX, EXCHANGES_MAX};
 use crate::shared_map::SharedMap;
 
@@ -113,9 +113,10 @@ impl Limit {
 fn literal(text: &str) -> String {
     let mut pattern = String::new();
     for character in text.chars() {
-        match character.is_ascii() && !character.is_ascii_alphanumeric() {
-            true => _ = write!(pattern, "\\x{:02x}", u32::from(character)),
-            false => pattern.push(character),
+        if character.is_ascii() && !character.is_ascii_alphanumeric() {
+            let _ = write!(pattern, "\\x{:02x}", u32::from(character));
+        } else {
+            pattern.push(character);
         }
     }
     pattern
@@ -149,13 +150,15 @@ impl TopicPermission {
     }
 }
 
-/// People write an empty pattern or `^$` to allow nothing. So those do not admit the empty key either.
+/// Whether `pattern` allows a routing key. Operators write an empty pattern or `^$` to allow nothing, so those do not admit the
+/// empty key either.
 fn admits(pattern: &Regex, key: &str) -> bool {
     !matches!(pattern.as_str(), "" | "^$") && pattern.is_match(key)
 }
 
 impl Parameter {
-    /// The virtual host that has to exist. An import restricts its users before it makes their virtual hosts.
+    /// The virtual host that has to exist for this parameter. A topic permission needs none, because an import restricts its
+    /// users before it creates their virtual hosts.
     pub(super) fn needed_host(&self) -> Option<&Arc<str>> {
         match self {
             Parameter::Description(host, _) => Some(host),
@@ -164,6 +167,7 @@ impl Parameter {
         }
     }
 
+    /// The size of the parameter's texts, which is limited.
     fn bytes(&self) -> usize {
         match self {
             Parameter::Description(_, it) => {
@@ -210,9 +214,9 @@ impl Parameters {
     }
 
     /// Checks a parameter, and returns whether it would change anything.
-    pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, Objection> {
+    pub(super) fn is_changed_by(&self, parameter: &Parameter) -> Result<bool, TopologyRefusal> {
         if parameter.bytes() > ARGUMENTS_BYTES_MAX {
-            return Err(Objection::Refused(format!(
+            return Err(TopologyRefusal::Refused(format!(
                 "names, descriptions and tags take at most {ARGUMENTS_BYTES_MAX} bytes"
             )));
         }
@@ -228,8 +232,8 @@ impl Parameters {
             Parameter::TopicPermission(of, new) => {
                 if let Some(new) = new {
                     let permission = TopicPermission::new(of, new.clone());
-                    permission.write.check().map_err(Objection::Refused)?;
-                    permission.read.check().map_err(Objection::Refused)?;
+                    permission.write.check().map_err(TopologyRefusal::Refused)?;
+                    permission.read.check().map_err(TopologyRefusal::Refused)?;
                 }
                 match self.topic_permissions.get(of).map(|it| &it.patterns) {
                     known if known == new.as_ref() => return Ok(false),
@@ -239,7 +243,7 @@ impl Parameters {
         };
 
         if is_new && self.limits.len() + self.topic_permissions.len() >= EXCHANGES_MAX {
-            return Err(Objection::Refused(format!(
+            return Err(TopologyRefusal::Refused(format!(
                 "the cluster has {EXCHANGES_MAX} limits and topic permissions, which is its limit"
             )));
         }
@@ -269,7 +273,7 @@ impl Parameters {
         self.limits.remove(&Limit::HostQueues(host.clone()));
     }
 
-    /// All that are set.
+    /// All parameters that are set.
     pub(super) fn all(&self) -> impl Iterator<Item = Parameter> {
         let descriptions = self.descriptions.iter();
         let descriptions =

@@ -5,9 +5,9 @@
 
 use fields::{Table, TableBuilder, Value};
 
-use super::arguments::Rules;
+use super::arguments::QueueArguments;
 use super::model::{ALTERNATE, Declaration, Name, Policy, QueueType, Scope, table};
-use super::objection::Objection;
+use super::objection::TopologyRefusal;
 use super::stream::age_ms;
 
 /// Which value counts if a queue has both an argument and a policy's key.
@@ -43,7 +43,7 @@ const STREAM_KEYS: [(&str, Winner); 4] = [
     ("stream-max-segment-size-bytes", Winner::Policy),
 ];
 
-/// The beginnings of the keys of an operator policy.
+/// The prefixes of the keys that an operator policy may have.
 const OPERATOR_KEYS: [&str; 9] = [
     "delivery-limit",
     "expires",
@@ -56,7 +56,7 @@ const OPERATOR_KEYS: [&str; 9] = [
     "target-group-size",
 ];
 
-/// The beginnings of keys that say how RabbitMQ stores and places a queue.
+/// The prefixes of keys that say how RabbitMQ stores and places a queue. They are accepted and ignored.
 const NEEDLESS: [&str; 9] = [
     "ha-",
     "initial-cluster-size",
@@ -68,7 +68,7 @@ const NEEDLESS: [&str; 9] = [
     "stream-filter-",
     "target-group-size",
 ];
-/// The beginnings of keys for which Walser has no feature.
+/// The prefixes of keys for which Walser has no feature.
 const UNSERVED: [&str; 4] = ["federation-", "max-priority", "shards-per-node", "routing-key"];
 
 /// RabbitMQ passes over a policy with a key that the queue's type lacks, and takes the next one.
@@ -114,8 +114,9 @@ impl Scope {
     }
 }
 
-fn is_among(key: &[u8], beginnings: &[&str]) -> bool {
-    beginnings.iter().any(|it| key.starts_with(it.as_bytes()))
+/// Whether `key` starts with one of the `prefixes`.
+fn is_among(key: &[u8], prefixes: &[&str]) -> bool {
+    prefixes.iter().any(|it| key.starts_with(it.as_bytes()))
 }
 
 impl Policy {
@@ -126,9 +127,9 @@ impl Policy {
     }
 
     /// Fails for an unknown key, which may be a typing error, and for an invalid value.
-    pub(super) fn check(&self) -> Result<(), Objection> {
+    pub(super) fn check(&self) -> Result<(), TopologyRefusal> {
         let refuse = |why: &dyn std::fmt::Display| {
-            Objection::Refused(format!("invalid policy {}: {why}", self.name))
+            TopologyRefusal::Refused(format!("invalid policy {}: {why}", self.name))
         };
         self.pattern.check().map_err(|it| refuse(&it))?;
         self.keys().next().ok_or_else(|| refuse(&"its definition is empty"))?;
@@ -151,7 +152,7 @@ impl Policy {
 
                 let name = self.name.clone();
                 let arguments = arguments.table().encoded().to_vec();
-                Rules::read(&Declaration {
+                QueueArguments::read(&Declaration {
                     name,
                     is_durable: true,
                     is_auto_delete: false,
@@ -172,19 +173,19 @@ impl Policy {
                 }
                 _ => "a whole number within its range, and times are in milliseconds",
             };
-            is_valid
-                .then_some(())
-                .ok_or_else(|| refuse(&format_args!("the value of '{key}' is {wanted}")))?;
+            if !is_valid {
+                return Err(refuse(&format_args!("the value of '{key}' is {wanted}")));
+            }
         }
         Ok(())
     }
 
-    /// Also fails for a key that only an ordinary policy may have.
-    pub(super) fn check_as_operator_policy(&self) -> Result<(), Objection> {
+    /// Like [`Self::check`], but also fails for a key that only an ordinary policy may have.
+    pub(super) fn check_as_operator_policy(&self) -> Result<(), TopologyRefusal> {
         self.check()?;
         match self.keys().find(|it| !is_among(it.0, &OPERATOR_KEYS)) {
             None => Ok(()),
-            Some((key, _)) => Err(Objection::Refused(format!(
+            Some((key, _)) => Err(TopologyRefusal::Refused(format!(
                 "invalid policy {}: an operator policy cannot have the key '{}'",
                 self.name,
                 String::from_utf8_lossy(key)
@@ -192,6 +193,7 @@ impl Policy {
         }
     }
 
+    /// Whether the policy's scope includes queues of this type.
     fn covers(&self, kind: QueueType) -> bool {
         let own = match kind {
             QueueType::Classic => Scope::ClassicQueues,
@@ -230,7 +232,7 @@ impl Policy {
     }
 }
 
-/// A negative number is the highest, because it means no limit.
+/// An integer value as a limit that can be compared. A negative number becomes the highest, because it means no limit.
 fn limit(value: Value<'_>) -> Option<u64> {
     value.as_integer().map(i64::cast_unsigned)
 }
@@ -252,18 +254,22 @@ pub(super) fn effective_definition(policy: Option<&Policy>, operator: Option<&Po
     kept.table().chain(rest).collect::<TableBuilder>().table().normalized()
 }
 
-/// The rules of a queue under the keys of its policies.
-pub(super) fn rules_under(keys: Table<'_>, queue: &Declaration, kind: QueueType) -> Option<Rules> {
-    let own = table(&queue.arguments);
+/// The effective arguments of a queue, once the `keys` of its policies are merged into its own. `None` if the result is invalid.
+pub(super) fn rules_under(
+    keys: Table<'_>,
+    queue: &Declaration,
+    kind: QueueType,
+) -> Option<QueueArguments> {
+    let declared = table(&queue.arguments);
     let known = if kind == QueueType::Stream { &STREAM_KEYS[..] } else { &KEYS };
     let has_exchange =
-        own.get("x-dead-letter-exchange").or(keys.get("dead-letter-exchange")).is_some();
+        declared.get("x-dead-letter-exchange").or(keys.get("dead-letter-exchange")).is_some();
 
     let mut merged = TableBuilder::default();
     for (key, winner) in known.iter().filter(|it| has_exchange || it.0 != "dead-letter-routing-key")
     {
         let name = format!("x-{key}");
-        let wins = |value: &Value<'_>| match (own.get(&name), winner) {
+        let wins = |value: &Value<'_>| match (declared.get(&name), winner) {
             (None, _) | (Some(_), Winner::Policy) => true,
             (Some(_), Winner::Argument) => false,
             (Some(_), Winner::ByType) => kind == QueueType::Quorum,
@@ -274,7 +280,7 @@ pub(super) fn rules_under(keys: Table<'_>, queue: &Declaration, kind: QueueType)
         }
     }
 
-    // The first entry of a name counts.
-    let arguments = [merged.table().encoded(), own.encoded()].concat();
-    Rules::read(&Declaration { arguments, ..queue.clone() }).ok()
+    // Of two entries with one name, the first counts. So the policy's winning values come first.
+    let arguments = [merged.table().encoded(), declared.encoded()].concat();
+    QueueArguments::read(&Declaration { arguments, ..queue.clone() }).ok()
 }

@@ -1,16 +1,16 @@
-//! What clients want of the topology, and the checks of it. Callers have checked the rights.
+//! What clients want of the topology, and the checks of those requests. Callers have checked the permissions.
 
 use std::sync::Arc;
 
 use fields::{TableBuilder, Value};
 use serde::{Deserialize, Serialize};
 
-use super::arguments::Rules;
+use super::arguments::QueueArguments;
 use super::model::{
     Binding, DEFAULT_HOST, Declaration, Exchange, Kind, Name, Policy, QueueType, Route, Target,
     table,
 };
-use super::objection::Objection;
+use super::objection::TopologyRefusal;
 use super::parameters::{Limit, Parameter};
 use super::routing::weight_of;
 use super::state::{Change, Queue, Topology};
@@ -111,13 +111,16 @@ impl TopologyRequest {
     }
 }
 
-fn require(holds: bool, text: std::fmt::Arguments<'_>) -> Result<(), Objection> {
-    if holds { Ok(()) } else { Err(Objection::Refused(text.to_string())) }
+/// Refuses with `text` unless `holds` is true.
+fn require(holds: bool, text: std::fmt::Arguments<'_>) -> Result<(), TopologyRefusal> {
+    if holds { Ok(()) } else { Err(TopologyRefusal::Refused(text.to_string())) }
 }
 
-fn forbid_default(name: &str) -> Result<(), Objection> {
+fn forbid_default(name: &str) -> Result<(), TopologyRefusal> {
     if name.is_empty() {
-        Err(Objection::Forbidden("operation not permitted on the default exchange".to_owned()))
+        Err(TopologyRefusal::Forbidden(
+            "operation not permitted on the default exchange".to_owned(),
+        ))
     } else {
         Ok(())
     }
@@ -125,7 +128,7 @@ fn forbid_default(name: &str) -> Result<(), Objection> {
 
 impl Topology {
     /// Whether a request would change anything. Clients repeat their declarations all the time, so nodes ask this first.
-    pub fn is_changed_by(&self, request: &TopologyRequest) -> Result<bool, Objection> {
+    pub fn is_changed_by(&self, request: &TopologyRequest) -> Result<bool, TopologyRefusal> {
         let queue = |topic: &TopicId, id: &u64| self.queue_of(*topic).filter(|it| it.id == *id);
         match request {
             TopologyRequest::AddHost(host) if self.has_host(host) => Ok(false),
@@ -134,7 +137,7 @@ impl Topology {
                     (1..=255).contains(&host.len()),
                     format_args!("the name of a vhost has 1 to 255 bytes"),
                 )?;
-                room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
+                check_room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
             }
             TopologyRequest::DeleteHost(host) => {
                 require(**host != *DEFAULT_HOST, format_args!("vhost '/' cannot be deleted"))?;
@@ -146,7 +149,7 @@ impl Topology {
             TopologyRequest::DeleteExchange { name, if_unused } => {
                 forbid_default(&name.local)?;
                 if name.local.starts_with("amq.") {
-                    return Err(Objection::Forbidden(format!(
+                    return Err(TopologyRefusal::Forbidden(format!(
                         "deletion of system exchange {name} not allowed"
                     )));
                 }
@@ -167,8 +170,9 @@ impl Topology {
                 Some(current) => declared.agree_with(&current.declared).map(|()| false),
                 None => {
                     self.check_new(&declared.name, &declared.arguments)?;
-                    let kind = Rules::read(declared)?.kind;
-                    // Queues of earlier releases can have this argument, so their rules are read without this check.
+                    let kind = QueueArguments::read(declared)?.kind;
+                    // Queues of earlier releases can have this argument, so `QueueArguments::read` accepts it and only new queues are
+                    // checked.
                     require(
                         kind == QueueType::Stream
                             || table(&declared.arguments).get("x-max-age").is_none(),
@@ -179,7 +183,7 @@ impl Topology {
                         ),
                     )?;
                     self.check_queue_limit(&declared.name)?;
-                    room("queues", self.queues.len(), QUEUES_MAX)
+                    check_room("queues", self.queues.len(), QUEUES_MAX)
                 }
             },
             TopologyRequest::DeleteQueue(topic, id) => Ok(queue(topic, id).is_some()),
@@ -191,7 +195,7 @@ impl Topology {
                 self.check_new(&policy.name, &policy.definition)?;
                 policy.check()?;
                 known.map_or_else(
-                    || room("policies", self.policies.len(), POLICIES_MAX),
+                    || check_room("policies", self.policies.len(), POLICIES_MAX),
                     |it| Ok(**it != *policy),
                 )
             }
@@ -200,7 +204,9 @@ impl Topology {
                 policy.check_as_operator_policy()?;
                 match self.operator_policies.get(&policy.name) {
                     Some(known) => Ok(**known != *policy),
-                    None => room("operator policies", self.operator_policies.len(), POLICIES_MAX),
+                    None => {
+                        check_room("operator policies", self.operator_policies.len(), POLICIES_MAX)
+                    }
                 }
             }
             TopologyRequest::DeleteOperatorPolicy(name) => {
@@ -227,8 +233,9 @@ impl Topology {
         }
     }
 
-    /// Grants a request that adds something, on a copy of the topology. So an import can name its refusals before it changes anything.
-    pub fn rehearse(&mut self, request: TopologyRequest) -> Result<bool, Objection> {
+    /// Checks a request as a dry run, and applies it to this copy of the topology if it adds something. Returns whether it
+    /// changes anything. So an import can list its refusals before it changes the real topology.
+    pub fn rehearse(&mut self, request: TopologyRequest) -> Result<bool, TopologyRefusal> {
         let is_changed = self.is_changed_by(&request)?;
         let change = match request {
             TopologyRequest::AddHost(host) => Change::AddHost(host),
@@ -250,7 +257,8 @@ impl Topology {
         Ok(is_changed)
     }
 
-    /// A declaration without a type gets that of its virtual host, if a quorum queue can have its other properties.
+    /// Makes a declaration without `x-queue-type` a quorum queue, if that is the default of its virtual host and its other
+    /// properties allow it.
     pub(crate) fn with_default_type(&self, declared: Declaration) -> Declaration {
         let given = table(&declared.arguments);
         let can_be_quorum =
@@ -267,9 +275,10 @@ impl Topology {
         Declaration { arguments: arguments.table().encoded().to_vec(), ..declared }
     }
 
-    fn check_new(&self, name: &Name, arguments: &[u8]) -> Result<(), Objection> {
+    /// Checks what every new object needs: its virtual host exists, and its name and arguments are within their limits.
+    fn check_new(&self, name: &Name, arguments: &[u8]) -> Result<(), TopologyRefusal> {
         if !self.has_host(&name.host) {
-            return Err(Objection::NotFound(format!("vhost '{}' not found", name.host)));
+            return Err(TopologyRefusal::NotFound(format!("vhost '{}' not found", name.host)));
         }
         require((1..=255).contains(&name.local.len()), format_args!("a name has 1 to 255 bytes"))?;
         require(
@@ -278,7 +287,7 @@ impl Topology {
         )
     }
 
-    fn check_queue_limit(&self, Name { host, local }: &Name) -> Result<(), Objection> {
+    fn check_queue_limit(&self, Name { host, local }: &Name) -> Result<(), TopologyRefusal> {
         let Some(most) = self.parameters().limit(&Limit::HostQueues(host.clone())) else {
             return Ok(());
         };
@@ -290,17 +299,18 @@ impl Topology {
         )
     }
 
+    /// Checks the declaration of an exchange. Returns whether it is new; an existing one has to be equivalent.
     fn check_exchange(
         &self,
         exchange @ Exchange { name, arguments, .. }: &Exchange,
-    ) -> Result<bool, Objection> {
+    ) -> Result<bool, TopologyRefusal> {
         forbid_default(&name.local)?;
         if let Some(current) = self.exchanges.get(name) {
             return exchange.agree_with(current).map(|()| false);
         }
 
         if name.local.starts_with("amq.") {
-            return Err(Objection::Forbidden(format!(
+            return Err(TopologyRefusal::Forbidden(format!(
                 "exchange name '{}' contains reserved prefix 'amq.*'",
                 name.local
             )));
@@ -329,23 +339,27 @@ impl Topology {
                 "hash-property is message_id, correlation_id or timestamp, and excludes hash-header"
             ),
         )?;
-        room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
+        check_room("exchanges", self.exchanges.len(), EXCHANGES_MAX)
     }
 
+    /// Checks a binding, whose source and target must exist. Returns whether it is new.
     fn check_binding(
         &self,
         binding @ Binding { source, key, target, arguments }: &Binding,
-    ) -> Result<bool, Objection> {
+    ) -> Result<bool, TopologyRefusal> {
         forbid_default(&source.local)?;
-        let kind =
-            self.exchanges.get(source).ok_or_else(|| Objection::no("exchange", source))?.routing();
+        let kind = self
+            .exchanges
+            .get(source)
+            .ok_or_else(|| TopologyRefusal::no("exchange", source))?
+            .routing();
         let (what, name, exists) = match target {
             Target::Queue(name) => ("queue", name, self.queue(&source.host, name).is_some()),
             Target::Exchange(name) => forbid_default(name)
                 .map(|()| ("exchange", name, self.exchange(&source.host, name).is_some()))?,
         };
         if !exists {
-            return Err(Objection::no(what, &Name::new(source.host.clone(), name.clone())));
+            return Err(TopologyRefusal::no(what, &Name::new(source.host.clone(), name.clone())));
         }
         if self.bindings.get(binding).is_some() {
             return Ok(false);
@@ -367,11 +381,13 @@ impl Topology {
                 "Invalid x-match field value; expected all, any, all-with-x, or any-with-x"
             ),
         )?;
-        room("bindings", self.bindings.len(), BINDINGS_MAX)
+        check_room("bindings", self.bindings.len(), BINDINGS_MAX)
     }
 }
 
-fn room(what: &str, count: usize, most: usize) -> Result<bool, Objection> {
+/// Refuses one more of `what` if the cluster has `most` of them. Otherwise returns `true`, which its callers pass on as
+/// "changed".
+fn check_room(what: &str, count: usize, most: usize) -> Result<bool, TopologyRefusal> {
     require(count < most, format_args!("the cluster has {most} {what}, which is its limit"))
         .map(|()| true)
 }

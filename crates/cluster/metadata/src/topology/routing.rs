@@ -11,7 +11,7 @@ use records::crc::crc32c_parts;
 use super::model::{Binding, DEFAULT_HOST, Exchange, Kind, Name, SHARED_EXCHANGE, Target, table};
 use super::state::{Queue, Topology};
 
-/// What exchanges look at.
+/// The parts of a message by which exchanges route it.
 #[derive(Clone, Copy, Debug)]
 pub struct Envelope<'a> {
     /// The routing key, and those in `CC` and `BCC`.
@@ -20,7 +20,7 @@ pub struct Envelope<'a> {
     pub properties: &'a Properties<'a>,
 }
 
-/// One step on the way of a message.
+/// One step in the routing of a message.
 #[derive(Clone, Copy, Debug)]
 pub enum Hop<'a> {
     /// Along a binding that matches.
@@ -32,7 +32,7 @@ pub enum Hop<'a> {
 }
 
 impl Topology {
-    /// The queues that get a message, each once. `admits` has the last word on each step.
+    /// The queues that get a message published to the exchange `first`, each once. A step that `admits` rejects is not taken.
     pub fn route<'a>(
         &'a self,
         first: &'a Exchange,
@@ -57,7 +57,7 @@ impl Topology {
                 queues.extend(keys.filter_map(|key| self.queue(host, key)));
             }
 
-            self.matching(exchange, message, &mut |binding| {
+            self.for_each_match(exchange, message, &mut |binding| {
                 has_matched = true;
                 match &binding.target {
                     _ if !admits(Hop::Binding(binding)) => {}
@@ -80,8 +80,8 @@ impl Topology {
         queues
     }
 
-    /// The queues that `amq.topic` of the default virtual host gives a message without properties. Bindings with arguments, such
-    /// as selectors, give it to none.
+    /// The queues that `amq.topic` of the default virtual host routes a message without properties to. Bindings with arguments,
+    /// such as selectors, never match it.
     #[must_use]
     pub fn route_shared(&self, key: &str, admits: &dyn Fn(Hop<'_>) -> bool) -> Vec<&Arc<Queue>> {
         let keys = &[key];
@@ -98,7 +98,8 @@ impl Topology {
         }
     }
 
-    fn matching<'a>(
+    /// Calls `found` for each binding of `exchange` that matches the message.
+    fn for_each_match<'a>(
         &'a self,
         exchange: &'a Exchange,
         message: Envelope<'_>,
@@ -110,19 +111,22 @@ impl Topology {
             Kind::Delayed => {}
             Kind::ConsistentHash => {
                 let hash = hash_of(table(&exchange.arguments), message);
-                let scored = all().map(|it| (score(it, hash), it));
-                scored
-                    .max_by(|one, other| one.0.total_cmp(&other.0))
-                    .into_iter()
-                    .for_each(|it| found(it.1));
+                let scored = all().map(|binding| (score(binding, hash), binding));
+                if let Some((_, best)) = scored.max_by(|(one, _), (other, _)| one.total_cmp(other))
+                {
+                    found(best);
+                }
             }
             Kind::Direct => {
-                message.keys.iter().for_each(|key| self.with_key(&exchange.name, key, found));
+                message
+                    .keys
+                    .iter()
+                    .for_each(|key| self.for_each_with_key(&exchange.name, key, found));
             }
             Kind::Topic => message
                 .keys
                 .iter()
-                .for_each(|key| self.with_pattern_for(&exchange.name, key, found)),
+                .for_each(|key| self.for_each_matching_pattern(&exchange.name, key, found)),
             Kind::Fanout => all().for_each(|it| found(it)),
             Kind::Headers => all()
                 .filter(|it| {
@@ -135,12 +139,19 @@ impl Topology {
         }
     }
 
-    fn with_key<'a>(&'a self, source: &'a Name, key: &str, found: &mut dyn FnMut(&'a Binding)) {
+    /// Calls `found` for each binding of the exchange `source` whose key is exactly `key`.
+    fn for_each_with_key<'a>(
+        &'a self,
+        source: &'a Name,
+        key: &str,
+        found: &mut dyn FnMut(&'a Binding),
+    ) {
         self.bindings_from(source, key).take_while(|it| *it.key == *key).for_each(|it| found(it));
     }
 
-    /// In a pattern, `*` stands for one word and `#` for any number. The empty key has no word.
-    fn with_pattern_for<'a>(
+    /// Calls `found` for each binding of the exchange `source` whose pattern matches the routing key. In a pattern, `*` stands
+    /// for one word and `#` for any number. The empty key has no word.
+    fn for_each_matching_pattern<'a>(
         &'a self,
         source: &'a Name,
         key: &str,
@@ -148,10 +159,11 @@ impl Topology {
     ) {
         let words: Vec<&str> = key.split('.').filter(|_| !key.is_empty()).collect();
         if words.is_empty() {
-            self.with_key(source, "", found);
+            self.for_each_with_key(source, "", found);
         }
 
-        // The beginnings of patterns that go on, each with the numbers of words that it can stand for, in order.
+        // A search through the sorted binding keys. Each entry is a prefix of longer patterns, with the ascending numbers of
+        // words of the routing key that it can match.
         let mut open = vec![(String::new(), vec![0])];
         while let Some((mut pattern, counts)) = open.pop() {
             let mut nexts: Vec<&str> =
@@ -162,7 +174,7 @@ impl Topology {
             let len = pattern.len();
             for next in nexts {
                 pattern.replace_range(len.., next);
-                if !self.has_key_with(source, &pattern) {
+                if !self.has_key_with_prefix(source, &pattern) {
                     continue;
                 }
 
@@ -174,18 +186,19 @@ impl Topology {
                     _ => counts.iter().filter(fits).map(|it| it + 1).collect(),
                 };
                 if counts.last() == Some(&words.len()) {
-                    self.with_key(source, &pattern, found);
+                    self.for_each_with_key(source, &pattern, found);
                 }
 
                 pattern.push('.');
-                if !counts.is_empty() && self.has_key_with(source, &pattern) {
+                if !counts.is_empty() && self.has_key_with_prefix(source, &pattern) {
                     open.push((pattern.clone(), counts));
                 }
             }
         }
     }
 
-    fn has_key_with(&self, source: &Name, prefix: &str) -> bool {
+    /// Whether the exchange `source` has a binding whose key starts with `prefix`.
+    fn has_key_with_prefix(&self, source: &Name, prefix: &str) -> bool {
         self.bindings_from(source, prefix).next().is_some_and(|it| it.key.starts_with(prefix))
     }
 }
@@ -204,7 +217,8 @@ fn hash_of(arguments: Table<'_>, Envelope { keys, properties }: Envelope<'_>) ->
     crc32c_parts(&[&bytes.unwrap_or_default()])
 }
 
-/// Rendezvous hashing: the binding with the highest score wins. So a binding that comes or goes moves only its own share of keys.
+/// The score of a binding for a message with this hash, in rendezvous hashing: the highest score wins. So a binding that comes or
+/// goes moves only its own part of the keys.
 fn score(binding: &Binding, hash: u32) -> f64 {
     let (Target::Queue(name) | Target::Exchange(name)) = &binding.target;
     // The finalizer of SplitMix64, because a checksum alone would give all bindings related numbers.
@@ -215,10 +229,12 @@ fn score(binding: &Binding, hash: u32) -> f64 {
     f64::from(weight_of(&binding.key).unwrap_or(0)) / -fraction.ln()
 }
 
+/// The weight of a binding at a consistent-hash exchange: its key, if that is a positive integer.
 pub(super) fn weight_of(key: &str) -> Option<u32> {
     key.parse().ok().filter(|it| *it > 0)
 }
 
+/// Whether a message's `headers` match the `arguments` of a binding at a headers exchange: all of them or any, as `x-match` says.
 /// A void argument asks only for the presence of a header.
 fn has_headers(arguments: Table<'_>, headers: Table<'_>) -> bool {
     let mode = arguments.get("x-match").and_then(Value::as_text).unwrap_or("all");

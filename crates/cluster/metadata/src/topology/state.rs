@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::arguments::Rules;
+use super::arguments::QueueArguments;
 use super::model::{
     Author, Binding, DEFAULT_HOST, Declaration, Exchange, Name, PREDECLARED, Policy, Route, Target,
     table,
@@ -30,11 +30,12 @@ pub struct Queue {
     pub was_consumed: bool,
     /// What its arguments mean.
     #[serde(skip)]
-    pub rules: Rules,
-    /// The policy that applies to it. The rules include it. None applies on an existing topic, whose records it could redirect.
+    pub rules: QueueArguments,
+    /// The policy that applies to it; `rules` includes its effect. No policy applies to a queue on an existing topic, whose
+    /// records it could redirect.
     #[serde(skip)]
     pub policy: Option<Arc<Policy>>,
-    /// The operator policy that applies to it. The rules include it too.
+    /// The operator policy that applies to it; `rules` includes its effect too.
     #[serde(skip)]
     pub operator_policy: Option<Arc<Policy>>,
 }
@@ -44,7 +45,7 @@ impl Queue {
     #[must_use]
     pub fn on(topic: TopicId, declared: Declaration) -> Queue {
         let id = topic.0.as_u64_pair().1;
-        let rules = Rules::default();
+        let rules = QueueArguments::default();
         Queue {
             declared,
             id,
@@ -166,7 +167,8 @@ impl Topology {
         self.quorum_hosts.get(host).is_some()
     }
 
-    /// `None` if a super user has set the route up, or a client of a broker without logins, or one of an earlier release.
+    /// The user who has set up a route. `None` if that was a super user, a client of a broker without authentication, or one of
+    /// an earlier release.
     #[must_use]
     pub fn author(&self, route: &Route) -> Option<&Author> {
         self.authors.get(route)
@@ -177,8 +179,9 @@ impl Topology {
         self.authors.iter()
     }
 
-    /// Below this offset, a queue drops no message for lack of a dead-letter route: a policy had promised at-least-once dead letters
-    /// for them. The change of that policy sets `i64::MAX`, and the partition's leader lowers it to the end of its log.
+    /// The offset below which a queue drops no message for lack of a dead-letter route, because a policy had promised
+    /// at-least-once dead-lettering for those messages. The change of that policy sets `i64::MAX`, and the partition's leader
+    /// lowers it to its log end.
     #[must_use]
     pub fn kept_letters_end(&self, topic: TopicId, partition: i32) -> i64 {
         self.kept_letters.get(&topic).and_then(|ends| ends.get(&partition)).copied().unwrap_or(0)
@@ -206,11 +209,11 @@ impl Topology {
         rest.take_while(move |it| *it.0.host == *host).map(|it| it.1)
     }
 
-    /// A queue with the policies that apply to it, and the rules that follow.
+    /// A copy of `queue` with the policies that now apply to it, and with the effective arguments that follow from them.
     fn with_policies(&self, queue: &Queue) -> Queue {
         let name = &queue.declared.name;
-        let own = Rules::read(&queue.declared).unwrap_or_default();
-        let applies = |it: &Policy| queue.owns_topic && it.is_for_queue(name, own.kind);
+        let declared_rules = QueueArguments::read(&queue.declared).unwrap_or_default();
+        let applies = |it: &Policy| queue.owns_topic && it.is_for_queue(name, declared_rules.kind);
 
         let mut queue = Queue {
             policy: best_policy(&self.policies, &name.host, applies),
@@ -218,9 +221,9 @@ impl Topology {
             ..queue.clone()
         };
         let keys = queue.policy_definition();
-        let changed =
-            (!keys.is_empty()).then(|| rules_under(table(&keys), &queue.declared, own.kind));
-        queue.rules = changed.flatten().unwrap_or(own);
+        let changed = (!keys.is_empty())
+            .then(|| rules_under(table(&keys), &queue.declared, declared_rules.kind));
+        queue.rules = changed.flatten().unwrap_or(declared_rules);
         queue
     }
 
@@ -391,17 +394,17 @@ impl Topology {
         }
     }
 
-    /// Chooses the policies again for each queue and exchange that had this one, or that its new pattern matches.
+    /// Chooses the policies again for each queue and exchange that had the policy `name`, or that its `new` version matches.
     fn follow_policy(&mut self, name: &Name, new: Option<&Policy>) {
-        let had_it =
+        let had_policy =
             |policy: &Option<Arc<Policy>>| policy.as_ref().is_some_and(|it| it.name == *name);
         let queues = self.queues().filter(|it| {
-            had_it(&it.policy)
-                || had_it(&it.operator_policy)
+            had_policy(&it.policy)
+                || had_policy(&it.operator_policy)
                 || new.is_some_and(|new| new.is_for_queue(&it.declared.name, it.rules.kind))
         });
         let exchanges = self.exchanges().filter(|it| {
-            had_it(&it.policy) || new.is_some_and(|new| new.is_for_exchange(&it.name))
+            had_policy(&it.policy) || new.is_some_and(|new| new.is_for_exchange(&it.name))
         });
         let queues = queues.map(|it| Change::SetQueue((**it).clone()));
 
@@ -412,7 +415,7 @@ impl Topology {
         }
     }
 
-    /// Returns the auto-delete exchanges that have lost their last binding.
+    /// Removes bindings. Returns the auto-delete exchanges that have lost their last one.
     fn unbind(&mut self, bindings: Vec<Arc<Binding>>) -> Vec<Name> {
         let mut unused = Vec::new();
         for binding in bindings {
@@ -429,6 +432,7 @@ impl Topology {
         unused
     }
 
+    /// Removes exchanges with their bindings, and then the auto-delete exchanges that this leaves without a binding.
     fn remove_exchanges(&mut self, mut names: Vec<Name>) {
         while let Some(name) = names.pop() {
             self.exchanges.remove(&name);
@@ -471,19 +475,21 @@ impl Topology {
     }
 }
 
-/// Among policies with the same priority, the first name wins.
+/// The policy of the virtual host with the highest priority, among those that pass `applies`. Of equal ones, the first name wins.
 fn best_policy(
     all: &SharedMap<Name, Arc<Policy>>,
     host: &str,
     applies: impl Fn(&Policy) -> bool,
 ) -> Option<Arc<Policy>> {
-    let own = all.since(&|it| *it.host < *host).take_while(|it| *it.0.host == *host);
-    own.map(|it| it.1)
+    let of_host = all.since(&|it| *it.host < *host).take_while(|it| *it.0.host == *host);
+    of_host
+        .map(|it| it.1)
         .filter(|it| applies(it))
         .min_by_key(|it| std::cmp::Reverse(it.priority))
         .cloned()
 }
 
+/// Looks up an entry by its virtual host and local name, without allocating a [`Name`].
 fn named<'a, T>(all: &'a SharedMap<Name, T>, name: (&str, &str)) -> Option<&'a T> {
     all.since(&|it| it.parts() < name).next().filter(|it| it.0.parts() == name).map(|it| it.1)
 }

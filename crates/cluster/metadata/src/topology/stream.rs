@@ -1,4 +1,4 @@
-//! What a stream queue keeps, as settings of its topic.
+//! The retention of a stream queue, as settings of its topic.
 
 /// A segment holds the largest message.
 const SEGMENT_BYTES_MIN: i64 = 17 << 20;

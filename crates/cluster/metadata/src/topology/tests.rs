@@ -23,7 +23,7 @@ fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
         topic,
         owns_topic: true,
         was_consumed: false,
-        rules: Rules::default(),
+        rules: QueueArguments::default(),
         policy: None,
         operator_policy: None,
     }));
@@ -225,7 +225,7 @@ fn declared(name: &str, arguments: &[(&str, Value<'_>)]) -> Declaration {
 #[test]
 fn only_a_new_queue_of_an_upgraded_cluster_has_priorities_above_31() {
     let given = declared("jobs", &[("x-max-priority", Value::long(100))]);
-    let highest = |stored: &Declaration| Rules::read(stored).unwrap().level_of(u8::MAX);
+    let highest = |stored: &Declaration| QueueArguments::read(stored).unwrap().level_of(u8::MAX);
 
     assert_eq!(highest(&given), 31, "the stored progress of an older queue has 32 levels");
     assert_eq!(highest(&given.clone().into_stored(|level| level < Level::STREAMS)), 31);
@@ -286,12 +286,15 @@ fn the_limit_on_bytes_of_a_stream_queue_drops_nothing_from_its_head() {
     let bytes = ("x-max-length-bytes", Value::long(9));
 
     let rules =
-        Rules::read(&declared("log", &[kind, bytes, ("x-max-age", Value::text("2m"))])).unwrap();
+        QueueArguments::read(&declared("log", &[kind, bytes, ("x-max-age", Value::text("2m"))]))
+            .unwrap();
 
     assert!(!rules.is_limited());
     assert_eq!(
         rules.retention,
         Retention { age_ms: Some(120_000), bytes: Some(9), segment_bytes: None }
     );
-    assert!(Rules::read(&declared("log", &[kind, ("x-message-ttl", Value::long(1))])).is_err());
+    assert!(
+        QueueArguments::read(&declared("log", &[kind, ("x-message-ttl", Value::long(1))])).is_err()
+    );
 }

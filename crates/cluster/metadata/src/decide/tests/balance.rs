@@ -11,8 +11,8 @@ use crate::balance::plan;
 use crate::balance::situation::{DiskUse, Situation, Tolerance, Usage};
 use crate::decide::may_leave;
 use crate::{
-    Defaults, Directory, IsrChange, Led, NewTopic, NodeId, Operation, Outcome, PartitionImage,
-    Reason, Refusal, Round, Service, Steer, TopicId, Trouble,
+    Defaults, Directory, IsrChange, NewTopic, NodeId, Operation, Outcome, PartitionAtEpoch,
+    PartitionImage, Reason, Refusal, Round, Service, Steer, TopicId, Trouble,
 };
 
 const MIB: u64 = 1 << 20;
@@ -391,8 +391,11 @@ fn replicas_in_trouble_leave_only_while_the_others_can_commit() {
     farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
     let topic = farm.cluster.topic("t").id;
     for node in [1, 2, 3] {
-        farm.report(node, Trouble::Stuck(vec![Led { topic, partition: 0, leader_epoch: 0 }]))
-            .unwrap();
+        farm.report(
+            node,
+            Trouble::Stuck(vec![PartitionAtEpoch { topic, partition: 0, leader_epoch: 0 }]),
+        )
+        .unwrap();
     }
 
     assert_eq!(*farm.partitions()[0].1.isr, [1, 3].map(NodeId));

@@ -2,7 +2,7 @@
 //! by itself.
 
 use super::*;
-use crate::{ForcedLeader, Led, Loss, NodeList};
+use crate::{ForcedLeader, Loss, NodeList, PartitionAtEpoch};
 
 impl Cluster {
     fn fence(&mut self, node: i32) {
@@ -413,7 +413,7 @@ fn an_unclean_election_of_a_crashed_replica_leaves_the_second_eligible() {
     cluster.unfence(1);
 
     let leader_epoch = cluster.topic("t").partition(0).unwrap().leader_epoch.0;
-    let of = Led { topic, partition: 0, leader_epoch };
+    let of = PartitionAtEpoch { topic, partition: 0, leader_epoch };
     let choice =
         ForcedLeader { of, leader: Some(NodeId(1)), log_end: 0, last_epoch: 0, extends: None };
     cluster.run(&Operation::ForceLeaders(vec![choice]));

@@ -2,13 +2,13 @@
 
 use super::*;
 use crate::mirrors::{Adoption, Choice, Mirror, MirrorChange, Mirroring, Phase, Stage, Step};
-use crate::{Led, Level};
+use crate::{Level, PartitionAtEpoch};
 
 fn change(cluster: &mut Cluster, change: MirrorChange) -> bool {
     cluster.run(&Operation::Mirror(Mirroring::Of("m".to_owned(), change))) == Outcome::Noted(Ok(()))
 }
 
-fn state(cluster: &Cluster) -> (Led, Phase) {
+fn state(cluster: &Cluster) -> (PartitionAtEpoch, Phase) {
     let copy = Image::default().apply(&cluster.image.to_records()).0;
     assert_eq!(
         (copy.topic("t"), copy.mirror("m")),
@@ -18,7 +18,7 @@ fn state(cluster: &Cluster) -> (Led, Phase) {
     copy.mirrored("m").map(|(led, it)| (led, it.phase.clone())).next().unwrap()
 }
 
-fn step(cluster: &mut Cluster, step: Step) -> (Led, Phase) {
+fn step(cluster: &mut Cluster, step: Step) -> (PartitionAtEpoch, Phase) {
     cluster.run(&Operation::Mirror(Mirroring::Steps(vec![(state(cluster).0, step)])));
     state(cluster)
 }

@@ -3,7 +3,7 @@
 use records::Offset;
 
 use super::*;
-use crate::{Generation, Led, Level, Remote, Tier};
+use crate::{Generation, Level, PartitionAtEpoch, Remote, Tier};
 
 fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Refusal> {
     let edits = settings
@@ -14,7 +14,7 @@ fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Refusal> 
         .map(drop)
 }
 
-fn tiered() -> (Cluster, Led) {
+fn tiered() -> (Cluster, PartitionAtEpoch) {
     let mut cluster = Cluster::new(3);
     let topic = cluster.create(spread("t", 1, 3)).unwrap().id;
     assert!(
@@ -24,10 +24,10 @@ fn tiered() -> (Cluster, Led) {
     cluster.run(&Operation::Upgrade(Level::TIERS));
     set(&mut cluster, &[("remote.storage.enable", "true")]).unwrap();
     cluster.run(&Operation::Tier(Tier::Claim(Uuid::from_u128(7))));
-    (cluster, Led { topic, partition: 0, leader_epoch: 0 })
+    (cluster, PartitionAtEpoch { topic, partition: 0, leader_epoch: 0 })
 }
 
-fn commit(cluster: &mut Cluster, of: Led, previous: Option<u64>, end: i64) -> bool {
+fn commit(cluster: &mut Cluster, of: PartitionAtEpoch, previous: Option<u64>, end: i64) -> bool {
     let remote = Box::new(Remote { end, ..Remote::empty(previous.unwrap_or(0) + 1, Offset::ZERO) });
     cluster.run(&Operation::Tier(Tier::Commit { of, generation: 0, previous, remote }))
         == Outcome::Noted(Ok(()))

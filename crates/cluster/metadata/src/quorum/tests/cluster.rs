@@ -93,7 +93,7 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
     let nodes = three(&cluster).await;
     let leader = agreed_leader(&nodes).await;
     let follower = &nodes.iter().find(|it| it.id != leader).unwrap().quorum.inner;
-    let later = follower.node.standing().term + 1;
+    let later = follower.node.leadership().term + 1;
 
     // The leader's lease would refuse a request for a vote. An append that does not fit stores the vote all the same.
     let request = openraft::raft::AppendEntriesRequest {
@@ -109,7 +109,7 @@ async fn a_leader_that_meets_a_later_vote_for_itself_steps_down() {
         let vote = old_leader.raft.metrics().borrow().vote;
         assert_ne!(vote, openraft::Vote::new(later, leader), "it has not won this term");
 
-        let mut standings = nodes.iter().map(|it| it.quorum.inner.node.standing());
+        let mut standings = nodes.iter().map(|it| it.quorum.inner.node.leadership());
         standings.all(|it| it.term > later && it.leader.is_some())
     })
     .await;
@@ -129,14 +129,14 @@ async fn two_nodes_elect_a_leader_if_one_has_the_longer_log_and_one_the_later_te
     create_topic(&leader.quorum, "t").await;
     leader.kill_and_wait().await;
 
-    let later = behind.quorum.inner.node.standing().term + 3;
+    let later = behind.quorum.inner.node.leadership().term + 3;
     for _ in 0..3 {
         behind.quorum.inner.raft.trigger().elect().await.unwrap();
     }
-    until("a later term", || behind.quorum.inner.node.standing().term >= later).await;
+    until("a later term", || behind.quorum.inner.node.leadership().term >= later).await;
     cluster.cut.lock().clear();
 
-    until("a leader", || nodes[1].quorum.inner.node.standing().leads).await;
+    until("a leader", || nodes[1].quorum.inner.node.leadership().leads).await;
     stop_all(nodes).await;
 }
 
@@ -430,12 +430,12 @@ async fn nodes_ask_before_they_join() {
             .seek()
             .await?
         {
-            Found::Cluster(admission) => {
+            SeekOutcome::Cluster(admission) => {
                 assert_eq!(admission.cluster_id, first.quorum.image().cluster_id());
                 assert_eq!(admission.identity.as_ref(), first.quorum.image().identity());
                 Ok(admission.node.0)
             }
-            Found::Nothing => panic!("a node that is not on its list founds a cluster"),
+            SeekOutcome::Nothing => panic!("a node that is not on its list founds a cluster"),
         }
     };
 

@@ -69,7 +69,8 @@ struct Stores;
 impl StoreBuilder<types::Types, LogStore, StateMachine, TestDir> for Stores {
     async fn build(&self) -> Result<(TestDir, LogStore, StateMachine), types::StorageError> {
         let test_dir = TestDir::new("suite");
-        let opened = Opened::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
+        let opened =
+            OpenedFiles::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
         Ok((test_dir, opened.log, opened.state_machine))
     }
 }
@@ -88,11 +89,12 @@ async fn truncated_entries_stay_truncated() {
         log_id: types::log_id(term, NODE, index),
         payload: openraft::EntryPayload::Blank,
     };
-    let ids = |log: &recovery::Recovered| -> Vec<(u64, u64)> {
+    let ids = |log: &recovery::RecoveredLog| -> Vec<(u64, u64)> {
         log.entries.iter().map(|entry| (entry.log_id.leader_id.term, entry.log_id.index)).collect()
     };
     let recovered = || recovery::recover(&*test_dir.env.disk, &test_dir.dir).unwrap();
-    let mut opened = Opened::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
+    let mut opened =
+        OpenedFiles::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
     let log = &mut opened.log;
     log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
     log.truncate(types::log_id(1, NODE, 6)).await.unwrap();

@@ -1,7 +1,7 @@
 //! The steps of an upgraded cluster: lost folders, power cuts, unclean elections, and what compaction may remove.
 
 use super::*;
-use crate::{ForcedLeader, Led, Loss};
+use crate::{ForcedLeader, Loss, PartitionAtEpoch};
 use crate::{Service, Steer, Trouble};
 
 impl World {
@@ -57,10 +57,10 @@ impl World {
         self.fence(off);
     }
 
-    fn any_led(&self) -> Option<Led> {
+    fn any_led(&self) -> Option<PartitionAtEpoch> {
         let ((topic, partition), now) =
             self.any_partition().filter(|_| self.image.is_upgraded())?;
-        Some(Led { topic, partition, leader_epoch: now.leader_epoch.0 })
+        Some(PartitionAtEpoch { topic, partition, leader_epoch: now.leader_epoch.0 })
     }
 
     pub(super) fn force(&mut self, node: NodeId) {
