@@ -1,8 +1,8 @@
 //! Replication of partitions: which node has which records, and from when on they count.
 //!
-//! [`machine`] has the rules, without I/O. A [`Partition`] is the replica on this node: it follows the
-//! rules over one [`log::Log`], as leader or follower. The [`Replicator`] has the streams to followers, and the
-//! tasks that copy from leaders. A partition never calls it, but leaves work for it in the [`Context`].
+//! [`machine`] is the state machine, without I/O. A [`Partition`] is the replica on this node: it runs that state machine over
+//! one [`log::Log`], as leader or follower. The [`Replicator`] has the streams to followers, and the tasks that copy from
+//! leaders. A partition never calls it, but leaves work for it in the [`Context`].
 //!
 //! A partition with one replica is a leader without followers. Its high watermark follows its own
 //! durable end, and the [`Replicator`] does nothing for it.
@@ -21,7 +21,7 @@ pub use partition::context::{Context, Peer};
 pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
 pub use partition::traffic::Traffic;
 pub use partition::{
-    AppendRefusal, Appended, Holding, Partition, PartitionId, Storage, Unacknowledged,
+    AppendRefusal, Appended, LogSummary, Partition, PartitionId, Storage, Unacknowledged,
 };
 pub use peers::Peers;
 pub use replicator::{

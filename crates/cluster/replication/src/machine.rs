@@ -1,4 +1,4 @@
-//! The rules of replication, without I/O, clocks or randomness.
+//! The state machine of replication, without I/O, clocks or randomness.
 //!
 //! A [`Replica`] is one node's copy of a partition. It has a role, which the metadata gives it, and a
 //! high watermark, which it keeps when its role changes. Events go in: an assignment, the end of the
@@ -6,12 +6,12 @@
 //! high watermark, a [`Step`] for the follower's log, another in-sync set to ask the controller for.
 //!
 //! Offsets are exclusive ends. Invariants:
-//! - The high watermark never moves back, except when a follower gives up committed records after an
+//! - The high watermark never moves back, except when a follower discards committed records after an
 //!   unclean election ([`Replica::cut`]).
 //! - As leader, it never passes what is held by a member of the in-sync set, or by a replica that the
 //!   controller was asked to add to it. It moves only while `min.insync.replicas` are in sync, and no
 //!   replica outside the set is eligible to lead.
-//! - A follower removes committed records only if a person has allowed it ([`Step::GiveUp`]), or if its leader
+//! - A follower removes committed records only if an operator has allowed it ([`Step::GiveUp`]), or if its leader
 //!   has them all.
 //! - *Held* means on stable storage, or in memory if the topic is relaxed.
 
@@ -27,8 +27,8 @@ use records::{LeaderEpoch, Offset};
 use self::mutant::{Mutant, is_planted};
 pub use ends::Ends;
 pub use follower::{FetchPosition, Follower, LeaderState, Step};
-pub use history::{History, Standing, stand};
-pub use leader::{Fetched, Leader, Members};
+pub use history::{History, LogComparison, stand};
+pub use leader::{FollowerFetch, Leader, Members};
 
 /// One node's copy of a partition.
 #[derive(Debug)]
@@ -127,13 +127,10 @@ impl Replica {
         self.advance().or(recalled)
     }
 
-    /// Takes over the remembered high watermark, as far as the log reaches.
+    /// Raises the high watermark to the one remembered from the last process, as far as the log holds it. Returns it if it moved.
     fn recall(&mut self, ends: Ends) -> Option<Offset> {
-        let known = std::mem::take(&mut self.remembered).min(ends.held);
-        (known > self.high_watermark).then(|| {
-            self.high_watermark = known;
-            known
-        })
+        let recalled = std::mem::take(&mut self.remembered).min(ends.held);
+        self.raise_high_watermark(recalled)
     }
 
     /// The log was opened, and recovered if necessary. Returns the high watermark if it moved.
@@ -156,8 +153,8 @@ impl Replica {
     }
 
     /// A follower holds everything below `fetched.offset`, and these are records of this leader
-    /// ([`Standing::Matches`]). Returns the high watermark if it moved.
-    pub fn fetched(&mut self, fetched: Fetched, log_end: Offset) -> Option<Offset> {
+    /// ([`LogComparison::Matches`]). Returns the high watermark if it moved.
+    pub fn fetched(&mut self, fetched: FollowerFetch, log_end: Offset) -> Option<Offset> {
         let Role::Leader(leader) = &mut self.role else { return None };
         leader.fetched(fetched, log_end, self.high_watermark);
         self.advance()
@@ -238,7 +235,7 @@ impl Replica {
         self.high_watermark
     }
 
-    /// Whether enough replicas are in sync to go on without a slow one.
+    /// Whether this replica leads, and enough replicas are in sync to go on without one on a demoted node.
     #[must_use]
     pub fn can_spare_demoted(&self) -> bool {
         let needed = self.min_in_sync.max(metadata::limits::IN_SYNC_WITHOUT_DEMOTED_MIN);
@@ -305,6 +302,7 @@ impl Replica {
         }
     }
 
+    /// Raises the high watermark to what the current role knows to be committed. Returns it if it moved.
     fn advance(&mut self) -> Option<Offset> {
         let reached = match &self.role {
             Role::Leader(_) if self.is_paused => return None,
@@ -312,16 +310,22 @@ impl Replica {
             Role::Follower(follower) => follower.committed(),
             Role::None => return None,
         };
-        (reached > self.high_watermark).then(|| {
-            self.high_watermark = reached;
-            reached
-        })
+        self.raise_high_watermark(reached)
+    }
+
+    /// Sets the high watermark to `offset` if that is higher, and returns it if it moved.
+    fn raise_high_watermark(&mut self, offset: Offset) -> Option<Offset> {
+        if offset <= self.high_watermark {
+            return None;
+        }
+        self.high_watermark = offset;
+        Some(offset)
     }
 }
 
-/// Whether records that end at `offset` and were appended in `epoch` are committed, given the high
-/// watermark and the leader epoch, read in this order. `None` if that is not decided yet; `Some(false)`
-/// if nobody will know here.
+/// Whether records that end at `offset` and were appended in `epoch` are committed, given the high watermark and the `current`
+/// leader epoch, read in this order. `None` if that is not decided yet; `Some(false)` if the epoch is over, so that this node
+/// will never know.
 ///
 /// A new epoch is published before the high watermark can move in it. So if the epoch is still the same,
 /// the high watermark was reached by the records that were appended, and not by others in their place.

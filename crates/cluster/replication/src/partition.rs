@@ -14,7 +14,7 @@
 //! 3. `leading`: held for reading during an append, for writing while the role changes. So no record is
 //!    appended in an epoch that is over, and a leader's log changes only through its own appends.
 //! 4. The log's own locks.
-//! 5. `state`: the rules, held for comparisons and never across I/O.
+//! 5. `state`: the state machine, held for comparisons and never across I/O.
 //!
 //! Until the log was open once, the high watermark comes from the catalogue, which may be out of date
 //! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::at_rest`].
@@ -48,16 +48,16 @@ use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
 
 use self::context::{Context, Inbox};
-use self::leading::Attached;
-use self::opening::Opening;
+use self::leading::AttachedFollower;
+use self::opening::OpenState;
 use crate::machine::ends::Ends;
 use crate::machine::{self, History as _, Replica, Role};
 use crate::throttle::Throttled;
-use crate::waiters::{Waiters, Woken};
+use crate::waiters::{PendingWakeups, Waiters};
 
-pub(crate) use self::following::{Copied, NextPosition};
+pub(crate) use self::following::{CopyOutcome, NextPosition};
 
-pub use self::safety::Holding;
+pub use self::safety::LogSummary;
 
 /// Identifies a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -95,20 +95,21 @@ pub struct Partition {
     /// The topic has `delivery.delay`.
     delays_delivery: AtomicBool,
     log: ArcSwapOption<Log>,
-    opening: Mutex<Opening>,
+    opening: Mutex<OpenState>,
     cutting: Mutex<()>,
-    leading: RwLock<Option<Leading>>,
+    leading: RwLock<Option<LeaderInfo>>,
     /// Changes before the high watermark moves in the new epoch; see [`machine::is_committed`].
     leader_epoch: AtomicI32,
     /// The log was open in this process, so `high_watermark` and `log_start` are correct. False if a
     /// transaction was open when it was closed.
     known: AtomicBool,
     traffic: traffic::Traffic,
-    /// The partition is deleted. [`Opening::Deleted`] says the same, but reading it can block.
+    /// The partition is deleted. [`OpenState::Deleted`] says the same, but reading it can block.
     retired: AtomicBool,
-    /// A follower may give up committed records, because the topic allows unclean elections.
+    /// A follower may discard committed records, because the topic allows unclean elections.
     may_lose_committed: AtomicBool,
-    /// The folder is an old or unsure copy, so its records are no evidence against a leader until it is in sync again.
+    /// The data directory is an old or unsure copy, so this replica's records are no evidence against a leader until it is in
+    /// sync again.
     is_doubted: AtomicBool,
     /// Compaction keeps tombstones and markers from this offset on.
     marks_kept_from: AtomicI64,
@@ -121,7 +122,7 @@ pub struct Partition {
     /// The first offset of `remote`, or -1 without a remote part. Every read needs it.
     remote_start: AtomicI64,
     /// Set while a new leader has not compared its log with `remote`.
-    owed_comparison: Mutex<Option<tiers::Comparison>>,
+    owed_comparison: Mutex<Option<tiers::BucketComparison>>,
     /// See [`Partition::source_start`].
     source_start: AtomicI64,
     /// [`Log::is_start_decided`], while the log is closed.
@@ -156,9 +157,9 @@ const UNKNOWN_EPOCH: i32 = -2;
 /// The partition was never written to, so there is no log to open.
 const NO_LOG: i32 = -3;
 
-/// What an append has to know of the role.
+/// What an append has to know of the leader's state. It is a copy, so that appends need not take the `state` lock.
 #[derive(Clone, Copy, Debug)]
-struct Leading {
+struct LeaderInfo {
     epoch: LeaderEpoch,
     in_sync: usize,
     /// See [`machine::Leader::is_held_up`].
@@ -167,12 +168,12 @@ struct Leading {
     writer: Writer,
 }
 
-impl Leading {
+impl LeaderInfo {
     /// `None` unless the replica leads.
-    fn of(replica: &Replica, image: &PartitionImage) -> Option<Leading> {
+    fn of(replica: &Replica, image: &PartitionImage) -> Option<LeaderInfo> {
         let Role::Leader(leader) = replica.role() else { return None };
         let is_mirrored = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
-        Some(Leading {
+        Some(LeaderInfo {
             epoch: replica.epoch(),
             in_sync: leader.in_sync(),
             is_held_up: leader.is_held_up(),
@@ -189,11 +190,12 @@ enum Writer {
     Mirror,
 }
 
+/// The state machine and what changes with it, under one lock.
 #[derive(Debug)]
 struct State {
     replica: Replica,
     /// The followers that read from here.
-    attached: Vec<Attached>,
+    attached: Vec<AttachedFollower>,
     /// The inbox of the task that copies from the leader, if that is another node.
     fetcher: Option<Arc<Inbox>>,
     /// The replicator checks this partition for replicas that fall behind.
@@ -338,7 +340,7 @@ impl Partition {
         }
 
         let _opened = self.set_remote(image);
-        let _fitting = self.may_misfit(image).then(|| self.log());
+        let _fitting = self.needs_fit_to_mirror(image).then(|| self.log());
         let _uncut = self.cutting.lock();
         let leaderless = self.fit_to_mirror(image).or_else(|| self.check_remote(image));
         let image = leaderless.as_ref().unwrap_or(image);
@@ -358,7 +360,7 @@ impl Partition {
             assert!(epoch >= before, "the leader epoch of {:?} would fall", self.id);
 
             self.leader_epoch.store(epoch.0, Ordering::Release);
-            *leading = Leading::of(&state.replica, image);
+            *leading = LeaderInfo::of(&state.replica, image);
 
             let woken = self.publish(&mut state, moved);
             self.review(&mut state);
@@ -434,7 +436,7 @@ impl Partition {
     }
 
     /// Checks that this node leads, with at least `needed` replicas in sync.
-    fn admit(leading: Option<Leading>, needed: usize) -> Result<Leading, AppendRefusal> {
+    fn admit(leading: Option<LeaderInfo>, needed: usize) -> Result<LeaderInfo, AppendRefusal> {
         let leading = leading.ok_or(AppendRefusal::NotLeader)?;
         let in_sync = leading.in_sync;
         if in_sync < needed {
@@ -459,7 +461,7 @@ impl Partition {
             return Err(AppendRefusal::Mirrored);
         }
 
-        let Leading { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
+        let LeaderInfo { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
         log.touch();
         let info = write(log, epoch)?;
         self.trace("appended", info.log_end);
@@ -524,8 +526,8 @@ impl Partition {
         self.change(|replica| replica.set_min_in_sync(count));
     }
 
-    /// Sets whether this replica may give up committed records that its leader does not have
-    /// (`unclean.leader.election.enable`). If not, it keeps them and stops following.
+    /// Sets whether this replica may discard committed records that its leader does not have (`unclean.leader.election.enable`).
+    /// If not, it keeps them and stops following.
     pub fn set_unclean_allowed(self: &Arc<Partition>, is_allowed: bool) {
         let before = self.may_lose_committed.swap(is_allowed, Ordering::AcqRel);
         if is_allowed && !before {
@@ -584,9 +586,8 @@ impl Partition {
         Offset(self.high_watermark.load(Ordering::Acquire))
     }
 
-    /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to
-    /// consumers. Until then, "the latest offset" cannot be answered. A log that was never opened is at
-    /// hand through [`Partition::log`].
+    /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to consumers. Until then,
+    /// "the latest offset" cannot be answered. If the log was never opened, call [`Partition::log`] first.
     #[must_use]
     pub fn knows_high_watermark(&self) -> bool {
         match *self.leading.read() {
@@ -615,8 +616,8 @@ impl Partition {
         &self.waiters
     }
 
-    /// Tells the rules that this replica holds everything below `end()`. Calls `end` under the lock: a log is not truncated
-    /// while its replica is the leader, so a leader never takes an end that was cut off since.
+    /// Tells the state machine that this replica holds everything below `end()`. Calls `end` under the lock: a log is not
+    /// truncated while its replica is the leader, so a leader never takes an end that was cut off since.
     fn hold(&self, end: impl FnOnce() -> Offset) {
         self.change(|replica| replica.held(end()));
     }
@@ -626,7 +627,7 @@ impl Partition {
         tracing::trace!(target: "timeline", %step, topic = %self.id.topic, partition = self.id.index, %end);
     }
 
-    /// Applies an event to the rules. If `event` returns a new high watermark, publishes it and wakes the waiting tasks.
+    /// Applies an event to the state machine. If `event` returns a new high watermark, publishes it and wakes the waiting tasks.
     fn change(&self, event: impl FnOnce(&mut Replica) -> Option<Offset>) {
         let mut state = self.state.lock();
         let moved = event(&mut state.replica);
@@ -635,9 +636,10 @@ impl Partition {
         woken.wake();
     }
 
-    /// Publishes a new high watermark, to be called under the lock. The caller wakes the tasks.
-    fn publish(&self, state: &mut State, moved: Option<Offset>) -> Woken {
-        let Some(high_watermark) = moved else { return Woken::default() };
+    /// Publishes the high watermark if it has `moved`. Returns the tasks that waited for it, which the caller wakes after
+    /// releasing the lock.
+    fn publish(&self, state: &mut State, moved: Option<Offset>) -> PendingWakeups {
+        let Some(high_watermark) = moved else { return PendingWakeups::default() };
         self.trace("committed", high_watermark);
         self.high_watermark.store(high_watermark.0, Ordering::Release);
 

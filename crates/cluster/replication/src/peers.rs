@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for an answer. A leader waits for its replicas before it answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time limit for a place in a pool. By then, the requests that were in flight have ended.
+/// Time limit for getting a connection from a pool. By then, the requests that were in flight have ended.
 const POOL_TIMEOUT: Duration = ANSWER_TIMEOUT;
 
 /// A kind of request. Each has its own connections, so one kind cannot use up those of another.

@@ -27,7 +27,7 @@ use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 use self::fetcher::Fetcher;
-use self::in_sync::{Changes, Watched};
+use self::in_sync::{Changes, WatchedPartitions};
 use self::network::Network;
 use self::sessions::Sessions;
 use crate::partition::context::{Context, Nodes, Peer};
@@ -48,7 +48,7 @@ pub struct Replicator {
     lag_max_ms: AtomicU64,
     sessions: Sessions,
     changes: Changes,
-    watched: Watched,
+    watched: WatchedPartitions,
     /// `None` after the stop.
     tasks: Mutex<Option<Vec<JoinHandle<()>>>>,
 }
@@ -68,7 +68,7 @@ impl Replicator {
             lag_max_ms: AtomicU64::new(u64::try_from(LAG_MAX.as_millis()).unwrap_or(u64::MAX)),
             sessions: Sessions::default(),
             changes: Changes::default(),
-            watched: Watched::default(),
+            watched: WatchedPartitions::default(),
             tasks: Mutex::new(Some(Vec::new())),
         })
     }
@@ -143,6 +143,7 @@ impl Replicator {
         }
     }
 
+    /// Starts a fetcher for each leader that a partition begins to follow. Runs until aborted.
     async fn start_fetchers(self: Arc<Self>) {
         loop {
             self.context.new_leaders.woken().await;

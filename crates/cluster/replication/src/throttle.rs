@@ -24,9 +24,9 @@ const MICROS_PER_SECOND: i128 = 1_000_000;
 pub struct Throttled {
     /// The followers that this leader sends to at a limited rate.
     pub sent: NodeList,
-    /// This follower is out of sync. It receives at a limited rate if it began empty,
+    /// This follower is out of sync. It receives at a limited rate if it began empty.
     pub is_behind: bool,
-    /// or if this is set.
+    /// This follower receives at a limited rate, whether or not it began empty.
     pub is_received: bool,
 }
 
@@ -53,6 +53,7 @@ impl Account {
         (self.bytes_per_second / PIECES_PER_SECOND).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX)
     }
 
+    /// Pays off the debt for the time up to `now`. It builds up credit for at most one piece.
     fn advance(&mut self, now: Duration) {
         let micros = i128::try_from(now.saturating_sub(self.at).as_micros()).unwrap_or(i128::MAX);
         let paid = micros.saturating_mul(self.bytes_per_second.into());
@@ -90,7 +91,8 @@ impl Throttle {
     }
 }
 
-/// The part of a piece that counts, if it had `copied` offsets and the partition has `grown` since the last one.
+/// How many of the `bytes` of a piece count against the throttle: only the part that shrinks the replica's lag. The piece had
+/// `copied` offsets, and the partition has `grown` by so many since the last one.
 pub(crate) fn cost(bytes: usize, copied: i64, grown: i64) -> u64 {
     let copied = i128::from(copied.max(1));
     let gained = copied - i128::from(grown).clamp(0, copied);

@@ -94,18 +94,18 @@ impl Waiters {
     }
 
     /// Like [`Waiters::reached`], for a caller that holds a lock: it wakes the tasks afterwards.
-    pub(crate) fn take_reached(&self, offset: Offset) -> Woken {
+    pub(crate) fn take_reached(&self, offset: Offset) -> PendingWakeups {
         let mut list = self.0.lock();
         if offset <= list.reached {
-            return Woken::default();
+            return PendingWakeups::default();
         }
         list.reached = offset;
         let count = list.waiting.partition_point(|(key, _)| key.offset <= offset);
-        Woken(list.take_first(count))
+        PendingWakeups(list.take_first(count))
     }
 
-    /// Like [`Waiters::take_reached`], when the high watermark may have gone back because committed records were given up.
-    pub(crate) fn reset(&self, offset: Offset) -> Woken {
+    /// Like [`Waiters::take_reached`], when the high watermark may have gone back because committed records were discarded.
+    pub(crate) fn reset(&self, offset: Offset) -> PendingWakeups {
         let mut list = self.0.lock();
         list.reached = list.reached.min(offset);
         drop(list);
@@ -117,7 +117,7 @@ impl Waiters {
         let woken = {
             let mut list = self.0.lock();
             let all = list.waiting.len();
-            Woken(list.take_first(all))
+            PendingWakeups(list.take_first(all))
         };
         woken.wake();
     }
@@ -151,9 +151,9 @@ impl List {
 /// Tasks that were taken from the list.
 #[derive(Debug, Default)]
 #[must_use]
-pub(crate) struct Woken(Entries);
+pub(crate) struct PendingWakeups(Entries);
 
-impl Woken {
+impl PendingWakeups {
     pub(crate) fn wake(self) {
         for (_, waker) in self.0 {
             waker.wake();

@@ -1,4 +1,4 @@
-//! The ends of a replica's log, as the rules see them.
+//! The ends of a replica's log, as the state machine sees them.
 
 use records::Offset;
 

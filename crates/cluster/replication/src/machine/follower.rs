@@ -11,12 +11,12 @@ use super::mutant::{Mutant, is_planted};
 #[derive(Debug)]
 pub struct Follower {
     leader: NodeId,
-    /// The leader's high watermark, as far as it told. Taken only from answers that found this log to be
-    /// the beginning of the leader's.
+    /// The leader's high watermark, as far as it has told. Taken only from answers that found this log to be a prefix of the
+    /// leader's.
     told: Offset,
     /// Everything below this offset is held.
     held: Offset,
-    /// See [`Safety::last_loss`]. Zero if this replica has been in sync since, and has nothing left to give up.
+    /// See [`Safety::last_loss`]. Zero if this replica has been in sync since, and so has nothing left to discard.
     forced_epoch: LeaderEpoch,
     /// See [`Safety::settled`]. Zero once this log is known to have missed nothing.
     settled: Offset,
@@ -38,7 +38,7 @@ pub struct LeaderState {
     pub high_watermark: Offset,
     /// Its first offset.
     pub log_start: Offset,
-    /// See [`Standing::Diverges`](super::Standing::Diverges).
+    /// See [`LogComparison::Diverges`](super::Standing::Diverges).
     pub diverging: Option<(LeaderEpoch, Offset)>,
 }
 
@@ -51,11 +51,11 @@ pub enum Step {
     Truncate(Offset),
     /// Remove everything, continue at this offset and ask again.
     Restart(Offset),
-    /// The leader does not have committed records, which end at this offset there. Keep them, stop
-    /// following, and tell the controller: only a person can decide to give them up.
+    /// The leader's log lacks committed records from this offset on. Keep them, stop following, and tell the controller: only an
+    /// operator can decide to discard them.
     KeepCommitted(Offset),
-    /// The leader lacks committed records, and a person has decided to give them up.
-    /// Set the records aside, cut the log to this offset and ask again.
+    /// The leader lacks committed records, and an operator has decided to discard them. Quarantine the records, truncate the log
+    /// to this offset and ask again.
     GiveUp(Offset),
     /// The answer belongs to another state of the log.
     Ignore,
@@ -128,7 +128,8 @@ impl Follower {
             return Step::Restart(leader.log_start);
         }
 
-        // Compaction may have removed what ends this log's records: it is an old copy, or it began with another leader.
+        // A log that ends below the settled offset may have missed tombstones or transaction markers, which compaction has
+        // removed since. It is an old copy, or it began with another leader.
         let has_records = log.log_start() < log.log_end();
         if has_records && log.log_end() < self.settled && !is_planted(Mutant::UnsettledLogIsKept) {
             return Step::Restart(leader.log_start);
@@ -143,6 +144,7 @@ impl Follower {
         self.held = self.held.max(end);
     }
 
+    /// Notes that the log was truncated and now ends at `end`.
     pub(super) fn cut(&mut self, end: Offset) {
         self.held = end;
         self.told = self.told.min(end);

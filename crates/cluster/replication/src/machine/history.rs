@@ -43,8 +43,8 @@ impl History for log::Log {
 
 /// How a follower's log compares with the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// It is the beginning of the leader's log.
+pub enum LogComparison {
+    /// It is a prefix of the leader's log.
     Matches,
     /// It ends before the leader's log begins.
     BeforeStart,
@@ -63,34 +63,37 @@ pub fn stand(
     own_epoch: LeaderEpoch,
     offset: Offset,
     last_epoch: LeaderEpoch,
-) -> Standing {
+) -> LogComparison {
     if is_planted(Mutant::NoEpochCheck) && offset <= log.log_end() {
-        return Standing::Matches;
+        return LogComparison::Matches;
     }
     if offset < log.log_start() {
-        return Standing::BeforeStart;
+        return LogComparison::BeforeStart;
     }
     if last_epoch == LeaderEpoch::NONE {
         let end = log.log_end();
-        return if offset <= end { Standing::Matches } else { Standing::Diverges(last_epoch, end) };
+        return if offset <= end {
+            LogComparison::Matches
+        } else {
+            LogComparison::Diverges(last_epoch, end)
+        };
     }
 
     match log.end_of_epoch(last_epoch) {
         // Deleting records forgets their epochs, so the leader cannot vouch for the follower's last record.
         Some((epoch, end)) if last_epoch < own_epoch && end <= log.log_start() => {
-            Standing::Diverges(epoch, end)
+            LogComparison::Diverges(epoch, end)
         }
-        Some((epoch, end)) if epoch == last_epoch && offset <= end => Standing::Matches,
-        Some((epoch, end)) if last_epoch < own_epoch => Standing::Diverges(epoch, end),
+        Some((epoch, end)) if epoch == last_epoch && offset <= end => LogComparison::Matches,
+        Some((epoch, end)) if last_epoch < own_epoch => LogComparison::Diverges(epoch, end),
         // The log of a mirror forgets its own epoch during each append.
-        None if last_epoch < own_epoch => Standing::Diverges(log.last_epoch(), log.log_end()),
-        Some(_) | None => Standing::Ahead,
+        None if last_epoch < own_epoch => LogComparison::Diverges(log.last_epoch(), log.log_end()),
+        Some(_) | None => LogComparison::Ahead,
     }
 }
 
-/// Where a follower's log has to be cut if it diverges from the leader's after `epoch`, which ends at
-/// `end` there. If the follower does not know the epoch, it cuts back to an older one, and the leader
-/// compares again.
+/// The offset to which a follower's log has to be truncated if it diverges from the leader's after `epoch`, which ends at `end`
+/// there. If the follower does not know the epoch, it truncates to an older one, and the leader compares again.
 pub(super) fn common_end(log: &impl History, epoch: LeaderEpoch, end: Offset) -> Offset {
     let own_end = log.end_of_epoch(epoch).map_or(log.log_end(), |(_, own_end)| own_end);
     own_end.min(end)

@@ -1,7 +1,7 @@
 //! A leader: which replicas are in sync, and what they all hold.
 //!
 //! A replica counts for the high watermark if the metadata has it in the in-sync set, if the controller
-//! was asked to add it, or if it is about to be ([`Remote::joining`]). The controller may make a change
+//! was asked to add it, or if it is about to be ([`FollowerProgress::joining`]). The controller may make a change
 //! at any moment after it was asked, and elect a replica that was only just added.
 
 use std::time::Duration;
@@ -28,15 +28,15 @@ pub struct Leader {
     /// Everything below this offset is held here.
     held: Offset,
     /// All other replicas.
-    remotes: Vec<Remote>,
-    asked: Option<Asked>,
+    followers: Vec<FollowerProgress>,
+    asked: Option<PendingChange>,
     /// Replicas outside the in-sync set may lead, so nothing may be committed without them.
     has_eligible: bool,
 }
 
 /// Another replica, as its leader sees it.
 #[derive(Debug)]
-struct Remote {
+struct FollowerProgress {
     node: NodeId,
     /// The broker epoch of its last fetch.
     node_epoch: i64,
@@ -51,18 +51,18 @@ struct Remote {
     /// It left the in-sync set since the last tick. If it was taken for dead, or stops, its last fetches
     /// must not hold the high watermark.
     just_left: bool,
-    /// What it has to reach to have caught up, and since when. Set by a tick if it was behind.
+    /// The offset that it has to reach to have caught up, and since when. Set by a tick if it was behind.
     goal: Option<(Offset, Duration)>,
     /// It did not reach its goal in time.
     lagging: bool,
-    start: Start,
+    start: LogStart,
     /// The leader's log end at its last fetch.
     offered: Offset,
 }
 
 /// A request to the controller.
 #[derive(Debug)]
-struct Asked {
+struct PendingChange {
     members: Members,
     /// The controller did not answer, and will be asked again.
     unanswered: bool,
@@ -70,7 +70,7 @@ struct Asked {
 
 /// A fetch of a follower.
 #[derive(Clone, Copy, Debug)]
-pub struct Fetched {
+pub struct FollowerFetch {
     /// The follower.
     pub node: NodeId,
     /// Its broker epoch.
@@ -83,28 +83,28 @@ pub struct Fetched {
     pub starts_later: bool,
 }
 
-/// Where a follower's log begins.
+/// Where a follower's log begins, compared with the leader's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Start {
+enum LogStart {
     /// Not after the leader's.
     Whole,
     /// After the leader's, and nobody has looked at the records in between yet.
     Later,
-    /// Retention would delete those records, or the partition cannot spare this follower.
+    /// After the leader's, but it may join: retention would delete the records in between, or the partition cannot spare it.
     Accepted,
-    /// The topic keeps them.
+    /// After the leader's, and the topic retains the records in between. It stays out of the in-sync set.
     Late,
 }
 
-impl Start {
+impl LogStart {
     fn may_join(self) -> bool {
-        matches!(self, Start::Whole | Start::Accepted)
+        matches!(self, LogStart::Whole | LogStart::Accepted)
     }
 }
 
 impl Leader {
     pub(super) fn new(
-        own: NodeId,
+        own_id: NodeId,
         image: &PartitionImage,
         ends: Option<Ends>,
         high_watermark: Offset,
@@ -112,31 +112,31 @@ impl Leader {
         let mut leader = Leader {
             start: ends.map(|ends| ends.log_end),
             held: ends.map_or(high_watermark, |ends| ends.held),
-            remotes: Vec::new(),
+            followers: Vec::new(),
             asked: None,
             has_eligible: false,
         };
-        leader.set_members(own, image);
+        leader.set_members(own_id, image);
         leader
     }
 
-    /// Takes over the replicas and the in-sync set. Whatever the controller was asked for is decided.
-    pub(super) fn set_members(&mut self, own: NodeId, image: &PartitionImage) {
+    /// Adopts the replicas and the in-sync set from the metadata. That settles any pending request to the controller.
+    pub(super) fn set_members(&mut self, own_id: NodeId, image: &PartitionImage) {
         self.asked = None;
         self.has_eligible =
             !image.safety.eligible.is_empty() && !is_planted(Mutant::EligibleReplicaIsIgnored);
-        self.remotes.retain(|remote| image.replicas.contains(&remote.node));
-        for node in image.replicas.iter().copied().filter(|node| *node != own) {
-            if !self.remotes.iter().any(|remote| remote.node == node) {
-                self.remotes.push(Remote::new(node));
+        self.followers.retain(|follower| image.replicas.contains(&follower.node));
+        for node in image.replicas.iter().copied().filter(|node| *node != own_id) {
+            if !self.followers.iter().any(|follower| follower.node == node) {
+                self.followers.push(FollowerProgress::new(node));
             }
         }
 
-        for remote in &mut self.remotes {
-            let was_in_sync = remote.in_sync;
-            remote.in_sync = image.isr.contains(&remote.node);
-            remote.just_left |= was_in_sync && !remote.in_sync;
-            remote.asked = false;
+        for follower in &mut self.followers {
+            let was_in_sync = follower.in_sync;
+            follower.in_sync = image.isr.contains(&follower.node);
+            follower.just_left |= was_in_sync && !follower.in_sync;
+            follower.asked = false;
         }
     }
 
@@ -148,68 +148,83 @@ impl Leader {
         self.held = self.held.max(end);
     }
 
-    pub(super) fn fetched(&mut self, fetched: Fetched, log_end: Offset, high_watermark: Offset) {
+    /// Records how much a follower holds. If it has caught up outside the in-sync set, it begins to count for the high watermark.
+    /// A newer broker epoch resets what is known of it, and an older one is ignored.
+    pub(super) fn fetched(
+        &mut self,
+        fetched: FollowerFetch,
+        log_end: Offset,
+        high_watermark: Offset,
+    ) {
         let start = self.start;
-        let Some(remote) = self.remotes.iter_mut().find(|remote| remote.node == fetched.node)
+        let Some(follower) =
+            self.followers.iter_mut().find(|follower| follower.node == fetched.node)
         else {
             return;
         };
-        if fetched.node_epoch < remote.node_epoch {
+        if fetched.node_epoch < follower.node_epoch {
             // Sent by a process that has ended. What it held may be lost.
             return;
         }
 
-        if fetched.node_epoch > remote.node_epoch {
-            *remote = Remote {
+        if fetched.node_epoch > follower.node_epoch {
+            *follower = FollowerProgress {
                 node_epoch: fetched.node_epoch,
-                in_sync: remote.in_sync,
-                asked: remote.asked,
-                held: remote.held.filter(|_| is_planted(Mutant::LostDiskCountsAsInSync)),
-                ..Remote::new(remote.node)
+                in_sync: follower.in_sync,
+                asked: follower.asked,
+                held: follower.held.filter(|_| is_planted(Mutant::LostDiskCountsAsInSync)),
+                ..FollowerProgress::new(follower.node)
             };
         }
 
-        remote.held = remote.held.max(Some(fetched.offset));
-        remote.start =
-            if fetched.starts_later { remote.start.max(Start::Later) } else { Start::Whole };
-        if remote.goal.is_some_and(|(goal, _)| fetched.offset >= goal) {
-            remote.goal = None;
-            remote.lagging = false;
+        follower.held = follower.held.max(Some(fetched.offset));
+        follower.start = if fetched.starts_later {
+            follower.start.max(LogStart::Later)
+        } else {
+            LogStart::Whole
+        };
+        if follower.goal.is_some_and(|(goal, _)| fetched.offset >= goal) {
+            follower.goal = None;
+            follower.lagging = false;
         }
 
         // With a steady load, the high watermark has always moved on when a follower returns. So a
         // follower that has everything it was offered last time holds the high watermark, and has
         // reached it with its next fetch.
-        let caught_up = fetched.offset >= remote.offered || fetched.offset >= high_watermark;
+        let caught_up = fetched.offset >= follower.offered || fetched.offset >= high_watermark;
         let may_join = caught_up && start.is_some_and(|start| fetched.offset >= start);
-        let is_expected =
-            fetched.is_alive && !remote.just_left && !remote.lagging && remote.start.may_join();
-        if may_join && !remote.in_sync && is_expected {
-            remote.joining = JOINING_TICKS;
+        let is_expected = fetched.is_alive
+            && !follower.just_left
+            && !follower.lagging
+            && follower.start.may_join();
+        if may_join && !follower.in_sync && is_expected {
+            follower.joining = JOINING_TICKS;
         }
-        remote.offered = log_end;
+        follower.offered = log_end;
     }
 
     pub(super) fn set_starts_late(&mut self, node: NodeId, is_late: bool) {
-        for remote in &mut self.remotes {
-            if remote.node == node && remote.start != Start::Whole {
-                remote.start = if is_late { Start::Late } else { Start::Accepted };
+        for follower in &mut self.followers {
+            if follower.node == node && follower.start != LogStart::Whole {
+                follower.start = if is_late { LogStart::Late } else { LogStart::Accepted };
             }
         }
     }
 
-    /// The followers that their log start keeps out of the in-sync set.
+    /// The followers that cannot join the in-sync set because their logs begin too late.
     pub fn kept_out_by_start(&self) -> impl Iterator<Item = NodeId> {
-        self.remotes.iter().filter(|it| !it.in_sync && !it.start.may_join()).map(|it| it.node)
+        self.followers.iter().filter(|it| !it.in_sync && !it.start.may_join()).map(|it| it.node)
     }
 
+    /// Advances the timers of all followers. One that is behind gets the current log end as its goal, and counts as lagging if it
+    /// has not reached that within `lag_max`.
     pub(super) fn tick(&mut self, now: Duration, lag_max: Duration, log_end: Offset) {
-        for remote in &mut self.remotes {
-            remote.joining = remote.joining.saturating_sub(1);
-            remote.just_left = false;
-            match remote.goal {
-                Some((_, since)) => remote.lagging |= now.saturating_sub(since) > lag_max,
-                None if remote.is_behind(log_end) => remote.goal = Some((log_end, now)),
+        for follower in &mut self.followers {
+            follower.joining = follower.joining.saturating_sub(1);
+            follower.just_left = false;
+            match follower.goal {
+                Some((_, since)) => follower.lagging |= now.saturating_sub(since) > lag_max,
+                None if follower.is_behind(log_end) => follower.goal = Some((log_end, now)),
                 None => {}
             }
         }
@@ -218,9 +233,9 @@ impl Leader {
     /// Whether no replica is behind or out of sync, so that time changes nothing.
     #[must_use]
     pub fn is_settled(&self, log_end: Offset) -> bool {
-        self.remotes
-            .iter()
-            .all(|remote| remote.in_sync && !remote.is_behind(log_end) && remote.joining == 0)
+        self.followers.iter().all(|follower| {
+            follower.in_sync && !follower.is_behind(log_end) && follower.joining == 0
+        })
     }
 
     /// The in-sync set to ask for; see [`Replica::ask`](super::Replica::ask).
@@ -236,24 +251,27 @@ impl Leader {
 
         // Each replica is judged once, because a node can die at any moment. If the controller were asked
         // for the set that it has, it would change nothing, and nothing would end the wait for its decision.
-        let judge = |remote: &Remote| remote.belongs(self.start, high_watermark, &is_eligible);
-        let belongs: Vec<bool> = self.remotes.iter().map(judge).collect();
-        if self.remotes.iter().map(|remote| remote.in_sync).eq(belongs.iter().copied()) {
+        let judge = |follower: &FollowerProgress| {
+            follower.belongs(self.start, high_watermark, &is_eligible)
+        };
+        let belongs: Vec<bool> = self.followers.iter().map(judge).collect();
+        if self.followers.iter().map(|follower| follower.in_sync).eq(belongs.iter().copied()) {
             return None;
         }
 
         let mut members = Members::new();
-        for (remote, belongs) in self.remotes.iter_mut().zip(belongs) {
+        for (follower, belongs) in self.followers.iter_mut().zip(belongs) {
             if belongs {
-                remote.asked = !remote.in_sync;
-                members.push((remote.node, remote.node_epoch));
+                follower.asked = !follower.in_sync;
+                members.push((follower.node, follower.node_epoch));
             }
         }
 
-        self.asked = Some(Asked { members: members.clone(), unanswered: false });
+        self.asked = Some(PendingChange { members: members.clone(), unanswered: false });
         Some(members)
     }
 
+    /// Whether [`Leader::ask`] would return a set.
     pub(super) fn wants_change(
         &self,
         high_watermark: Offset,
@@ -261,8 +279,8 @@ impl Leader {
     ) -> bool {
         match &self.asked {
             Some(asked) => asked.unanswered,
-            None => self.remotes.iter().any(|remote| {
-                remote.in_sync != remote.belongs(self.start, high_watermark, &is_eligible)
+            None => self.followers.iter().any(|follower| {
+                follower.in_sync != follower.belongs(self.start, high_watermark, &is_eligible)
             }),
         }
     }
@@ -275,22 +293,22 @@ impl Leader {
 
     pub(super) fn refused(&mut self) {
         self.asked = None;
-        for remote in &mut self.remotes {
-            remote.asked = false;
+        for follower in &mut self.followers {
+            follower.asked = false;
         }
     }
 
     /// The end of what is committed. `None` if too few replicas are in sync to commit anything.
     pub(super) fn committed(&self, min_in_sync: usize) -> Option<Offset> {
-        if self.remotes.is_empty() || is_planted(Mutant::LeaderCommitsAlone) {
+        if self.followers.is_empty() || is_planted(Mutant::LeaderCommitsAlone) {
             return Some(self.held);
         }
-        if self.has_eligible || self.in_sync() < min_in_sync.min(self.remotes.len() + 1) {
+        if self.has_eligible || self.in_sync() < min_in_sync.min(self.followers.len() + 1) {
             return None;
         }
 
-        let counted = self.remotes.iter().filter(|remote| remote.counts());
-        let others = counted.map(|remote| remote.held.unwrap_or(Offset::ZERO)).min();
+        let counted = self.followers.iter().filter(|follower| follower.counts());
+        let others = counted.map(|follower| follower.held.unwrap_or(Offset::ZERO)).min();
         let committed = others.map_or(self.held, |others| others.min(self.held));
         if is_planted(Mutant::HighWatermarkOneTooHigh) {
             return Some(committed.next());
@@ -301,16 +319,17 @@ impl Leader {
     /// Whether a follower is in sync.
     #[must_use]
     pub fn has_in_sync(&self, node: NodeId) -> bool {
-        self.remotes.iter().any(|it| it.node == node && it.in_sync)
+        self.followers.iter().any(|it| it.node == node && it.in_sync)
     }
 
     /// How many replicas are in sync, with the leader.
     #[must_use]
     pub fn in_sync(&self) -> usize {
-        1 + self.remotes.iter().filter(|remote| remote.in_sync).count()
+        1 + self.followers.iter().filter(|follower| follower.in_sync).count()
     }
 
-    /// Whether the controller demands more replicas in sync, whatever this node's settings say.
+    /// Whether the metadata names eligible replicas outside the in-sync set. The leader then commits nothing, whatever this
+    /// node's settings say.
     #[must_use]
     pub fn is_held_up(&self) -> bool {
         self.has_eligible
@@ -325,13 +344,13 @@ impl Leader {
     /// Whether the partition has other replicas.
     #[must_use]
     pub fn is_replicated(&self) -> bool {
-        !self.remotes.is_empty()
+        !self.followers.is_empty()
     }
 }
 
-impl Remote {
-    fn new(node: NodeId) -> Remote {
-        Remote {
+impl FollowerProgress {
+    fn new(node: NodeId) -> FollowerProgress {
+        FollowerProgress {
             node,
             node_epoch: -1,
             held: None,
@@ -341,11 +360,12 @@ impl Remote {
             just_left: false,
             goal: None,
             lagging: false,
-            start: Start::Whole,
+            start: LogStart::Whole,
             offered: Offset::MAX,
         }
     }
 
+    /// Whether the high watermark has to wait for this follower.
     fn counts(&self) -> bool {
         let asked = self.asked && !is_planted(Mutant::AskedDoesNotCount);
         self.in_sync || asked || (self.joining > 0 && !is_planted(Mutant::AskedDoesNotCount))
@@ -363,7 +383,7 @@ impl Remote {
         high_watermark: Offset,
         is_eligible: impl Fn(NodeId, i64) -> bool,
     ) -> bool {
-        if self.lagging || self.start == Start::Late {
+        if self.lagging || self.start == LogStart::Late {
             return false;
         }
         let has_all = self

@@ -1,4 +1,4 @@
-//! Bugs that tests plant in the rules, to show that the simulation catches them.
+//! Bugs that tests plant in the state machine, to show that the simulation catches them.
 
 /// Bugs that the simulation has to find.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

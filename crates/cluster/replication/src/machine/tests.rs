@@ -6,7 +6,9 @@ use metadata::{NodeId, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
 use super::ends::Ends;
-use super::{FetchPosition, Fetched, History, LeaderState, Replica, Standing, Step, stand};
+use super::{
+    FetchPosition, FollowerFetch, History, LeaderState, LogComparison, Replica, Step, stand,
+};
 
 const LAG_MAX: Duration = Duration::from_secs(30);
 
@@ -32,8 +34,8 @@ fn leader(isr: &[i32]) -> Replica {
     replica
 }
 
-fn fetched(node: i32, offset: i64) -> Fetched {
-    Fetched {
+fn fetched(node: i32, offset: i64) -> FollowerFetch {
+    FollowerFetch {
         node: NodeId(node),
         node_epoch: 5,
         offset: Offset(offset),
@@ -55,7 +57,7 @@ fn the_slowest_replica_in_sync_holds_the_high_watermark() {
 #[test]
 fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
     let mut replica = leader(&[1, 2]);
-    let later = Fetched { starts_later: true, ..fetched(2, 10) };
+    let later = FollowerFetch { starts_later: true, ..fetched(2, 10) };
     replica.fetched(later, Offset(10));
     replica.set_starts_late(NodeId(2), true);
     assert_eq!(replica.ask(|_, _| true), Some(Vec::new()));
@@ -75,7 +77,7 @@ fn a_replica_that_lacks_the_oldest_records_is_not_in_sync() {
 #[test]
 fn a_replica_that_starts_later_joins_only_after_a_look_at_what_it_lacks() {
     let mut replica = leader(&[1]);
-    replica.fetched(Fetched { starts_later: true, ..fetched(2, 10) }, Offset(10));
+    replica.fetched(FollowerFetch { starts_later: true, ..fetched(2, 10) }, Offset(10));
     assert_eq!(replica.ask(|_, _| true), None, "it could be elected before the look");
     replica.set_starts_late(NodeId(2), false);
     assert_eq!(replica.ask(|_, _| true), Some(vec![(NodeId(2), 5)]));
@@ -124,7 +126,7 @@ fn the_last_fetches_of_a_node_that_stops_hold_nothing_up() {
     replica.fetched(fetched(2, 10), Offset(10));
     assert_eq!(replica.held(Offset(20)), Some(Offset(20)));
     replica.tick(Duration::ZERO, LAG_MAX, Offset(20));
-    replica.fetched(Fetched { is_alive: false, ..fetched(2, 20) }, Offset(20));
+    replica.fetched(FollowerFetch { is_alive: false, ..fetched(2, 20) }, Offset(20));
     assert_eq!(replica.held(Offset(30)), Some(Offset(30)));
 }
 
@@ -215,7 +217,7 @@ fn a_follower_truncates_but_not_what_is_committed() {
     let mut follower = Log { end: 9, last_epoch: 1 };
     let epoch = LeaderEpoch(2);
     let standing = stand(&leader, epoch, Offset(9), LeaderEpoch(1));
-    assert_eq!(standing, Standing::Diverges(LeaderEpoch(0), Offset(5)));
+    assert_eq!(standing, LogComparison::Diverges(LeaderEpoch(0), Offset(5)));
 
     let state = LeaderState {
         high_watermark: Offset(5),
@@ -235,5 +237,5 @@ fn a_follower_truncates_but_not_what_is_committed() {
     follower.end = 10;
     assert_eq!(answered(5, &follower, false), Step::Ignore, "the log has changed since");
     // Nobody but the leader of epoch 2 writes records of epoch 2.
-    assert_eq!(stand(&leader, epoch, Offset(9), epoch), Standing::Ahead);
+    assert_eq!(stand(&leader, epoch, Offset(9), epoch), LogComparison::Ahead);
 }

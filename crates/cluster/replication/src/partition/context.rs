@@ -40,7 +40,7 @@ pub(crate) struct Nodes {
     pub peers: BTreeMap<NodeId, Peer>,
 }
 
-/// Work for one task.
+/// A queue of work for one task, with the signal that wakes it.
 #[derive(Debug)]
 pub(crate) struct Inbox<T = Arc<Partition>> {
     /// `None` once it is closed.
@@ -166,7 +166,8 @@ impl Context {
         !self.nodes.load().peers.is_empty()
     }
 
-    /// Whether a node may join in-sync sets: the process with this epoch is alive.
+    /// Whether a node may join in-sync sets: its process with this broker epoch is alive, and it is not demoted unless
+    /// `takes_demoted`.
     pub(super) fn is_eligible(&self, node: NodeId, epoch: i64, takes_demoted: bool) -> bool {
         let nodes = self.nodes.load();
         nodes.peers.get(&node).is_some_and(|peer| {

@@ -51,7 +51,7 @@ impl Partition {
         self.ends().map_or(Offset::ZERO, |ends| ends.held)
     }
 
-    /// Holds the high watermark and all acknowledgements, or lets them go on.
+    /// Pauses or resumes the high watermark and all acknowledgements.
     pub fn set_paused(&self, is_paused: bool) {
         self.is_paused.store(is_paused, Ordering::SeqCst);
         self.change(|replica| replica.set_paused(is_paused));
@@ -60,7 +60,7 @@ impl Partition {
         }
     }
 
-    /// Like [`Partition::outcome`], for records that count once the leader has them.
+    /// Like [`Partition::outcome`], for records that are acknowledged once the leader holds them (acks=1).
     #[must_use]
     pub fn outcome_here(
         &self,

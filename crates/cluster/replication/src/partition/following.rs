@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 
 use client::{ReplicaPosition, ReplicaRecords};
 use log::{AppendError, Log, LogError, Wait};
-use metadata::{Led, NodeId};
+use metadata::{NodeId, PartitionAtEpoch};
 use records::{LeaderEpoch, Offset};
 
 use super::opening::Tail;
@@ -19,7 +19,8 @@ use crate::machine::history::History;
 /// Soft limit for one partition in an answer, as in Kafka (`replica.fetch.max.bytes`).
 const PARTITION_BYTES_MAX: i32 = 1024 * 1024;
 
-/// As the high watermark of an answer that makes a follower start anew: the leader's log start is not decided.
+/// A marker in the high watermark field of an answer that makes a follower restart its log. It says that the leader's log start
+/// is not decided, so the follower quarantines its older records.
 pub(super) const KEEP_A_COPY: Offset = Offset(-1);
 
 /// The position from which a replica continues to copy, or why it has none now.
@@ -37,9 +38,9 @@ pub(crate) enum NextPosition {
     Gone,
 }
 
-/// What became of an answer.
+/// The result of applying the leader's answer to a follower's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Copied {
+pub(crate) enum CopyOutcome {
     /// The batches were appended, and end here. [`Partition::sync_copied`] has to follow.
     Appended { end: Offset, last_epoch: LeaderEpoch },
     /// The position has changed and has to be reported.
@@ -152,7 +153,7 @@ impl Partition {
         position: &ReplicaPosition,
         answer: &ReplicaRecords,
         wait: Wait,
-    ) -> Copied {
+    ) -> CopyOutcome {
         loop {
             match self.try_copy(position, answer, wait) {
                 // Closed because it was idle, or because too many logs are open.
@@ -161,20 +162,21 @@ impl Partition {
                         return self.cannot_copy(&error);
                     }
                 }
-                Err(LogError::Closed) if wait == Wait::Never => return Copied::NeedsDisk,
+                Err(LogError::Closed) if wait == Wait::Never => return CopyOutcome::NeedsDisk,
                 Err(error) => return self.cannot_copy(&error),
                 Ok(copied) => return copied,
             }
         }
     }
 
-    /// Appends the batches of an answer, or cuts the log as the rules demand. Fails with [`LogError::Closed`] if the log has to be opened.
+    /// Appends the batches of an answer, or truncates or restarts the log as the state machine demands. Fails with
+    /// [`LogError::Closed`] if the log has to be opened.
     fn try_copy(
         self: &Arc<Partition>,
         position: &ReplicaPosition,
         answer: &ReplicaRecords,
         wait: Wait,
-    ) -> Result<Copied, LogError> {
+    ) -> Result<CopyOutcome, LogError> {
         let has_batches = !answer.batches.is_empty();
         let (log, tail) = match self.open_log() {
             Some(log) => (Some(log), None),
@@ -189,7 +191,7 @@ impl Partition {
         // The role cannot change until the batches are in the log.
         let leading = self.leading.read();
         if self.leader_epoch() != position.leader_epoch {
-            return Ok(Copied::Stopped);
+            return Ok(CopyOutcome::Stopped);
         }
 
         let step = match (&log, tail) {
@@ -202,10 +204,10 @@ impl Partition {
 
         let log_start = answer.log_start.min(self.high_watermark());
         let needs_disk = match step {
-            Step::Ignore => return Ok(Copied::Moved),
+            Step::Ignore => return Ok(CopyOutcome::Moved),
             Step::KeepCommitted(end) => {
                 self.dispute_leader(position.leader_epoch, end);
-                return Ok(Copied::Stopped);
+                return Ok(CopyOutcome::Stopped);
             }
             // The first batch may begin before the start of an empty log, which then starts anew.
             Step::Append => {
@@ -218,13 +220,13 @@ impl Partition {
             Step::Truncate(_) | Step::Restart(_) | Step::GiveUp(_) => true,
         };
         if needs_disk && wait == Wait::Never {
-            return Ok(Copied::NeedsDisk);
+            return Ok(CopyOutcome::NeedsDisk);
         }
 
         let log = match log {
             Some(log) => log,
             None if needs_disk => return Err(LogError::Closed),
-            None => return Ok(Copied::Same),
+            None => return Ok(CopyOutcome::Same),
         };
 
         // Also if this fails, the log start follows the leader's: that is how a full disk gets room.
@@ -232,7 +234,7 @@ impl Partition {
             Step::Append if has_batches => {
                 self.append_copy(&log, &answer.batches, position.leader_epoch)
             }
-            _ => Ok(Copied::Same),
+            _ => Ok(CopyOutcome::Same),
         };
 
         drop(leading);
@@ -245,7 +247,7 @@ impl Partition {
 
         let _cutting = self.cutting.lock();
         if self.leader_epoch() != position.leader_epoch {
-            return Ok(Copied::Stopped);
+            return Ok(CopyOutcome::Stopped);
         }
 
         match step {
@@ -283,7 +285,7 @@ impl Partition {
         if matches!(step, Step::Restart(at) if at == answer.log_start) {
             log.inherit_producers(&answer.batches)?;
         }
-        Ok(Copied::Moved)
+        Ok(CopyOutcome::Moved)
     }
 
     /// Asks for another leader, because the log of the one in `epoch` ends at `leader_end` and lacks committed records.
@@ -295,10 +297,14 @@ impl Partition {
              leader. If the partition gets none, run 'walser topic recover'"
         );
         let topic = self.id.topic_id;
-        self.context.dispute(Led { topic, partition: self.id.index, leader_epoch: epoch.0 });
+        self.context.dispute(PartitionAtEpoch {
+            topic,
+            partition: self.id.index,
+            leader_epoch: epoch.0,
+        });
     }
 
-    /// Keeps a copy of the records that `step` will remove, if they may have been committed.
+    /// Quarantines a copy of the records that `step` will remove, if they may have been committed.
     fn set_aside_before_cut(
         &self,
         log: &Log,
@@ -309,7 +315,8 @@ impl Partition {
         let was_away = self.compared_epoch.load(Ordering::Acquire) > position.last_epoch.0.max(0);
         match step {
             Step::GiveUp(from) => self.set_aside(log, from),
-            // The leader may be an old snapshot that only this replica could have shown up.
+            // This replica missed the last comparison of logs. The leader may run from an old disk snapshot, which only this
+            // replica's records would have revealed.
             Step::Truncate(from) if was_away => self.set_aside(log, from),
             Step::Restart(_) if answer.high_watermark == KEEP_A_COPY => {
                 self.set_aside(log, log.log_start())
@@ -318,7 +325,7 @@ impl Partition {
         }
     }
 
-    /// Moves the high watermark into a log that was truncated or has started anew.
+    /// Clamps the high watermark to a log that was truncated or restarted, and lowers the saved one if it went back.
     pub(super) fn note_cut(&self, log: &Log) -> Result<(), LogError> {
         let mut state = self.state.lock();
         let before = state.replica.high_watermark();
@@ -335,14 +342,14 @@ impl Partition {
         Ok(())
     }
 
-    /// Asks the rules what to do with an answer.
+    /// Asks the state machine what to do with the leader's answer, and publishes the high watermark if that moved.
     fn answered(
         &self,
         log: &impl History,
         position: &ReplicaPosition,
         leader: &LeaderState,
     ) -> Step {
-        let may_lose = self.may_give_up();
+        let may_lose = self.may_discard_committed();
         let mut state = self.state.lock();
         let asked = FetchPosition { log_end: position.offset, last_epoch: position.last_epoch };
         let (step, moved) = state.replica.answered(log, asked, leader, may_lose);
@@ -366,7 +373,7 @@ impl Partition {
         log: &Arc<Log>,
         batches: &[u8],
         epoch: LeaderEpoch,
-    ) -> Result<Copied, LogError> {
+    ) -> Result<CopyOutcome, LogError> {
         log.touch();
         if log.log_start() == log.log_end() {
             log.inherit_producers(batches)?;
@@ -374,7 +381,7 @@ impl Partition {
 
         let batches = missing(batches, log.log_end());
         if batches.is_empty() {
-            return Ok(Copied::Moved);
+            return Ok(CopyOutcome::Moved);
         }
 
         // A deposed leader may have replaced the end of its file while it sent it. Its own records, followed by
@@ -383,7 +390,7 @@ impl Partition {
             .map_while(Result::ok)
             .any(|batch| batch.header.leader_epoch > epoch);
         if has_later_epoch {
-            return Ok(Copied::Later);
+            return Ok(CopyOutcome::Later);
         }
 
         match log.append_as_follower(batches) {
@@ -395,7 +402,7 @@ impl Partition {
                     self.hold(|| log.log_end());
                     self.wake_fetcher();
                 }
-                Ok(Copied::Appended { end: info.log_end, last_epoch: log.last_epoch() })
+                Ok(CopyOutcome::Appended { end: info.log_end, last_epoch: log.last_epoch() })
             }
             Err(AppendError::Storage(error)) => Err(error),
             Err(error) => {
@@ -403,21 +410,22 @@ impl Partition {
                     topic = %self.id.topic, partition = self.id.index, at = %log.log_end(), %error,
                     "the leader sent batches that cannot be appended"
                 );
-                Ok(Copied::Later)
+                Ok(CopyOutcome::Later)
             }
         }
     }
 
-    fn cannot_copy(&self, error: &LogError) -> Copied {
+    /// Reports that this follower cannot store records, and returns whether to try again later or to stop.
+    fn cannot_copy(&self, error: &LogError) -> CopyOutcome {
         // The log reports failures of its disk itself.
         tracing::debug!(
             topic = %self.id.topic, partition = self.id.index, %error, "cannot copy from the leader"
         );
         if self.is_retired() {
-            return Copied::Stopped;
+            return CopyOutcome::Stopped;
         }
         self.report_stuck();
-        Copied::Later
+        CopyOutcome::Later
     }
 }
 

@@ -17,14 +17,14 @@ use super::session::{AnswerFault, AnswerPart, AnswerRecords, Session, Transport}
 use super::{Partition, State};
 use crate::machine::Role;
 use crate::machine::ends::Ends;
-use crate::machine::history::{Standing, stand};
-use crate::machine::leader::Fetched;
+use crate::machine::history::{LogComparison, stand};
+use crate::machine::leader::FollowerFetch;
 use crate::throttle::cost;
-use crate::waiters::Woken;
+use crate::waiters::PendingWakeups;
 
 /// A follower that reads from this partition.
 #[derive(Debug)]
-pub(super) struct Attached {
+pub(super) struct AttachedFollower {
     pub session: Arc<Session>,
     /// Where the next batches for the follower begin.
     pub position: ReplicaPosition,
@@ -32,7 +32,7 @@ pub(super) struct Attached {
     pub held: Offset,
     /// What was sent since the follower last acknowledged anything.
     pub sent_bytes: usize,
-    /// The rules know what the follower holds.
+    /// The state machine knows what the follower holds.
     is_counted: bool,
     /// The follower has everything, and gets the next records as soon as there are any.
     pub is_waiting: bool,
@@ -51,7 +51,7 @@ pub(super) struct LeaderOffsets {
     pub log_start: Offset,
 }
 
-/// Stands in [`Attached::told`] for an offset that the follower has not been told.
+/// Stands in [`AttachedFollower::told`] for an offset that the follower has not been told.
 const UNTOLD: Offset = Offset(-1);
 
 /// What a follower gets of one partition.
@@ -80,7 +80,7 @@ pub(crate) struct ReadLimit {
 
 /// The leader's offsets at the moment when it counted a follower's position.
 #[derive(Clone, Copy, Debug)]
-struct Counted {
+struct LeaderEnds {
     log_end: Offset,
     high_watermark: Offset,
 }
@@ -89,15 +89,16 @@ struct Counted {
 #[derive(Clone, Copy, Debug)]
 struct FollowerRead {
     position: ReplicaPosition,
-    counted: Counted,
+    counted: LeaderEnds,
     /// The first offset of the leader's log.
     log_start: Offset,
     /// See [`Partition::throttled_since`].
     throttled: Option<Offset>,
 }
 
-impl Attached {
-    /// The high watermark or the log start has moved. The follower learns it with the next answer, or at once if it `is_urgent`.
+impl AttachedFollower {
+    /// Notes that the high watermark or the log start has moved. A waiting follower learns it with the next answer, or at once if
+    /// it `is_urgent`.
     pub(super) fn note_offsets(&mut self, is_urgent: bool) {
         if !self.has_offset_update && self.is_waiting {
             self.has_offset_update = self.session.add_offset_update(&self.partition);
@@ -114,7 +115,7 @@ impl State {
     }
 
     /// The follower that reads in `session`.
-    fn follower(&self, session: &Arc<Session>) -> Option<&Attached> {
+    fn follower(&self, session: &Arc<Session>) -> Option<&AttachedFollower> {
         self.attached.iter().find(|it| Arc::ptr_eq(&it.session, session))
     }
 
@@ -140,7 +141,7 @@ impl Partition {
 
         let node = session.node();
         let before = state.attached.iter().position(|it| it.session.node() == node);
-        let attached = Attached {
+        let attached = AttachedFollower {
             session: session.clone(),
             position,
             held: position.offset,
@@ -167,7 +168,11 @@ impl Partition {
                     // The follower drops late answers to its last position, so it has to hear the offsets again.
                     told.log_start = UNTOLD;
                 }
-                *known = Attached { told, has_offset_update: known.has_offset_update, ..attached };
+                *known = AttachedFollower {
+                    told,
+                    has_offset_update: known.has_offset_update,
+                    ..attached
+                };
             }
             Some(known) => *known = attached,
             None => state.attached.push(attached),
@@ -185,16 +190,16 @@ impl Partition {
         }
     }
 
-    /// The followers whose logs begin after this leader's, or did so at their last fetch. Each has its first offset, and whether
-    /// that keeps it out of the in-sync set.
+    /// The followers whose logs begin after this leader's, or did so at their last fetch. Each comes with its log start offset,
+    /// and whether that keeps it out of the in-sync set.
     #[must_use]
     pub fn followers_that_start_later(&self) -> Vec<(NodeId, Offset, bool)> {
-        let own = self.local_start();
+        let own_start = self.local_start();
         let state = self.state.lock();
         let kept_out = state.kept_out_by_start();
         let starts = state.attached.iter().map(|it| (it.session.node(), it.position.log_start));
         let starts = starts.map(|(node, start)| (node, start, kept_out.contains(&node)));
-        starts.filter(|&(_, start, is_out)| start > own || is_out).collect()
+        starts.filter(|&(_, start, is_out)| start > own_start || is_out).collect()
     }
 
     /// Sets whether a follower's log begins so late that it lacks records it should have. It is out of sync for that long.
@@ -219,7 +224,8 @@ impl Partition {
         }
     }
 
-    /// If the follower is throttled and far behind, the high watermark that it knows.
+    /// If the follower is throttled and its position is below the high watermark that it last heard of, that high watermark.
+    /// `None` if it may copy at full speed.
     fn throttled_since(
         &self,
         session: &Arc<Session>,
@@ -244,8 +250,8 @@ impl Partition {
             .retain(|it| !Arc::ptr_eq(&it.session, session) || it.position.serial > serial);
     }
 
-    /// Puts the partition on the lists of followers that knew a change before this node: a new epoch, or
-    /// that they have a replica.
+    /// After a change of the metadata, makes an answer due for the followers that knew the change before this node: a new epoch,
+    /// or that they have a replica. A new epoch also detaches the followers of older ones.
     pub(super) fn readmit_followers(self: &Arc<Partition>, has_new_epoch: bool) {
         let mut state = self.state.lock();
         let epoch = state.replica.epoch();
@@ -272,7 +278,7 @@ impl Partition {
         }
     }
 
-    /// What the follower of `session` gets now.
+    /// The next reply for the follower of `session`: batches, a fault, or why it gets nothing now. A fault detaches the follower.
     pub(crate) fn reply(
         self: &Arc<Partition>,
         session: &Arc<Session>,
@@ -321,7 +327,7 @@ impl Partition {
 
         let epoch = leading.ok_or(AnswerFault::NotLeader)?.epoch;
         let standing = match &log {
-            None => Standing::Matches,
+            None => LogComparison::Matches,
             Some(log) => {
                 if log.latest_epoch() != Some(epoch) {
                     log.begin_epoch(epoch).map_err(|_| AnswerFault::Storage)?;
@@ -349,7 +355,7 @@ impl Partition {
         };
 
         // The follower has records below this leader's log start, and that start is not decided.
-        let keeps_older_records = || self.start_for(&position, log_start) < log_start;
+        let keeps_older_records = || self.log_start_for(&position, log_start) < log_start;
         let watermark_to_tell = || {
             if keeps_older_records() {
                 super::following::KEEP_A_COPY
@@ -358,17 +364,17 @@ impl Partition {
             }
         };
         match standing {
-            Standing::Matches => {}
-            Standing::BeforeStart => return reply_without_batches(watermark_to_tell(), None),
+            LogComparison::Matches => {}
+            LogComparison::BeforeStart => return reply_without_batches(watermark_to_tell(), None),
             // All below the start was committed, so a follower in sync has the right records there.
-            Standing::Diverges(..)
+            LogComparison::Diverges(..)
                 if position.offset == log_start
                     && keeps_older_records()
                     && self.has_in_sync(session.node()) => {}
-            Standing::Diverges(epoch, end) => {
+            LogComparison::Diverges(epoch, end) => {
                 return reply_without_batches(watermark_to_tell(), Some((epoch, end)));
             }
-            Standing::Ahead => {
+            LogComparison::Ahead => {
                 tracing::error!(
                     topic = %self.id.topic, partition = self.id.index, follower = %session.node(),
                     at = %position.offset, last_epoch = %position.last_epoch, leader_epoch = %epoch,
@@ -397,7 +403,8 @@ impl Partition {
     /// Whether the log is closed, and the follower has all of it and need not keep older records. The log can then stay closed.
     fn has_all_of_closed_log(&self, position: &ReplicaPosition) -> bool {
         self.tail().is_some_and(|tail| {
-            is_at_end(position, &tail) && self.start_for(position, tail.log_start) == tail.log_start
+            is_at_end(position, &tail)
+                && self.log_start_for(position, tail.log_start) == tail.log_start
         })
     }
 
@@ -411,7 +418,7 @@ impl Partition {
         wait: Wait,
     ) -> Result<Reply, AnswerFault> {
         let FollowerRead { position, counted, log_start, throttled } = read;
-        let Counted { log_end, high_watermark } = counted;
+        let LeaderEnds { log_end, high_watermark } = counted;
         let throttle = &self.context.sending;
         log.touch();
 
@@ -442,7 +449,7 @@ impl Partition {
 
                 let continues =
                     throttled.is_none() && self.send_ahead(session, &position, &slice, log);
-                let log_start = self.start_for(&position, log_start);
+                let log_start = self.log_start_for(&position, log_start);
                 let records =
                     AnswerRecords { slice, high_watermark, log_start, diverging: None, continues };
                 Ok(Reply::Part(AnswerPart { position, outcome: Ok(records) }))
@@ -464,14 +471,15 @@ impl Partition {
         }
     }
 
-    /// Tells the rules where the follower is. A follower that has everything waits from now on.
-    /// `None` if `log` is not the current one any more, or if the follower has reported another position.
+    /// Tells the state machine where the follower is, and returns the leader's offsets at that moment. A follower that has
+    /// everything waits from now on. `None` if `log` is not the current one any more, or if the follower has reported another
+    /// position.
     fn count_position(
         self: &Arc<Partition>,
         session: &Arc<Session>,
         position: &ReplicaPosition,
         log: Option<&Arc<Log>>,
-    ) -> Option<Counted> {
+    ) -> Option<LeaderEnds> {
         let mut guard = self.state.lock();
         let state = &mut *guard;
 
@@ -489,7 +497,7 @@ impl Partition {
         }
 
         let log_end = log.map_or(position.offset, |log| log.log_end());
-        let mut woken = Woken::default();
+        let mut woken = PendingWakeups::default();
         if state.attached.get(at).is_some_and(|it| !it.is_counted) {
             let moved = match log {
                 Some(_) => None,
@@ -514,18 +522,18 @@ impl Partition {
 
         drop(guard);
         woken.wake();
-        Some(Counted { log_end, high_watermark })
+        Some(LeaderEnds { log_end, high_watermark })
     }
 
-    /// Tells the rules what the follower with this index holds. Returns the high watermark if it moved.
+    /// Tells the state machine what the follower at `index` of `state.attached` holds. Returns the high watermark if it moved.
     pub(super) fn count_held(
         &self,
         state: &mut State,
         index: usize,
         log_end: Offset,
     ) -> Option<Offset> {
-        let Attached { session, position, held, .. } = state.attached.get(index)?;
-        let fetched = Fetched {
+        let AttachedFollower { session, position, held, .. } = state.attached.get(index)?;
+        let fetched = FollowerFetch {
             node: session.node(),
             node_epoch: session.node_epoch(),
             offset: *held,
@@ -544,14 +552,14 @@ impl Partition {
         self.state.lock().has_in_sync(node)
     }
 
-    /// The log start to tell a follower, which then deletes its records below it. A later start of the leader, `own`, is told
-    /// only once it is decided.
-    fn start_for(&self, position: &ReplicaPosition, own: Offset) -> Offset {
+    /// The log start to tell a follower, which then deletes its records below it. That is the leader's, `own_start`, unless that
+    /// is later than the follower's and not decided yet.
+    fn log_start_for(&self, position: &ReplicaPosition, own_start: Offset) -> Offset {
         let is_decided = || match self.open_log() {
             Some(log) => log.is_start_decided(),
             None => self.is_start_decided.load(std::sync::atomic::Ordering::Acquire),
         };
-        if own <= position.log_start || is_decided() { own } else { position.log_start }
+        if own_start <= position.log_start || is_decided() { own_start } else { position.log_start }
     }
 
     /// The high watermark and the log start, if the follower does not know them yet.
@@ -571,7 +579,7 @@ impl Partition {
         let records = AnswerRecords {
             slice: Slice::empty(attached.position.offset),
             high_watermark,
-            log_start: self.start_for(&attached.position, log_start),
+            log_start: self.log_start_for(&attached.position, log_start),
             diverging: None,
             continues: false,
         };
@@ -632,13 +640,14 @@ impl Partition {
         is_watched
     }
 
-    /// Tells whether a node, in a broker epoch, may join the in-sync set.
+    /// Returns a test of whether a node, in a broker epoch, may join the in-sync set. A demoted one may only if the partition
+    /// needs it or is moving.
     fn may_join<'a>(&'a self, state: &State) -> impl Fn(NodeId, i64) -> bool + use<'a> {
         let takes_demoted = self.is_moving() || !state.replica.can_spare_demoted();
         move |node, epoch| self.context.is_eligible(node, epoch, takes_demoted)
     }
 
-    /// The change to ask the controller for.
+    /// The change of the in-sync set to ask the controller for, if one is due. It counts as pending from now on.
     pub(crate) fn take_change(&self) -> Option<IsrChange> {
         let mut state = self.state.lock();
         state.is_change_due = false;
@@ -654,7 +663,7 @@ impl Partition {
         })
     }
 
-    /// The controller refused a change, or did not answer. Returns whether to ask again.
+    /// Notes that the controller refused a change, or did not answer if `refusal` is `None`. Returns whether to ask again.
     pub(crate) fn note_failed_change(&self, change: &IsrChange, refusal: Option<&Refusal>) -> bool {
         let mut state = self.state.lock();
         let current = (state.replica.epoch().0, state.replica.partition_epoch());

@@ -7,7 +7,7 @@ use metadata::{NodeList, PartitionImage, Safety};
 use records::LeaderEpoch;
 
 use super::Partition;
-use super::opening::Opening;
+use super::opening::OpenState;
 use crate::throttle::Throttled;
 
 impl Partition {
@@ -21,7 +21,7 @@ impl Partition {
         let now = (throttled != Throttled::default()).then(|| Arc::new(throttled));
         if *self.throttled.load() != now {
             self.throttled.store(now);
-            // Those that wait for the throttle may no longer have to.
+            // Followers that wait for the throttle may no longer have to.
             self.remind_followers();
             self.follow_leader();
         }
@@ -58,8 +58,8 @@ impl Partition {
     /// Marks the partition as deleted: the log is never opened again, nothing is copied from or to it, and
     /// all waiting tasks are woken.
     pub fn retire(self: &Arc<Partition>) {
-        let before = std::mem::replace(&mut *self.opening.lock(), Opening::Deleted);
-        if !matches!(before, Opening::Deleted) {
+        let before = std::mem::replace(&mut *self.opening.lock(), OpenState::Deleted);
+        if !matches!(before, OpenState::Deleted) {
             self.storage.partitions.fetch_sub(1, Ordering::Relaxed);
         }
 

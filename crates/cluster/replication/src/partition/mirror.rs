@@ -1,6 +1,6 @@
 //! What a mirror needs of a partition: its leader stores the batches of another cluster, and takes no others.
 //!
-//! These batches keep their leader epochs. All replicas have beginnings of the same log, so those epochs show where two differ.
+//! These batches keep their leader epochs. All replicas have prefixes of the same log, so those epochs show where two differ.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -19,7 +19,8 @@ impl Partition {
         self.leading.read().is_some_and(|it| it.writer == Writer::Mirror)
     }
 
-    /// Appends whole batches of the source unchanged, if `epoch` still lasts. It has to be above theirs.
+    /// Appends whole batches of the source unchanged, if the leader epoch is still `epoch`. That has to be above the batches'
+    /// epochs.
     pub fn append_mirrored(
         self: &Arc<Partition>,
         batches: &[u8],
@@ -59,6 +60,7 @@ impl Partition {
         Ok(())
     }
 
+    /// Appends what `write` writes on behalf of the mirror, if the leader epoch is still `epoch`.
     fn append_in(
         self: &Arc<Partition>,
         epoch: LeaderEpoch,
@@ -75,19 +77,21 @@ impl Partition {
             .map_err(|it| if self.leader_epoch() == epoch { it } else { AppendRefusal::NotLeader })
     }
 
-    /// No delayed record waits below this offset, because the source has deleted those.
+    /// The log start offset of the mirror's source. No delayed record waits below it, because the source has deleted those.
     #[must_use]
     pub fn source_start(&self) -> Offset {
         Offset(self.source_start.load(Ordering::Acquire))
     }
 
-    /// To be called once the replicas have all that the source had when it began there.
+    /// Sets [`Partition::source_start`]. To be called once the replicas have all records that the source had when its log began
+    /// at `start`.
     pub fn set_source_start(&self, start: Offset) {
         self.source_start.store(start.0, Ordering::Release);
     }
 
-    /// Whether this replica begins to lead with a log that may end before the mirror's start, or after a promotion.
-    pub(super) fn may_misfit(&self, image: &PartitionImage) -> bool {
+    /// Whether `image` makes this replica the leader of a mirrored partition whose log may need a change first: it ends before
+    /// the mirror's start, or has to be truncated to follow a promoted copy.
+    pub(super) fn needs_fit_to_mirror(&self, image: &PartitionImage) -> bool {
         let begins =
             image.leader == Some(self.storage.node) && image.leader_epoch > self.leader_epoch();
         let Some(mirror) = &image.mirror else { return false };
@@ -102,7 +106,7 @@ impl Partition {
     /// Makes a new leader's log fit the state of its mirror. Returns an image without a leader if that fails. The caller holds `cutting` until the role has changed.
     pub(super) fn fit_to_mirror(&self, image: &PartitionImage) -> Option<PartitionImage> {
         let mirror = image.mirror.as_ref()?;
-        if !self.may_misfit(image) {
+        if !self.needs_fit_to_mirror(image) {
             return None;
         }
 
@@ -134,6 +138,8 @@ impl Partition {
         Some(self.decline(image, &fitted.err()?, "the log cannot continue where its mirror does"))
     }
 
+    /// Quarantines the records from `at` on and truncates them. If the log begins later or may be compacted there, it quarantines
+    /// all records and restarts empty.
     fn cut_at(&self, log: &Log, at: Offset) -> Result<(), LogError> {
         if log.log_end() <= at {
             return Ok(());

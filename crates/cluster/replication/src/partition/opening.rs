@@ -10,7 +10,7 @@ use super::{NO_LOG, Partition, PartitionId, UNKNOWN_EPOCH, ends_of};
 
 /// Whether the log can be opened.
 #[derive(Debug, Default)]
-pub(super) enum Opening {
+pub(super) enum OpenState {
     #[default]
     Allowed,
     /// The last attempt failed and was logged. The next one may succeed.
@@ -31,7 +31,7 @@ pub(super) struct Tail {
 }
 
 impl Partition {
-    /// The log. Opens it if it is closed. A log that failed to open for good stays closed.
+    /// The log. Opens it if it is closed. After a permanent failure to open it, returns that error again.
     pub fn log(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
         if let Some(log) = self.log_at_hand() {
             return Ok(log);
@@ -39,12 +39,12 @@ impl Partition {
 
         let mut opening = self.opening.lock();
         match &*opening {
-            Opening::Allowed | Opening::Retriable => {}
-            Opening::Failed(error) => {
-                self.give_up_lead();
+            OpenState::Allowed | OpenState::Retriable => {}
+            OpenState::Failed(error) => {
+                self.request_other_leader();
                 return Err((**error).clone());
             }
-            Opening::Deleted => return Err(LogError::Closed),
+            OpenState::Deleted => return Err(LogError::Closed),
         }
 
         if let Some(log) = self.open_log() {
@@ -57,7 +57,7 @@ impl Partition {
             return opened;
         }
 
-        let failed_before = matches!(&*opening, Opening::Retriable);
+        let failed_before = matches!(&*opening, OpenState::Retriable);
         let topic = &self.id.topic;
         let partition = self.id.index;
         *opening = match &opened {
@@ -65,7 +65,7 @@ impl Partition {
                 if failed_before {
                     tracing::info!(%topic, partition, "the partition is online again");
                 }
-                Opening::Allowed
+                OpenState::Allowed
             }
             Err(error) => {
                 // Clients retry, and each retry fails here: log the first failure only.
@@ -76,11 +76,11 @@ impl Partition {
                     );
                 }
                 match error {
-                    LogError::Io { .. } | LogError::Full { .. } => Opening::Retriable,
+                    LogError::Io { .. } | LogError::Full { .. } => OpenState::Retriable,
                     lasting => {
-                        self.give_up_lead();
+                        self.request_other_leader();
                         self.report_damage();
-                        Opening::Failed(Box::new(lasting.clone()))
+                        OpenState::Failed(Box::new(lasting.clone()))
                     }
                 }
             }
@@ -96,6 +96,7 @@ impl Partition {
         Some(log)
     }
 
+    /// Opens and recovers the log, and makes it this partition's current one. The caller holds `opening`.
     fn open(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
         let PartitionId { topic_id, topic, index } = &self.id;
         let log = loop {
@@ -227,6 +228,7 @@ impl Partition {
         Some(Tail { log_start: resting.log_start, log_end: resting.log_end, last_epoch })
     }
 
+    /// Whether the partition has never had a log in this directory.
     fn is_unused(&self) -> bool {
         let PartitionId { topic_id, topic, index } = &self.id;
         self.storage.dir.is_unused(topic, topic_id.0, *index)

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
-use metadata::Led;
+use metadata::PartitionAtEpoch;
 use metadata::TopicId;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -18,9 +18,9 @@ pub(super) struct Reports {
     has_committed: AtomicBool,
     committed: Notify,
     cut: Mutex<Vec<PartitionId>>,
-    disputes: Mutex<Vec<Led>>,
+    disputes: Mutex<Vec<PartitionAtEpoch>>,
     disputed: Notify,
-    stuck: Mutex<BTreeMap<(TopicId, i32), Led>>,
+    stuck: Mutex<BTreeMap<(TopicId, i32), PartitionAtEpoch>>,
     got_stuck: Notify,
     damaged: Mutex<BTreeMap<PartitionId, Weak<Partition>>>,
     got_damaged: Notify,
@@ -28,7 +28,7 @@ pub(super) struct Reports {
 }
 
 impl Context {
-    /// Notes that this node's folder is an old or unsure copy. To be called before any partition is created.
+    /// Notes that this node's data directory is an old or unsure copy. To be called before any partition is created.
     pub fn doubt_folder(&self) {
         self.reports.is_folder_doubted.store(true, Ordering::Release);
     }
@@ -37,7 +37,8 @@ impl Context {
         self.reports.is_folder_doubted.load(Ordering::Acquire)
     }
 
-    /// The high watermark of a replicated partition has moved. Costs a load, except for the first one after a save.
+    /// Notes that the high watermark of a replicated partition has moved. Costs one atomic load, except for the first call after
+    /// a save.
     pub(crate) fn note_committed(&self) {
         let Reports { has_committed, committed, .. } = &self.reports;
         if !has_committed.load(Ordering::Relaxed) && !has_committed.swap(true, Ordering::AcqRel) {
@@ -45,7 +46,7 @@ impl Context {
         }
     }
 
-    /// A follower has removed committed records.
+    /// Notes that a follower has removed committed records.
     pub(crate) fn note_cut(&self, partition: &PartitionId) {
         self.reports.cut.lock().push(partition.clone());
         self.note_committed();
@@ -59,13 +60,13 @@ impl Context {
         std::mem::take(&mut self.reports.cut.lock())
     }
 
-    pub(crate) fn note_stuck(&self, partition: Led) {
+    pub(crate) fn note_stuck(&self, partition: PartitionAtEpoch) {
         self.reports.stuck.lock().insert((partition.topic, partition.partition), partition);
         self.reports.got_stuck.notify_one();
     }
 
     /// Waits until followers on this node cannot store records, and takes their partitions. They come again while that lasts.
-    pub async fn stuck(&self) -> Vec<Led> {
+    pub async fn stuck(&self) -> Vec<PartitionAtEpoch> {
         self.reports.got_stuck.notified().await;
         std::mem::take(&mut *self.reports.stuck.lock()).into_values().collect()
     }
@@ -82,7 +83,8 @@ impl Context {
         damaged.values().filter_map(Weak::upgrade).collect()
     }
 
-    pub(crate) fn dispute(&self, partition: Led) {
+    /// Reports that the leader of a partition lacks committed records, so that the broker asks the controller for another one.
+    pub(crate) fn dispute(&self, partition: PartitionAtEpoch) {
         let mut disputes = self.reports.disputes.lock();
         if !disputes.contains(&partition) {
             disputes.push(partition);
@@ -91,7 +93,7 @@ impl Context {
     }
 
     /// Waits until followers on this node have committed records that their leaders lack, and takes their partitions.
-    pub async fn disputes(&self) -> Vec<Led> {
+    pub async fn disputes(&self) -> Vec<PartitionAtEpoch> {
         self.reports.disputed.notified().await;
         std::mem::take(&mut self.reports.disputes.lock())
     }

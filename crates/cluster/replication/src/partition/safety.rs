@@ -1,34 +1,35 @@
-//! What keeps a replica from losing or falsifying records that others need: the marks that compaction keeps, the high
-//! watermark for the next process, and a copy of what a person has given up.
+//! What keeps a replica from losing or falsifying records that others need: the tombstones and markers that compaction keeps, the
+//! high watermark for the next process, and a quarantined copy of discarded records.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use log::{Durability, Log, LogError};
-use metadata::{Led, PartitionImage};
+use metadata::{PartitionAtEpoch, PartitionImage};
 use records::{LeaderEpoch, Offset};
 
 use super::Partition;
 use super::following::tail_of;
 
-/// More epochs of a replica are not compared.
+/// The most leader epochs that a replica reports for a comparison of logs.
 const EPOCHS_TOLD_MAX: usize = 32;
 
 /// What a replica holds, for an unclean election.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holding {
+pub struct LogSummary {
     /// The epoch of its last record; [`LeaderEpoch::NONE`] if it has none.
     pub last_epoch: LeaderEpoch,
     /// The offset after its last record.
     pub log_end: Offset,
     /// It knows that the records below this offset were committed.
     pub committed: Offset,
-    /// Its newest epochs with their ends, the newest first. They show where two logs part.
+    /// Its newest epochs with their end offsets, the newest first. They show where two logs diverge.
     pub epochs: Vec<(LeaderEpoch, Offset)>,
 }
 
 impl Partition {
-    /// Takes over what the metadata says about the other replicas.
+    /// Applies the partition's safety state from the metadata: from which offset on compaction has to keep tombstones and
+    /// markers, the epoch of the last comparison of logs, and whether this replica is trusted again.
     pub(super) fn protect(&self, image: &PartitionImage) {
         // A replica that is not in sync may be copying a record whose tombstone it has yet to get.
         let kept_from = match image.replicas.len() {
@@ -49,14 +50,15 @@ impl Partition {
         }
     }
 
+    /// Tells the log from which offset on compaction has to keep tombstones and transaction markers.
     pub(super) fn keep_marks(&self, log: &Log) {
         // Under the lock, so that an older value cannot follow a newer one.
         let _state = self.state.lock();
         log.keep_marks_from(Offset(self.marks_kept_from.load(Ordering::SeqCst)));
     }
 
-    /// Whether this replica sets committed records aside if its leader lacks them, instead of deposing that leader.
-    pub(super) fn may_give_up(&self) -> bool {
+    /// Whether this replica quarantines and truncates committed records that its leader lacks, instead of deposing that leader.
+    pub(super) fn may_discard_committed(&self) -> bool {
         self.may_lose_committed.load(Ordering::Acquire)
             || self.is_doubted.load(Ordering::Acquire)
             || self.config.load().durability == Durability::Relaxed
@@ -67,19 +69,24 @@ impl Partition {
         log.cleaned_end().map_or(self.config.load().cleanup.compact, |end| end > offset)
     }
 
-    /// Asks for another leader if this one's log is lost for good, and other replicas exist.
-    pub(super) fn give_up_lead(&self) {
+    /// If this replica leads and others exist, asks the controller for another leader. Called when the log cannot be opened for
+    /// good.
+    pub(super) fn request_other_leader(&self) {
         let leading = *self.leading.read();
         if let Some(leading) = leading
             && self.replica_count.load(Ordering::Relaxed) > 1
         {
             let topic = self.id.topic_id;
             let partition = self.id.index;
-            self.context.dispute(Led { topic, partition, leader_epoch: leading.epoch.0 });
+            self.context.dispute(PartitionAtEpoch {
+                topic,
+                partition,
+                leader_epoch: leading.epoch.0,
+            });
         }
     }
 
-    /// Copies the records from `from` on to a directory of their own.
+    /// Quarantines the records from `from` on: copies them to a directory of their own, and logs a warning.
     pub(super) fn set_aside(&self, log: &Log, from: Offset) -> Result<(), LogError> {
         if log.log_start().max(from) < log.log_end() {
             let dir = log.set_aside_from(from)?;
@@ -107,7 +114,7 @@ impl Partition {
     }
 
     /// What this replica holds. May open the log.
-    pub fn holding(self: &Arc<Partition>) -> Result<Holding, LogError> {
+    pub fn holding(self: &Arc<Partition>) -> Result<LogSummary, LogError> {
         let (tail, epochs) = match self.tail() {
             Some(tail) if tail.last_epoch == LeaderEpoch::NONE => (tail, Vec::new()),
             _ => {
@@ -122,6 +129,6 @@ impl Partition {
             }
         };
         let committed = self.committed().clamp(tail.log_start, tail.log_end);
-        Ok(Holding { last_epoch: tail.last_epoch, log_end: tail.log_end, committed, epochs })
+        Ok(LogSummary { last_epoch: tail.last_epoch, log_end: tail.log_end, committed, epochs })
     }
 }

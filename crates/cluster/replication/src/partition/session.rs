@@ -58,7 +58,7 @@ pub struct AnswerRecords {
     pub continues: bool,
 }
 
-/// Why a follower gets no batches of a partition. It travels by position, so new variants go to the end.
+/// Why a follower gets no batches of a partition. Variants are encoded by their position, so new ones go to the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AnswerFault {
     /// There is no such partition here, or not yet.
@@ -101,7 +101,7 @@ struct Lists {
     is_over: bool,
     /// Partitions with records or faults. May contain one twice.
     due: VecDeque<Arc<Partition>>,
-    /// Partitions that wait for the throttle, in turn.
+    /// Partitions that wait for the throttle, first in, first out.
     throttled: VecDeque<Arc<Partition>>,
     /// Some of the offset updates must not wait for the next answer.
     is_urgent: bool,
@@ -125,7 +125,7 @@ impl Session {
         })
     }
 
-    /// Returns whether a fetch with this number may come next.
+    /// Returns whether a fetch with this session epoch may come next, and records the epoch if so.
     pub fn accept_fetch(&self, epoch: i32) -> bool {
         let mut lists = self.lists.lock();
         // While one fetch waits, the follower reports new positions in another one with the same number. The
@@ -168,7 +168,7 @@ impl Session {
         !lists.is_over
     }
 
-    /// The follower learns with the next answer that this replica is gone.
+    /// Queues an error for a position in a replica that is gone. The follower gets it with the next answer.
     pub fn refuse(&self, position: ReplicaPosition) {
         self.lists.lock().refused.push(position);
         self.news.notify_one();
@@ -258,7 +258,8 @@ impl Session {
         self.news.notify_one();
     }
 
-    /// Waits for news, but not beyond `end`. Without an end, it does not wait. Returns `None` if the session is over.
+    /// Puts together the next answer, of about `bytes_max` bytes at most. Waits until there is something to send, or until the
+    /// future `end` completes. Without `end`, it does not wait. Returns `None` if the session is over.
     pub async fn answer(
         self: &Arc<Self>,
         context: &Context,
@@ -303,16 +304,16 @@ impl Session {
         }
     }
 
-    /// The news of due partitions, up to `bytes_max`.
+    /// The answer parts of the due partitions, up to `bytes_max`. Those that need the disk are read on a blocking thread.
     async fn take_due(self: &Arc<Self>, bytes_max: usize) -> Vec<AnswerPart> {
         let mut answer = Answer { parts: Vec::new(), bytes_left: bytes_max };
         let mut from_disk = Vec::new();
         while answer.bytes_left > 0 {
             let Some(partition) = self.lists.lock().due.pop_front() else { break };
             match answer.add(self, &partition, Wait::Never) {
-                Added::Done => {}
-                Added::NeedsDisk => from_disk.push(partition),
-                Added::NoRoom => {
+                AddOutcome::Done => {}
+                AddOutcome::NeedsDisk => from_disk.push(partition),
+                AddOutcome::NoRoom => {
                     self.lists.lock().due.push_front(partition);
                     break;
                 }
@@ -330,7 +331,7 @@ impl Session {
             answer.bytes_left = bytes_max;
             for partition in from_disk {
                 let is_full = answer.bytes_left == 0;
-                if is_full || answer.add(&session, &partition, Wait::ForDisk) != Added::Done {
+                if is_full || answer.add(&session, &partition, Wait::ForDisk) != AddOutcome::Done {
                     session.lists.lock().due.push_front(partition);
                 }
             }
@@ -362,7 +363,7 @@ struct Answer {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Added {
+enum AddOutcome {
     Done,
     NoRoom,
     NeedsDisk,
@@ -370,16 +371,21 @@ enum Added {
 
 impl Answer {
     /// Adds what the follower gets of one partition, if it fits.
-    fn add(&mut self, session: &Arc<Session>, partition: &Arc<Partition>, wait: Wait) -> Added {
+    fn add(
+        &mut self,
+        session: &Arc<Session>,
+        partition: &Arc<Partition>,
+        wait: Wait,
+    ) -> AddOutcome {
         let limit = ReadLimit { bytes_max: self.bytes_left, at_least_one: self.parts.is_empty() };
         match partition.reply(session, limit, wait) {
             Reply::Part(part) => {
                 let len = part.outcome.as_ref().map_or(0, |records| records.slice.len());
                 self.bytes_left = self.bytes_left.saturating_sub(len);
                 self.parts.push(part);
-                Added::Done
+                AddOutcome::Done
             }
-            Reply::Nothing => Added::Done,
+            Reply::Nothing => AddOutcome::Done,
             Reply::Throttled => {
                 let mut lists = session.lists.lock();
                 if !lists.is_over {
@@ -387,10 +393,10 @@ impl Answer {
                 }
                 drop(lists);
                 session.news.notify_one();
-                Added::Done
+                AddOutcome::Done
             }
-            Reply::NoRoom => Added::NoRoom,
-            Reply::NeedsDisk => Added::NeedsDisk,
+            Reply::NoRoom => AddOutcome::NoRoom,
+            Reply::NeedsDisk => AddOutcome::NeedsDisk,
         }
     }
 }

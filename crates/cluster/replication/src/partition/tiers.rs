@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use log::{AppendError, Log, LogError, Marker};
-use metadata::{Led, PartitionImage, Remote};
+use metadata::{PartitionAtEpoch, PartitionImage, Remote};
 use records::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 
 use super::Partition;
@@ -16,7 +16,7 @@ const TRANSACTION_MS_MAX: i64 = 3_600_000;
 
 /// How a new leader has to compare its log with the part in the bucket.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Comparison {
+pub(super) struct BucketComparison {
     /// The leader epoch for the transaction markers that it writes. `None` for a mirror, which gets them from its source.
     marker_epoch: Option<LeaderEpoch>,
     /// The log may have other records than the bucket at the same offsets.
@@ -36,7 +36,8 @@ impl Partition {
         self.start_beside(self.local_start())
     }
 
-    /// [`Partition::log_start`] for a given local start. The caller has to read that first, because it moves only after an upload is known here.
+    /// [`Partition::log_start`] for a given local start. The caller has to read the local start first: it moves only after an
+    /// upload is known here, so the two values then fit together.
     #[must_use]
     #[inline]
     pub fn start_beside(&self, local_start: Offset) -> Offset {
@@ -54,8 +55,8 @@ impl Partition {
         Some((known, cut.map_or(end, |cut| cut.min(end))))
     }
 
-    /// Takes over the part in the bucket, before the role changes. Returns the log, if a new leader has opened it for
-    /// [`Partition::check_remote`].
+    /// Stores the partition's range in the bucket from `image`, before the role changes. Returns the log, if a new leader has
+    /// opened it for [`Partition::check_remote`].
     pub(super) fn set_remote(self: &Arc<Partition>, image: &PartitionImage) -> Option<Arc<Log>> {
         if image.remote.is_some() || self.remote.load().is_some() {
             self.remote.store(image.remote.clone());
@@ -65,7 +66,8 @@ impl Partition {
         if self.owe_comparison(image) { self.log().ok() } else { None }
     }
 
-    /// Notes whether this replica begins to lead with a log that may not fit the part in the bucket.
+    /// Notes whether this replica begins to lead with a log that may not fit the records in the bucket, and so has to be compared
+    /// with them. Returns whether it does.
     fn owe_comparison(&self, image: &PartitionImage) -> bool {
         let will_lead = image.leader == Some(self.storage.node);
         let remote = if will_lead { image.remote.as_deref() } else { None };
@@ -88,12 +90,13 @@ impl Partition {
 
         let is_mirror = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
         let marker_epoch = (!is_mirror).then_some(image.leader_epoch);
-        *self.owed_comparison.lock() = Some(Comparison { marker_epoch, is_doubted });
+        *self.owed_comparison.lock() = Some(BucketComparison { marker_epoch, is_doubted });
         true
     }
 
-    /// Returns an image without a leader if this replica must not lead. The caller holds `cutting` until the role has changed,
-    /// because the follower may still have a cut to make.
+    /// Makes a new leader's log continue after the records in the bucket. Returns an image without a leader if that fails, so
+    /// that this replica does not lead. The caller holds `cutting` until the role has changed, because as a follower it may still
+    /// be about to truncate.
     pub(super) fn check_remote(&self, image: &PartitionImage) -> Option<PartitionImage> {
         if !self.owe_comparison(image) {
             return None;
@@ -110,7 +113,7 @@ impl Partition {
         }
     }
 
-    /// Asks for another leader, and returns the image without one.
+    /// Declines to lead: logs `why`, asks for another leader, and returns the image without one.
     pub(super) fn decline(
         &self,
         image: &PartitionImage,
@@ -122,7 +125,7 @@ impl Partition {
             "{why}, so this node does not lead it; repair the disk, and restart the node"
         );
         if image.replicas.len() > 1 {
-            self.context.dispute(Led {
+            self.context.dispute(PartitionAtEpoch {
                 topic: self.id.topic_id,
                 partition: self.id.index,
                 leader_epoch: image.leader_epoch.0,
@@ -131,8 +134,9 @@ impl Partition {
         PartitionImage { leader: None, ..image.clone() }
     }
 
-    /// A new leader that lacks uploaded records, after an unclean election or a crash, continues after them. They were
-    /// acknowledged, and the bucket has the last copy.
+    /// Carries out the pending comparison of a new leader's log with the bucket, if there is one. A leader that lacks uploaded
+    /// records, after an unclean election or a crash, continues after them. They were acknowledged, and the bucket has the last
+    /// copy.
     pub(super) fn continue_after_bucket(&self, log: &Log) -> Result<(), LogError> {
         let owed = *self.owed_comparison.lock();
         if let Some((owed, remote)) = owed.zip(self.remote()) {
@@ -142,13 +146,15 @@ impl Partition {
         Ok(())
     }
 
+    /// Restarts the log at the end of the bucket's range if it ends earlier or has other records there. Then writes the
+    /// transaction markers that it lacks.
     fn continue_after(
         &self,
         log: &Log,
         remote: &Remote,
-        comparison: Comparison,
+        comparison: BucketComparison,
     ) -> Result<(), LogError> {
-        let Comparison { marker_epoch: epoch, is_doubted } = comparison;
+        let BucketComparison { marker_epoch: epoch, is_doubted } = comparison;
         let end = Offset(remote.end);
         let has_other_records = is_doubted
             && log.log_start() < end
@@ -226,7 +232,7 @@ fn end_crossing(
 mod tests {
     use env::sim::Sim;
     use log::{LogConfig, LogDir};
-    use metadata::Crossing;
+    use metadata::CrossingTransaction;
     use records::{BatchBuilder, Codec, Timestamp};
 
     use super::*;
@@ -248,7 +254,7 @@ mod tests {
                 .unwrap();
         };
 
-        let crossing = vec![Crossing { producer: 7, epoch: 0, is_committed: true }];
+        let crossing = vec![CrossingTransaction { producer: 7, epoch: 0, is_committed: true }];
         let remote = Remote { end: 100, last_epoch: Some(epoch.0), crossing, ..Remote::default() };
         log.restart_at(Offset(100)).unwrap();
         copy(1);

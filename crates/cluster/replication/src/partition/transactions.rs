@@ -28,6 +28,7 @@ impl Partition {
         self.look_at_log(|log| log.check_transaction(producer, epoch, verification))
     }
 
+    /// Runs `look` on the log if this node leads, and reopens the log as often as it is closed meanwhile.
     fn look_at_log<T>(
         self: &Arc<Partition>,
         look: impl Fn(&Log) -> Result<T, AppendError>,

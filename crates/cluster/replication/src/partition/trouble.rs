@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use log::{Damage, ReadError};
-use metadata::Led;
+use metadata::PartitionAtEpoch;
 use records::Offset;
 
 use super::Partition;
 
 impl Partition {
-    /// Whether a read from `offset` has to be checked. A leader has checked the records of the last second on their way
-    /// in. Without another replica, nothing could be repaired.
+    /// Whether a read from `offset` has to be checked for damage. A leader has checked the records of the last second when they
+    /// arrived. Without another replica, nothing could be repaired.
     #[must_use]
     pub fn is_read_checked(&self, offset: Offset) -> bool {
         self.replica_count() > 1
@@ -59,7 +59,7 @@ impl Partition {
         }
     }
 
-    /// Stands for the ranges that are quarantined now. It is never 0.
+    /// A hash of the offset ranges that are quarantined now. It is never 0.
     #[must_use]
     pub fn damage_digest(&self) -> u32 {
         let ranges = self.open_log().map(|it| it.damages()).unwrap_or_default();
@@ -76,6 +76,10 @@ impl Partition {
     pub(super) fn report_stuck(&self) {
         let topic = self.id.topic_id;
         let partition = self.id.index;
-        self.context.note_stuck(Led { topic, partition, leader_epoch: self.leader_epoch().0 });
+        self.context.note_stuck(PartitionAtEpoch {
+            topic,
+            partition,
+            leader_epoch: self.leader_epoch().0,
+        });
     }
 }

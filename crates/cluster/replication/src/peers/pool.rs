@@ -66,13 +66,13 @@ struct Permits {
     overlapping: Option<OwnedSemaphorePermit>,
 }
 
-/// What a request lacks to get a connection.
-enum Obstacle {
+/// The permit that a request lacks to get a connection.
+enum MissingPermit {
     Busy,
     Overlapping,
 }
 
-/// A request's place on a connection. Dropping it without [`Claim::answered`] retires the connection.
+/// A request's claim on a connection. Dropping it without [`Claim::answered`] retires the connection.
 #[derive(Debug)]
 pub(super) struct Claim<'a> {
     pool: &'a Pool,
@@ -97,10 +97,12 @@ impl Pool {
         let mut permits = Permits::default();
         // The semaphores are never closed, so each wait ends with a permit.
         loop {
-            match self.place(&needs, &mut permits) {
+            match self.assign(&needs, &mut permits) {
                 Ok(link) => return Claim { pool: self, link, needs, is_answered: false },
-                Err(Obstacle::Busy) => permits.busy = self.busy.clone().acquire_owned().await.ok(),
-                Err(Obstacle::Overlapping) => {
+                Err(MissingPermit::Busy) => {
+                    permits.busy = self.busy.clone().acquire_owned().await.ok()
+                }
+                Err(MissingPermit::Overlapping) => {
                     // A request that may wait for a stalled partition must not keep others out.
                     permits.busy = None;
                     permits.overlapping = self.overlapping.clone().acquire_owned().await.ok();
@@ -109,8 +111,9 @@ impl Pool {
         }
     }
 
-    /// Adds a request to a slot. An idle or new slot takes the permits.
-    fn place(&self, needs: &Needs, permits: &mut Permits) -> Result<Link, Obstacle> {
+    /// Adds a request to a slot and returns its connection: behind requests with a subset of its needs, or else on an idle or new
+    /// slot, which takes the `permits`. The error names the permit that is missing for that.
+    fn assign(&self, needs: &Needs, permits: &mut Permits) -> Result<Link, MissingPermit> {
         let mut slots = self.slots.lock();
         slots.retain(|slot| !slot.is_idle() || slot.is_usable());
         if let Some(slot) = slots.iter_mut().find(|slot| slot.waits_only_for(needs)) {
@@ -120,10 +123,10 @@ impl Pool {
 
         let mut in_flight = slots.iter().flat_map(|slot| &slot.requests);
         if permits.overlapping.is_none() && in_flight.any(|other| !other.is_disjoint(needs)) {
-            return Err(Obstacle::Overlapping);
+            return Err(MissingPermit::Overlapping);
         }
         if permits.busy.is_none() {
-            return Err(Obstacle::Busy);
+            return Err(MissingPermit::Busy);
         }
 
         let idle = slots.iter().position(Slot::is_idle);

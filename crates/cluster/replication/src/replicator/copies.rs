@@ -11,9 +11,9 @@ use metadata::NodeId;
 use records::Offset;
 use uuid::Uuid;
 
-use super::frames::{PartitionAck, Streamed};
+use super::frames::{PartitionAck, StreamPosition};
 use crate::partition::context::Context;
-use crate::partition::{Copied, NextPosition, Partition};
+use crate::partition::{CopyOutcome, NextPosition, Partition};
 use crate::throttle::cost;
 
 /// Answers with more bytes are appended by a thread that may block. Copying and checking a megabyte takes
@@ -26,7 +26,7 @@ type Key = (Uuid, i32);
 
 /// The partitions that a fetcher copies.
 #[derive(Debug)]
-pub(super) struct Copies {
+pub(super) struct FollowedPartitions {
     leader: NodeId,
     all: HashMap<Key, Copy>,
     /// Positions to report.
@@ -36,8 +36,9 @@ pub(super) struct Copies {
     /// Positions to report after a moment, because something failed.
     postponed: BTreeSet<Key>,
     retry_at: Option<Deadline>,
-    /// Positions to report when the throttle allows it, in turn.
+    /// Positions to report when the throttle allows it, first in, first out.
     throttled: VecDeque<Key>,
+    /// Partitions that are no longer copied, which the leader has yet to hear.
     forgotten: Vec<Key>,
     /// Positions that were reported while a fetch waited.
     reported_meanwhile: BTreeSet<Key>,
@@ -48,6 +49,7 @@ pub(super) struct Copies {
     context: Arc<Context>,
 }
 
+/// A partition that a fetcher copies, and how far it is.
 #[derive(Debug)]
 struct Copy {
     partition: Arc<Partition>,
@@ -74,14 +76,14 @@ struct Delivery {
 }
 
 impl Delivery {
-    fn copy(&self, wait: Wait) -> Copied {
+    fn copy(&self, wait: Wait) -> CopyOutcome {
         self.partition.copy(&self.position, &self.records, wait)
     }
 }
 
-impl Copies {
-    pub fn new(leader: NodeId, context: Arc<Context>) -> Copies {
-        Copies {
+impl FollowedPartitions {
+    pub fn new(leader: NodeId, context: Arc<Context>) -> FollowedPartitions {
+        FollowedPartitions {
             leader,
             all: HashMap::new(),
             unreported: BTreeSet::new(),
@@ -185,7 +187,8 @@ impl Copies {
         None
     }
 
-    /// Counts an answer that was appended. Returns whether the next one has to wait for the throttle.
+    /// Charges the throttle for an answer that was appended. Returns whether the partition's next position has to wait for the
+    /// throttle, because the replica is throttled and still behind.
     fn must_wait(&mut self, key: Key, records: &ReplicaRecords) -> bool {
         let high_watermark = records.high_watermark;
         let Some(copy) = self.all.get_mut(&key) else { return false };
@@ -211,7 +214,7 @@ impl Copies {
         copy.behind.is_some()
     }
 
-    /// The positions to report now, and the partitions that left.
+    /// Takes the positions to report now, and the partitions that are no longer copied.
     pub async fn take_positions(&mut self) -> (Vec<ReplicaPosition>, Vec<Key>) {
         self.unreported.append(&mut self.syncing);
         let mut positions = Vec::new();
@@ -241,7 +244,7 @@ impl Copies {
         (positions, std::mem::take(&mut self.forgotten))
     }
 
-    /// What has become durable of the streamed batches.
+    /// Takes the acknowledgements for the streamed batches that have become durable since the last call.
     pub fn take_acks(&mut self) -> Vec<PartitionAck> {
         let mut acks = Vec::new();
         self.unacknowledged.retain(|key| {
@@ -270,7 +273,7 @@ impl Copies {
         }
     }
 
-    /// Keeps positions that were taken for a later fetch.
+    /// Puts back positions that were taken but not sent, so that a later fetch reports them.
     pub fn put_back(&mut self, positions: Vec<ReplicaPosition>) {
         self.unreported
             .extend(positions.into_iter().map(|position| (position.topic_id, position.partition)));
@@ -333,7 +336,7 @@ impl Copies {
     }
 
     /// Appends, truncates or retries for each part of an answer. The appends share a commit.
-    pub async fn apply_parts(&mut self, parts: Vec<(ReplicaPart, Option<Streamed>)>) {
+    pub async fn apply_parts(&mut self, parts: Vec<(ReplicaPart, Option<StreamPosition>)>) {
         let bytes: usize =
             parts.iter().flat_map(|(part, _)| &part.outcome).map(|it| it.batches.len()).sum();
         let mut inline: Vec<Arc<Partition>> = Vec::new();
@@ -351,13 +354,13 @@ impl Copies {
             let Some(delivery) = self.admit(part, streamed) else { continue };
 
             let copied = if bytes > INLINE_BYTES_MAX {
-                Copied::NeedsDisk
+                CopyOutcome::NeedsDisk
             } else {
                 delivery.copy(Wait::Never)
             };
             match copied {
-                Copied::NeedsDisk => _ = blocking.insert(key, delivery),
-                Copied::Same => {}
+                CopyOutcome::NeedsDisk => _ = blocking.insert(key, delivery),
+                CopyOutcome::Same => {}
                 copied => {
                     self.note_copied(&delivery, copied);
                     inline.push(delivery.partition);
@@ -374,7 +377,7 @@ impl Copies {
     }
 
     /// Pairs a part of an answer with its partition and position. `None` if the part is outdated or carries a fault.
-    fn admit(&mut self, part: ReplicaPart, streamed: Option<Streamed>) -> Option<Delivery> {
+    fn admit(&mut self, part: ReplicaPart, streamed: Option<StreamPosition>) -> Option<Delivery> {
         let key = (part.topic_id, part.partition);
         let copy = self.all.get_mut(&key)?;
         let position = copy.position?;
@@ -436,24 +439,24 @@ impl Copies {
     }
 
     /// Decides from the result of a copy when the partition reports its next position.
-    fn note_copied(&mut self, delivery: &Delivery, copied: Copied) {
+    fn note_copied(&mut self, delivery: &Delivery, copied: CopyOutcome) {
         let key = key_of(&delivery.partition);
-        let has_moved = matches!(copied, Copied::Appended { .. } | Copied::Moved);
+        let has_moved = matches!(copied, CopyOutcome::Appended { .. } | CopyOutcome::Moved);
         let is_throttled = has_moved && self.must_wait(key, &delivery.records);
         let Some(copy) = self.all.get_mut(&key) else { return };
 
         match copied {
             _ if is_throttled => self.throttled.push_back(key),
-            Copied::Appended { end, last_epoch } if delivery.continues => {
+            CopyOutcome::Appended { end, last_epoch } if delivery.continues => {
                 copy.position =
                     Some(ReplicaPosition { offset: end, last_epoch, ..delivery.position });
                 self.unacknowledged.insert(key);
                 return;
             }
-            Copied::Same => return,
-            Copied::Appended { .. } | Copied::Moved => _ = self.unreported.insert(key),
-            Copied::Later | Copied::NeedsDisk => _ = self.postponed.insert(key),
-            Copied::Stopped => {}
+            CopyOutcome::Same => return,
+            CopyOutcome::Appended { .. } | CopyOutcome::Moved => _ = self.unreported.insert(key),
+            CopyOutcome::Later | CopyOutcome::NeedsDisk => _ = self.postponed.insert(key),
+            CopyOutcome::Stopped => {}
         }
         copy.is_receiving = false;
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use metadata::NodeId;
 
-use super::copies::Copies;
+use super::copies::FollowedPartitions;
 use super::network::Network;
 use crate::partition::context::{Context, Inbox};
 
@@ -24,7 +24,7 @@ pub(super) struct Fetcher {
     pub backoff: Duration,
 }
 
-/// A connection ends when one of these changes.
+/// The address, broker epoch and protocol of a connection to the leader. The connection ends when one of them changes.
 pub(super) struct Route {
     pub address: String,
     pub node_epoch: i64,
@@ -42,8 +42,9 @@ impl Fetcher {
         }
     }
 
+    /// Copies from the leader while any partition follows it, and reconnects with a backoff. Runs until aborted.
     pub async fn run(mut self) {
-        let mut copies = Copies::new(self.leader, self.context.clone());
+        let mut copies = FollowedPartitions::new(self.leader, self.context.clone());
         loop {
             copies.notice(self.inbox.take());
             let Some(route) = self.route().filter(|_| !copies.is_empty()) else {
@@ -68,6 +69,7 @@ impl Fetcher {
         }
     }
 
+    /// How to connect to the leader now. `None` if its address is unknown, or this node is not registered yet.
     fn route(&self) -> Option<Route> {
         Some(Route {
             address: self.context.address_of(self.leader)?,
@@ -76,6 +78,7 @@ impl Fetcher {
         })
     }
 
+    /// Whether a connection that was made with `route` is still the right one.
     pub fn is_current(&self, route: &Route) -> bool {
         let nodes = self.context.nodes.load();
         nodes.own_epoch == route.node_epoch

@@ -1,7 +1,7 @@
 //! The messages of a stream between a leader and a follower.
 //!
 //! Each frame has a length of four bytes, and then a message in postcard's encoding. The batches of an answer follow its
-//! message as they are. Fields travel by position, so a change needs a new level of the cluster.
+//! message as they are. Fields are encoded by position, so a change needs a new level of the cluster.
 
 use std::io::{self, ErrorKind};
 use std::pin::pin;
@@ -25,8 +25,9 @@ pub const OPEN_STREAM: &[u8] = b"\xff\xffstream1";
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
 
 const LEN_BYTES: usize = 4;
-/// The room for one read. The buffer grows by at most the second, whatever length a frame declares.
+/// The buffer space for one read, while the length of the next frame is unknown.
 const READ_BYTES_MIN: usize = 32 << 10;
+/// The buffer grows by at most this for one read, whatever length a frame declares.
 const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Follows [`OPEN_STREAM`].
@@ -67,18 +68,18 @@ pub(super) struct Position {
     bytes_max: i32,
 }
 
-/// An [`AnswerPart`]. A leader's message is a list of these.
+/// An [`AnswerPart`] without its batches, as it is encoded. A leader's message is a list of these.
 #[derive(Serialize, Deserialize)]
-struct Head {
+struct PartHeader {
     topic: Uuid,
     partition: i32,
     serial: u64,
     from: i64,
-    outcome: Result<Batches, AnswerFault>,
+    outcome: Result<BatchesHeader, AnswerFault>,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Batches {
+struct BatchesHeader {
     high_watermark: i64,
     log_start: i64,
     diverging: Option<(i32, i64)>,
@@ -88,7 +89,7 @@ struct Batches {
 
 /// What a stream says about a part, beyond what Fetch does.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Streamed {
+pub(super) struct StreamPosition {
     pub serial: u64,
     /// The follower's log has to end here. The batches alone could not show that, because compaction leaves gaps.
     pub from: Offset,
@@ -155,16 +156,16 @@ impl Position {
     }
 }
 
-impl Head {
-    fn of(AnswerPart { position, outcome }: &AnswerPart) -> Head {
-        let outcome = outcome.as_ref().map_err(|fault| *fault).map(|records| Batches {
+impl PartHeader {
+    fn of(AnswerPart { position, outcome }: &AnswerPart) -> PartHeader {
+        let outcome = outcome.as_ref().map_err(|fault| *fault).map(|records| BatchesHeader {
             high_watermark: records.high_watermark.0,
             log_start: records.log_start.0,
             diverging: records.diverging.map(|(epoch, end)| (epoch.0, end.0)),
             continues: records.continues,
             len: records.slice.len(),
         });
-        Head {
+        PartHeader {
             topic: position.topic_id,
             partition: position.partition,
             serial: position.serial,
@@ -176,10 +177,11 @@ impl Head {
 
 /// The frame of an answer, up to its batches.
 pub fn answer_head(parts: &[AnswerPart]) -> io::Result<Vec<u8>> {
-    let heads = Vec::from_iter(parts.iter().map(Head::of));
+    let heads = Vec::from_iter(parts.iter().map(PartHeader::of));
     encode(&heads, heads.iter().flat_map(|head| &head.outcome).map(|batches| batches.len).sum())
 }
 
+/// Encodes a frame up to the end of `message`. Its length includes the `following_bytes` that the caller sends after it.
 fn encode(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8>> {
     let mut frame = Vec::with_capacity(256);
     frame.extend([0; LEN_BYTES]);
@@ -192,10 +194,13 @@ fn encode(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8
     Ok(frame)
 }
 
-pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Option<Streamed>)>> {
+/// Decodes the frame of an answer into its parts. Their batches are slices of `frame`, and are not copied.
+pub(super) fn decode_answer(
+    frame: &Bytes,
+) -> io::Result<Vec<(ReplicaPart, Option<StreamPosition>)>> {
     let (heads, mut rest) =
-        postcard::take_from_bytes::<Vec<Head>>(frame).map_err(io::Error::other)?;
-    let decode = |head: Head| {
+        postcard::take_from_bytes::<Vec<PartHeader>>(frame).map_err(io::Error::other)?;
+    let decode = |head: PartHeader| {
         let continues = head.outcome.as_ref().is_ok_and(|batches| batches.continues);
         let outcome = match head.outcome {
             Ok(batches) => Ok(ReplicaRecords {
@@ -215,7 +220,7 @@ pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Optio
             ) => Err(ReplicaFault::NotLeader),
         };
 
-        let streamed = Streamed { serial: head.serial, from: Offset(head.from), continues };
+        let streamed = StreamPosition { serial: head.serial, from: Offset(head.from), continues };
         Ok((
             ReplicaPart { topic_id: head.topic, partition: head.partition, outcome },
             Some(streamed),
@@ -235,6 +240,7 @@ impl Frames {
         Frames { buffer: BytesMut::new(), len_max }
     }
 
+    /// Reads from the socket until a whole frame has arrived, and returns it without its length.
     pub fn poll_next(
         &mut self,
         context: &mut Context<'_>,
@@ -285,10 +291,20 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_cut_is_refused_and_no_changed_byte_panics() {
-        let batches =
-            Batches { high_watermark: 3, log_start: 1, diverging: None, continues: true, len: 5 };
-        let head =
-            Head { topic: Uuid::max(), partition: 2, serial: 9, from: 4, outcome: Ok(batches) };
+        let batches = BatchesHeader {
+            high_watermark: 3,
+            log_start: 1,
+            diverging: None,
+            continues: true,
+            len: 5,
+        };
+        let head = PartHeader {
+            topic: Uuid::max(),
+            partition: 2,
+            serial: 9,
+            from: 4,
+            outcome: Ok(batches),
+        };
         let frame = Bytes::from([&encode(&vec![head], 5).unwrap()[LEN_BYTES..], b"batch"].concat());
         let (part, _) = decode_answer(&frame).unwrap().remove(0);
         assert_eq!(part.outcome.unwrap().batches, "batch");

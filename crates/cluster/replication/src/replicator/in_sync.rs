@@ -31,7 +31,8 @@ pub(super) struct Changes {
 
 #[derive(Debug, Default)]
 struct Lists {
-    /// The partitions of the last changes. An update does not remove one, because it need not decide the change.
+    /// The partitions of the last requested changes. An update of a partition does not remove it, because that update need not be
+    /// the answer to the change.
     asked: HashMap<(TopicId, i32), Weak<Partition>>,
     /// Partitions to ask about again. A task reviews them after a moment.
     later: Vec<Arc<Partition>>,
@@ -39,13 +40,14 @@ struct Lists {
 
 /// Partitions with replicas that are behind.
 #[derive(Debug, Default)]
-pub(super) struct Watched {
+pub(super) struct WatchedPartitions {
     /// Held during a check. No partition takes it.
     partitions: Mutex<Vec<Progress>>,
     /// As of the last check.
     stuck: Mutex<Vec<PartitionId>>,
 }
 
+/// A watched partition, and when its high watermark last moved.
 #[derive(Debug)]
 struct Progress {
     partition: Arc<Partition>,
@@ -54,7 +56,7 @@ struct Progress {
     at: Duration,
 }
 
-impl Watched {
+impl WatchedPartitions {
     pub fn clear(&self) {
         self.partitions.lock().clear();
     }
@@ -106,6 +108,7 @@ impl Replicator {
         }
     }
 
+    /// Reviews the partition's in-sync set again after [`RETRY_AFTER`]. One task serves all partitions that are added meanwhile.
     fn want_change_later(self: &Arc<Self>, partition: Arc<Partition>) {
         let is_first = {
             let mut lists = self.changes.lists.lock();

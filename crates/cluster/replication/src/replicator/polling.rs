@@ -11,7 +11,7 @@ use client::{ReplicaFetch, ReplicaFetchError, ReplicaFetched};
 use env::clock::Deadline;
 use metadata::BoxFuture;
 
-use super::copies::{Copies, RETRY_AFTER};
+use super::copies::{FollowedPartitions, RETRY_AFTER};
 use super::fetcher::{Fetcher, Route};
 use super::network::{Link, Network};
 
@@ -39,21 +39,21 @@ struct FetchSession {
     epoch: i32,
 }
 
-type Waiting = BoxFuture<'static, Result<ReplicaFetched, ReplicaFetchError>>;
+type PendingFetch = BoxFuture<'static, Result<ReplicaFetched, ReplicaFetchError>>;
 
 impl Fetcher {
     /// Copies over one connection until it breaks, or until there is nothing to copy.
     pub(super) async fn poll_leader(
         &mut self,
         route: &Route,
-        copies: &mut Copies,
+        copies: &mut FollowedPartitions,
     ) -> Result<(), ReplicaFetchError> {
         let link = self.network.connect(route.address.clone()).await?;
         let mut session =
             FetchSession { address: route.address.clone(), link, second: None, id: 0, epoch: 0 };
 
         copies.report_all();
-        let mut waiting: Option<Waiting> = None;
+        let mut waiting: Option<PendingFetch> = None;
         let mut sync_until: Option<Deadline> = None;
         let mut gather_until: Option<Deadline> = None;
 

@@ -33,7 +33,8 @@ pub enum FollowerRefusal {
 pub(super) struct Sessions(Mutex<HashMap<NodeId, Arc<Session>>>);
 
 impl Sessions {
-    /// Returns `None` if the follower's process has ended.
+    /// Registers a follower's new session, and ends its previous one. Returns `None` if a newer process of that follower has a
+    /// session.
     pub fn begin(&self, session: Arc<Session>) -> Option<Arc<Session>> {
         let mut sessions = self.0.lock();
         if sessions
@@ -51,6 +52,7 @@ impl Sessions {
         Some(session)
     }
 
+    /// Finds the session that a fetch continues, and checks its session epoch.
     fn resume(&self, fetch: &ReplicaFetch) -> Result<Arc<Session>, FollowerRefusal> {
         let known = self.0.lock().get(&NodeId(fetch.node)).cloned();
         let session = known
@@ -59,10 +61,10 @@ impl Sessions {
                     && it.node_epoch() == fetch.node_epoch
             })
             .ok_or(FollowerRefusal::SessionNotFound)?;
-        session
-            .accept_fetch(fetch.session_epoch)
-            .then_some(session)
-            .ok_or(FollowerRefusal::InvalidSessionEpoch)
+        if !session.accept_fetch(fetch.session_epoch) {
+            return Err(FollowerRefusal::InvalidSessionEpoch);
+        }
+        Ok(session)
     }
 
     /// Ends the sessions of processes that were replaced, or whose node left the cluster.

@@ -8,7 +8,7 @@ use env::clock::{Deadline, Timer, sleep, timeout};
 use env::net::Stream;
 use tokio::io::AsyncWriteExt;
 
-use super::copies::{Copies, RETRY_AFTER};
+use super::copies::{FollowedPartitions, RETRY_AFTER};
 use super::fetcher::{Fetcher, Route};
 use super::frames::{Frames, HEARTBEAT, Hello, Position, Report, decode_answer};
 
@@ -17,7 +17,11 @@ const SILENT_BEATS_MAX: u32 = 12;
 
 impl Fetcher {
     /// Copies over one stream until it breaks, or until there is nothing to copy.
-    pub(super) async fn stream(&mut self, route: &Route, copies: &mut Copies) -> io::Result<()> {
+    pub(super) async fn stream(
+        &mut self,
+        route: &Route,
+        copies: &mut FollowedPartitions,
+    ) -> io::Result<()> {
         let hello = Hello { node: self.context.node.0, node_epoch: route.node_epoch };
         let mut socket = self.network.open_stream(route.address.clone(), hello.encode()?).await?;
         let mut frames = Frames::up_to(usize::MAX);
@@ -65,7 +69,7 @@ impl Fetcher {
 }
 
 /// Sends the acknowledgements and positions that are due.
-async fn report(socket: &mut Stream, copies: &mut Copies) -> io::Result<()> {
+async fn report(socket: &mut Stream, copies: &mut FollowedPartitions) -> io::Result<()> {
     let acks = copies.take_acks();
     let (positions, forgotten) = copies.take_positions().await;
     if acks.is_empty() && positions.is_empty() && forgotten.is_empty() {

@@ -13,8 +13,8 @@ use records::{LeaderEpoch, Offset};
 use super::controller::{Controller, Refused, Request, id, index};
 use super::model_log::{Entry, ModelLog};
 use crate::machine::follower::{FetchPosition, LeaderState, Step};
-use crate::machine::history::{Standing, stand};
-use crate::machine::leader::Fetched;
+use crate::machine::history::{LogComparison, stand};
+use crate::machine::leader::FollowerFetch;
 use crate::machine::{History as _, Replica, Role};
 
 const LAG_MAX: Duration = Duration::from_secs(10);
@@ -318,8 +318,8 @@ impl World {
         let mut diverging = None;
         let mut entries = Vec::new();
         match stand(log, epoch, Offset(offset), last_epoch) {
-            Standing::Matches => {
-                let fetched = Fetched {
+            LogComparison::Matches => {
+                let fetched = FollowerFetch {
                     node: id(node),
                     node_epoch,
                     offset: Offset(offset),
@@ -329,9 +329,9 @@ impl World {
                 replica.fetched(fetched, Offset(log.end()));
                 entries = log.from(offset, count);
             }
-            Standing::BeforeStart => {}
-            Standing::Diverges(epoch, end) => diverging = Some((epoch, end)),
-            Standing::Ahead => return None,
+            LogComparison::BeforeStart => {}
+            LogComparison::Diverges(epoch, end) => diverging = Some((epoch, end)),
+            LogComparison::Ahead => return None,
         }
 
         let high_watermark = replica.high_watermark();
