@@ -3,6 +3,7 @@
 //! Owns the role, the high watermark and the waiting tasks, and opens the log. The log is opened on first
 //! use and closed when it is idle; an idle partition costs this struct and a line in the catalogue.
 //! [`opening`] opens the log, [`leading`] serves followers, [`following`] copies from a leader.
+//! [`appending`] appends as the leader, and [`in_sync`] maintains the in-sync set.
 //! [`window`] sends ahead of acknowledgements, and [`context`] has what all partitions of a node share.
 //!
 //! Invariant: `log_start <= high_watermark <= log_end`. The high watermark is exclusive. Consumers see no
@@ -19,10 +20,12 @@
 //! Until the log was open once, the high watermark comes from the catalogue, which may be out of date
 //! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::at_rest`].
 
+mod appending;
 pub(crate) mod context;
 mod delay;
 mod facts;
 mod following;
+mod in_sync;
 mod leading;
 mod leaving;
 mod mirror;
@@ -40,9 +43,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use log::{
-    AppendError, AppendInfo, DurableListener, Log, LogConfig, LogDir, LogError, Origin, Syncer,
-};
+use log::{AppendError, AppendInfo, DurableListener, Log, LogConfig, LogDir, LogError, Syncer};
 use metadata::{NodeId, PartitionImage, TopicId};
 use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
@@ -51,7 +52,7 @@ use self::context::{Context, Inbox};
 use self::leading::AttachedFollower;
 use self::opening::OpenState;
 use crate::machine::ends::Ends;
-use crate::machine::{self, History as _, Replica, Role};
+use crate::machine::{History as _, Replica, Role};
 use crate::throttle::Throttled;
 use crate::waiters::{PendingWakeups, Waiters};
 
@@ -98,7 +99,7 @@ pub struct Partition {
     opening: Mutex<OpenState>,
     cutting: Mutex<()>,
     leading: RwLock<Option<LeaderInfo>>,
-    /// Changes before the high watermark moves in the new epoch; see [`machine::is_committed`].
+    /// Changes before the high watermark moves in the new epoch; see [`crate::machine::is_committed`].
     leader_epoch: AtomicI32,
     /// The log was open in this process, so `high_watermark` and `log_start` are correct. False if a
     /// transaction was open when it was closed.
@@ -162,7 +163,7 @@ const NO_LOG: i32 = -3;
 struct LeaderInfo {
     epoch: LeaderEpoch,
     in_sync: usize,
-    /// See [`machine::Leader::is_held_up`].
+    /// See [`crate::machine::Leader::is_held_up`].
     is_held_up: bool,
     is_replicated: bool,
     writer: Writer,
@@ -386,119 +387,6 @@ impl Partition {
         match self.open_log().map_or(Ok(()), |log| log.begin_epoch(epoch)) {
             Ok(()) | Err(LogError::Closed) => Ok(()),
             Err(error) => Err(error),
-        }
-    }
-
-    /// Appends batches as the leader. [`Partition::outcome`] says whether they are acknowledged.
-    pub fn append(
-        self: &Arc<Partition>,
-        batches: &[u8],
-        origin: Origin,
-        replicas_min: usize,
-    ) -> Result<Appended, AppendRefusal> {
-        self.append_with(replicas_min, |log, epoch| log.append_as_leader(batches, epoch, origin))
-    }
-
-    /// Appends what `write` writes to the log in the leader's epoch.
-    fn append_with(
-        self: &Arc<Partition>,
-        replicas_min: usize,
-        write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
-        self.append_by(Writer::Anybody, replicas_min, write)
-    }
-
-    /// Appends on behalf of `writer`. Opens the log if it is closed, as often as needed.
-    fn append_by(
-        self: &Arc<Partition>,
-        writer: Writer,
-        replicas_min: usize,
-        write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
-        // Borrows an open log instead of cloning the `Arc`: this is the hot path.
-        if let Some(log) = &*self.log.load() {
-            match self.append_to(log, writer, replicas_min, &write) {
-                // Closed because it was idle.
-                Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
-                appended => return appended,
-            }
-        }
-
-        // If many logs share few file handles, this log may be closed again before the append.
-        loop {
-            Partition::admit(*self.leading.read(), replicas_min)?;
-            let log = self.log().map_err(AppendError::Storage)?;
-            match self.append_to(&log, writer, replicas_min, &write) {
-                Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
-                appended => return appended,
-            }
-        }
-    }
-
-    /// Checks that this node leads, with at least `needed` replicas in sync.
-    fn admit(leading: Option<LeaderInfo>, needed: usize) -> Result<LeaderInfo, AppendRefusal> {
-        let leading = leading.ok_or(AppendRefusal::NotLeader)?;
-        let in_sync = leading.in_sync;
-        if in_sync < needed {
-            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed });
-        }
-        if leading.is_held_up && needed > 0 {
-            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed: in_sync + 1 });
-        }
-        Ok(leading)
-    }
-
-    /// Appends to an open log while the role cannot change. Then requests the sync, and tells the followers.
-    fn append_to(
-        self: &Arc<Partition>,
-        log: &Arc<Log>,
-        writer: Writer,
-        replicas_min: usize,
-        write: &impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
-        let leading = self.leading.read();
-        if leading.is_some_and(|it| it.writer != writer) {
-            return Err(AppendRefusal::Mirrored);
-        }
-
-        let LeaderInfo { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
-        log.touch();
-        let info = write(log, epoch)?;
-        self.trace("appended", info.log_end);
-
-        // Acknowledges the batches once they are durable, or at once if the topic is relaxed.
-        if log.durable_end() > info.last {
-            // Another sync, such as a checkpoint, may have included the batches. It notifies nobody.
-            self.hold(|| log.durable_end());
-        } else if log.acknowledges_synced() {
-            self.storage.syncer.appended(log, &info);
-        } else {
-            self.hold(|| info.last.next());
-        }
-
-        if is_replicated {
-            self.offer();
-        }
-        Ok(Appended { acknowledged_at: info.last.next(), info, epoch })
-    }
-
-    /// What became of records that were appended in `epoch` and end at `offset`. `None` if that is not
-    /// decided yet.
-    #[must_use]
-    pub fn outcome(
-        &self,
-        offset: Offset,
-        epoch: LeaderEpoch,
-    ) -> Option<Result<(), Unacknowledged>> {
-        // In this order; see `is_committed`.
-        let high_watermark = self.high_watermark();
-        let current = self.leader_epoch();
-        match machine::is_committed(offset, epoch, high_watermark, current) {
-            Some(true) => Some(Ok(())),
-            Some(false) => Some(Err(Unacknowledged::NotLeader)),
-            None if self.is_retired() => Some(Err(Unacknowledged::Deleted)),
-            None if self.fenced().is_some() => Some(Err(Unacknowledged::Fenced)),
-            None => None,
         }
     }
 
