@@ -39,7 +39,12 @@ pub async fn serve_waiting(waiting: &WaitingNode, listener: &mut Listener, tls: 
 }
 
 /// Serves one connection, with a single request, while the node waits for its cluster.
-async fn serve(waiting: WaitingNode, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
+async fn serve(
+    waiting: WaitingNode,
+    stream: Stream,
+    mut entrance: Entrance,
+    tls: Tls,
+) -> Option<()> {
     let offer = (tls, socket::PROTOCOLS);
     let stream = listeners::secure(waiting.guard(), stream, &mut entrance, offer, RECEIVE_WAIT)
         .await

@@ -176,7 +176,9 @@ pub(crate) async fn read_until<T>(
     mut take: impl FnMut(Op<'_>) -> Option<T>,
 ) -> Result<T, End> {
     loop {
-        while let ParseOutcome::Whole(op, len) = codec::parse(unread, payload_max).map_err(End::Fault)? {
+        while let ParseOutcome::Whole(op, len) =
+            codec::parse(unread, payload_max).map_err(End::Fault)?
+        {
             let taken = take(op);
             unread.advance(len);
             if let Some(taken) = taken {

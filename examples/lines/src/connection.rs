@@ -9,7 +9,7 @@ use broker::security::Entrance;
 use env::clock::timeout;
 use env::net::Stream;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::{Agent, Expression, Gateway, Deferral, Kind, Result};
+use gateway::{Agent, Deferral, Expression, Gateway, Kind, Result};
 use listeners::{Serving, Tls};
 use records::{BatchBuilder, Codec, Timestamp};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};

@@ -1,6 +1,6 @@
 //! Why an operation fails, and how the errors of the layers below map to that.
 
-use broker::topology::Objection;
+use broker::topology::TopologyRefusal;
 use std::fmt::Display;
 
 use broker::error::{PartitionError, QuorumUnavailable, ReadRefusal};
@@ -295,13 +295,13 @@ impl From<GroupError> for Error {
     }
 }
 
-impl From<Objection> for Error {
-    fn from(objection: Objection) -> Error {
+impl From<TopologyRefusal> for Error {
+    fn from(objection: TopologyRefusal) -> Error {
         match objection {
-            Objection::NotFound(_) => Kind::NotFound,
-            Objection::Forbidden(_) => Kind::Denied,
-            Objection::Locked(_) => Kind::NotHeld,
-            Objection::Refused(_) => Kind::Conflict,
+            TopologyRefusal::NotFound(_) => Kind::NotFound,
+            TopologyRefusal::Forbidden(_) => Kind::Denied,
+            TopologyRefusal::Locked(_) => Kind::NotHeld,
+            TopologyRefusal::Refused(_) => Kind::Conflict,
         }
         .because(objection)
     }

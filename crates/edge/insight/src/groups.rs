@@ -55,7 +55,8 @@ impl Groups {
     /// The groups whose members differ in a way that loses or repeats messages.
     pub(crate) async fn mixed(here: &Inspector) -> Vec<(String, String)> {
         let groups = Groups::list(here).await;
-        let harmed = groups.iter().filter(|it| it.interests.mixture != Some(SubscriptionMismatch::Topics));
+        let harmed =
+            groups.iter().filter(|it| it.interests.mixture != Some(SubscriptionMismatch::Topics));
         let all = harmed.filter_map(|it| Some((it.name.to_string(), warning(it)?.to_owned())));
         all.take(STANDINGS_MAX).collect()
     }

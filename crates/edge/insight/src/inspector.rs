@@ -200,7 +200,10 @@ impl Inspector {
         let leader =
             location.partition.in_image(&self.remote.node().image()).and_then(|it| it.leader);
         let Some(offset) = location.offset else {
-            return DeliveryStatus::in_queue(reader, Some((broker::queues::OpenRecordState::Ready, 0)));
+            return DeliveryStatus::in_queue(
+                reader,
+                Some((broker::queues::OpenRecordState::Ready, 0)),
+            );
         };
 
         let ask = NodeRequest::InQueue(name.to_owned(), location.partition, offset);

@@ -206,7 +206,10 @@ impl DeliveryStatus {
 
     /// Converts the state and delivery count of a record in a queue, from [`queues::Excerpt::standing`]. `None` means that it is done.
     #[must_use]
-    pub fn in_queue(reader: Reader, found: Option<(queues::OpenRecordState, i16)>) -> DeliveryStatus {
+    pub fn in_queue(
+        reader: Reader,
+        found: Option<(queues::OpenRecordState, i16)>,
+    ) -> DeliveryStatus {
         let Some((standing, deliveries)) = found else {
             return DeliveryStatus::new(reader, State::Done, "");
         };

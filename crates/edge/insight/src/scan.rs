@@ -1,6 +1,6 @@
 //! Reads the backlog of one reader at the leader of its partition, within a budget.
 
-use broker::queues::{QueueExcerpt, OpenRecordState};
+use broker::queues::{OpenRecordState, QueueExcerpt};
 use broker::read::Isolation;
 use gateway::{Result, incomplete, unavailable};
 use records::Offset;
@@ -93,7 +93,8 @@ async fn excerpt(
         }
         Progress::Cursor(end, held) => {
             let held = std::collections::BTreeSet::from_iter(held.iter().copied().map(Offset));
-            let open = held.into_iter().map(|it| (it..it.next(), 0, OpenRecordState::Held("".into())));
+            let open =
+                held.into_iter().map(|it| (it..it.next(), 0, OpenRecordState::Held("".into())));
             Ok(QueueExcerpt { end: Offset(*end), open: open.collect() })
         }
     }

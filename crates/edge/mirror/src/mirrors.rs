@@ -7,7 +7,7 @@ use broker::{Node, TopicId};
 use env::Env;
 use gateway::{Gateway, Kind, OwnClients, Remote, Result};
 use metadata::mirrors::{MirrorChange, Mirroring, Step};
-use metadata::{Led, Operation};
+use metadata::{Operation, PartitionAtEpoch};
 use parking_lot::Mutex;
 
 use crate::limits::SILENCE_MS;
@@ -114,7 +114,7 @@ impl Mirrors {
     }
 
     /// Submits steps of partitions, and returns once this node has applied them. A step that comes too late is left out.
-    pub(crate) async fn take(&self, steps: Vec<(Led, Step)>) -> Result<()> {
+    pub(crate) async fn take(&self, steps: Vec<(PartitionAtEpoch, Step)>) -> Result<()> {
         self.submit(Mirroring::Steps(steps)).await
     }
 

@@ -4,7 +4,7 @@
 //! checks the caller's rights: [`changes_nothing`] tells what needs fewer.
 
 use drivers::DriverQuestion;
-use metadata::{Led, NodeId, TopicId};
+use metadata::{NodeId, PartitionAtEpoch, TopicId};
 use replicas::asking::PREFIX;
 pub use replicas::asking::read_answer;
 use serde::{Deserialize, Serialize};
@@ -67,7 +67,7 @@ pub enum Question {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Choice {
     /// The partition as the plan showed it.
-    pub of: Led,
+    pub of: PartitionAtEpoch,
     /// The replica; `None` if all are on removed nodes.
     pub leader: Option<NodeId>,
 }

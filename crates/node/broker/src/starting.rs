@@ -9,7 +9,9 @@ use std::sync::Arc;
 use bucket::Bucket;
 use env::Env;
 use log::Claim;
-use metadata::{BoxFuture, ClusterClock, Endpoint, Found, NodeId, Quorum, QuorumConfig, Seeker};
+use metadata::{
+    BoxFuture, ClusterClock, Endpoint, NodeId, Quorum, QuorumConfig, SeekOutcome, Seeker,
+};
 use security::Guard;
 use tokio::sync::watch;
 
@@ -184,7 +186,7 @@ async fn identify(
 
     stage.send_replace(Stage::Seeking(seeker.clone()));
     match seeker.seek().await? {
-        Found::Cluster(admission) => {
+        SeekOutcome::Cluster(admission) => {
             if let Some(identity) = identity {
                 identity.check(
                     &config.metadata_log_dir,
@@ -199,7 +201,7 @@ async fn identify(
             quorum.identity = admission.identity;
             config.cluster_join.clone_from(&quorum.join);
         }
-        Found::Nothing => {
+        SeekOutcome::Nothing => {
             tracing::info!("no node on the join list has a cluster, so this one founds it");
             quorum.join.clear();
             config.cluster_join.clear();

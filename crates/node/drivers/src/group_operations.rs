@@ -1,7 +1,7 @@
 //! Group operations that need more than the group coordinator.
 
 use coordinators::limits::TOPIC_CREATION_INTERVAL;
-use coordinators::managed::{HeartbeatReply, Heartbeat, InternalTopic, Refused, Status, Topology};
+use coordinators::managed::{Heartbeat, HeartbeatReply, InternalTopic, Refused, Status, Topology};
 use coordinators::{GroupError, GroupReply, GroupRequest};
 use metadata::{Refusal, check_topic_name};
 
@@ -11,7 +11,10 @@ use replicas::topics::{CreateTopic, TopicRefusal, is_internal};
 impl Drivers {
     /// Handles a heartbeat in a managed group. Creates the internal topics that a streams group lacks.
     #[env::boxed]
-    pub async fn group_heartbeat(&self, heartbeat: Box<Heartbeat>) -> Result<HeartbeatReply, Refused> {
+    pub async fn group_heartbeat(
+        &self,
+        heartbeat: Box<Heartbeat>,
+    ) -> Result<HeartbeatReply, Refused> {
         heartbeat.streams.topology.as_ref().map_or(Ok(()), check_names)?;
         let mut accepted =
             match self.groups.request(GroupRequest::ManagedHeartbeat(heartbeat)).await {

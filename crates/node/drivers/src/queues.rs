@@ -41,7 +41,7 @@ pub use self::table::Queues;
 pub use crate::drops::{Drops, Reader};
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
 pub use coordinators::queue::{
-    Allowance, Delivery, QueueExcerpt, Extension, Holder, Lease, Line, NotHeld, Queue, Settlement,
-    OpenRecordState, Verdict, anchored, keyed,
+    Allowance, Delivery, Extension, Holder, Lease, Line, NotHeld, OpenRecordState, Queue,
+    QueueExcerpt, Settlement, Verdict, anchored, keyed,
 };
 pub use replicas::topics::SHARE_STATE_TOPIC;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use env::Env;
 use env::thread::Thread;
-use log::{Candidate, Cleaner, CompactionConfig, LogDir, CleanerOutcome};
+use log::{Candidate, Cleaner, CleanerOutcome, CompactionConfig, LogDir};
 use parking_lot::Mutex;
 use replication::{PartitionId, Storage};
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use metadata::Led;
+use metadata::PartitionAtEpoch;
 use records::Offset;
 use replication::Partition;
 use serde::{Deserialize, Serialize};
@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PausedPartition {
     /// The partition and its leader epoch.
-    pub led: Led,
+    pub led: PartitionAtEpoch,
     /// Its first offset.
     pub start: i64,
     /// The end of its acknowledged records. `None` if that was unknown, or may have moved.

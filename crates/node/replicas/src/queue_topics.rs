@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use config::ConfigError;
-use metadata::topology::{Objection, TopologyRequest};
+use metadata::topology::{TopologyRefusal, TopologyRequest};
 use metadata::{
     ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, NewTopic, Operation, Outcome,
 };
@@ -45,7 +45,7 @@ impl Replicas {
         &self,
         request: TopologyRequest,
         author: Option<metadata::topology::Author>,
-    ) -> Result<Result<(), Objection>, QuorumUnavailable> {
+    ) -> Result<Result<(), TopologyRefusal>, QuorumUnavailable> {
         let directories = self.log_dirs.loads();
         let operation = match author {
             Some(author) if self.node.image().knows(metadata::Level::PROVENANCE) => {

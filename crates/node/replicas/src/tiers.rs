@@ -24,7 +24,7 @@ use archive::{Folder, MARKER_BYTES_MAX, marker_of};
 use bucket::{Bucket, BucketError};
 use bytes::Bytes;
 use futures_util::StreamExt;
-use metadata::{Generation, Led, Operation, Outcome, Remote, Tier};
+use metadata::{Generation, Operation, Outcome, PartitionAtEpoch, Remote, Tier};
 use parking_lot::Mutex;
 use replication::{Partition, PartitionId};
 use tokio::sync::Semaphore;
@@ -57,7 +57,7 @@ pub struct Tiers {
 /// The work on one partition in one round.
 struct Job {
     partition: Arc<Partition>,
-    led: Led,
+    led: PartitionAtEpoch,
     generation: u32,
     notes: JobState,
     /// Whether the round has left records that can be uploaded at once.
@@ -290,9 +290,13 @@ fn folder_name(remote: &Remote) -> Option<&str> {
 }
 
 /// Identifies a partition in its current leader epoch.
-pub(crate) fn led(partition: &Partition) -> Led {
+pub(crate) fn led(partition: &Partition) -> PartitionAtEpoch {
     let id = partition.id();
-    Led { topic: id.topic_id, partition: id.index, leader_epoch: partition.leader_epoch().0 }
+    PartitionAtEpoch {
+        topic: id.topic_id,
+        partition: id.index,
+        leader_epoch: partition.leader_epoch().0,
+    }
 }
 
 /// Submits a change of tiered storage to the controller, and returns once this node has applied it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
-use metadata::{Image, Led, Operation, Outcome, Steer, Trouble};
+use metadata::{Image, Operation, Outcome, PartitionAtEpoch, Steer, Trouble};
 use uuid::Uuid;
 
 use crate::log_dirs::ReplicaHealth;
@@ -80,7 +80,7 @@ impl Replicas {
     }
 
     /// The replicas in directories that could not be opened. They never fetch, so they cannot report themselves.
-    fn offline(&self, image: &Image) -> Vec<Led> {
+    fn offline(&self, image: &Image) -> Vec<PartitionAtEpoch> {
         let all = image.topics().flat_map(|topic| {
             (0..).zip(&topic.partitions).map(move |(number, it)| (topic, number, it))
         });
@@ -88,7 +88,7 @@ impl Replicas {
             it.isr.contains(&self.node.id)
                 && self.log_dirs.health(topic, *number) == ReplicaHealth::Offline
         })
-        .map(|(topic, partition, it)| Led {
+        .map(|(topic, partition, it)| PartitionAtEpoch {
             topic: topic.id,
             partition,
             leader_epoch: it.leader_epoch.0,
@@ -105,7 +105,7 @@ impl Replicas {
     }
 
     /// Asks the controller to remove this node from the in-sync sets of `partitions`.
-    async fn withdraw(&self, mut partitions: Vec<Led>) {
+    async fn withdraw(&self, mut partitions: Vec<PartitionAtEpoch>) {
         let image = self.node.image();
         partitions.retain(|led| {
             let partition =

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
-use metadata::{Led, Operation};
+use metadata::{Operation, PartitionAtEpoch};
 use replication::Storage;
 
 use crate::cleaner::Cleaners;
@@ -124,7 +124,7 @@ impl WatermarkTasks {
 
     /// The compacted partitions that this node leads with all replicas in sync, and that are compacted further than the metadata says.
     /// Each comes with its compacted end offset.
-    fn unsettled(&self) -> Vec<(Led, i64)> {
+    fn unsettled(&self) -> Vec<(PartitionAtEpoch, i64)> {
         let image = self.node.image();
         let topics = self
             .replicas
@@ -139,7 +139,7 @@ impl WatermarkTasks {
             let known = image.topic_by_id(topic)?.partition(partition)?;
             let offset = replica.open_log()?.cleaned_end()?.min(replica.high_watermark());
             let is_led = known.leader == Some(self.node.id) && known.is_whole();
-            let led = Led { topic, partition, leader_epoch: known.leader_epoch.0 };
+            let led = PartitionAtEpoch { topic, partition, leader_epoch: known.leader_epoch.0 };
             (is_led && offset > known.safety.settled()).then_some((led, offset.0))
         });
         unsettled.collect()

@@ -63,7 +63,8 @@ impl DropReason {
     pub(crate) fn count_refused(messages: usize, Name { host, local }: &Name) {
         if messages > 0 {
             let topic = topic_of(host, local);
-            DropReason::Full.count(messages, DropDetails { topic: Some(&topic), ..DropDetails::detail(FULL) });
+            DropReason::Full
+                .count(messages, DropDetails { topic: Some(&topic), ..DropDetails::detail(FULL) });
         }
     }
 

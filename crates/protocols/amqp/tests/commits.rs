@@ -26,7 +26,7 @@ use env::clock::{sleep, timeout};
 use env::sim::{CrashLoss, Sim};
 use futures_util::FutureExt;
 use listeners::{Outlet, Reservation};
-use metadata::{ForcedLeader, Led, Operation};
+use metadata::{ForcedLeader, Operation, PartitionAtEpoch};
 
 const QUEUES: [&str; 3] = ["debits", "credits", "orders"];
 const TRANSFER: [&str; 2] = ["debits", "credits"];
@@ -163,7 +163,7 @@ async fn recover(broker: &Broker, name: &str) {
     let broker_epoch = broker.image().broker(node).unwrap().epoch;
     let topic = broker.image().topic(name).unwrap().id;
     let partition = || broker.image().topic(name).unwrap().partition(0).unwrap().clone();
-    let led = || Led { topic, partition: 0, leader_epoch: partition().leader_epoch.0 };
+    let led = || PartitionAtEpoch { topic, partition: 0, leader_epoch: partition().leader_epoch.0 };
 
     let dispute = Operation::Dispute { node, broker_epoch, partitions: vec![led()] };
     broker.member().submit(dispute).await.unwrap();

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use broker::Broker;
 use env::net::{Listener, Stream};
-use listeners::{Counts, Limits, ConnectionPermit, Tasks};
+use listeners::{ConnectionPermit, Counts, Limits, Tasks};
 use monitor::requests::CONNECTIONS;
 
 use crate::admission::admit;

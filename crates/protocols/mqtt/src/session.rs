@@ -20,7 +20,7 @@ use broker::internal::SESSIONS_TOPIC;
 use env::clock::{Timer, sleep};
 use gateway::limits::RETRY_PAUSE;
 use gateway::{
-    Eviction, Flow, Kind, PartitionId, Response, Result, AbortOnDrop, incomplete, unavailable,
+    AbortOnDrop, Eviction, Flow, Kind, PartitionId, Response, Result, incomplete, unavailable,
 };
 
 use crate::agent::MqttAgent;

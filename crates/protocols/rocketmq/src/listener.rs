@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use gateway::Gateway;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{Backlog, Counts, Limits, ConnectionPermit, Tasks, Tls};
+use listeners::{Backlog, ConnectionPermit, Counts, Limits, Tasks, Tls};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -87,7 +87,12 @@ impl Server {
 }
 
 /// Makes the TLS handshake, and serves HTTP/2 until the connection ends or has to be closed.
-async fn serve(shared: Arc<Shared>, stream: Stream, place: ConnectionPermit, tls: Tls) -> io::Result<()> {
+async fn serve(
+    shared: Arc<Shared>,
+    stream: Stream,
+    place: ConnectionPermit,
+    tls: Tls,
+) -> io::Result<()> {
     if shared.gateway.is_isolated() {
         return Err(io::Error::other(ISOLATED));
     }

@@ -55,7 +55,8 @@ impl Backlogs {
     }
 
     pub(super) async fn of_topic(remote: &Remote, topic: &str) -> Backlogs {
-        Backlogs::list(remote, ViewQuery { topic: Some(topic.to_owned()), ..ViewQuery::default() }).await
+        Backlogs::list(remote, ViewQuery { topic: Some(topic.to_owned()), ..ViewQuery::default() })
+            .await
     }
 
     /// The backlogs of the consumer `name` of this `kind`, in all its topics. The kind `group` also matches share groups.

@@ -84,7 +84,8 @@ impl Site {
     }
 
     fn first_certificate(&self, file: &str) -> Value {
-        let all: Value = serde_json::from_str(&self.out(&format!("cert show {file} -o json"))).unwrap();
+        let all: Value =
+            serde_json::from_str(&self.out(&format!("cert show {file} -o json"))).unwrap();
         all[0].clone()
     }
 
@@ -191,7 +192,9 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
         site.out(&format!("cert revoke {target} {admin}"));
     }
     assert!(site.out(&format!("cert revoked {admin}")).contains("CN=walser-node"));
-    until("node 2 replaces its key", || site.read("2/security/node.pem") != site.read("leaked-node.pem"));
+    until("node 2 replaces its key", || {
+        site.read("2/security/node.pem") != site.read("leaked-node.pem")
+    });
 
     nodes.pop().unwrap().stop();
     nodes.push(site.launch(3, "").ready());
@@ -210,7 +213,9 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     // Alone, a node waits for its cluster and has not read the metadata.
     drop(nodes);
     let _waiting = site.launch(3, "");
-    let status = |certificate| site.run(&format!("cluster status -b {} {}", site.address(3), login(certificate)));
+    let status = |certificate| {
+        site.run(&format!("cluster status -b {} {}", site.address(3), login(certificate)))
+    };
     until("it says whom it waits for", || status("1/security/node.pem").out.contains("Node 1 at"));
     assert!(!status("leaked-node.pem").out.contains("Node 1 at"));
 }
@@ -226,7 +231,9 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
     let _nodes = [1, 2, 3].map(|node| site.launch(node, &settings)).map(Launched::ready);
     site.out("cert issue admin admin.pem --data-dir 3");
     site.out(&format!("topic create t --replication-factor 3 {}", login("admin.pem")));
-    assert!(site.first_certificate("2/security/node.pem")["hosts"].to_string().contains("lb.example"));
+    assert!(
+        site.first_certificate("2/security/node.pem")["hosts"].to_string().contains("lb.example")
+    );
     assert!(!site.sandbox.names("2/security").contains(&"ca-key.pem".to_owned()));
 
     site.out("cert authority create new.pem");
@@ -240,5 +247,8 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
 
     site.copy("admin.pem", "no-authority.pem");
     let start = format!("start --data-dir 4 --listen {} --secure", site.address(4));
-    site.refuses(&format!("{start} --set cluster.authority.location=no-authority.pem"), "no self-signed authority");
+    site.refuses(
+        &format!("{start} --set cluster.authority.location=no-authority.pem"),
+        "no self-signed authority",
+    );
 }

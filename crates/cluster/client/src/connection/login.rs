@@ -1,7 +1,7 @@
 //! The client's side of SASL. When a login expires, the broker closes the connection, and a new one logs in.
 
 use access::Credential;
-use access::scram::{ScramClientFirst, Mechanism};
+use access::scram::{Mechanism, ScramClientFirst};
 use bytes::Bytes;
 use env::Env;
 use wire::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
@@ -55,8 +55,11 @@ impl Login {
                 Some("The broker did not prove that it knows the user."),
             )
         };
-        let hello =
-            ScramClientFirst::new(user, self.is_token, &format!("{:x}", u128::from_le_bytes(env.random.id())));
+        let hello = ScramClientFirst::new(
+            user,
+            self.is_token,
+            &format!("{:x}", u128::from_le_bytes(env.random.id())),
+        );
         let challenge = self.send(link, hello.message()).await?;
         let proof = hello
             .prove(hash, password.as_bytes(), &String::from_utf8_lossy(&challenge))

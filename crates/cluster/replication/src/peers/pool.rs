@@ -100,7 +100,7 @@ impl Pool {
             match self.assign(&needs, &mut permits) {
                 Ok(link) => return Claim { pool: self, link, needs, is_answered: false },
                 Err(MissingPermit::Busy) => {
-                    permits.busy = self.busy.clone().acquire_owned().await.ok()
+                    permits.busy = self.busy.clone().acquire_owned().await.ok();
                 }
                 Err(MissingPermit::Overlapping) => {
                     // A request that may wait for a stalled partition must not keep others out.

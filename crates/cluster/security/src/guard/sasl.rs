@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use access::scram::{ScramClientFirst, Mechanism, split_header};
+use access::scram::{Mechanism, ScramClientFirst, split_header};
 use access::{Credential, Hash};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use broker::{Image, Partition, TopicId};
 use client::Connection;
-use metadata::Led;
+use metadata::PartitionAtEpoch;
 use metadata::mirrors::{MirroredPartition, MirroredTopic, Phase, Stage, Step};
 use records::{LeaderEpoch, Offset};
 
@@ -130,9 +130,9 @@ impl Lane {
         (self.partition.id().topic_id, self.partition.id().index)
     }
 
-    pub(super) fn led(&self) -> Led {
+    pub(super) fn led(&self) -> PartitionAtEpoch {
         let (topic, partition) = self.key();
-        Led { topic, partition, leader_epoch: self.epoch.0 }
+        PartitionAtEpoch { topic, partition, leader_epoch: self.epoch.0 }
     }
 
     pub(super) fn is_current(&self) -> bool {

@@ -7,7 +7,7 @@ use std::collections::HashMap;
 
 use broker::Image;
 use client::{Admin, Isolation, OffsetSpec, TopicPartition};
-use metadata::Led;
+use metadata::PartitionAtEpoch;
 use metadata::mirrors::{Mirror, MirrorChange, Phase, Seal, Stage, Step};
 use records::Offset;
 
@@ -16,7 +16,7 @@ use super::{groups, rules, schemas, settings};
 use crate::mirrors::Mirrors;
 use crate::returning::COPY_BACK_GROUP;
 
-type SealedPartition = (TopicPartition, Led, Seal);
+type SealedPartition = (TopicPartition, PartitionAtEpoch, Seal);
 
 /// The partitions that copy nothing more.
 fn sealed(image: &Image, name: &str) -> Vec<SealedPartition> {

@@ -12,8 +12,8 @@ use std::time::Duration;
 use env::JoinSet;
 use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{
-    ForcedLeader, Image, Led, NodeId, Operation, Outcome, PartitionImage, Reach, Refusal, TopicId,
-    TopicImage,
+    ForcedLeader, Image, NodeId, Operation, Outcome, PartitionAtEpoch, PartitionImage, Reach,
+    Refusal, TopicId, TopicImage,
 };
 use serde::{Deserialize, Serialize};
 
@@ -46,7 +46,7 @@ pub struct PartitionPlan {
     /// The topic.
     pub topic: String,
     /// The partition, in its epoch without a leader.
-    pub of: Led,
+    pub of: PartitionAtEpoch,
     /// Its replicas.
     pub replicas: Vec<(NodeId, ReplicaState)>,
     /// The live ones that the metadata knows to have all committed records.
@@ -265,7 +265,7 @@ impl Cluster {
                         (node, ReplicaState::Silent)
                     }
                 });
-                let of = Led {
+                let of = PartitionAtEpoch {
                     topic: topic.id,
                     partition: number,
                     leader_epoch: partition.leader_epoch.0,
@@ -389,7 +389,7 @@ impl Cluster {
         self: &Arc<Cluster>,
         choices: &[Choice],
     ) -> Result<Vec<Option<String>>, String> {
-        let key = |of: &Led| (of.topic, of.partition);
+        let key = |of: &PartitionAtEpoch| (of.topic, of.partition);
         let chosen: BTreeMap<Key, &Choice> =
             choices.iter().map(|choice| (key(&choice.of), choice)).collect();
         if !self.node.image().knows(metadata::Level::CONTRACT) {
@@ -525,7 +525,7 @@ mod tests {
             epochs: epochs.to_vec(),
         };
         let replicas = (1..).map(NodeId).zip(replicas.iter().map(holds)).collect();
-        let of = Led { topic: TopicId::default(), partition: 0, leader_epoch: 9 };
+        let of = PartitionAtEpoch { topic: TopicId::default(), partition: 0, leader_epoch: 9 };
         PartitionPlan { topic: String::new(), of, replicas, complete: Vec::new() }
     }
 

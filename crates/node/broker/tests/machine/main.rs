@@ -51,7 +51,11 @@ fn batch<V: AsRef<[u8]>>(broker: &Broker, values: &[V]) -> Vec<u8> {
 }
 
 /// Reads batches from an offset on, at least one.
-fn fetch(partition: &Arc<Partition>, at: Offset, bytes_max: usize) -> Result<Fetched, ReadRefusal> {
+fn fetch(
+    partition: &Arc<Partition>,
+    at: Offset,
+    bytes_max: usize,
+) -> Result<Fetched, ReadRefusal> {
     read(
         &broker::read::Cache::default(),
         partition,

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use coordinators::delay::{End, Key, Note};
-use coordinators::queue::{Cause, DeadRange, DeadLetterBatch};
+use coordinators::queue::{Cause, DeadLetterBatch, DeadRange};
 use records::{LeaderEpoch, Offset, Record, Timestamp};
 use replication::Partition;
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coordinators::queue::{QueueExcerpt, Queue, anchored};
+use coordinators::queue::{Queue, QueueExcerpt, anchored};
 use env::JoinSet;
 use records::Offset;
 use records::delivery::{QueueId, QueueState, StateOperation};

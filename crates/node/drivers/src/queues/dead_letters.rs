@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coordinators::queue::{DeadRange, DeadLetterBatch};
+use coordinators::queue::{DeadLetterBatch, DeadRange};
 use log::Wait;
 use records::Timestamp;
 use replication::Partition;

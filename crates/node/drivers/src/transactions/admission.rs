@@ -81,7 +81,9 @@ impl Transactions {
         let admissions: Vec<_> = partitions
             .iter()
             .map(|partition| match partition.verification(id, epoch) {
-                Ok(None) if self.is_open_across_loss(partition, id) => Err(NotInTransaction::Missing),
+                Ok(None) if self.is_open_across_loss(partition, id) => {
+                    Err(NotInTransaction::Missing)
+                }
                 Ok(admission) => Ok(admission),
                 Err(AppendRefusal::Log(AppendError::ConcurrentTransactions { .. })) => {
                     Err(NotInTransaction::Concurrent)
@@ -154,7 +156,11 @@ impl Transactions {
         match self.transaction(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {
                 let outcome = |partition| {
-                    if missing.contains(partition) { Err(NotInTransaction::Missing) } else { Ok(()) }
+                    if missing.contains(partition) {
+                        Err(NotInTransaction::Missing)
+                    } else {
+                        Ok(())
+                    }
                 };
                 partitions.iter().map(outcome).collect()
             }

@@ -11,7 +11,7 @@ use archive::{Draft, Entry, Folder, Manifest, MissingPart};
 use bucket::BucketError;
 use bytes::Bytes;
 use log::{Log, Wait};
-use metadata::{Crossing, PartitionImage, Remote};
+use metadata::{CrossingTransaction, PartitionImage, Remote};
 use records::{LeaderEpoch, Offset, batches};
 
 use super::notes::Backlog;
@@ -31,7 +31,7 @@ struct PackedObject {
     entry: Entry,
     epochs: Vec<(LeaderEpoch, Offset)>,
     /// Its transactional producers, each with the transaction that goes on after it.
-    transactions: Vec<(i64, Option<Crossing>)>,
+    transactions: Vec<(i64, Option<CrossingTransaction>)>,
 }
 
 impl Tiers {
@@ -448,7 +448,10 @@ fn pack(
     let aborted = log.aborted(taken.start, taken.end)?;
     let transactions = Vec::from_iter(draft.transactions.iter().map(|(id, open)| {
         let is_committed = !aborted.iter().any(|it| it.producer_id == *id && it.last >= taken.end);
-        (id.0, open.map(|epoch| Crossing { producer: id.0, epoch: epoch.0, is_committed }))
+        (
+            id.0,
+            open.map(|epoch| CrossingTransaction { producer: id.0, epoch: epoch.0, is_committed }),
+        )
     }));
     let (entry, content) = draft.finish(&aborted, epoch, now_ms);
     Ok(Some((PackedObject { entry, epochs, transactions }, content)))

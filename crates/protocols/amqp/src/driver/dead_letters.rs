@@ -53,7 +53,8 @@ impl Cause {
     /// Counts the message at `offset` as dropped for this cause, without a dead letter.
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
-        let about = DropDetails { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
+        let about =
+            DropDetails { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
         [DropReason::Rejected, DropReason::Expired, DropReason::Full, DropReason::DeliveryLimit]
             [self as usize]
             .count(1, about);

@@ -22,7 +22,7 @@ use broker::entries::Window;
 use broker::error::ReadRefusal;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
-use broker::topology::{Queue, QueueType, Rules, TopologyRequest};
+use broker::topology::{Queue, QueueArguments, QueueType, TopologyRequest};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, OptionFuture};
@@ -405,14 +405,14 @@ impl Dispatcher {
 
     /// Whether dead letters are pending although a policy has just removed the dead-letter exchange. `before` are the queue's earlier
     /// settings.
-    fn has_orphaned_letters(&self, before: &Rules) -> bool {
+    fn has_orphaned_letters(&self, before: &QueueArguments) -> bool {
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
     }
 
     /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.
-    fn follow_policy(&mut self, before: &Rules) {
+    fn follow_policy(&mut self, before: &QueueArguments) {
         let rules = &self.queue.rules;
         self.backlog = (self.backlog.is_some() || rules.is_limited()).then(Backlog::default);
         self.levels.iter_mut().for_each(|it| it.head = None);

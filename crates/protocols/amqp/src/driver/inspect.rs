@@ -17,8 +17,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
 use insight::{
-    Inspect, Inspector, Need, Pending, Progress, Question, Reader, RoutePlan, Selector, MessageLocation,
-    DeliveryStatus, State, Step,
+    DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
+    RoutePlan, Selector, State, Step,
 };
 use records::Offset;
 use records::delivery::QueueId;
@@ -186,7 +186,11 @@ impl QueueInspector {
                 timeout(COUNT_WAIT, FreeCapacity::of(&self.0, queue)).await
             && capacity.is_full()
         {
-            return Some(DeliveryStatus::new(reader, State::Skipped, "it is full, and refuses messages"));
+            return Some(DeliveryStatus::new(
+                reader,
+                State::Skipped,
+                "it is full, and refuses messages",
+            ));
         }
 
         // Each priority has its own progress.

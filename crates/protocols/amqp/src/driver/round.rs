@@ -8,14 +8,14 @@ use crate::message::SelectorInput;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, Rules, Topology, table};
+use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, QueueArguments, Topology, table};
 use broker::{Image, NodeId, TopicImage};
 use bytes::Bytes;
 use fields::{Properties, Value};
 use futures_util::{StreamExt, stream};
 use gateway::filter::Selector;
 use gateway::limits::{CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX};
-use gateway::{RecoveryCheck, Error, Flow, Kind, Result};
+use gateway::{Error, Flow, Kind, RecoveryCheck, Result};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::routing::Routing;
@@ -408,7 +408,7 @@ impl<'a> Records<'a> {
 /// Tracks the room in a queue that rejects messages at its limit. It starts from a snapshot, so concurrent publishers can each fill the
 /// queue.
 pub(crate) struct FreeCapacity<'a> {
-    rules: &'a Rules,
+    rules: &'a QueueArguments,
     ready: i64,
     bytes: i64,
 }

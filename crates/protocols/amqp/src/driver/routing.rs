@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use broker::activity::Connections;
 use broker::queues::progress_names;
-use broker::topology::{Declaration, Objection, Queue, TopologyRequest};
+use broker::topology::{Declaration, Queue, TopologyRefusal, TopologyRequest};
 use broker::{Node, TopicId, TopicRef};
 use bytes::Bytes;
 use env::clock::sleep;
@@ -115,7 +115,10 @@ impl Routing {
                 let image = self.node().image();
                 let topic =
                     image.topic_by_id(queue.topic).filter(|_| image.topology().has_queue(queue));
-                topic.ok_or_else(|| Objection::no("queue", &queue.declared.name))?.name.clone()
+                topic
+                    .ok_or_else(|| TopologyRefusal::no("queue", &queue.declared.name))?
+                    .name
+                    .clone()
             };
             match self.remote.router.at_leader(&(name, partition), &task, patience).await {
                 Ok(answer) => return Ok(answer),

@@ -21,7 +21,7 @@ use futures_util::future::{OptionFuture, join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway::limits::{COMMIT_TIMEOUT, NODE_WAIT};
 use gateway::transactions::Transaction;
-use gateway::{RecoveryCheck, Error, Flow, Kind, TopicAndPartition, Result};
+use gateway::{Error, Flow, Kind, RecoveryCheck, Result, TopicAndPartition};
 use listeners::Reservation;
 use records::sequence;
 

@@ -8,8 +8,8 @@ use broker::Image;
 use broker::Level;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
-    Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Objection, Owner, Queue,
-    Rules, Target, TopologyRequest,
+    Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Owner, Queue,
+    QueueArguments, Target, TopologyRefusal, TopologyRequest,
 };
 use fields::Table;
 use gateway::limits::HELD_AFTER;
@@ -68,7 +68,7 @@ pub struct NewQueue<'a> {
     pub is_exclusive: bool,
     /// The queue is deleted when its last consumer leaves.
     pub is_auto_delete: bool,
-    /// See [`Rules`].
+    /// See [`QueueArguments`].
     pub arguments: Table<'a>,
 }
 
@@ -280,7 +280,7 @@ impl HostConnection {
     pub fn queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
         self.require_on_queue(action, name)?;
         let queue = self.agent().gateway().image().topology().queue(self.host(), name).cloned();
-        let queue = queue.ok_or_else(|| Objection::no("queue", &self.name(name)))?;
+        let queue = queue.ok_or_else(|| TopologyRefusal::no("queue", &self.name(name)))?;
         let may_intrude = || {
             self.0.is_operator
                 && (action == Action::Describe
@@ -289,7 +289,7 @@ impl HostConnection {
         if queue.declared.owner.is_none_or(|it| it == self.0.owner) || may_intrude() {
             Ok(queue)
         } else {
-            Err(Objection::locked(&queue.declared.name).into())
+            Err(TopologyRefusal::locked(&queue.declared.name).into())
         }
     }
 
@@ -298,7 +298,7 @@ impl HostConnection {
         self.require_on_exchange(action, name)?;
         let exchange =
             self.agent().gateway().image().topology().exchange(self.host(), name).cloned();
-        Ok(exchange.ok_or_else(|| Objection::no("exchange", &self.name(name)))?)
+        Ok(exchange.ok_or_else(|| TopologyRefusal::no("exchange", &self.name(name)))?)
     }
 
     /// Applies a change of the topology within the user's limits, and audits it as `what`. Returns whether anything has changed.
@@ -363,8 +363,8 @@ impl HostConnection {
             "Cannot declare a server-named queue for type rabbit_stream_queue",
         )?;
         if !exists
-            && let Rules { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
-                Rules::read(&declared)?
+            && let QueueArguments { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
+                QueueArguments::read(&declared)?
         {
             if !(new.name.is_empty() && new.is_exclusive) {
                 self.require_on_queue(Action::Read, &name)?;

@@ -13,7 +13,7 @@ use broker::access::{Action, QuotaKind};
 use broker::activity::drops::DropDetails;
 use broker::security::Decision;
 use broker::topology::{
-    DEFAULT_HOST, Declaration, Exchange, Objection, Queue, Rules, SHARED_EXCHANGE,
+    DEFAULT_HOST, Declaration, Exchange, Queue, QueueArguments, SHARED_EXCHANGE, TopologyRefusal,
 };
 use fields::{Properties, TableBuilder};
 use futures_util::FutureExt;
@@ -26,7 +26,7 @@ use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
 use crate::driver::denials::RouteCheck;
-use crate::driver::round::{MissCause, Report, Round, check_keys, keys_of, replier, route};
+use crate::driver::round::{MissCause, Report, Round, check_keys, keys_of, parse_reply_address, route};
 use crate::driver::traffic::Event;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
@@ -243,7 +243,7 @@ pub(crate) fn route_into<'a>(
 
     // Consumers must not see BCC. Its keys stay with the message only if a dead letter may need them.
     let routes_letter =
-        |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
+        |it: &QueueArguments| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
     let (shown, blind, without_blind);
     let (message, properties) = match properties.header("BCC") {
         None => (message, properties),
@@ -367,8 +367,8 @@ fn admit<'a, 'b>(
     }
 
     let exchange = image.topology().exchange(connection.host(), message.exchange);
-    let exchange =
-        exchange.ok_or_else(|| Objection::no("exchange", &connection.name(message.exchange)))?;
+    let exchange = exchange
+        .ok_or_else(|| TopologyRefusal::no("exchange", &connection.name(message.exchange)))?;
     Kind::Denied.unless(
         !exchange.is_internal,
         format_args!("cannot publish to internal exchange {}", exchange.name),

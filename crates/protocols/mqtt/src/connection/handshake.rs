@@ -13,7 +13,7 @@ use broker::security::{Caller, Entrance, TurnedAway, random_text};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
 use gateway::{Agent, Gateway, Kind};
-use listeners::{Input, Output, ConnectionPermit, READ_BYTES, Tls, linger, websocket};
+use listeners::{ConnectionPermit, Input, Output, READ_BYTES, Tls, linger, websocket};
 
 use super::framing::{next_frame, note_limit};
 use super::{Client, Negotiated};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use env::clock::{sleep, timeout};
 use env::net::Listener;
 use gateway::Gateway;
-use listeners::{Counts, Limits, ConnectionPermit, Tasks, Tls};
+use listeners::{ConnectionPermit, Counts, Limits, Tasks, Tls};
 
 use super::handshake;
 use crate::driver::leaving::{drop_sessions, store_sessions};

@@ -11,7 +11,7 @@ use broker::{CreateTopic, Level, NodeId, TopicImage};
 use env::clock::{sleep, timeout};
 use futures_util::future::try_join_all;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::{Eviction, Flow, Kind, RequestDeadlines, Position, Remote, Result, incomplete};
+use gateway::{Eviction, Flow, Kind, Position, Remote, RequestDeadlines, Result, incomplete};
 use tokio::sync::watch;
 
 use super::inbox::Inboxes;
@@ -126,7 +126,12 @@ impl ShardClient {
         self.at_shard(number, request, self.router.within(CALL_TIME_MAX)).await
     }
 
-    async fn at_shard(&self, number: i32, request: Request, patience: RequestDeadlines) -> Result<Reply> {
+    async fn at_shard(
+        &self,
+        number: i32,
+        request: Request,
+        patience: RequestDeadlines,
+    ) -> Result<Reply> {
         let request =
             if self.node().image().knows(Level::CONTRACT) { request.dated() } else { request };
         let place = (SESSIONS_TOPIC.into(), number);

@@ -12,8 +12,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
 use insight::{
-    Inspect, Inspector, Need, Pending, Progress, Question, Reader, RoutePlan, Selector, MessageLocation,
-    DeliveryStatus, State, Step,
+    DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
+    RoutePlan, Selector, State, Step,
 };
 use records::{Offset, Record};
 
@@ -116,10 +116,14 @@ impl Inspect for Sessions {
 
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
                 match spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
-                    true => {
-                        DeliveryStatus::new(reader, State::Skipped, "the share began after this message")
+                    true => DeliveryStatus::new(
+                        reader,
+                        State::Skipped,
+                        "the share began after this message",
+                    ),
+                    false => {
+                        DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, spot).await }
                     }
-                    false => DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, spot).await },
                 }
             });
             let shared: Vec<_> =
@@ -313,7 +317,10 @@ fn standing(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option
         state,
         &format!("its filter '{filter}' matches{why}"),
     );
-    Some(DeliveryStatus { holder: (state == State::Held).then(|| view.client.to_owned()), ..standing })
+    Some(DeliveryStatus {
+        holder: (state == State::Held).then(|| view.client.to_owned()),
+        ..standing
+    })
 }
 
 /// A session that does not get a name, although one of its filters looks meant for it.

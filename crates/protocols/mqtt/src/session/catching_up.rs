@@ -12,7 +12,7 @@ use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use gateway::rpc::Reply;
 use gateway::stored::within;
-use gateway::{PartitionId, Response, Result, AbortOnDrop};
+use gateway::{AbortOnDrop, PartitionId, Response, Result};
 use names::Trie;
 
 use super::{Current, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};

@@ -11,7 +11,7 @@ use broker::topology::SHARED_EXCHANGE;
 use broker::{Image, TopicImage, TopicRef};
 use futures_util::future::join_all;
 use gateway::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
-use gateway::{RecoveryCheck, Flow, Kind, PartitionId, Result};
+use gateway::{Flow, Kind, PartitionId, RecoveryCheck, Result};
 use messages::EXCHANGE;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use registry::Mark;

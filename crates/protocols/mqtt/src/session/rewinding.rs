@@ -9,7 +9,7 @@ use std::task::{Context, Poll};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
-use gateway::{PartitionId, AbortOnDrop};
+use gateway::{AbortOnDrop, PartitionId};
 
 use super::{Current, EpochCheck, Session, SubscriptionSlot};
 use crate::driver::mapping::{self, Mapped};

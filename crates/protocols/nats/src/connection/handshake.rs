@@ -213,7 +213,9 @@ async fn read_connect(
 ) -> io::Result<Result<Connect, &'static str>> {
     loop {
         match codec::parse(input.bytes(), 0) {
-            Ok(ParseOutcome::Part(_)) => poll_fn(|context| input.poll_fill(context, stream)).await?,
+            Ok(ParseOutcome::Part(_)) => {
+                poll_fn(|context| input.poll_fill(context, stream)).await?;
+            }
             Ok(ParseOutcome::Whole(Op::Connect(json), _)) => {
                 return Ok(serde_json::from_slice(json).map_err(|_| "Parser Error"));
             }

@@ -95,10 +95,12 @@ impl Session {
                 break Ok(Next::Yield);
             }
             match codec::parse(rest, self.options.payload_max) {
-                Ok(ParseOutcome::Whole(op, len)) if self.pause.is_none() => match self.perform(op) {
-                    Ok(()) => rest = &rest[len..],
-                    Err(end) => break Err(end),
-                },
+                Ok(ParseOutcome::Whole(op, len)) if self.pause.is_none() => {
+                    match self.perform(op) {
+                        Ok(()) => rest = &rest[len..],
+                        Err(end) => break Err(end),
+                    }
+                }
                 Ok(ParseOutcome::Whole(_, len) | ParseOutcome::Part(len)) => {
                     break Ok(Next::Operation { len_max: len });
                 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use broker::groups::member_list;
 use bytes::Bytes;
-use gateway::{TopicAndPartition, Stored};
+use gateway::{Stored, TopicAndPartition};
 use serde::{Deserialize, Serialize};
 
 /// Passes a half message to a producer that is connected to the node.

@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use broker::groups::member_list::Call;
 use broker::groups::{GroupError, GroupReply, GroupRequest};
-use gateway::{Kind, TopicAndPartition, Remote, Response, Result, unavailable};
+use gateway::{Kind, Remote, Response, Result, TopicAndPartition, unavailable};
 use parking_lot::Mutex;
 
 use super::rpc::{Bounds, CheckRequest, Checker, NodeReply, NodeRequest, NotificationSink};

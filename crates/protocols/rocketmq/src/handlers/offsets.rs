@@ -5,7 +5,7 @@ use broker::access::Action;
 use crate::call::Call;
 use crate::proto::{GroupOffsetRequest, OffsetResponse, QueryOffsetRequest, QueueName};
 use crate::status::{Code, Result};
-use gateway::{TopicAndPartition, Position};
+use gateway::{Position, TopicAndPartition};
 
 pub(crate) async fn update(call: &Call, request: GroupOffsetRequest) -> Result<()> {
     let group = call.group(&request.group)?;

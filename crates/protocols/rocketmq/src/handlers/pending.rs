@@ -38,7 +38,9 @@ pub(crate) async fn recall(call: &Call, request: RecallRequest) -> Result<Recall
     let HiddenHandle { partition, offset, due, message_id } =
         hidden.ok_or_else(|| Code::BadRequest.because("the recall handle is malformed"))?;
     let place = (topic.clone(), partition);
-    call.agent.end_hidden(place, offset, message_id, ProducerDecision::Recall(due), call.time_left()).await?;
+    call.agent
+        .end_hidden(place, offset, message_id, ProducerDecision::Recall(due), call.time_left())
+        .await?;
     call.agent.record(&Event::new("recalled", message_id, &topic, partition, offset));
     Ok(RecallResponse { message_id: message_id.to_owned() })
 }

@@ -14,7 +14,7 @@ use env::clock::{sleep, timeout};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
 use futures_util::stream::FuturesUnordered;
-use gateway::{Expression, Kind, LiteTopics, Response, Source, Stored, LeaseOptions};
+use gateway::{Expression, Kind, LeaseOptions, LiteTopics, Response, Source, Stored};
 use tokio::sync::watch;
 
 use super::lite;
@@ -220,7 +220,11 @@ impl<'a> CheckedReceive<'a> {
     }
 
     /// Tries one source after the other, and returns the first messages. Returns a failure only if no source had any.
-    async fn lease(&self, sources: &[(NodeId, Source)], room: &mut DeliveryReservation) -> Result<LeasedMessages> {
+    async fn lease(
+        &self,
+        sources: &[(NodeId, Source)],
+        room: &mut DeliveryReservation,
+    ) -> Result<LeasedMessages> {
         let shared = &self.call.shared;
         let mut outcome = Ok(None);
         for (node, source) in sources {

@@ -10,7 +10,7 @@ use broker::groups::member_list::{Answer, Call, Commit};
 use bytes::Bytes;
 use env::clock::timeout;
 use futures_util::future::join_all;
-use gateway::{Kind, TopicAndPartition, Result, incomplete};
+use gateway::{Kind, Result, TopicAndPartition, incomplete};
 
 use super::retries::retry_topic_of;
 use crate::driver::rpc::{NodeReply, NodeRequest, Notification};

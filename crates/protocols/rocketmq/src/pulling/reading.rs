@@ -4,7 +4,7 @@ use crate::agent::RocketAgent;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use gateway::{TopicAndPartition, Position, Pull, PullResult, Result, incomplete};
+use gateway::{Position, Pull, PullResult, Result, TopicAndPartition, incomplete};
 use messages::{RETRY_HEADER, text};
 
 use super::retries::{RETRY_PREFIX, Retry};
@@ -27,9 +27,12 @@ impl RocketAgent {
             }
         };
 
-        let mut pulled =
-            gateway::stored::within(self.room(&place.0), |it: &mut PullResult| &mut it.messages, read)
-                .await?;
+        let mut pulled = gateway::stored::within(
+            self.room(&place.0),
+            |it: &mut PullResult| &mut it.messages,
+            read,
+        )
+        .await?;
 
         // The ACLs may have changed during the wait.
         self.require(Action::Read, resource)?;
@@ -81,7 +84,12 @@ impl RocketAgent {
     }
 
     /// The first offset at or after a time, or the end.
-    pub async fn offset_at(&self, place: &TopicAndPartition, ms: i64, within: Duration) -> Result<i64> {
+    pub async fn offset_at(
+        &self,
+        place: &TopicAndPartition,
+        ms: i64,
+        within: Duration,
+    ) -> Result<i64> {
         self.require_sight_of_queue(&place.0)?;
         self.driver.remote.offset_at(place, Position::Time(ms.max(0)), within).await
     }

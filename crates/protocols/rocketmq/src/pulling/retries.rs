@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use broker::groups::queue::{Cause, DeadRange, DeadLetterBatch};
+use broker::groups::queue::{Cause, DeadLetterBatch, DeadRange};
 use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
-use gateway::{Error, Kind, TopicAndPartition, Result, insist, unavailable};
+use gateway::{Error, Kind, Result, TopicAndPartition, insist, unavailable};
 use records::{Offset, Record, Timestamp};
 
 use crate::limits::RETRY_BYTES_MAX;
@@ -135,8 +135,12 @@ impl RocketAgent {
             deliveries,
         };
         let now = Timestamp(gateway.env().clock.latest_ms());
-        let mut letters =
-            DeadLetterBatch::new((group.into(), source.clone(), *partition), vec![dead], now, bytes_max);
+        let mut letters = DeadLetterBatch::new(
+            (group.into(), source.clone(), *partition),
+            vec![dead],
+            now,
+            bytes_max,
+        );
         letters.add(Some(record));
 
         let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;

@@ -308,7 +308,7 @@ impl ClientConnection {
             let client = self.client.clone();
             self.commit_timer = None;
             self.work.queue_group_request(async move {
-                drop(offsets::store(&client, COMMIT_PAUSE).await)
+                drop(offsets::store(&client, COMMIT_PAUSE).await);
             });
             context.waker().wake_by_ref();
         }

@@ -43,7 +43,9 @@ pub(super) async fn run(request: impl AdminRequest, args: &ReceiveArgs) -> Resul
 /// subscription instead of finishing it.
 #[env::boxed(?Send)]
 async fn follow(node: &Node, token: String, args: &ReceiveArgs) -> Result<(), Failure> {
-    let ask = |next| node.administer::<Vec<ReceivedMessage>>(InsightRequest::Receive(token.clone(), next));
+    let ask = |next| {
+        node.administer::<Vec<ReceivedMessage>>(InsightRequest::Receive(token.clone(), next))
+    };
     let mut signals = StopSignals::listen()?;
     let mut left = args.max;
     eprintln!("subscribed");
@@ -94,7 +96,11 @@ async fn print_aside(messages: Vec<ReceivedMessage>, args: &ReceiveArgs) -> Resu
     Ok(outcome.await.map_err(|_| Failure::failed("the output has failed"))??)
 }
 
-fn print(messages: &[ReceivedMessage], format: OutputFormat, is_verbose: bool) -> std::io::Result<()> {
+fn print(
+    messages: &[ReceivedMessage],
+    format: OutputFormat,
+    is_verbose: bool,
+) -> std::io::Result<()> {
     let mut out = std::io::stdout().lock();
     for ReceivedMessage { name, headers, payload } in messages {
         if format == OutputFormat::Json {

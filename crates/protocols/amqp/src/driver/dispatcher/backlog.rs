@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use broker::entries::Window;
-use broker::topology::Rules;
+use broker::topology::QueueArguments;
 use records::Offset;
 
 use crate::message::DispatchInfo;
@@ -30,7 +30,7 @@ struct ReturnedRecords {
 
 impl Backlog {
     /// An empty backlog that counts from the lowest of `ends`, which has the end of each priority's progress.
-    pub(super) fn begin(ends: &[Offset], rules: &Rules) -> Backlog {
+    pub(super) fn begin(ends: &[Offset], rules: &QueueArguments) -> Backlog {
         let mut backlog = Backlog {
             end: ends.iter().copied().min().unwrap_or_default(),
             sums: vec![(0, 0); ends.len()],
@@ -41,7 +41,7 @@ impl Backlog {
     }
 
     /// Counts the records of a window, and moves `end` past it. `ends` has the end of each priority's progress.
-    pub(super) fn extend(&mut self, window: &Window, ends: &[Offset], rules: &Rules) {
+    pub(super) fn extend(&mut self, window: &Window, ends: &[Offset], rules: &QueueArguments) {
         for entry in &window.entries {
             let info = DispatchInfo::of(&entry.record());
             let level = usize::from(rules.level_of(info.priority));

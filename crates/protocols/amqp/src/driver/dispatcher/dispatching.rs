@@ -6,7 +6,7 @@ use std::time::Duration;
 use broker::budget::FREE_BYTES;
 use broker::entries::{Entry, Window};
 use broker::queues::{DirectQueue, Holder, Queue as Progress};
-use broker::topology::{Overflow, Rules};
+use broker::topology::{Overflow, QueueArguments};
 use bytes::Bytes;
 use gateway::Result;
 use records::Offset;
@@ -29,7 +29,7 @@ const PASSING_CHECK_MS: i64 = 100;
 
 /// One dispatch pass over one priority, while its progress is locked.
 struct LevelPass<'a> {
-    rules: &'a Rules,
+    rules: &'a QueueArguments,
     routing: &'a crate::driver::routing::Routing,
     partition: &'a broker::Partition,
     level: usize,

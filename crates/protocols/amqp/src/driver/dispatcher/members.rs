@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use broker::NodeId;
-use broker::budget::{Deliveries, FREE_BYTES, DeliveryReservation};
+use broker::budget::{Deliveries, DeliveryReservation, FREE_BYTES};
 use broker::entries::{Entry, Window};
 use broker::queues::Holder;
 use gateway::filter::Selector;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use broker::access::Action;
 use gateway::finding::{SearchQuery, Term};
-use gateway::{Expression, TopicAndPartition, Pull, Stored};
+use gateway::{Expression, Pull, Stored, TopicAndPartition};
 
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
@@ -26,7 +26,11 @@ async fn read_from(call: &Call, place: &TopicAndPartition, offset: i64) -> Resul
     Ok(call.agent.pull_queue(pull, call.time_left()).await?.messages.pop())
 }
 
-pub(crate) async fn read_one(call: &Call, place: &TopicAndPartition, offset: i64) -> Result<Option<Stored>> {
+pub(crate) async fn read_one(
+    call: &Call,
+    place: &TopicAndPartition,
+    offset: i64,
+) -> Result<Option<Stored>> {
     Ok(read_from(call, place, offset).await?.filter(|it| it.offset == offset))
 }
 

@@ -25,7 +25,11 @@ fn found(offset: i64) -> Frame {
     Frame::default().with("offset", offset)
 }
 
-pub(crate) async fn bounds(call: &Call, topic: &Topic, place: &TopicAndPartition) -> Result<Bounds> {
+pub(crate) async fn bounds(
+    call: &Call,
+    topic: &Topic,
+    place: &TopicAndPartition,
+) -> Result<Bounds> {
     match topic.image {
         Some(_) => Ok(call.agent.bounds(place, call.time_left()).await?),
         None => Ok(Bounds::default()),

@@ -2,7 +2,7 @@
 
 use base64::prelude::{BASE64_URL_SAFE, Engine as _};
 use broker::access::Action;
-use gateway::{ProducerDecision, Deferral};
+use gateway::{Deferral, ProducerDecision};
 
 use crate::driver::trace::Event;
 use crate::handles::HiddenHandle;
@@ -54,7 +54,8 @@ pub(crate) async fn recall(call: &Call) -> Result<Frame> {
     let hidden = handle.as_ref().and_then(|it| HiddenHandle::parse(it.splitn(5, ' ').nth(4)?));
     let hidden = hidden.ok_or_else(|| Code::Illegal.because("the recall handle is malformed"))?;
     let ended =
-        end(call, call.text("topic")?, &hidden, ProducerDecision::Recall(hidden.due), "recalled").await?;
+        end(call, call.text("topic")?, &hidden, ProducerDecision::Recall(hidden.due), "recalled")
+            .await?;
     Ok(ended.with("msgId", hidden.message_id))
 }
 

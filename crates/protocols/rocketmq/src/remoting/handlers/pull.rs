@@ -10,7 +10,7 @@ use std::time::Duration;
 use broker::TopicId;
 use broker::access::Action;
 use env::clock::sleep;
-use gateway::{Expression, TopicAndPartition, Pull, PullResult};
+use gateway::{Expression, Pull, PullResult, TopicAndPartition};
 use messages::{ID_HEADER, text};
 
 use super::filters;

@@ -11,7 +11,7 @@ fn origin(tag: &str) -> Origin {
 }
 
 /// Messages with these offsets and sizes.
-fn read(messages: &[(i64, usize)], next: i64) -> Pulled {
+fn read(messages: &[(i64, usize)], next: i64) -> PullResult {
     let stored = |&(offset, size): &(i64, usize)| Stored {
         partition: 0,
         offset,
@@ -19,7 +19,7 @@ fn read(messages: &[(i64, usize)], next: i64) -> Pulled {
         count: 1,
         record: vec![offset.to_le_bytes()[0]; size].into(),
     };
-    Pulled { messages: messages.iter().map(stored).collect(), next, start: 0, end: next }
+    PullResult { messages: messages.iter().map(stored).collect(), next, start: 0, end: next }
 }
 
 #[test]
@@ -52,13 +52,13 @@ proptest! {
         let mut reads = log.chunks(each).map(|it| read(it, it.last().unwrap().0 + 1));
         let limit = PullLimit { count, bytes };
         let room = Arc::new(Semaphore::new(1 << 20));
-        let mut read_ahead = ReadAhead::new(origin("a"), Pulled::default(), NOW);
+        let mut read_ahead = ReadAhead::new(origin("a"), PullResult::default(), NOW);
         let mut got = Vec::new();
         while got.len() < log.len() {
             while !read_ahead.fills(limit) && let Some(more) = reads.next() {
                 read_ahead.add(more, NOW);
             }
-            let Pulled { messages, next, .. } = read_ahead.take(limit);
+            let PullResult { messages, next, .. } = read_ahead.take(limit);
             let size: usize = messages.iter().map(|it| it.record.len()).sum();
             prop_assert!((1..=count).contains(&messages.len()) && (size <= bytes || messages.len() == 1));
             got.extend(messages.into_iter().map(|it| (it.offset, it.record)));
