@@ -53,6 +53,7 @@ impl Bus {
         Options::default().connect(addresses).await
     }
 
+    /// Connects to `server`, and returns once it knows the subscription for replies.
     pub(crate) async fn open(env: Env, options: Options, server: Server) -> Result<Bus, Error> {
         let dialer = Dialer::new(env.clone(), options.clone(), server.clone());
         let (client, task) = Client::start(env, dialer).await?;

@@ -12,17 +12,17 @@ tokio::task_local! {
     static CHAIN: String;
 }
 
-/// Runs a handler for a call with these headers. `own` names the handler's actor.
+/// Runs a handler with the call chain in the headers `block`, extended by `own_filter`, which names the handler's actor.
 pub(crate) fn within<F: Future>(
     block: &[u8],
-    own: Option<&str>,
+    own_filter: Option<&str>,
     handler: F,
 ) -> impl Future<Output = F::Output> + use<F> {
-    let waiting = headers::get(block, headers::CHAIN).into_iter().chain(own);
+    let waiting = headers::get(block, headers::CHAIN).into_iter().chain(own_filter);
     CHAIN.scope(Vec::from_iter(waiting).join(" "), handler)
 }
 
-/// The chain for a request of the current task, if it has one.
+/// The call chain to send with a request of the current task, if it has one. Fails if an actor in the chain would get the request.
 pub(crate) fn towards(subject: &str) -> Result<Option<String>, Error> {
     let chain = CHAIN.try_with(String::clone).unwrap_or_default();
     if chain.split_whitespace().any(|it| subjects::matches(it, subject)) {

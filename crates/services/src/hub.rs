@@ -50,6 +50,7 @@ impl Hub {
         Hub { address: None, shared, tasks: Mutex::new(tasks) }
     }
 
+    /// Starts to accept connections at `HOST:PORT` or `unix:PATH`. Unless `is_anywhere`, the host must be a loopback address.
     pub(crate) async fn listen(&mut self, address: &str, is_anywhere: bool) -> io::Result<()> {
         let net = &self.shared.env.net;
         let (socket, address) = match address.strip_prefix("unix:") {
@@ -80,7 +81,7 @@ impl Hub {
         Stream::Simulated(near)
     }
 
-    /// Sends what other processes have yet to get. Returns once the address is free.
+    /// Sends the remaining output of all connections, for up to `STALL`, and stops the hub. Returns once its address is free.
     pub(crate) async fn stop(self) {
         let sent = async {
             while !self.shared.switch.lock().table.close() {

@@ -108,6 +108,7 @@ impl Outbox {
         }
     }
 
+    /// Writes the outbox's bytes to the socket as they come, until the outbox is closed. Fails if a write stalls for `STALL`.
     async fn send(&self, mut writer: impl AsyncWrite + Unpin) -> Result<(), End> {
         let mut bytes = Vec::new();
         loop {
@@ -194,7 +195,7 @@ pub(crate) async fn read_until<T>(
     }
 }
 
-/// Pings a silent connection. Returns when that has not helped.
+/// Pings a connection while it is silent. Returns once `PINGS_MAX` pings have gone unanswered.
 async fn watch(silences: &AtomicU8, side: &impl Side) {
     loop {
         sleep(PING_INTERVAL).await;

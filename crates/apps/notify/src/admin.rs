@@ -1,4 +1,4 @@
-//! The ways of operators, servers and end users to the notices.
+//! The requests and routes through which operators, servers and end users reach the notices.
 
 pub(crate) mod request;
 #[cfg(feature = "http")]

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::driver::client::LedgerClient;
 use gateway::Agent;
 
-/// An [`Agent`] with these operations too.
+/// An [`Agent`] that also has the operations on notices.
 #[derive(Clone)]
 pub struct NotifyAgent {
     agent: Agent,
@@ -22,7 +22,7 @@ impl Deref for NotifyAgent {
 }
 
 impl NotifyAgent {
-    /// [`crate::attach`] has to come first.
+    /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> NotifyAgent {
         NotifyAgent { ledgers: agent.gateway().part(), agent }

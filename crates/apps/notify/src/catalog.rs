@@ -17,7 +17,8 @@ use crate::input::{Data, texts};
 use crate::views::{App, Channel, Template};
 
 impl LedgerClient {
-    /// Fails unless the application may use all these channels. It learns nothing of those of others.
+    /// Fails unless the application may use all these channels with `template`. The error does not reveal the channels of other
+    /// applications.
     pub(crate) fn require_channels(
         &self,
         app: &str,
@@ -139,13 +140,13 @@ impl NotifyAgent {
         self.require_on_app(Action::Alter, app)?;
         let ledgers = self.ledgers();
         let definition = definition.complete()?;
-        let known = ledgers
+        let existing = ledgers
             .catalog()
             .template(app, name)
             .map(|it| Definition { banned: definition.banned, ..Definition::clone(&it.latest) });
 
-        // A ban must work also after the settings have changed.
-        if known.as_ref() != Some(&definition) {
+        // A change that only bans or unbans skips the checks, because a ban must work also after the settings have changed.
+        if existing.as_ref() != Some(&definition) {
             ledgers.require_channels(app, &definition.channels, &definition)?;
             self.require_category(&definition)?;
             self.require_catalog_share(app)?;
@@ -172,7 +173,8 @@ impl NotifyAgent {
         .await
     }
 
-    /// Fails if a new version would pass the caller's share. All applications that it may change count as its own.
+    /// Fails if another application or template version would exceed the caller's per-user limit. All applications that it may alter
+    /// count as its own.
     fn require_catalog_share(&self, app: &str) -> Result<()> {
         let catalog = self.ledgers().catalog();
         let versions = |app: &str| catalog.templates(app).map(|it| it.number() as usize).sum();
@@ -193,6 +195,7 @@ impl NotifyAgent {
         require(&versions, ALL_VERSIONS_MAX, "versions of templates")
     }
 
+    /// Fails if a long-term template lacks a category that `notify.long.term.categories` allows.
     fn require_category(&self, definition: &Definition) -> Result<()> {
         let allowed = &self.gateway().config().notify.long_term_categories;
         Kind::Invalid.unless(
@@ -215,7 +218,7 @@ impl NotifyAgent {
         Kind::Conflict.unless(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))
     }
 
-    /// Returns once all live nodes know the change.
+    /// Applies a change to the catalogue of templates, and audits it. Returns once all live nodes know the change.
     async fn change_catalog(
         &self,
         change: &str,

@@ -138,7 +138,7 @@ pub(crate) fn check_item(item: Option<&String>) -> Outcome<()> {
     item.map_or(Ok(()), |it| check_id("The item", it))
 }
 
-/// A page must not run a script where an inbox shows it as a link.
+/// Fails unless `page` is a path or an http or https URL. It must not run a script where an inbox shows it as a link.
 pub(crate) fn check_page(page: &str) -> Outcome<()> {
     check_line("The page", page, usize::MAX).map_err(invalid)?;
     let scheme = page
@@ -159,6 +159,7 @@ pub(crate) fn check_page(page: &str) -> Outcome<()> {
     }
 }
 
+/// Converts the values of a message to texts. Each must be a text, a number or `{"value": ...}`.
 pub(crate) fn texts(data: &Data) -> Result<BTreeMap<String, String>, BadField> {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]

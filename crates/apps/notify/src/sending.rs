@@ -45,7 +45,7 @@ impl Cursor {
         Ok(Cursor { partition: partition.into(), skip, key: ledger::key_of(app, &user) })
     }
 
-    /// Moves on to a place in its partition, or else to the next partition.
+    /// Moves on to `to`, a user's key and the count of its listed messages, or to the next partition if that is `None`.
     pub fn advance(&mut self, to: Option<(String, usize)>) {
         *self = match to {
             Some((key, skip)) => Cursor { partition: self.partition, skip, key },
@@ -66,7 +66,7 @@ impl Cursor {
 }
 
 impl LedgerClient {
-    /// The caller's key, or else one that covers the repetitions inside the cluster.
+    /// The caller's idempotency key, or else a random one, which covers the retries inside the cluster.
     pub(crate) fn key_or_random(&self, key: Option<&[u8]>) -> Outcome<Vec<u8>> {
         match key {
             Some(key) if (1..=KEY_BYTES_MAX).contains(&key.len()) => Ok(key.to_vec()),
@@ -77,7 +77,7 @@ impl LedgerClient {
         }
     }
 
-    /// Checks a request against its template.
+    /// Checks a request against its template, and builds the waiting message for the ledger.
     fn draft(&self, app: &str, sending: &Sending) -> Outcome<ledger::Message> {
         let template = self.template(app, &sending.template)?;
         let data = texts(&sending.data)?;
@@ -100,7 +100,7 @@ impl LedgerClient {
 
         let created = self.remote.now_ms();
         let (due, expires) = sending.times(created)?;
-        // A lifetime counts from the latest that it may be.
+        // While the nodes' clocks disagree, the lifetime counts from the latest time that it may be.
         let doubt = self.remote.node().quorum.disputes_time().then(|| self.remote.stamp_ms());
         let expires = doubt.and_then(|it| sending.times(it).ok()).map_or(expires, |it| it.1);
         Ok(ledger::Message {
@@ -160,7 +160,7 @@ impl NotifyAgent {
                     .await?;
                 Ok((message, is_new || key.is_none()))
             }
-            // The first request may have come before the template changed, or before its times passed.
+            // This may repeat a request that succeeded before the template changed, or before its times passed. Look for that message.
             Err(failure) => {
                 let (Some(key), Ok(data)) = (key, texts(&sending.data)) else {
                     return Err(failure);
@@ -208,7 +208,7 @@ impl NotifyAgent {
         self.pay(QuotaKind::Produce, bytes).await;
         let counts = ledgers.scan(&app, &Scan::Broadcast(draft)).await?;
 
-        // The next request waits for this.
+        // Charge for all copies afterwards. The caller's next request waits for that.
         self.charge(
             QuotaKind::Produce,
             bytes.saturating_mul(counts.done.try_into().unwrap_or(usize::MAX)),
@@ -256,6 +256,7 @@ impl NotifyAgent {
         self.change_notice(app, user, Ask::Resend(id_of(id)?, channel)).await
     }
 
+    /// Changes one message of a user, and returns it. Its data, page and attempt log are left out unless the caller may read them.
     async fn change_notice(&self, app: &str, user: &str, ask: Ask) -> Outcome<Message> {
         let (mut message, _) = self
             .ledgers()
@@ -284,17 +285,17 @@ impl NotifyAgent {
     ) -> Outcome<Paged<Message>> {
         let ledgers = self.ledgers();
         let app = self.app(Action::Read, app)?;
-        let mut at = Cursor::read(&app.name, cursor)?;
+        let mut position = Cursor::read(&app.name, cursor)?;
         let mut items = Vec::new();
         let until = Deadline::after(LIST_TIME_MAX);
 
         while items.len() < limit
-            && ledgers.partitions().contains(&at.partition)
+            && ledgers.partitions().contains(&position.partition)
             && !until.has_passed()
         {
-            let scan = Scan::Messages { filter, skip: at.skip, limit: limit - items.len() };
+            let scan = Scan::Messages { filter, skip: position.skip, limit: limit - items.len() };
             let Reply::Messages(found, next) =
-                ledgers.step(at.partition, &app, at.key.clone(), scan).await?
+                ledgers.step(position.partition, &app, position.key.clone(), scan).await?
             else {
                 return Err(unexpected());
             };
@@ -302,8 +303,8 @@ impl NotifyAgent {
             items.extend(views::all(found, |(key, id, message)| {
                 Message::of(&catalog, user_in(&key), id, message)
             })?);
-            at.advance(next);
+            position.advance(next);
         }
-        Ok(at.end(ledgers, items))
+        Ok(position.end(ledgers, items))
     }
 }

@@ -16,7 +16,7 @@ use crate::failure::Outcome;
 use crate::subscriber::Subscriber;
 use crate::views::{Inbox, Notice};
 
-/// Streams of one user on one node: the tabs of a browser. One token must not take all places.
+/// The most streams of one user on one node, enough for the tabs of a browser. One token must not take all streams of the node.
 const OF_USER_MAX: usize = 16;
 /// Notices in one read.
 const PAGE: usize = 50;
@@ -49,7 +49,7 @@ pub struct InboxStream {
 }
 
 impl LedgerClient {
-    /// Runs while the partition has streams on this node.
+    /// Polls a partition for changed inboxes, and wakes their streams. It runs while the partition has streams on this node.
     async fn feed(self: Arc<LedgerClient>, partition: i32) {
         let mut mark = None;
         loop {
@@ -150,6 +150,7 @@ impl InboxStream {
         }
     }
 
+    /// Reads the next notices after the stream's position, and queues them as events, with any change of the unread count.
     async fn read(&mut self) -> Outcome<()> {
         let Inbox { items: notices, unread, next } =
             self.subscriber.notices(Reading::After(self.position, PAGE)).await?;

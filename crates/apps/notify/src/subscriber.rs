@@ -48,7 +48,7 @@ fn bad_token() -> Failure {
 }
 
 impl NotifyAgent {
-    /// The user of a token.
+    /// Authenticates an end user by a token. Fails if the token is forged, has expired or was revoked, or if the user was erased since.
     pub fn subscriber(&self, token: &str) -> Outcome<Subscriber> {
         let (app, user, grant) =
             tokens::verify(&self.ledgers.catalog(), token).ok_or_else(bad_token)?;
@@ -70,7 +70,8 @@ impl NotifyAgent {
         if subscriber.is_erased() { Err(bad_token()) } else { Ok(subscriber) }
     }
 
-    /// Reads the token of a mail's link, and `withdraws` its consents. Returns the template's title, unless it was deleted.
+    /// Checks the token of a mail's unsubscribe link and, if `withdraws`, withdraws the user's consents to its template. Returns the
+    /// template's title, unless it was deleted.
     pub async fn unsubscribe(&self, token: &str, withdraws: bool) -> Outcome<Option<String>> {
         let catalog = self.ledgers.catalog();
         let Some((app, user, Grant::Unsubscribe(template))) = tokens::verify(&catalog, token)
@@ -88,7 +89,8 @@ impl NotifyAgent {
 }
 
 impl LedgerClient {
-    /// The templates of a prompt, each with its answer if the user is not asked about it.
+    /// Looks up and checks the templates of a prompt. Each comes with a fixed answer if the user is not asked about it, because it is
+    /// banned or has the title of an earlier one.
     fn offer<'a>(
         &self,
         app: &str,
@@ -121,6 +123,7 @@ impl LedgerClient {
         Ok(all)
     }
 
+    /// Records a user's answers to a prompt in the ledger, and returns the result for each template. `key` is the idempotency key.
     pub(crate) async fn answer(
         &self,
         person: &AppUser,
@@ -139,13 +142,13 @@ impl LedgerClient {
                 .filter_map(|(template, answer)| Some((template.name.clone(), (*answer)?))),
         );
 
-        // A rejection counts whatever its result is.
+        // A rejection is recorded also for a template with a fixed answer.
         let counts = |(template, answer): &&(Arc<Template>, Option<Answer>)| {
             answer.is_none() || prompted.reject.contains(&template.name)
         };
         let asked = Vec::from_iter(offered.iter().filter(counts).map(|it| &it.0));
 
-        // With the ids, a key that was used before a template was deleted counts anew.
+        // The request's number includes the templates' ids, so a key that was used before a template was deleted counts anew.
         let ids = BTreeSet::from_iter(asked.iter().map(|it| it.id.to_be_bytes()));
         let number =
             ledger::digest(&[&self.key_or_random(key)?, Vec::from_iter(ids).as_flattened()]);
@@ -180,6 +183,7 @@ impl Subscriber {
         &self.person.app.name
     }
 
+    /// Reads the user from the ledger. Returns the head, the messages that `reading` selects, and the unread count.
     async fn read(
         &self,
         reading: Reading,
@@ -196,7 +200,7 @@ impl Subscriber {
         Ok(self.ledgers.template(&self.person.app.name, name)?.id)
     }
 
-    /// The user's consents, kept answers and waiting messages.
+    /// The user's consents, remembered answers and waiting messages.
     pub async fn standing(&self) -> Outcome<Standing> {
         let (head, waiting, unread) = self.read(Reading::Standing).await?;
         let catalog = self.ledgers.catalog();
@@ -244,7 +248,7 @@ impl Subscriber {
         }
     }
 
-    /// Forgets a kept answer.
+    /// Forgets the remembered answer to a template.
     pub async fn forget(&self, template: &str) -> Outcome<()> {
         self.ledgers.ask(&self.person, Ask::Forget(self.template(template)?)).await.map(drop)
     }
@@ -294,7 +298,7 @@ impl Subscriber {
         })
     }
 
-    /// Marks some notices as read, and all up to a position. Returns how many are left.
+    /// Marks the notices with these ids, and all up to the position `until`, as read. Returns how many are still unread.
     pub async fn mark_read(&self, ids: &[String], until: i64) -> Outcome<usize> {
         let ids = ids
             .iter()

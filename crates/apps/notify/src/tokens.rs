@@ -8,7 +8,7 @@ use ring::hmac;
 use serde::{Deserialize, Serialize};
 use templates::{App, Catalog, UserTag};
 
-/// The longest names fit.
+/// The longest token that is decoded. One with the longest names fits.
 const TOKEN_BYTES_MAX: usize = 400;
 const SIGNATURE_BYTES: usize = 32;
 
@@ -35,7 +35,8 @@ fn key(app: &App) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, &app.secret.0)
 }
 
-/// Stands for a user in the catalog. No token's claims begin with this text.
+/// A keyed hash that stands for an erased user in the catalog. It reveals no token's signature, because no token's claims begin with its
+/// text.
 pub(crate) fn tag(app: &App, user: &str) -> UserTag {
     let signature = hmac::sign(&key(app), format!("erased {user}").as_bytes());
     signature.as_ref().first_chunk().copied().unwrap_or_default()
@@ -46,7 +47,7 @@ pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
     encode(&[&claims, hmac::sign(&key(app), &claims).as_ref()].concat())
 }
 
-/// Checks the signature, and nothing else.
+/// Checks a token's signature, and returns its application, user and grant. The caller has to check the expiry and the epoch.
 pub(crate) fn verify(catalog: &Catalog, token: &str) -> Option<(Arc<App>, String, Grant)> {
     let bytes = decode(token.trim())?;
     let (claims, signature) = bytes.split_last_chunk::<SIGNATURE_BYTES>()?;

@@ -88,7 +88,7 @@ impl NotifyAgent {
     /// Returns whether there was anything.
     pub async fn erase_user(&self, app: &str, user: &str) -> Outcome<bool> {
         let person = AppUser::new(self.app(Action::Delete, app)?, user)?;
-        // First, so that no token stores the user again. The data goes even if this fails.
+        // End the tokens first, so that none stores the user again. The data is erased even if this fails.
         let ended = self.end_tokens_of(&person).await;
         let erased = self
             .ledgers()
@@ -99,6 +99,7 @@ impl NotifyAgent {
         Ok(self.audit("EraseUser", app, ended.and(erased))?)
     }
 
+    /// Invalidates all present tokens of one user on all nodes. It does nothing while some nodes are too old for that.
     async fn end_tokens_of(&self, person: &AppUser) -> gateway::Result<()> {
         let remote = &self.ledgers().remote;
         if !remote.node().image().knows(broker::Level::PROVENANCE) {

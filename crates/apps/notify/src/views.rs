@@ -225,7 +225,7 @@ pub(crate) fn version_of<'a>(
     }
 }
 
-/// Shows some messages, and leaves out those of deleted templates.
+/// Converts messages to views with `show`, and leaves out those of deleted templates.
 pub(crate) fn all<M, V>(
     messages: Vec<M>,
     show: impl Fn(M) -> Outcome<Option<V>>,
@@ -374,7 +374,7 @@ impl From<ledger::Counts> for Cancelled {
     }
 }
 
-/// A user's consents and kept answers.
+/// The views of a user's consents and remembered answers.
 pub(crate) fn agreements(catalog: &Catalog, head: &Head) -> (Vec<Consent>, Vec<Choice>) {
     let consents = head.consents.iter().filter_map(|consent| {
         let template = catalog.by_id(consent.template)?;

@@ -12,7 +12,7 @@ use gateway::{Eviction, Kind, Result, incomplete, no_such};
 use crate::machine::{Branch, Census, Message, Page, Reply, Request, Subscription, Summary};
 use crate::record;
 
-/// How often a deletion evicts a client that keeps coming back.
+/// The most times that a deletion evicts a client that keeps reconnecting.
 const EVICTIONS_MAX: usize = 5;
 /// The most sessions in one answer.
 const LISTED_MAX: usize = 1_001;
@@ -27,7 +27,7 @@ impl MqttAgent {
             .sum()
     }
 
-    /// The prefixes of names with their topics, as this node has them.
+    /// The topic mappings of this node. Each is a prefix of MQTT topic names, with the topic that stores their messages.
     pub fn rules(&self) -> Result<Vec<(String, String)>> {
         self.require_for_cluster(Action::Describe)?;
         Ok(self
@@ -45,7 +45,7 @@ impl MqttAgent {
         Ok(!self.gateway().config().mqtt.listeners.is_empty())
     }
 
-    /// Lists so many sessions whose client ids begin with a prefix, and follow `after`.
+    /// Lists up to `count` sessions whose client ids begin with `prefix` and sort after `after`.
     pub async fn sessions(&self, prefix: &str, after: &str, count: usize) -> Result<Vec<Summary>> {
         self.require_for_cluster(Action::Describe)?;
         let count = count.min(LISTED_MAX);
@@ -90,7 +90,7 @@ impl MqttAgent {
                     self.fanout.remote.evict(holder, Eviction::Operator).await;
                 }
                 Err(error) if !error.is(Kind::NotFound) || evictions == 0 => return Err(error),
-                // It may have ended with its connection.
+                // After an eviction, `NotFound` is a success too: the session may have ended with its connection.
                 _ => return self.audit("DeleteMqttSession", client, Ok(())),
             }
         }
@@ -109,7 +109,7 @@ impl MqttAgent {
         self.require_name(Action::Read, filter, &config.mqtt.rule_for(filter).topic)?;
         self.require_service()?;
 
-        // The caller sees what it has published before.
+        // The barrier makes the page include what the caller has published before.
         let partitions =
             crate::driver::mapping::all(remote.node(), |prefix| names::reaches(filter, prefix));
         let mut page = remote.retained(filter, after, remote.barrier(&partitions).await?).await?;
@@ -163,6 +163,7 @@ impl MqttAgent {
         remote.publish(message, self.client(), self.caller().who()).await
     }
 
+    /// Sends a request to the shard of a client's session. Fails with "no such session" if the session or the state topic is missing.
     async fn ask_about(&self, client: &str, request: Request) -> Result<Reply> {
         match self.fanout.remote.ask(client, request).await {
             Ok(Reply::Gone) => Err(no_such("MQTT session", client)),

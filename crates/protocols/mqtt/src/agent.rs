@@ -1,4 +1,4 @@
-//! One caller's operations of MQTT begin here, with its rights to names.
+//! The entry point for one caller's MQTT operations, with its permission checks on MQTT topic names.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use gateway::Agent;
 use gateway::limits::ID_BYTES_MAX;
 use gateway::{Kind, Result};
 
-/// An [`Agent`] with these operations too.
+/// An [`Agent`] that also has the operations of MQTT.
 #[derive(Clone)]
 pub struct MqttAgent {
     agent: Agent,
@@ -28,26 +28,26 @@ impl Deref for MqttAgent {
 }
 
 impl MqttAgent {
-    /// [`crate::attach`] has to come first.
+    /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> MqttAgent {
         MqttAgent { fanout: agent.gateway().part(), agent }
     }
 
-    /// Whether the caller may publish or read a name, whose records are in `topic`.
+    /// Whether the ACLs allow the caller `action` on the MQTT topic `name`, whose records are stored in `topic`.
     pub(crate) fn may_name(&self, action: Action, name: &str, topic: &str) -> bool {
         let who = (self.caller().principal(), self.caller().address(), &**self.client());
         self.gateway().guard().permits_names(who, action, (name, topic))
     }
 
-    /// Fails unless the caller may publish under a name. With a delay, the rest of the name counts.
+    /// Fails unless the caller may publish to the MQTT topic `name`. For `$delayed/SECONDS/NAME`, it checks `NAME`.
     pub(crate) fn require_publishing(&self, config: &MqttConfig, name: &str) -> Result<()> {
         let (_, name) = split_delay(name)?;
         Kind::Denied.unless(!is_system(name), "Only the broker publishes below $SYS/broker.")?;
         self.require_name(Action::Write, name, &config.rule_for(name).topic)
     }
 
-    /// Whether the caller may publish or read anything.
+    /// Whether the caller may publish to or read at least one MQTT topic.
     pub(crate) fn has_names(&self) -> bool {
         let config = self.gateway().config();
         let policy = self.gateway().guard().policy();
@@ -59,7 +59,7 @@ impl MqttAgent {
         )
     }
 
-    /// Fails unless it may, for a name or a filter. A refusal goes to the audit log.
+    /// Fails unless the ACLs allow the caller `action` on an MQTT topic name or filter. A refusal goes to the audit log.
     pub(crate) fn require_name(&self, action: Action, name: &str, topic: &str) -> Result<()> {
         if self.may_name(action, name, topic) {
             return Ok(());

@@ -1,7 +1,7 @@
 //! A connection after its CONNACK: one task that reads, stores, delivers and writes, without waiting in between.
 //!
 //! Requests take effect in the order of their arrival, also if the socket closes right after them. Acknowledgements of
-//! the client and its pings do not wait in that line.
+//! the client and its pings do not wait in that queue.
 //!
 //! A connection only moves forward through its [`Phase`]s: open, taken over, ending. It can skip the second.
 
@@ -372,7 +372,7 @@ impl Client {
         Ok(ReadStop::Paused)
     }
 
-    /// Queues a request, or handles a packet that does not wait in line. `bytes` is the size of the packet.
+    /// Queues a request, or handles a packet that does not wait in the queue. `bytes` is the size of the packet.
     fn take_packet(&mut self, packet: Packet, bytes: usize) -> Result<(), End> {
         match packet {
             Packet::Publish(publish) => self.take_publish(publish, bytes)?,

@@ -1,4 +1,4 @@
-//! MQTT 3.1, 3.1.1 and 5 over TCP, TLS and WebSocket. Rules map its names to ordinary topics.
+//! MQTT 3.1, 3.1.1 and 5 over TCP, TLS and WebSocket. Topic mappings (`Rule`) store MQTT topics (here: *names*) in ordinary topics.
 //!
 //! `codec` reads packets, and `connection` keeps their ids and their order. A `session` has a client's subscriptions and cursors.
 //! The `driver` runs on every node, and the `machine` decides about sessions, wills and retained messages without I/O.
@@ -44,7 +44,7 @@ pub fn attach(gateway: &Gateway) {
     remote.spawn(driver::retention::run(client.clone()));
     remote.spawn(driver::session_driver::run(client.clone()));
 
-    // It tells the connections at once, and then only waits.
+    // The first poll tells all connections to end. The rest of the future only waits, so it can be dropped.
     remote.when_given_up(move || _ = client.evict_all(Eviction::Lost).now_or_never());
     gateway.attach(&fanout);
     gateway.administer::<admin::request::MqttRequest>();

@@ -18,7 +18,7 @@ pub(crate) static FELL_BEHIND: AtomicU64 = AtomicU64::new(0);
 
 static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
 
-/// Why something did not reach its place.
+/// Why a message was not stored, delivered or retained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dropped {
     /// The publisher may not write the name.
@@ -38,7 +38,7 @@ pub(crate) enum Dropped {
     NotRetained,
     /// Compaction removed a record where messages waited for a session. It may have had another name.
     Compacted,
-    /// A message waited for a session when its rule was removed, or got another prefix.
+    /// A message waited for a session when its topic mapping was removed, or got another prefix.
     Unmapped,
     /// A message waited for a session when its topic was deleted.
     TopicDeleted,

@@ -25,7 +25,7 @@ const NEEDLESS: [&str; 11] = [
     "per_listener_settings",
     "protocol",
 ];
-/// One note covers a bridge, and one a certificate.
+/// The prefixes of the options of bridges. They get no note of their own: one note covers a whole bridge, as one covers a certificate.
 const OF_BRIDGES: [&str; 12] = [
     "address",
     "bridge_",
@@ -99,11 +99,11 @@ fn first_word(line: &str) -> (&str, &str) {
 
 /// Reads `mosquitto.conf` and what it names. A file that is missing is an error, because the rights could come out wider.
 pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, String> {
-    let mut it = Translation::default();
+    let mut translation = Translation::default();
     let mut options = Options::default();
-    it.read_options(text, &mut options, files, true)?;
-    if lines(text).any(|it| first_word(it.1).0 == "pattern")
-        || lines(text).all(|it| ["user", "topic"].contains(&first_word(it.1).0))
+    translation.read_options(text, &mut options, files, true)?;
+    if lines(text).any(|translation| first_word(translation.1).0 == "pattern")
+        || lines(text).all(|translation| ["user", "topic"].contains(&first_word(translation.1).0))
     {
         return Err(
             "this is empty or an ACL file; give the mosquitto.conf that names it".to_owned()
@@ -115,42 +115,48 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
             options.port.as_deref().unwrap_or("1883"),
             options.host.as_deref().unwrap_or_default()
         );
-        it.add_listener(&text, &mut options);
-        options.listeners.last_mut().into_iter().for_each(|it| it.1 |= options.has_tls);
+        translation.add_listener(&text, &mut options);
+        options
+            .listeners
+            .last_mut()
+            .into_iter()
+            .for_each(|translation| translation.1 |= options.has_tls);
     }
     if options.acl_files.len() > 1 || options.password_files.len() > 1 {
         return Err("the listeners have different password or ACL files, and Walser has the same users on all; import a configuration with one of each".to_owned());
     }
     let mut users = Vec::new();
     for path in &options.password_files {
-        users.extend(it.read_passwords(path, &read(files, path)?));
+        users.extend(translation.read_passwords(path, &read(files, path)?));
     }
     for path in &options.acl_files {
-        it.read_rules(path, &read(files, path)?, &users)?;
+        translation.read_rules(path, &read(files, path)?, &users)?;
     }
     if options.acl_files.is_empty() && !options.has_plugin && !users.is_empty() {
-        it.notes.push(
+        translation.notes.push(
             "there is no acl_file, so each of these users may read and write all MQTT names"
                 .to_owned(),
         );
-        users.iter().for_each(|user| it.add_rules(user, "readwrite", "#"));
+        users.iter().for_each(|user| translation.add_rules(user, "readwrite", "#"));
     }
 
     let has_rights =
         !options.password_files.is_empty() || !options.acl_files.is_empty() || options.has_plugin;
     let has_tls = options.listeners.iter().any(|(_, has_tls)| *has_tls);
-    it.needs_login =
+    translation.needs_login =
         has_rights || has_tls || !(options.allows_anonymous || options.listeners.is_empty());
-    if options.allows_anonymous && it.needs_login {
-        it.notes
+    if options.allows_anonymous && translation.needs_login {
+        translation
+            .notes
             .push("anonymous clients are left out: a broker with a login lets none in".to_owned());
     }
 
-    it.settings = options.limits.settings(&mut it.notes);
-    it.packet_bytes_max = options.limits.packet_bytes();
-    if options.listeners.iter().any(|it| !it.1) || (options.listeners.is_empty() && it.needs_login)
+    translation.settings = options.limits.settings(&mut translation.notes);
+    translation.packet_bytes_max = options.limits.packet_bytes();
+    if options.listeners.iter().any(|translation| !translation.1)
+        || (options.listeners.is_empty() && translation.needs_login)
     {
-        it.notes.push(match it.needs_login {
+        translation.notes.push(match translation.needs_login {
             true => {
                 "a listener has no TLS, so anybody on the network can read its passwords".to_owned()
             }
@@ -159,25 +165,26 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
                     .to_owned()
             }
         });
-        it.settings.push("allow.insecure.listeners=true".to_owned());
+        translation.settings.push("allow.insecure.listeners=true".to_owned());
     }
-    let addresses = Vec::from_iter(options.listeners.into_iter().map(|it| it.0));
+    let addresses = Vec::from_iter(options.listeners.into_iter().map(|translation| translation.0));
     let listeners = settings::bindable(&addresses).join(",");
-    it.settings.insert(
+    translation.settings.insert(
         0,
         format!(
             "mqtt.listeners={}",
             if listeners.is_empty() { "127.0.0.1:1883" } else { &listeners }
         ),
     );
-    Ok(it)
+    Ok(translation)
 }
 
 impl Translation {
+    /// Reads the options of one configuration file into `options`, and adds a note for each one that is left out.
     fn read_options(
         &mut self,
         text: &str,
-        all: &mut Options,
+        options: &mut Options,
         files: &mut dyn Files,
         may_include: bool,
     ) -> Result<(), String> {
@@ -188,26 +195,27 @@ impl Translation {
             }
 
             match name {
-                "port" => value.clone_into(all.port.get_or_insert_default()),
-                "bind_address" => value.clone_into(all.host.get_or_insert_default()),
+                "port" => value.clone_into(options.port.get_or_insert_default()),
+                "bind_address" => value.clone_into(options.host.get_or_insert_default()),
                 "mount_point" => {
                     return Err(
                         "mount_point keeps the clients of a listener apart, which Walser cannot do"
                             .to_owned(),
                     );
                 }
-                "listener" => self.add_listener(value, all),
+                "listener" => self.add_listener(value, options),
                 "include_dir" if may_include => {
                     for path in files.list(value)? {
-                        self.read_options(&read(files, &path)?, all, files, false)
+                        self.read_options(&read(files, &path)?, options, files, false)
                             .map_err(|it| format!("{path}: {it}"))?;
                     }
                 }
-                "password_file" => _ = all.password_files.insert(value.to_owned()),
-                "acl_file" => _ = all.acl_files.insert(value.to_owned()),
-                "allow_anonymous" => all.allows_anonymous |= value == "true",
+                "password_file" => _ = options.password_files.insert(value.to_owned()),
+                "acl_file" => _ = options.acl_files.insert(value.to_owned()),
+                "allow_anonymous" => options.allows_anonymous |= value == "true",
                 "certfile" => {
-                    *all.listeners.last_mut().map_or(&mut all.has_tls, |it| &mut it.1) = true;
+                    *options.listeners.last_mut().map_or(&mut options.has_tls, |it| &mut it.1) =
+                        true;
                     self.notes.push(format!("the certificate {value} is left out; devices that check it need it in ssl.keystore.location"));
                 }
                 "connection" => {
@@ -216,11 +224,11 @@ impl Translation {
                     ));
                 }
                 "plugin" | "auth_plugin" | "global_plugin" => {
-                    all.has_plugin = true;
+                    options.has_plugin = true;
                     self.notes
                         .push(format!("the plugin {value} is left out, with its users and rules; use 'walser user' and 'walser acl'"));
                 }
-                _ if all.limits.read(name, value) => {}
+                _ if options.limits.read(name, value) => {}
                 _ if NEEDLESS
                     .iter()
                     .chain(&OF_BRIDGES)
@@ -234,8 +242,8 @@ impl Translation {
         Ok(())
     }
 
-    /// `text` has a port, and perhaps a host.
-    fn add_listener(&mut self, text: &str, all: &mut Options) {
+    /// Adds a listener without TLS. `text` has its port, and perhaps a host.
+    fn add_listener(&mut self, text: &str, options: &mut Options) {
         let (port, host) = first_word(text);
         let address = match port.parse::<std::num::NonZeroU16>() {
             Ok(port) if host.contains(':') => format!("[{host}]:{port}"),
@@ -246,10 +254,10 @@ impl Translation {
                 ));
             }
         };
-        all.listeners.push((address, false));
+        options.listeners.push((address, false));
     }
 
-    /// Returns the names of its users.
+    /// Adds the users of a password file, and notes each line that is left out. Returns the names of the users.
     fn read_passwords(&mut self, path: &str, text: &str) -> Vec<String> {
         let mut names = BTreeSet::new();
         for (number, line) in lines(text) {
@@ -271,7 +279,7 @@ impl Translation {
         names.into_iter().collect()
     }
 
-    /// A line that cannot be read is an error, because it may be a denial, or begin the rules of another user.
+    /// Translates an ACL file. A line that cannot be read is an error, because it may be a denial, or begin the rules of another user.
     fn read_rules(&mut self, path: &str, text: &str, users: &[String]) -> Result<(), String> {
         let mut user = None;
         let has_users = lines(text).any(|it| first_word(it.1).0 == "user");
@@ -385,6 +393,7 @@ impl Translation {
         self.accounts.rules.extend(denials);
     }
 
+    /// Adds the ACLs for one rule of Mosquitto. `access` is `read`, `write`, `readwrite` or `deny`.
     fn add_rules(&mut self, user: &str, access: &str, filter: &str) {
         let name = format!("{NAMES}{filter}");
         let allows = access != "deny";

@@ -37,6 +37,7 @@ pub(crate) fn size_of(message: &Message) -> usize {
     OWN_HEADERS + message.name.len() + message.payload.len() + properties
 }
 
+/// The record key for an MQTT topic name: the name without the prefix of its mapping.
 pub(crate) fn key_of<'a>(rule: &Rule, name: &'a str) -> &'a [u8] {
     name.strip_prefix(&*rule.prefix).unwrap_or(name).as_bytes()
 }
@@ -59,7 +60,7 @@ pub(crate) fn push(
     let none = Properties::default();
     let expires = message.expires_ms.map(|it| it.to_string());
     let properties = message.properties.as_deref().unwrap_or(&none);
-    let own = [
+    let broker_headers = [
         (CLIENT, Some(publisher.as_bytes())),
         (QOS, (message.qos != 1).then(|| digit(message.qos))),
         (RETAIN, message.is_retained.then(|| digit(1))),
@@ -78,7 +79,7 @@ pub(crate) fn push(
     let headers: Vec<_> = more
         .map(|(name, value)| (name, Some(value.as_bytes())))
         .into_iter()
-        .chain(own)
+        .chain(broker_headers)
         .filter(|it| it.1.is_some())
         .chain(user)
         .collect();
@@ -93,7 +94,9 @@ pub(crate) fn begins_with(batch: &[u8], header: &str) -> bool {
     first.is_some_and(|it| it.0 == header.as_bytes())
 }
 
-/// A record whose key makes no name has the name of its prefix, or that of its topic.
+/// The MQTT topic name of a record: the prefix of its mapping, followed by its key.
+///
+/// If that is not a valid name, it is the prefix without its slash, or else the name of the topic.
 pub(crate) fn name_of<'a>(rule: &'a Rule, record: &Record<'a>) -> Cow<'a, str> {
     let key = record.key.and_then(|it| str::from_utf8(it).ok());
     let name = key.map(|key| {

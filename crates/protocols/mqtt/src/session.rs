@@ -32,7 +32,7 @@ use crate::machine::{
 };
 use crate::special::{is_silent, split_delay};
 
-/// How often a claim is made. Clients that share an id can take turns for ever.
+/// The most claims that one connection makes. Clients that share an id could otherwise take the session from each other for ever.
 const CLAIMS_MAX: usize = 8;
 
 /// What a new connection asks for.
@@ -68,25 +68,25 @@ pub struct Session {
     pub(crate) token: u64,
     /// The token of the session's first holder.
     pub(crate) birth: u64,
-    /// The leader epoch in which its shard last gave up records, or 0.
+    /// The leader epoch in which the session's shard last lost records in a forced recovery, or 0.
     pub(crate) recovery: u32,
     pub(crate) window: u16,
     saves: u64,
     /// Sorted by slot.
     pub(crate) subscriptions: Vec<SubscriptionSlot>,
-    /// Only for a session with many subscriptions.
+    /// An index of `subscriptions`. Only a session with many of them has one.
     directory: Option<Box<Directory>>,
-    /// Only while it subscribes below `$SYS`.
+    /// The state of the broker's statistics, while the session subscribes below `$SYS`.
     figures: Option<Box<Figures>>,
     pub(crate) has_unsaved_subscriptions: bool,
     /// Shared subscriptions from this slot on have not joined their shares.
     pub(crate) unjoined_from: u64,
     pub(crate) current: Option<Current>,
-    /// Where logs have lost their ends, until the front end has marked its messages.
+    /// The offsets at which logs were truncated, until the connection has called [`Session::mark_lost`].
     pub(crate) cuts: Marks,
     /// `None` while the session only takes what the feeds bring.
     pub(crate) catch_up: Option<Box<CatchUp>>,
-    /// The quota is used up.
+    /// Runs while the client's quota is used up.
     pub(crate) pause: Option<Box<Timer>>,
     /// Lets the sources of messages take turns.
     pub(crate) turn: usize,
@@ -118,14 +118,14 @@ struct Directory {
     bytes: usize,
 }
 
-/// What a subscriber of figures still gets.
+/// The `$SYS` statistics that a session has yet to get, and the timer for the next ones.
 struct Figures {
     timer: Timer,
     /// The messages that are still to be sent, in reverse order.
     due: Vec<Message>,
     /// The slots of its subscriptions below `$SYS`.
     slots: Vec<u64>,
-    /// A subscription gets its first values as retained messages.
+    /// Whether the next values are a subscription's first, which are sent as retained messages.
     is_first: bool,
 }
 
@@ -421,7 +421,7 @@ impl Session {
         }
     }
 
-    /// Ends the connection's hold. That is stored in the background, however long it takes.
+    /// Detaches the connection from the session. That is stored in the background, however long it takes.
     pub fn release(mut self, progress: Progress, release: Release) {
         // A save with the subscriptions may have failed.
         self.has_unsaved_subscriptions = release.expiry_seconds > 0;
@@ -540,7 +540,7 @@ impl Drop for Session {
         let client = self.agent.client().clone();
         let token = self.token;
         fanout.remote.spawn(async move {
-            // Otherwise the session would stay held, and its will unsent, as long as this node lives.
+            // Retry until it is stored. Otherwise the session would stay held, and its will unsent, as long as this node lives.
             let request = Request::Release(client.clone(), save, release);
             while remote.ask(&client, request.clone()).await.is_err_and(|it| !it.is(Kind::NoTopic))
             {

@@ -80,7 +80,7 @@ impl NatsAgent {
                 drop(remote.ensure(ACTORS_TOPIC, remote.replicas.auto_create(ACTORS_TOPIC)).await?);
             }
             Mode::Timed { .. } => {}
-            // Rules about its subjects will open the topic to others.
+            // ACLs on the service's subjects will open the topic to others, so the caller must be able to write and read it.
             Mode::Bound(topic) => {
                 self.require_change(Action::Write, topic)?;
                 self.require(Action::Read, Resource::topic(topic))?;
@@ -180,7 +180,7 @@ impl NatsAgent {
         Ok(services.iter().map(describe).collect())
     }
 
-    /// Up to so many live actors of a service, the busiest first.
+    /// Up to `count` live actors of a service, the busiest first.
     pub async fn live_actors(&self, pattern: &str, count: usize) -> Result<Vec<LiveActor>> {
         self.require_for_cluster(Action::Describe)?;
         self.gateway()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::driver::router::SubjectRouter;
 use gateway::Agent;
 
-/// An [`Agent`] with these operations too.
+/// An [`Agent`] that also has the operations of NATS.
 #[derive(Clone)]
 pub struct NatsAgent {
     agent: Agent,
@@ -22,7 +22,7 @@ impl Deref for NatsAgent {
 }
 
 impl NatsAgent {
-    /// [`crate::attach`] has to come first.
+    /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> NatsAgent {
         NatsAgent { router: agent.gateway().part(), agent }

@@ -18,7 +18,7 @@ pub(crate) static SLOW_CONSUMERS: AtomicU64 = AtomicU64::new(0);
 
 static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
 
-/// Why a message did not reach its place.
+/// Why a message was not delivered or stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dropped {
     /// The publisher may not write the subject.

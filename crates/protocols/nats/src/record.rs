@@ -17,6 +17,7 @@ const MEDIA_TYPE: &str = "Content-Type";
 /// A Kafka producer can put any id into a header.
 const ID_BYTES_MAX: usize = 255;
 
+/// Adds an event to a batch as a record. It leaves out the broker's headers, and escapes those that mean something to other protocols.
 pub(crate) fn push(batch: &mut BatchBuilder, now: Timestamp, message: &Message<'_>) {
     let named = headers::all(message.headers).filter(|it| !headers::is_reserved(it.0));
     let named = named.filter_map(|(name, value)| match str::from_utf8(name).ok()? {
@@ -32,7 +33,8 @@ pub(crate) fn push(batch: &mut BatchBuilder, now: Timestamp, message: &Message<'
     batch.push(now, Some(message.subject.as_bytes()), Some(message.payload), &all);
 }
 
-/// The key if the pattern selects it. Otherwise the pattern, with the key for its first wildcard and `_` for all others.
+/// The subject of a record: its key, if `pattern` matches that. Otherwise it is the pattern, with the key for the first wildcard and `_`
+/// for all others.
 pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str> {
     let key = record.key.and_then(|it| str::from_utf8(it).ok()).unwrap_or_default();
     let fits = |it: &str| subjects::is_subject(it) && subjects::covers(pattern, it);
@@ -50,7 +52,7 @@ pub(crate) fn subject_of<'a>(pattern: &str, record: &Record<'a>) -> Cow<'a, str>
     }
 }
 
-/// The headers of a record at a place. Those that NATS cannot carry are left out.
+/// The NATS headers of a record, with its id, partition and offset. Headers that NATS cannot carry are left out.
 pub(crate) fn headers_of(record: &Record<'_>, id: &str, partition: i32, offset: i64) -> Vec<u8> {
     let block = Block::default()
         .with(headers::PARTITION, partition.to_string())

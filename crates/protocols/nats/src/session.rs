@@ -30,7 +30,7 @@ use crate::driver::table::Table;
 use crate::limits::{BACKLOG_BYTES_MAX, CROWDED_PAUSE, ROUND_BYTES_MAX, SUBSCRIPTIONS_BYTES_MAX};
 use crate::metrics::{Dropped, PUBLISHED};
 
-/// A publisher that waits longer for room would miss the answers to its pings.
+/// The longest wait of a publisher for delivery memory. With a longer one, it would miss the answers to its pings.
 const ROOM_WAIT: Duration = Duration::from_secs(1);
 
 /// Clients ask JetStream under this prefix, and report "no responders" as its absence.
@@ -47,7 +47,7 @@ pub struct Client {
     client: Arc<ClientState>,
     round: Round,
     published: Published,
-    /// Other nodes may not know all its subscriptions.
+    /// Whether its subscriptions have changed since the last flush, so that other nodes may not know them.
     has_changed: bool,
     /// Its events that wait to be stored in topics.
     backlog: Option<Arc<Backlog>>,

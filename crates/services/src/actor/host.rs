@@ -63,6 +63,7 @@ impl Bus {
 }
 
 impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> Host<F> {
+    /// Passes calls and notices to the instances until the service stops, and then waits up to `DRAIN` for their last calls.
     async fn run(mut self, mut intake: Intake) {
         while let Some(event) = intake.next().await {
             while let Some(ended) = self.tasks.try_join_next_with_id() {
@@ -83,6 +84,7 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> Host<F> {
         timeout(DRAIN, async { while self.tasks.join_next().await.is_some() {} }).await;
     }
 
+    /// Handles a message of the broker: a call goes to its instance, and a notice of deactivation ends the instance.
     async fn receive(&mut self, message: Owned) {
         let block = message.headers.clone();
         let names = [headers::SERVICE, headers::KEY, headers::EPOCH];
@@ -103,9 +105,11 @@ impl<A: Actor, F: Fn(&str) -> A + Send + Sync + 'static> Host<F> {
         }
     }
 
+    /// Gives a call to the instance of its key and epoch. If there is none, it starts one, which waits until the key's previous instance
+    /// is gone.
     fn pass(&mut self, key: &str, epoch: &str, mut call: Box<Owned>) {
         match self.slots.get(key).filter(|it| it.lease.is_some()) {
-            // It comes from a former leader, which can commit nothing.
+            // A call with an older epoch comes from a former leader, which can commit nothing.
             Some(slot) if epoch < slot.epoch.as_str() => return,
             Some(slot) if epoch == slot.epoch => match slot.calls.send(call) {
                 Ok(()) => return,

@@ -36,7 +36,7 @@ impl Instance {
         mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     ) -> Instance {
         let pattern = &listing.filter;
-        let own = match key_of(pattern, &first.subject) == Some(key) {
+        let own_filter = match key_of(pattern, &first.subject) == Some(key) {
             true => Some(pattern.replacen('*', key, 1)),
             false => (key == "-").then(|| pattern.clone()),
         };
@@ -44,9 +44,10 @@ impl Instance {
         let key = key.to_owned();
         let epoch = epoch.to_owned();
         let activation = Activation { bus, key, epoch, timers: Vec::new() };
-        Instance { listing, activation, mailbox, own }
+        Instance { listing, activation, mailbox, own_filter }
     }
 
+    /// Runs the instance from its `first` call until it ends or is `revoked`, and then calls the actor's `deactivate`.
     pub(super) async fn run<A: Actor>(
         mut self,
         create: &impl Fn(&str) -> A,
@@ -69,7 +70,9 @@ impl Instance {
         }
     }
 
-    /// Returns when the instance ends by itself. The futures of hooks are boxed, so that an idle actor is small.
+    /// Activates the actor, and handles its calls one by one. Returns when the instance ends by itself.
+    ///
+    /// The futures of hooks are boxed, so that an idle actor is small.
     async fn live<A: Actor>(
         &mut self,
         active: &mut Option<A>,
@@ -87,6 +90,7 @@ impl Instance {
         }
     }
 
+    /// Creates the actor and runs its `activate`. On a failure, it answers `call` with that and returns `None`.
     async fn activate<A: Actor>(&mut self, create: &impl Fn(&str) -> A, call: &Owned) -> Option<A> {
         let began = self.listing.now();
         self.activation.timers.clear();
@@ -121,6 +125,7 @@ impl Instance {
         is_sound
     }
 
+    /// Counts a call and sends its outcome. With `is_last`, a failure also asks the broker to end the activation.
     async fn answer(&self, call: &Owned, began: Duration, outcome: Outcome, is_last: bool) {
         self.listing.count(began, &outcome);
         // Release 4a70d7a ends a reminder with any answer, so a failure sets it again.

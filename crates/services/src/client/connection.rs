@@ -31,6 +31,7 @@ impl Client {
         Ok((client.clone(), tokio::spawn(client.run(dialer, opened))))
     }
 
+    /// Runs the connection, and reconnects whenever it is lost, until the client is closed.
     async fn run(self: Arc<Client>, dialer: Dialer, mut opened: Opened) {
         while let Some(outbox) = self.attach(opened.payload_max) {
             let connection = Connection { client: &self, dialer: &dialer, outbox };
@@ -101,7 +102,7 @@ impl Side for Connection<'_> {
 }
 
 impl State {
-    /// `None` if nobody waits for the message any more.
+    /// Passes a message to its subscription, or to the request that it answers. `None` if nobody waits for it any more.
     fn deliver(&mut self, sid: &[u8], message: &Message<'_>) -> Option<()> {
         let sid = str::from_utf8(sid).ok()?.parse().ok()?;
         if sid != INBOX_SID {
@@ -111,7 +112,7 @@ impl State {
         self.requests.remove(&id)?.reply.send(Ok(message.owned())).ok()
     }
 
-    /// Finds what an `-ERR` is about. Its words are all that the protocol offers for that.
+    /// Fails the request, subscription or next flush that an `-ERR` is about. The protocol offers only the error's text to find that.
     fn refuse(&mut self, text: &str) {
         let error = || Error::Denied(text.to_owned());
         let names = |what: &str, name: &str| text.contains(&format!("{what} \"{name}\""));

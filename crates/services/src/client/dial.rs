@@ -130,6 +130,7 @@ impl Dialer {
         }
     }
 
+    /// Connects to `unix:PATH`, or to the first address of `HOST:PORT` that accepts.
     async fn connect(&self, address: &str) -> io::Result<Stream> {
         if let Some(path) = address.strip_prefix("unix:") {
             return self.env.net.connect_unix(Path::new(path)).await;
@@ -145,6 +146,7 @@ impl Dialer {
         connected
     }
 
+    /// Reads the server's `INFO`, starts TLS if it is configured, sends `CONNECT`, and waits until the server has accepted that.
     async fn log_in(&self, mut stream: Stream, address: &str) -> Result<Opened, End> {
         let mut unread = BytesMut::new();
         let greeting = read_until(&mut stream, &mut unread, 0, |op| match op {
@@ -181,6 +183,7 @@ impl Dialer {
         Ok(Opened { stream, unread, payload_max: info.max_payload })
     }
 
+    /// The JSON of `CONNECT`, with the credentials.
     fn login(&self) -> serde_json::Value {
         let mut login = json!({
             "lang": "rust", "version": env!("CARGO_PKG_VERSION"), "name": env!("CARGO_PKG_NAME"),

@@ -1,7 +1,7 @@
 //! The queue between the connection's task and the reader of some subscriptions.
 //!
 //! The connection never waits for a reader, because the reader may be waiting for a reply. A full queue drops messages
-//! and counts them. The reader learns the count at the place of the gap.
+//! and counts them. The reader learns the count at the position of the gap.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -48,6 +48,7 @@ impl Feed {
         Ok(())
     }
 
+    /// Adds a subscription that delivers to `sink`, and waits until the server has accepted it.
     async fn subscribe(
         &mut self,
         filter: &str,

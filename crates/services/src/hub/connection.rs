@@ -20,6 +20,7 @@ struct Connection {
     is_verbose: AtomicBool,
 }
 
+/// Greets a client, serves it until its connection ends, and then removes its subscriptions.
 pub(super) async fn serve(shared: Arc<Shared>, stream: Stream) {
     let outbox = Arc::new(Outbox::default());
     let info = json!({

@@ -10,13 +10,14 @@ use super::switch::{PRINCIPAL, Switch};
 use super::table::{Table, peer};
 use crate::limits::ACTORS;
 
+/// The hub's services and workers, as the shard of actors sees them.
 struct Surroundings<'a> {
     services: &'a Services,
     table: &'a Table,
 }
 
 impl Switch {
-    /// Returns false if the key is too long.
+    /// Passes a message of the connection `from` to its actor. Returns false if the actor's key is too long.
     pub(super) fn call_actor(
         &mut self,
         from: u64,
@@ -58,6 +59,7 @@ impl Switch {
         }
     }
 
+    /// Calls `change` with the shard, and returns all its effects. The hub stores nothing, so none waits for a commit.
     fn effects_of(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) -> Vec<Effect> {
         let mut turn = Turn {
             now_ms: self.now_ms(),

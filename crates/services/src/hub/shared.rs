@@ -12,7 +12,7 @@ use super::switch::Switch;
 pub(super) struct Shared {
     pub(super) env: Env,
     pub(super) switch: Mutex<Switch>,
-    /// Something is due earlier than the timer's task expects.
+    /// Wakes the timer's task when something is due earlier than it expects.
     pub(super) hurried: Notify,
 }
 

@@ -24,6 +24,7 @@ struct Topic {
 }
 
 impl Topics {
+    /// Gives an event the next offset of a topic, delivers it, and confirms it. One with a recent id is only confirmed again.
     pub(super) fn append(&mut self, name: &Arc<str>, event: &Message<'_>, table: &mut Table) {
         let id = headers::get(event.headers, headers::MESSAGE_ID).filter(|it| !it.is_empty());
         if id.is_some_and(|it| it.len() > MESSAGE_ID_BYTES_MAX) {

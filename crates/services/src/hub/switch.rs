@@ -44,6 +44,7 @@ impl Switch {
         }
     }
 
+    /// Handles a message of the connection `from`: a worker's answer, a declaration, or a message to route.
     pub(super) fn publish(&mut self, from: u64, message: &Message<'_>) {
         let Message { subject, reply, .. } = *message;
         if let Some(number) = subject.strip_prefix(TICKS) {
@@ -66,7 +67,7 @@ impl Switch {
         }
     }
 
-    /// Returns whether anybody has taken the message.
+    /// Routes a message by the declaration of its subject, if it has one. Returns whether anybody has taken it.
     fn route(&mut self, from: u64, message: &Message<'_>) -> bool {
         match self.services.of(message.subject) {
             None => self.table.broadcast(Some(from), message, self.table.next_turn()),
@@ -91,6 +92,7 @@ impl Switch {
         }
     }
 
+    /// Adds a subscription, and joins the timer if its subject is timed. An error is the text for `-ERR`.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -115,6 +117,7 @@ impl Switch {
         self.step(|shard, turn| shard.leave(|it| it == peer(connection), turn));
     }
 
+    /// Applies a declaration, which is the JSON of a pattern and a mode, and starts the timers that it needs.
     fn declare(&mut self, payload: &[u8]) -> Result<(), String> {
         let (pattern, mode): (String, Mode) = json::decode(payload).map_err(|it| it.to_string())?;
         self.services.check(&pattern, &mode)?;

@@ -89,7 +89,7 @@ impl Table {
         self.connections.is_empty()
     }
 
-    /// `None` if the connection uses this sid already. An error has the words of nats-server.
+    /// Adds a subscription. Returns `None` if the connection uses this sid already. An error has the words of nats-server.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -151,12 +151,13 @@ impl Table {
             .collect()
     }
 
-    /// Chooses a member. A plain counter would always choose the same one, if as many other messages lay between.
+    /// A number that chooses a member of a group. It is hashed, because a plain counter would always choose the same member if as many
+    /// other messages lay between.
     pub(super) fn next_turn(&self) -> usize {
         hash(self.choices.replace(self.choices.get() + 1))
     }
 
-    /// The members of all queue groups of a subject, from another one on each time.
+    /// The members of all queue groups of a subject. Each call begins with another member.
     pub(super) fn workers(&self, subject: &str) -> impl Iterator<Item = Route> {
         self.router.select(subject).members(None, None, self.next_turn()).copied()
     }
@@ -207,17 +208,20 @@ impl Table {
         }
     }
 
+    /// Writes a message to the connection of a subscription, and removes the subscription after its last message.
     pub(super) fn deliver(&mut self, route: Route, message: &Message<'_>) {
         let connection = self.connections.get(&route.connection);
-        let Some((connection, it)) = connection.zip(self.subscriptions.get_mut(&route.id)) else {
+        let Some((connection, subscription)) =
+            connection.zip(self.subscriptions.get_mut(&route.id))
+        else {
             return;
         };
 
         let headers = if connection.abilities.headers { message.headers } else { &[] };
         let message = Message { headers, ..*message };
-        connection.outbox.put(|out| codec::put_message(out, Some(&it.sid), &message));
-        it.delivered += 1;
-        if it.delivered >= it.delivered_max {
+        connection.outbox.put(|out| codec::put_message(out, Some(&subscription.sid), &message));
+        subscription.delivered += 1;
+        if subscription.delivered >= subscription.delivered_max {
             self.remove(route.id);
         }
     }

@@ -72,6 +72,7 @@ impl Timers {
         self.schedule.first().map(|it| it.0).into_iter().chain(deadline_ms).min()
     }
 
+    /// Fails the ticks that have timed out, and calls a worker for each timer that is due.
     pub(super) fn tick(&mut self, now_ms: i64, services: &Services, table: &mut Table) {
         while let Some((&number, _)) =
             self.running.first_key_value().filter(|it| it.1.until_ms <= now_ms)
@@ -115,6 +116,7 @@ impl Timers {
         }
     }
 
+    /// Pushes a worker's answer to the tick `number` to the subscribers. It ignores an answer from any other connection.
     pub(super) fn answer(
         &mut self,
         from: u64,

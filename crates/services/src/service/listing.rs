@@ -73,6 +73,7 @@ impl Listing {
         }
     }
 
+    /// The answer to `$SRV.PING`, `$SRV.INFO` or `$SRV.STATS`. `None` for any other verb.
     fn describe(&self, verb: &str) -> Option<Value> {
         let kind = format!("io.nats.micro.v1.{}_response", verb.to_ascii_lowercase());
         let mut reply = json!({

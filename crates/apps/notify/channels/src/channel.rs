@@ -36,7 +36,7 @@ impl Kind {
 
 const COMMON_KEYS: &[&str] = &["kind", "apps", "url", "ca_file", "parallel", "timeout", "retries"];
 
-/// A way to users, as one table of the file describes it.
+/// A channel through which notices reach users, as one table of the channel file describes it.
 pub struct Channel {
     /// The name by which templates and messages choose it.
     pub name: String,
@@ -59,6 +59,7 @@ enum Sender {
 }
 
 impl Channel {
+    /// Builds a channel from its table in the channel file, with the defaults of its kind. An error is the text for the operator.
     pub(crate) fn read(name: &str, table: &Table<'_>) -> Result<Channel, String> {
         let (kind, profile) = match table.text("kind")? {
             Some("webhook") => (Kind::Webhook, Webhook::PROFILE),

@@ -30,6 +30,7 @@ impl Channels {
         load().map_err(|error| format!("{}: {}", path.display(), harmless(&error)))
     }
 
+    /// Parses and checks the text of a channel file. Relative paths in it begin at `folder`.
     pub(crate) fn parse(env: &Env, folder: &Path, text: &str) -> Result<Channels, String> {
         let text = text.strip_prefix('\u{feff}').unwrap_or(text);
         let document = DeTable::parse(text).map_err(|error| {

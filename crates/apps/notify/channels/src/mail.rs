@@ -39,7 +39,9 @@ impl Mail {
         Ok(Mail { relay: Relay::read(table)?, settings: MailSettings::read(table)? })
     }
 
-    /// `Err` is an attempt that ended before the relay accepted the mail.
+    /// Tries once to submit a notice to the relay. `Err` is an attempt that ended before the relay accepted the mail.
+    ///
+    /// It sets `on_timeout` to the outcome before it closes the session, so that a slow close changes nothing.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -70,7 +72,7 @@ impl Mail {
     }
 }
 
-/// Returns the code of an answer whose first digit is the `expected` one, or else the end of the attempt.
+/// Checks the relay's answer to one step. Returns its code if the first digit is `expected`, or else the outcome that ends the attempt.
 fn check(
     step: &str,
     answer: Result<Response, Error>,
@@ -91,7 +93,7 @@ fn check(
     }
 }
 
-/// Postfix reports what it has against the client or the sender only when it sees the recipient.
+/// Whether the refusal of a recipient is really about the client or the sender. Postfix reports those only when it sees the recipient.
 fn is_about_sender(text: &str) -> bool {
     let text = text.trim_start().to_ascii_lowercase();
     // RFC 3463 has these codes for the relay's policy and for the sender's address.

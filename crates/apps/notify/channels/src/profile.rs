@@ -1,6 +1,6 @@
 //! What each kind of channel declares about its settings.
 
-/// What differs between the tables of the kinds.
+/// The keys and the default settings of one kind of channel.
 pub(crate) struct Profile {
     /// The keys beside [`COMMON_KEYS`](crate::channel::COMMON_KEYS).
     pub(crate) keys: &'static [&'static str],

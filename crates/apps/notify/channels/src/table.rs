@@ -16,7 +16,7 @@ pub(crate) const WEB: [&str; 2] = ["https", "http"];
 pub(crate) struct Table<'a> {
     /// The machine, without TLS on its connections.
     pub(crate) env: &'a Env,
-    /// The folder of the file, where relative paths begin.
+    /// The directory of the channel file, where relative paths begin.
     pub(crate) folder: &'a Path,
     pub(crate) values: &'a DeTable<'a>,
 }
@@ -43,7 +43,7 @@ impl<'a> Table<'a> {
         self.get(key).map(text).transpose()
     }
 
-    /// `meaning` tells the operator what to write.
+    /// The text of a key that must be set. `meaning` tells the operator what to write if it is missing.
     pub(crate) fn required(&self, key: &str, meaning: &str) -> Result<&'a str, String> {
         self.text(key)?.ok_or_else(|| format!("{key} is missing; set it to {meaning}"))
     }
@@ -120,7 +120,7 @@ impl<'a> Table<'a> {
         Ok(url.trim_end_matches('/').to_owned())
     }
 
-    /// The machine that dials the channel's server. With TLS it trusts the authorities of `ca_file`.
+    /// The environment for connections to the channel's server. With TLS, it trusts the authorities of `ca_file`.
     pub(crate) fn dialer(&self, has_tls: bool) -> Result<Env, String> {
         let authorities = self.text("ca_file")?.map(|path| self.folder.join(path));
         match (has_tls, authorities) {

@@ -56,7 +56,7 @@ impl Webhook {
         Ok(Webhook { env, url, keys, idle: Mutex::default(), idle_max: parallel })
     }
 
-    /// `Err` is an attempt that ended before an answer.
+    /// Posts a notice once. `Err` is an attempt that ended before an answer. Once the status has arrived, `on_timeout` has its outcome.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -77,6 +77,7 @@ impl Webhook {
         Ok(outcome)
     }
 
+    /// Signs and posts a notice, on an idle connection if one works, or else on a new one.
     async fn post(&self, notice: &Notice) -> Result<(Connection, Response<Incoming>), Outcome> {
         let id = format!("msg_{}", notice.id);
         let timestamp = (self.env.clock.wall_ms() / 1_000).to_string();
@@ -113,6 +114,7 @@ impl Webhook {
         idle.pop().map(|(connection, _)| connection)
     }
 
+    /// The outcome for a response: 2xx is delivered, 410 has failed for good, and any other status is retried.
     fn judge(&self, response: &Response<Incoming>) -> Outcome {
         let verdict = match response.status() {
             status if status.is_success() => Verdict::Delivered,

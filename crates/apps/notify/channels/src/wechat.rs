@@ -65,7 +65,8 @@ impl WeChat {
         })
     }
 
-    /// `Err` is an attempt that ended without a code from WeChat.
+    /// Sends a notice, and once more with a new access token if WeChat rejects the first. `Err` is an attempt that ended without a code
+    /// from WeChat.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -81,6 +82,7 @@ impl WeChat {
         Ok(self.send(&token, body, on_timeout).await?.1)
     }
 
+    /// The JSON of the subscription message for a notice. Fails if its template has no id at WeChat.
     fn body(&self, notice: &Notice) -> Result<Bytes, Outcome> {
         let template = notice.wechat_id.as_ref();
         let template = template
@@ -107,7 +109,9 @@ impl WeChat {
         Ok(body.to_string().into())
     }
 
-    /// Returns WeChat's code, and what it means.
+    /// Posts a subscription message. Returns WeChat's `errcode`, and the outcome that it means.
+    ///
+    /// While the request is under way, `on_timeout` is `Unknown`, because WeChat may have the message.
     async fn send(
         &self,
         token: &str,
@@ -176,6 +180,7 @@ async fn post(mut connection: Connection, url: &Uri, body: Bytes) -> Result<Valu
     serde_json::from_slice(&body).map_err(|_| "the answer is not JSON".to_owned())
 }
 
+/// What an `errcode` of WeChat means for the delivery.
 fn verdict(code: i64, now_ms: i64) -> Verdict {
     match code {
         0 => Verdict::Delivered,

@@ -15,7 +15,8 @@ const INDEX_BYTES: usize = 64;
 pub(crate) struct Account {
     pub head: Box<[u8]>,
     pub history: Box<[u8]>,
-    /// In the order in which they were submitted. A replay after compaction keeps that only among those that wait.
+    /// The user's messages, in the order in which they were submitted. A replay after compaction keeps that order only among those that
+    /// wait.
     pub slots: Vec<Slot>,
     /// Its time in the ledger's timers.
     pub wake: Option<i64>,
@@ -27,7 +28,7 @@ pub(crate) struct Account {
 pub(crate) struct Slot {
     pub id: Id,
     pub template: u32,
-    /// When it is due, its position, or when it ended.
+    /// When the message is due if it waits, its inbox position if it is sent, or else when it ended.
     pub time: i64,
     pub stage: Stage,
     pub open_count: u8,
@@ -132,7 +133,7 @@ impl Slot {
         matches!(self.stage, Stage::Unread | Stage::Read)
     }
 
-    /// When it is sent, when its deliveries expire, or when it is removed.
+    /// When the ledger next has to act on the message: to send it, to expire its deliveries, or to remove it.
     pub fn wake(&self, retention_ms: i64) -> i64 {
         match self.stage {
             Stage::Waiting => self.time,
@@ -159,7 +160,7 @@ impl Account {
         self.slots.iter().position(|it| it.id == id)
     }
 
-    /// Replaces or adds a slot. A list with spare room would cost a third more memory.
+    /// Replaces or adds a slot. The list grows by exactly one, because spare capacity would cost a third more memory.
     pub fn set(&mut self, slot: Slot) {
         match self.find(slot.id) {
             Some(at) => self.slots[at] = slot,
@@ -174,15 +175,17 @@ impl Account {
         self.slots.iter().map(|it| it.wake(retention_ms)).min()
     }
 
+    /// Counts the user's messages and deliveries, and estimates their memory. `key` is the user's key.
     pub fn figures(&self, key: &str) -> Figures {
         if self.is_empty() {
             return Figures::default();
         }
 
         let allocated = |bytes: usize| bytes.next_multiple_of(16);
-        let own = [key.len(), self.head.len(), self.history.len()].map(allocated);
-        let bytes =
-            USER_BYTES + own.iter().sum::<usize>() + INDEX_BYTES * self.consent_count as usize;
+        let part_bytes = [key.len(), self.head.len(), self.history.len()].map(allocated);
+        let bytes = USER_BYTES
+            + part_bytes.iter().sum::<usize>()
+            + INDEX_BYTES * self.consent_count as usize;
         let mut all = Figures { users: 1, bytes, ..Figures::default() };
         for slot in &self.slots {
             *if slot.stage == Stage::Waiting { &mut all.waiting } else { &mut all.ended } += 1;

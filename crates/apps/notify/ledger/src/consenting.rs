@@ -79,7 +79,8 @@ impl<'b> Visit<'_, 'b> {
             return Ok(Reply::Accepted(accepted));
         };
 
-        // No limit keeps a user from saying no. The other number lets the request be repeated.
+        // No limit keeps a user from saying no, so apply the rejections. They are noted under another number, so that the request can be
+        // repeated.
         if !self.account.is_empty() {
             for (template, _) in decisions().filter(|(_, accepts)| !accepts) {
                 self.note_if_changed(|visit| visit.apply(template, false, answers, !number));
@@ -92,7 +93,7 @@ impl<'b> Visit<'_, 'b> {
         }
     }
 
-    /// Carries out one answer.
+    /// Applies one answer to the user's consents and remembered choices. Returns its entry for the history.
     fn apply(
         &mut self,
         template: &Template,
@@ -109,7 +110,7 @@ impl<'b> Visit<'_, 'b> {
             (false, ConsentKind::OneTime) => {}
         }
 
-        // Any rejection ends a kept acceptance, or a page would subscribe again without asking.
+        // Any rejection ends a remembered acceptance, or a page would subscribe again without asking.
         self.head.choices.retain(|&(other, kept)| {
             other != id || kept == accepts || (accepts && !answers.are_kept)
         });
@@ -127,6 +128,7 @@ impl<'b> Visit<'_, 'b> {
         }
     }
 
+    /// Fails if the user has made `CHANGES_PER_MINUTE_MAX` changes of consent in the last minute.
     fn require_pace(&self) -> Result<(), Refusal> {
         let is_recent =
             |it: &&Entry| it.origin == Origin::User && it.time.abs_diff(self.turn.now) < 60_000;
@@ -140,20 +142,22 @@ impl<'b> Visit<'_, 'b> {
         templates: impl Iterator<Item = u32>,
         item: Option<&str>,
     ) -> Result<(), Refusal> {
-        let known = Vec::from_iter(
+        let existing = Vec::from_iter(
             templates.map(|id| self.head.consents.iter().find(|it| it.is_about(id, item))),
         );
-        if self.head.is_off && !known.is_empty() {
+        if self.head.is_off && !existing.is_empty() {
             return Err(Refusal::SwitchedOff);
         }
 
-        self.require_room(!known.is_empty())?;
-        let new = known.iter().filter(|it| it.is_none()).count();
-        let has_many = known.iter().flatten().any(|it| it.credits >= Some(CREDITS_MAX));
+        self.require_room(!existing.is_empty())?;
+        let new = existing.iter().filter(|it| it.is_none()).count();
+        let has_many = existing.iter().flatten().any(|it| it.credits >= Some(CREDITS_MAX));
         let is_over_limit = new > 0 && self.head.consents.len() + new > CONSENTS_MAX;
         if has_many || is_over_limit { Err(Refusal::TooManyConsents) } else { Ok(()) }
     }
 
+    /// Adds a credit to the user's consent to a template and item, and creates the consent if it is missing. A long-term one has no
+    /// credits.
     fn credit(&mut self, template: u32, item: Option<&str>, kind: ConsentKind, since: i64) {
         match self.head.consents.iter_mut().find(|it| it.is_about(template, item)) {
             Some(consent) => consent.credits = consent.credits.map(|it| it + 1),
@@ -169,14 +173,14 @@ impl<'b> Visit<'_, 'b> {
         }
     }
 
-    /// The consent that would pay for a message: the one to its item, or else the one to any.
+    /// The index of the consent that would pay for a message: the one to its item, or else the one to any item.
     pub fn payer(&self, message: &Message) -> Result<usize, Refusal> {
         let find =
             |item| self.head.consents.iter().position(|it| it.is_about(message.template, item));
         find(message.item.as_deref()).or_else(|| find(None)).ok_or(Refusal::NoConsent)
     }
 
-    /// Moves a credit into a message.
+    /// Spends a credit of the consent at index `payer` on a message. A one-time consent ends with its last credit.
     pub fn pay(&mut self, payer: usize, message: &mut Message) {
         let consent = &mut self.head.consents[payer];
         message.is_paid_by_item = consent.item.is_some();
@@ -194,6 +198,9 @@ impl<'b> Visit<'_, 'b> {
         }
     }
 
+    /// Withdraws consents to a template, and adds that to the history if it changes anything. Returns the counts of affected messages.
+    ///
+    /// `item` selects the consent to that item, the one without an item if it is empty, or all if it is `None`.
     pub fn withdraw_and_note(
         &mut self,
         template: u32,
@@ -205,7 +212,7 @@ impl<'b> Visit<'_, 'b> {
         let named = item.filter(|it| !it.is_empty());
         self.note_if_changed(|visit| {
             counts = visit.withdraw(template, item, number);
-            // A page must ask again.
+            // Forget a remembered acceptance, so that a page has to ask again.
             visit.head.choices.retain(|it| named.is_some() || *it != (template, true));
             Entry {
                 item: named.map(str::to_owned),
@@ -216,7 +223,8 @@ impl<'b> Visit<'_, 'b> {
         counts
     }
 
-    /// WeChat knows of no consent. Waiting messages stay, because they also go to the inbox and to other channels.
+    /// Removes all consents to a template, because WeChat knows of none. Waiting messages stay, because they also go to the inbox and to
+    /// other channels.
     pub fn void_consents(&mut self, template: u32, number: u64) {
         self.note_if_changed(|visit| {
             visit.head.consents.retain(|it| it.template != template);
@@ -227,6 +235,7 @@ impl<'b> Visit<'_, 'b> {
         });
     }
 
+    /// Runs `change`, and adds the entry that it returns to the history if it has changed the head or written a record.
     fn note_if_changed(&mut self, change: impl FnOnce(&mut Self) -> Entry) {
         let head = self.head.clone();
         let records = self.turn.records.len();
@@ -236,10 +245,11 @@ impl<'b> Visit<'_, 'b> {
         }
     }
 
+    /// Removes the consents to a template that `item` selects, and cancels their waiting messages and deliveries.
     fn withdraw(&mut self, template: u32, item: Option<&str>, number: u64) -> Counts {
         let which = Cancellation { template, item: item.map(str::to_owned) };
         let (counts, _) = self.cancel(&which, Ending::Withdrawn(number));
-        // After the refunds, so that those to a withdrawn consent go with it.
+        // Remove the consents after the refunds, so that a credit that is refunded to a withdrawn consent goes with it.
         self.head.consents.retain(|it| {
             it.template != template
                 || item.is_some_and(|item| it.item.as_deref().unwrap_or_default() != item)
@@ -267,6 +277,7 @@ impl<'b> Visit<'_, 'b> {
         counts
     }
 
+    /// Forgets the user's remembered answer to a template.
     pub fn forget(&mut self, template: u32, number: u64) -> Outcome {
         if let Some(at) = self.head.choices.iter().position(|it| it.0 == template) {
             self.require_pace()?;
@@ -276,6 +287,7 @@ impl<'b> Visit<'_, 'b> {
         Ok(Reply::Done)
     }
 
+    /// Turns the user's master switch on or off, and notes a change in the history.
     pub fn switch(&mut self, is_on: bool, number: u64) -> Outcome {
         if self.head.is_off == is_on {
             if is_on { self.require_pace() } else { self.require_room(false) }?;
@@ -319,6 +331,8 @@ impl<'b> Visit<'_, 'b> {
             .any(|it| (it.action, &it.template, &it.item) == (first.action, &first.template, item))
     }
 
+    /// Appends entries to the user's history, and stores it. Beyond `HISTORY_MAX`, it drops the oldest ones that prove no present
+    /// consent.
     fn note(&mut self, entries: Vec<Entry>) {
         let mut history = self.account.history();
         history.extend(entries);

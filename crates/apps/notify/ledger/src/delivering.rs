@@ -17,7 +17,8 @@ impl Delivery {
         self.log.push((now, result));
     }
 
-    /// Gives up on the outcome of a running attempt.
+    /// Counts a running attempt as failed, because its outcome is lost. The delivery is due again at once, unless it must not be
+    /// repeated.
     fn lose(&mut self, now: i64) {
         if let Progress::Trying { is_once, .. } = self.progress {
             self.note(now, LOST.to_owned());
@@ -35,33 +36,34 @@ impl Delivery {
 }
 
 impl Ledger {
+    /// Records the start of up to `options.count` due attempts of a channel, and returns them for the sender to make.
     pub(crate) fn begin_attempts(
         &mut self,
         turn: &mut Turn<'_>,
-        terms: &Terms,
+        options: &Terms,
     ) -> Vec<DeliveryAttempt> {
-        let mut parcels = Vec::new();
+        let mut attempts = Vec::new();
         let mut busy = BTreeSet::new();
         let mut after = Bound::Unbounded;
-        while parcels.len() < terms.count && !turn.is_spent() {
+        while attempts.len() < options.count && !turn.is_spent() {
             let due = self
                 .queues
-                .get(&terms.channel)
+                .get(&options.channel)
                 .into_iter()
                 .flat_map(|it| it.range((after.clone(), Bound::Unbounded)));
             let mut due = due.take_while(|it| it.0 <= turn.now).take(STEP_SLOTS_MAX);
             let Some(entry) = due.find(|it| !busy.contains(&it.1)).cloned() else { break };
             let (_, key, id) = &entry;
             self.visit(turn, key, |visit| {
-                if terms.is_once && visit.is_trying(&terms.channel) {
+                if options.is_once && visit.is_trying(&options.channel) {
                     busy.insert(key.clone());
                 } else {
-                    parcels.extend(visit.begin_attempt(*id, terms));
+                    attempts.extend(visit.begin_attempt(*id, options));
                 }
             });
             after = Bound::Excluded(entry);
         }
-        parcels
+        attempts
     }
 }
 
@@ -73,13 +75,16 @@ impl Visit<'_, '_> {
         self.account.slots.iter().any(|it| it.is_trying && it.message().deliveries.iter().any(runs))
     }
 
-    fn begin_attempt(&mut self, id: Id, terms: &Terms) -> Option<DeliveryAttempt> {
+    /// Records the start of an attempt for a message's due delivery, and returns the attempt.
+    ///
+    /// Returns `None` if the delivery is not due, or ends instead: as cancelled, expired, failed or unknown.
+    fn begin_attempt(&mut self, id: Id, options: &Terms) -> Option<DeliveryAttempt> {
         let mut message = self.message(id)?;
         let now = self.turn.now;
         let is_barred = self.obstacle(&message).is_some();
         let has_expired = now >= message.expires;
         let is_due = |it: &&mut Delivery| {
-            it.channel == terms.channel && it.progress.next().is_some_and(|it| it <= now)
+            it.channel == options.channel && it.progress.next().is_some_and(|it| it <= now)
         };
         let delivery = message.deliveries.iter_mut().find(is_due)?;
         delivery.lose(now);
@@ -88,17 +93,17 @@ impl Visit<'_, '_> {
             _ if is_barred => Progress::Cancelled,
             _ if has_expired => Progress::Expired,
             // A lost attempt gets one more, even if it was the last: it may never have begun.
-            _ if delivery.failures as usize > terms.retries + 1 => Progress::Failed,
+            _ if delivery.failures as usize > options.retries + 1 => Progress::Failed,
             _ => Progress::Trying {
-                until: now.saturating_add(terms.lease_ms),
-                is_once: terms.is_once,
+                until: now.saturating_add(options.lease_ms),
+                is_once: options.is_once,
             },
         };
 
         let begins = delivery.progress.next().is_some();
         if begins {
             delivery.attempts += 1;
-            delivery.ticket = terms.ticket;
+            delivery.ticket = options.ticket;
         }
 
         self.put(id, &message);
@@ -112,7 +117,7 @@ impl Visit<'_, '_> {
         })
     }
 
-    /// Ignores a report that comes twice, or after a later attempt has begun.
+    /// Records the outcome of an attempt. It ignores a report that comes twice, or after a later attempt has begun.
     pub fn report(
         &mut self,
         Report { id, channel, ticket, verdict, result }: Report,
@@ -123,7 +128,7 @@ impl Visit<'_, '_> {
         let is_withdrawn = matches!(self.obstacle(&message), Some(Ending::Withdrawn(_)));
         let is_awaited = |it: &&mut Delivery| match it.progress {
             _ if it.channel != channel || it.ticket != ticket => false,
-            // The outcome has only come late.
+            // An attempt that counted as lost may still report late.
             Progress::Trying { .. } | Progress::Unknown => true,
             _ => verdict == Verdict::Delivered,
         };
@@ -156,6 +161,8 @@ impl Visit<'_, '_> {
         Reply::Done
     }
 
+    /// Reopens a message's delivery through `channel` after it has failed, expired or ended as unknown, and extends the message's
+    /// expiry.
     pub fn resend(&mut self, id: Id, channel: &str) -> Outcome {
         let mut message = self.message(id).ok_or(Refusal::NoMessage)?;
         let now = self.turn.now;

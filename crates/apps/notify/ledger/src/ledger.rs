@@ -25,7 +25,7 @@ pub struct Turn<'a> {
     pub catalog: &'a Catalog,
     /// The memory of this ledger, beyond which it takes no consents and no messages.
     pub bytes_max: usize,
-    /// Whether the broker has logins. Each application then has a share of that memory.
+    /// Whether the broker has logins. If so, no application may take all of `bytes_max`.
     pub has_logins: bool,
     /// Keys and values to append, in order. `None` deletes.
     pub records: Vec<(Vec<u8>, Option<Vec<u8>>)>,
@@ -55,6 +55,7 @@ impl Turn<'_> {
         }
     }
 
+    /// Whether the step has reached a limit on its work, so that the rest has to wait for the next one.
     pub(crate) fn is_spent(&self) -> bool {
         self.visits.max(self.records.len()) >= STEP_MAX
             || self.bytes >= STEP_BYTES_MAX
@@ -78,21 +79,22 @@ pub struct Ledger {
     pub(crate) users: BTreeMap<Arc<str>, Account>,
     /// One entry for each user with messages.
     pub(crate) timers: Deadlines<i64, Arc<str>>,
-    /// The users with a consent, by [`audience_of`] it.
+    /// The users with a consent, each after the [`audience_of`] hash of its template and item.
     pub(crate) audiences: BTreeSet<(u64, Arc<str>)>,
     /// The open deliveries of each channel, by their next time.
     pub(crate) queues: BTreeMap<String, BTreeSet<(i64, Arc<str>, Id)>>,
     pub(crate) by_app: BTreeMap<String, Figures>,
     pub(crate) total: Figures,
-    /// So many deletions in the catalogue have reached all users.
+    /// How many of the catalogue's deletions have been applied to all users.
     pub(crate) swept: usize,
-    /// The deletions that a sweep is about, and the last user that it has reached.
+    /// The running sweep: the count of deletions that it applies, and the last user that it has reached.
     sweep: Option<(usize, Arc<str>)>,
     /// The tags of the last changed inboxes. `None` until a stream asks for them.
     changes: Option<VecDeque<u64>>,
     mark: (u64, u64),
 }
 
+/// A hash of a template and an item, under which the index lists the users with a consent to them.
 pub(crate) fn audience_of(template: u32, item: Option<&str>) -> u64 {
     u64::from_be_bytes(digest(&[&template.to_be_bytes(), item.unwrap_or_default().as_bytes()]))
 }
@@ -104,7 +106,7 @@ impl Consent {
 }
 
 impl Ledger {
-    /// An empty one. `life` differs from that of every earlier ledger of the partition.
+    /// An empty ledger. `life` must differ from that of every earlier ledger of the partition.
     #[must_use]
     pub fn new(retention_ms: i64, life: u64) -> Ledger {
         Ledger { retention_ms, mark: (life, 0), ..Ledger::default() }
@@ -285,6 +287,7 @@ impl Ledger {
         }
     }
 
+    /// Updates the total and the application's figures after those of the user `key` have changed from `before` to `after`.
     pub(crate) fn count(&mut self, key: &str, before: Figures, after: Figures) {
         if before == after {
             return;
@@ -314,6 +317,7 @@ impl Ledger {
         self.mark.1 += 1;
     }
 
+    /// Replies with the tags of the inboxes that have changed since a mark. They are `None` if the mark is too old or of another ledger.
     fn changes_since(&mut self, since: Option<Mark>) -> Reply {
         let changes = self.changes.get_or_insert_default();
         let (life, end) = self.mark;

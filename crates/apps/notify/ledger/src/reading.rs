@@ -23,6 +23,7 @@ impl Account {
 }
 
 impl Slot {
+    /// Whether a list with this filter shows the message.
     fn passes(&self, filter: Filter) -> bool {
         let ending = || match self.stage == Stage::Unsent {
             true if let State::Unsent(_, ending) = self.message().state => Some(ending),
@@ -43,6 +44,7 @@ impl Slot {
 }
 
 impl Ledger {
+    /// Reads the parts of one user that `reading` selects. A user who does not exist reads as empty.
     pub(crate) fn read(&self, catalog: &Catalog, key: &str, reading: Reading) -> Outcome {
         let nobody = Account::default();
         let found = self.users.get(key).and_then(|it| Some((it, it.current_head(catalog, key)?)));
@@ -92,6 +94,7 @@ impl Ledger {
         Ok(Reply::Account { head, history, messages, unread: account.unread(catalog), has_more })
     }
 
+    /// Lists up to `limit` users of an application, with the key at which the list goes on.
     pub(crate) fn list_users(
         &self,
         catalog: &Catalog,
@@ -112,6 +115,8 @@ impl Ledger {
         Reply::Users(page.collect(), users.next().map(|it| it.0.to_string()))
     }
 
+    /// Lists up to `limit` messages that pass `filter`, after the first `skip` slots of the first user. The reply says where the list
+    /// goes on.
     pub(crate) fn list_messages(
         &self,
         range: UserRange<'_>,
@@ -120,7 +125,7 @@ impl Ledger {
         limit: usize,
     ) -> Reply {
         let mut found = Vec::new();
-        let mut seen = 0;
+        let mut examined = 0;
         let figures = self.by_app.get(range.app).copied().unwrap_or_default();
         let count = match filter {
             None => figures.waiting + figures.ended,
@@ -132,11 +137,11 @@ impl Ledger {
 
         for (key, account) in self.users_of(range).take_while(|_| count > 0) {
             let skip = if **key == *range.from { skip } else { 0 };
-            if seen >= STEP_MESSAGES_MAX {
+            if examined >= STEP_MESSAGES_MAX {
                 return Reply::Messages(found, Some((key.to_string(), skip)));
             }
 
-            seen += 1 + account.slots.len();
+            examined += 1 + account.slots.len();
             for (at, slot) in account
                 .slots
                 .iter()

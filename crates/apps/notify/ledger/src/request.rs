@@ -25,7 +25,7 @@ pub enum Request {
         app: (u32, String),
         /// The first key to look at. Empty at the start.
         from: String,
-        /// What to do.
+        /// What to do for each user.
         scan: Scan,
     },
     /// The figures of each application.
@@ -43,7 +43,7 @@ pub enum Ask {
     Answer(Answers),
     /// Withdraws the consents to a template: that to an item, that without one if the item is empty, or all.
     Withdraw(u32, Option<String>, Origin),
-    /// Forgets the kept answer to a template.
+    /// Forgets the remembered answer to a template.
     Forget(u32),
     /// Turns the master switch on or off.
     Switch(bool),
@@ -129,7 +129,7 @@ pub struct Answers {
     pub templates: Vec<(u32, bool)>,
     /// What the user subscribes to.
     pub item: Option<String>,
-    /// The answers are kept.
+    /// Whether the answers are remembered for later prompts.
     pub are_kept: bool,
     /// Who reports them.
     pub origin: Origin,
@@ -153,7 +153,7 @@ pub struct Cancellation {
     pub item: Option<String>,
 }
 
-/// The rules of a channel.
+/// The options with which the sender of a channel begins attempts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Terms {
     /// Its name.
@@ -192,7 +192,7 @@ pub struct Report {
     pub id: Id,
     /// The channel.
     pub channel: String,
-    /// That of the attempt's [`Terms`].
+    /// The ticket in the [`AttemptOptions`] that began the attempt.
     pub ticket: u64,
     /// What follows.
     pub verdict: Verdict,
@@ -217,7 +217,7 @@ pub enum Verdict {
     Untried,
 }
 
-/// A place in a ledger's list of changes: a number for this life of the ledger, and a count.
+/// A position in a ledger's list of changes: a number that identifies this instance of the ledger, and the count of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark(pub u64, pub u64);
 

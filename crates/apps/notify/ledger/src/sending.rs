@@ -10,6 +10,7 @@ use crate::stored::{Ending, Id, Message, Progress, State, app_of};
 use crate::visit::Visit;
 
 impl Cancellation {
+    /// Whether this cancellation selects a message.
     pub(crate) fn covers(&self, message: &Message) -> bool {
         message.template == self.template
             && match self.item.as_deref() {
@@ -21,6 +22,8 @@ impl Cancellation {
 }
 
 impl Ledger {
+    /// Runs one step of a broadcast: submits the draft for the next users with a consent to its template and item. The reply has the key
+    /// at which the next step goes on.
     pub(crate) fn broadcast(
         &mut self,
         turn: &mut Turn<'_>,
@@ -49,7 +52,7 @@ impl Ledger {
                 None => {}
                 Some(Ok((_, _, true))) => counts.done += 1,
                 Some(Ok((_, _, false))) => counts.before += 1,
-                // The caller has to hear of these.
+                // These refusals are not about one user, so they fail the whole broadcast.
                 Some(Err(
                     refusal @ (Refusal::Behind
                     | Refusal::Deleted
@@ -64,6 +67,7 @@ impl Ledger {
         Ok(Reply::Counts(counts, None))
     }
 
+    /// Runs one step of a cancellation for all users of an application. The reply has the key at which the next step goes on.
     pub(crate) fn cancel_all(
         &mut self,
         turn: &mut Turn<'_>,
@@ -72,19 +76,19 @@ impl Ledger {
         number: u64,
     ) -> Reply {
         let mut counts = Counts::default();
-        let mut seen = 0;
+        let mut examined = 0;
         let users = self.users_of(range).take(STEP_MAX + 1).map(|(key, account)| {
             (key.clone(), account.slots.iter().filter(|it| it.template == which.template).count())
         });
 
         for (at, (key, count)) in Vec::from_iter(users).into_iter().enumerate() {
-            if at == STEP_MAX || seen >= STEP_MESSAGES_MAX || turn.is_spent() {
+            if at == STEP_MAX || examined >= STEP_MESSAGES_MAX || turn.is_spent() {
                 return Reply::Counts(counts, Some(key.to_string()));
             }
             if count > 0 {
                 counts +=
                     self.visit(turn, &key, |it| it.cancel(which, Ending::Cancelled(number)).0);
-                seen += count;
+                examined += count;
             }
         }
         Reply::Counts(counts, None)
@@ -92,12 +96,14 @@ impl Ledger {
 }
 
 impl Visit<'_, '_> {
-    /// Returns the message, and whether it is new.
+    /// Pays for a message with a consent and stores it, and sends it if it is due. A repeated request gets the stored message.
+    ///
+    /// Returns the id, the message, and whether it is new.
     pub fn submit(&mut self, draft: &Draft) -> Result<(Id, Message, bool), Refusal> {
         let id = Id::of(self.app(), &self.key, &draft.key);
-        if let Some(known) = self.message(id) {
-            return if known.fingerprint == draft.message.fingerprint {
-                Ok((id, known, false))
+        if let Some(existing) = self.message(id) {
+            return if existing.fingerprint == draft.message.fingerprint {
+                Ok((id, existing, false))
             } else {
                 Err(Refusal::KeyUsed)
             };
@@ -126,6 +132,8 @@ impl Visit<'_, '_> {
         Ok((id, message, true))
     }
 
+    /// Removes the oldest finished message if the user has `MESSAGES_MAX`. Fails if none is older than the lifetime of an idempotency
+    /// key.
     fn make_room(&mut self) -> Result<(), Refusal> {
         if self.account.slots.len() >= MESSAGES_MAX {
             let is_done = |it: &&Slot| {
@@ -177,12 +185,14 @@ impl Visit<'_, '_> {
         message.deliveries.iter_mut().for_each(|it| it.progress = Progress::Waiting(now));
     }
 
+    /// Ends a message without sending it: cancels its deliveries, and refunds its credit.
     fn end(&mut self, message: &mut Message, ending: Ending) {
         message.state = State::Unsent(self.turn.now + self.turn.doubt_ms, ending);
         message.deliveries.iter_mut().for_each(|it| it.progress = Progress::Cancelled);
         self.refund(message);
     }
 
+    /// Does what is due for the user: sends waiting messages, expires open deliveries, and removes messages after their retention.
     pub fn do_due(&mut self) {
         let now = self.turn.now;
         let retention_ms = self.retention_ms();
@@ -207,7 +217,9 @@ impl Visit<'_, '_> {
         });
     }
 
-    /// Returns the counts, and whether the last of the messages that had ended before was sent.
+    /// Ends the waiting messages that `which` selects, with the reason `ending`.
+    ///
+    /// Returns the counts, and whether the latest of the selected messages that no longer waited was sent.
     pub fn cancel(&mut self, which: &Cancellation, ending: Ending) -> (Counts, bool) {
         let mut counts = Counts::default();
         let mut last = (i64::MIN, false);
@@ -235,6 +247,7 @@ impl Visit<'_, '_> {
         (counts, last.1)
     }
 
+    /// Cancels the waiting messages that `which` selects. Fails as too late if there is none, and the latest such message was sent.
     pub fn cancel_or_refuse(&mut self, which: &Cancellation, number: u64) -> Outcome {
         match self.cancel(which, Ending::Cancelled(number)) {
             (Counts { done: 0, .. }, true) => Err(Refusal::TooLate),
@@ -253,6 +266,7 @@ impl Visit<'_, '_> {
         Ok(Reply::Message(id, Box::new(message), false))
     }
 
+    /// Marks the notices with these ids, and all up to the position `until`, as read. The reply has the new unread count.
     pub fn mark_read(&mut self, ids: &[Id], until: i64) -> Reply {
         for (id, mut message) in self
             .select(|it| it.stage == Stage::Unread && (it.time <= until || ids.contains(&it.id)))

@@ -27,7 +27,7 @@ pub struct Head {
     pub openid: Option<String>,
     /// Long-term consents, and one-time ones with a free credit.
     pub consents: Vec<Consent>,
-    /// The kept answers: a template, and whether it is accepted.
+    /// The remembered answers: a template's id, and whether it is accepted.
     pub choices: Vec<(u32, bool)>,
 }
 
@@ -49,7 +49,7 @@ pub struct Consent {
 pub struct Entry {
     /// When it happened.
     pub time: i64,
-    /// The number of its request, which tells a repetition.
+    /// The number of its request, by which a repetition is recognized.
     pub request: u64,
     /// What happened.
     pub action: ConsentAction,
@@ -57,7 +57,7 @@ pub struct Entry {
     pub template: Option<String>,
     /// The item.
     pub item: Option<String>,
-    /// The answer is kept.
+    /// Whether the answer is remembered for later prompts.
     pub is_kept: bool,
     /// Where it came from.
     pub origin: Origin,
@@ -152,7 +152,7 @@ pub enum Ending {
     Banned,
 }
 
-/// The way of a message through one channel.
+/// The delivery of a message through one channel.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delivery {
     /// The channel's name.
@@ -278,7 +278,7 @@ pub(crate) fn app_of(user_key: &str) -> &str {
     user_key.split_once('/').unwrap_or_default().0
 }
 
-/// What stands for a user in the list of changed inboxes.
+/// The hash that stands for a user in the list of changed inboxes.
 #[must_use]
 pub fn tag_of(user_key: &str) -> u64 {
     u64::from_be_bytes(digest(&[user_key.as_bytes()]))

@@ -103,12 +103,13 @@ impl Visit<'_, '_> {
         }
     }
 
-    /// A full ledger takes no new user, and nothing that `grows` without a small bound. The same holds for an application
-    /// that has its share.
+    /// Fails if the ledger's memory, or the application's part of it, is used up, and the change adds a user or `grows`.
+    ///
+    /// `grows` says that the change adds something without a small bound, such as a message.
     pub fn require_room(&self, grows: bool) -> Result<(), Refusal> {
         let of_app = || self.ledger.by_app.get(app_of(&self.key)).map_or(0, |it| it.bytes);
-        let own = || if self.turn.has_logins { of_app() } else { 0 };
-        let has_room = share::admits((self.ledger.total.bytes, self.turn.bytes_max), 1, own);
+        let app_bytes = || if self.turn.has_logins { of_app() } else { 0 };
+        let has_room = share::admits((self.ledger.total.bytes, self.turn.bytes_max), 1, app_bytes);
         if !has_room && (grows || self.account.is_empty()) { Err(Refusal::Full) } else { Ok(()) }
     }
 
@@ -121,6 +122,7 @@ impl Visit<'_, '_> {
         self.account.slots.iter().filter(|it| test(it)).map(|it| (it.id, it.message())).collect()
     }
 
+    /// Stores a message unless it is unchanged, and updates the queues of its channels.
     pub fn put(&mut self, id: Id, message: &Message) {
         let bytes = encode(message);
         let slot = Slot::new(id, message, &bytes);
@@ -174,7 +176,9 @@ impl Visit<'_, '_> {
         self.head.choices.retain(|it| !catalog.has_deleted(it.0));
     }
 
-    /// A user who has anything has a head, because it names the application.
+    /// Stores the user's head if it differs from `before`, and updates the index of consents.
+    ///
+    /// A user with any history or message keeps a head, because the head names the application.
     fn save_head(&mut self, before: &Head) {
         let is_blank = self.head == Head { app: self.head.app, ..Head::default() };
         let is_gone = is_blank && self.account.history.is_empty() && self.account.slots.is_empty();

@@ -59,7 +59,8 @@ pub enum NotifyRequest {
     Erase(String, String),
 }
 
-/// A script can look for the code that the HTTP API gives.
+/// Encodes an outcome for the command line. An error message begins with the code that the HTTP API gives, so that a script can look for
+/// it.
 fn answer<T: Serialize>(outcome: Outcome<T>) -> Vec<u8> {
     json(&outcome.map_err(|Failure { error, reason }| {
         let code = match reason {

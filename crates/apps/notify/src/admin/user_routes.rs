@@ -150,6 +150,7 @@ async fn mark_read(
     }))
 }
 
+/// Streams the user's inbox as Server-Sent Events, after the position in `Last-Event-ID` or `after`.
 async fn follow(
     call: Call,
     Query(StreamQuery { after, .. }): Query<StreamQuery>,
@@ -203,7 +204,7 @@ async fn widget(call: Call, (): ()) -> Result<Response> {
     Ok(http::console::WIDGET.serve(&call.app, &call.head.headers))
 }
 
-/// Mail programs follow links to scan them, so a GET only asks.
+/// Shows a page that asks for confirmation. Mail programs follow links to scan them, so a GET must not unsubscribe.
 async fn ask_to_unsubscribe(call: Call, (): ()) -> Result<Response> {
     Ok(page(NotifyAgent::new(call.agent.clone()).unsubscribe(call.name("token"), false).await.map_err(Error::from).map(|title| {
         format!(r#"<p>Do you want to stop {}?</p><form method="post"><button>Unsubscribe</button></form>"#, named(title))
@@ -218,13 +219,14 @@ async fn unsubscribe(call: Call, (): ()) -> Result<Response> {
     Ok(page(title.map(|it| format!("<p>You have unsubscribed from {}.</p>", named(it)))))
 }
 
+/// Names the notices with this title for the unsubscribe page, as escaped HTML.
 fn named(title: Option<String>) -> String {
     let escaped =
         |text: String| text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     title.map_or("these notices".to_owned(), |it| format!("the notices “{}”", escaped(it)))
 }
 
-/// A person reads it, also if it fails.
+/// Wraps `content` in the HTML page for unsubscribing. An error becomes a page too, because a person reads it.
 fn page(content: Result<String>) -> Response {
     let (status, content) = match content {
         Ok(content) => (axum::http::StatusCode::OK, content),

@@ -1,4 +1,4 @@
-//! The way to the ledgers, with a node's rights: which partition has a user, and what its leader does with a request.
+//! The client of the ledgers, with a node's rights: which partition has a user, and what its leader does with a request.
 
 use super::shards::Ledgers;
 use gateway::rpc::{self, Effect, Rpc};
@@ -30,10 +30,10 @@ pub(crate) const NEWS_PAUSE: Duration = Duration::from_millis(5);
 
 pub(crate) struct LedgerClient {
     pub remote: Arc<Remote>,
-    /// Those that this node leads.
+    /// The ledgers that this node leads.
     pub ledgers: Ledgers,
     pub channels: Channels,
-    /// By partition.
+    /// The inbox streams of this node, by partition.
     pub(crate) feeds: Mutex<HashMap<i32, Feed>>,
     /// Each attempt holds this for reading until it has reported. A node that stops takes it for writing, and sets it.
     pub(crate) is_closed: Arc<RwLock<bool>>,
@@ -114,7 +114,7 @@ impl LedgerClient {
         self.remote.node().env.random.next_u64()
     }
 
-    /// None before the first template is stored.
+    /// The partitions of `__notify`. The range is empty before the first template is stored.
     pub(crate) fn partitions(&self) -> std::ops::Range<i32> {
         0..self
             .remote
@@ -129,7 +129,7 @@ impl LedgerClient {
         Ok(partition_for(key, count.try_into().unwrap_or(1)).cast_signed())
     }
 
-    /// Asks a ledger, through a change of leader.
+    /// Sends a request to the ledger of a partition, and retries across a change of leader.
     pub(crate) async fn at(&self, partition: i32, request: Request) -> Outcome<Reply> {
         Kind::Unavailable.unless(
             !self.remote.node().is_cut_off(),
@@ -140,9 +140,9 @@ impl LedgerClient {
         let task = AskLedger(partition, request);
         let mut patience = router.within(CALL_TIME_MAX);
         patience.retries_until = router.now() + NODE_WAIT;
-        let LedgerReply(noted) =
+        let LedgerReply(reply) =
             Box::pin(router.at_leader(&(NOTIFY_TOPIC.into(), partition), &task, patience)).await?;
-        Ok(noted?)
+        Ok(reply?)
     }
 
     pub(crate) async fn ask(&self, person: &AppUser, ask: Ask) -> Outcome<Reply> {
@@ -171,7 +171,7 @@ impl LedgerClient {
         self.at(partition, Request::Scan { app: (app.id, app.name.clone()), from, scan }).await
     }
 
-    /// Takes a scan through all partitions. One that fails does not keep the others from their end.
+    /// Runs a scan to its end in all partitions, and sums the counts. A failure in one partition does not stop the others.
     pub(crate) async fn scan(&self, app: &App, scan: &Scan) -> Outcome<Counts> {
         let through = |partition| async move {
             let mut all = Counts::default();
@@ -197,7 +197,7 @@ impl LedgerClient {
 }
 
 impl LedgerClient {
-    /// A request for changes waits a while for one.
+    /// Answers a request to a local ledger. A request for changes waits up to `CHANGES_WAIT` for one.
     pub(crate) async fn ask_ledger(
         self: Arc<LedgerClient>,
         AskLedger(partition, request): AskLedger,
@@ -206,7 +206,7 @@ impl LedgerClient {
             Ok(Err(Refusal::Behind)) => Err(Failure::from(Refusal::Behind).error),
             answer => answer.map_err(unavailable),
         };
-        let noted = match request {
+        let reply = match request {
             Request::Changes(since) => {
                 let mut news = self.ledgers.news();
                 let until = Deadline::after(CHANGES_WAIT);
@@ -215,7 +215,7 @@ impl LedgerClient {
                     match ask(Request::Changes(since)).await? {
                         Ok(Reply::Changes(_, Some(tags)))
                             if tags.is_empty() && !until.has_passed() => {}
-                        noted => break noted,
+                        reply => break reply,
                     }
                     timeout(CHANGES_WAIT, news.changed()).await;
                     sleep(NEWS_PAUSE).await;
@@ -223,6 +223,6 @@ impl LedgerClient {
             }
             request => ask(request).await?,
         };
-        Ok(LedgerReply(noted))
+        Ok(LedgerReply(reply))
     }
 }

@@ -1,5 +1,5 @@
 //! Makes the attempts of one channel, for the partitions that this node leads. Each channel has its own sender with its own
-//! places, so a dead one delays no other.
+//! concurrency limit, so a dead one delays no other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +19,11 @@ use crate::views::version_of;
 
 /// The time for an attempt's record to be committed, and for its report to arrive.
 const REPORT_TIME: Duration = Duration::from_secs(5);
-/// The shortest and the longest wait for the next attempt. A ledger that is loaded does not say so.
+/// The shortest and the longest wait for the next attempt. There is a longest, because a ledger does not signal when it has loaded.
 const WAIT_MS: (i64, i64) = (20, 1_000);
 /// How long a node that stops waits for its attempts.
 const STOP_TIME: Duration = Duration::from_secs(5);
-/// How often a node looks for what holds notices back, and after how many looks it says so again.
+/// How often a node checks for stranded deliveries and full ledgers, and after how many checks it repeats its warning.
 const PATROL: (Duration, usize) = (Duration::from_secs(5), 60);
 
 fn ms(time: Duration) -> i64 {
@@ -79,6 +79,7 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
     }
 }
 
+/// The sender of one channel: begins the due attempts of this node's ledgers, up to `channel.parallel` at a time, until the node stops.
 pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
     let ledgers = &client.ledgers;
     let mut news = ledgers.news();
@@ -95,7 +96,7 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
                 return;
             }
 
-            let terms = Terms {
+            let options = Terms {
                 channel: channel.name.clone(),
                 count: channel.parallel - running.len(),
                 lease_ms: ms(channel.timeout + REPORT_TIME),
@@ -103,18 +104,19 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
                 is_once: channel.kind == Kind::WeChat,
                 ticket: client.random() | 1,
             };
-            if terms.count == 0 {
+            if options.count == 0 {
                 break;
             }
 
-            let (parcels, is_recorded) = match ledgers.ask(*partition, Request::Take(terms)).await {
-                Ok(Ok(Reply::Parcels(parcels))) => (parcels, true),
-                Ok(Ok(Reply::Unconfirmed(parcels))) => (parcels, false),
-                _ => continue,
-            };
+            let (attempts, is_recorded) =
+                match ledgers.ask(*partition, Request::Take(options)).await {
+                    Ok(Ok(Reply::Parcels(attempts))) => (attempts, true),
+                    Ok(Ok(Reply::Unconfirmed(attempts))) => (attempts, false),
+                    _ => continue,
+                };
 
-            for parcel in parcels {
-                let attempt = deliver(client.clone(), channel.clone(), parcel, is_recorded);
+            for recorded in attempts {
+                let attempt = deliver(client.clone(), channel.clone(), recorded, is_recorded);
                 let open = open.clone();
                 running.spawn(attempt.map(|()| drop(open)));
             }
@@ -129,13 +131,14 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
     }
 }
 
+/// Makes one attempt, and reports its outcome to the ledger. Unless `is_recorded`, it only reports the attempt as not tried.
 async fn deliver(
     client: Arc<LedgerClient>,
     channel: Arc<Channel>,
-    parcel: DeliveryAttempt,
+    attempt: DeliveryAttempt,
     is_recorded: bool,
 ) {
-    let Some(delivery) = parcel.message.deliveries.iter().find(|it| it.channel == channel.name)
+    let Some(delivery) = attempt.message.deliveries.iter().find(|it| it.channel == channel.name)
     else {
         return;
     };
@@ -149,7 +152,7 @@ async fn deliver(
         None => Verdict::Failed,
     };
 
-    let (verdict, result) = match notice_of(&client, &parcel) {
+    let (verdict, result) = match notice_of(&client, &attempt) {
         _ if !is_recorded => (Verdict::Untried, String::new()),
         None => (retry(None), "This node does not know the template.".to_owned()),
         Some(notice) if !channel.serves(&notice.app) => {
@@ -169,7 +172,7 @@ async fn deliver(
     };
 
     let report = Report {
-        id: parcel.id,
+        id: attempt.id,
         channel: channel.name.clone(),
         ticket: delivery.ticket,
         verdict,
@@ -179,7 +182,7 @@ async fn deliver(
     let number = client.random();
     // The partition may have another leader by now. Without the report, that would repeat the attempt or call it unknown.
     while let Err(failure) =
-        client.ask_as(parcel.app, &parcel.key, number, Ask::Report(report.clone())).await
+        client.ask_as(attempt.app, &attempt.key, number, Ask::Report(report.clone())).await
         && matches!(
             failure.error.kind,
             gateway::Kind::Unavailable | gateway::Kind::TimedOut | gateway::Kind::Busy
@@ -189,6 +192,7 @@ async fn deliver(
     }
 }
 
+/// Renders the notice for an attempt. `None` if this node does not know its template or application, or the message is not sent.
 fn notice_of(
     client: &LedgerClient,
     DeliveryAttempt { app, key, contact, id, message }: &DeliveryAttempt,
@@ -202,7 +206,8 @@ fn notice_of(
         return None;
     };
 
-    // So an operator can correct a wrong id for messages that exist.
+    // Take the WeChat id from the latest version if that has the same fields, so that an operator can correct a wrong id for messages
+    // that exist.
     let latest = &*catalog.by_id(message.template)?.latest;
     let has_same_fields =
         latest.fields.iter().map(|it| &it.name).eq(definition.fields.iter().map(|it| &it.name));

@@ -31,7 +31,7 @@ pub struct Ledgers {
     news: watch::Sender<()>,
 }
 
-/// A ledger with its surroundings.
+/// A ledger as the coordinator runs it, with its node and the time of its next tick.
 #[derive(Debug)]
 pub(crate) struct Hosted {
     node: Arc<Node>,
@@ -109,6 +109,7 @@ impl Hosted {
         self.node.config().notify.state_bytes_max / partitions
     }
 
+    /// Runs `change` on the ledger as one step, sets the next tick, and returns the step's records and reply.
     fn step(
         &mut self,
         now: Duration,
@@ -219,7 +220,7 @@ impl Machine for Hosted {
 
     fn replace(answer: Answer, why: Unavailable) -> Answer {
         match answer {
-            Ok(Ok(Reply::Parcels(parcels))) => Ok(Ok(Reply::Unconfirmed(parcels))),
+            Ok(Ok(Reply::Parcels(attempts))) => Ok(Ok(Reply::Unconfirmed(attempts))),
             _ => Err(reason(why)),
         }
     }

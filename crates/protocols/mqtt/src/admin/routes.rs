@@ -176,6 +176,7 @@ impl From<Summary> for MqttSession {
     }
 }
 
+/// Converts a retained message for the API. `bytes` is the size of the whole payload, of which the message may have only the start.
 fn shown(Kept { timestamp, message, .. }: Kept, bytes: usize) -> MqttMessage {
     let Message { name, payload, qos, .. } = message;
     let text = match str::from_utf8(&payload) {

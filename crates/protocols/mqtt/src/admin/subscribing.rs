@@ -25,6 +25,7 @@ impl MqttAgent {
         subscriptions::open(self, self.listener(filter)).await
     }
 
+    /// Opens a clean session with a random client id, and subscribes it to `filter` with QoS 1.
     async fn listener(&self, filter: &str) -> Result<Listener> {
         Kind::Invalid.unless(
             names::is_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),

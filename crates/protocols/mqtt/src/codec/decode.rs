@@ -15,8 +15,9 @@ const BAD_NAME: &str = "a topic name is not empty, and has no wildcard and at mo
 /// The size of the packet that begins with these bytes. `None` until its length has arrived.
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, Fault> {
     let length = varint(bytes.get(1..).unwrap_or_default())?;
-    Ok(length
-        .map(|(rest, own)| usize::try_from(rest).unwrap_or(usize::MAX).saturating_add(1 + own)))
+    Ok(length.map(|(rest, length_bytes)| {
+        usize::try_from(rest).unwrap_or(usize::MAX).saturating_add(1 + length_bytes)
+    }))
 }
 
 /// Decodes the first packet of a connection. A fault has the version in which to answer, if the peer speaks MQTT.
@@ -36,12 +37,14 @@ pub fn connect(frame: &Bytes) -> Result<Connect, (Option<Version>, Fault)> {
     connect_fields(reader, version, level & 0x80 != 0).map_err(|fault| (Some(version), fault))
 }
 
+/// Reads the start of a CONNECT. Returns the protocol name, the protocol level, and a reader of the remaining fields.
 fn protocol(frame: &Bytes) -> Result<(&str, u8, Reader<'_>), Fault> {
     let (first, mut reader) = Reader::open(frame)?;
     PROTOCOL_ERROR.unless(first == 0x10, "the first packet is not CONNECT")?;
     Ok((reader.text()?, reader.byte()?, reader))
 }
 
+/// Decodes the fields of a CONNECT that follow the protocol name and level.
 fn connect_fields(
     mut reader: Reader<'_>,
     version: Version,
@@ -101,6 +104,7 @@ fn connect_fields(
     })
 }
 
+/// Decodes the will in the payload of a CONNECT. Its QoS and retain flag come from the connect flags.
 fn will(
     reader: &mut Reader<'_>,
     version: Version,
@@ -138,7 +142,7 @@ fn will(
 /// Decodes a whole frame that follows CONNECT.
 pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
     let (first, mut reader) = Reader::open(frame)?;
-    // Version 3.1 marks any packet that is sent again.
+    // Version 3.1 sets the DUP flag on any packet that is sent again, so clear it for PUBREL, SUBSCRIBE and UNSUBSCRIBE.
     let first = if version == Version::V31 && matches!(first, 0x6A | 0x8A | 0xAA) {
         first & !8
     } else {
@@ -171,6 +175,7 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
     reader.end().map(|()| packet)
 }
 
+/// Decodes a PUBLISH. `first` is the packet's first byte, which has the DUP flag, the QoS and the retain flag.
 fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publish, Fault> {
     let qos = (first >> 1) & 3;
     let is_retained = first & 1 != 0;
@@ -227,6 +232,7 @@ fn ack(reader: &mut Reader<'_>, version: Version, kind: Ack) -> Result<Packet, F
     Ok(Packet::Ack(kind, id, reason))
 }
 
+/// Reads an optional reason code. A packet without one, as in all versions before 5, reports success.
 fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
     if version == Version::V5 && !reader.is_empty() {
         reader.byte().map(Reason)
@@ -235,6 +241,7 @@ fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
     }
 }
 
+/// Decodes a SUBSCRIBE. In version 5, an invalid topic filter becomes `None`, so that the SUBACK can refuse it alone.
 fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
     let packet_id = reader.id()?;
     let id = reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id;
@@ -257,7 +264,7 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
         };
 
         let Some((group, filter)) = split_filter(text) else {
-            // Older versions have no code for it.
+            // Versions before 5 have no reason code for an invalid filter, so the whole packet is malformed there.
             return MALFORMED
                 .unless(version == Version::V5, "a topic filter is not valid")
                 .map(|()| None);
@@ -284,8 +291,8 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
     Ok(Packet::Subscribe(packet_id, requests))
 }
 
-/// Reads filters up to the end of the packet.
-fn some<'a, T>(
+/// Calls `read` for each topic filter up to the end of the packet. Fails if there is none, or more than 1,024.
+fn read_filters<'a, T>(
     reader: &mut Reader<'a>,
     read: impl Fn(&mut Reader<'a>) -> Result<T, Fault>,
 ) -> Result<Vec<T>, Fault> {

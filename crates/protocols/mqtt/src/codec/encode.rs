@@ -51,7 +51,7 @@ fn varint_len(value: usize) -> usize {
     1 + [1 << 7, 1 << 14, 1 << 21].iter().filter(|it| value >= **it).count()
 }
 
-/// Every string and binary field has been checked to fit.
+/// Appends a string or binary field after its two-byte length. Every such field has been checked to fit that length.
 fn put_counted(out: &mut Vec<u8>, bytes: impl AsRef<[u8]>) {
     let bytes = bytes.as_ref();
     let len = u16::try_from(bytes.len()).unwrap_or(0);
@@ -70,7 +70,7 @@ fn put_number<const N: usize>(out: &mut Vec<u8>, number: u8, value: Option<[u8; 
     out.extend(value.into_iter().flat_map(|it| std::iter::once(number).chain(it)));
 }
 
-/// A packet of fields and properties.
+/// Appends a packet: its first byte, its length, `head`, the properties (in version 5 only), and `tail`.
 fn put_packet(
     out: &mut Vec<u8>,
     first: u8,
@@ -89,7 +89,7 @@ fn put_packet(
     out.extend_from_slice(tail);
 }
 
-/// The text of a reason, unless the packet would be too large for the client.
+/// Encodes the Reason String property. The result is empty if the property would make the packet larger than `bytes_max`.
 fn reason_string(text: &str, bytes_max: usize) -> Vec<u8> {
     let mut properties = Vec::new();
     put_property(
@@ -111,7 +111,7 @@ pub(crate) fn connack(out: &mut Vec<u8>, version: Version, connack: &Connack<'_>
     put_packet(out, 0x20, version, [&[flags, 0], &properties, &[]]);
 }
 
-/// A CONNACK that refuses. Older versions have none for a packet that is wrong.
+/// Appends a CONNACK that refuses the client. Before version 5, it appends nothing for a reason without a return code there.
 pub(crate) fn refusal(out: &mut Vec<u8>, recipient: Recipient, reason: Reason, text: &str) {
     let Recipient { version, bytes_max } = recipient;
     let code = match reason {
@@ -194,6 +194,7 @@ pub(crate) fn publish(out: &mut Vec<u8>, recipient: Recipient, outgoing: &Outgoi
     true
 }
 
+/// Encodes the MQTT 5 properties of an outgoing PUBLISH, without their total length.
 fn properties_of(Outgoing { message, subscription_ids, now_ms, .. }: &Outgoing<'_>) -> Vec<u8> {
     let mut out = Vec::new();
     if let Some(expires_ms) = message.expires_ms {

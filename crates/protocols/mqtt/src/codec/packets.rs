@@ -62,9 +62,9 @@ impl Reason {
 /// Why the server ends a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fault {
-    /// For the client's program.
+    /// The reason code, for the client's program.
     pub reason: Reason,
-    /// For its people.
+    /// The explanation, for the person who runs the client.
     pub text: &'static str,
 }
 
@@ -105,7 +105,7 @@ pub enum Packet {
 /// A message from a client.
 #[derive(Debug)]
 pub struct Publish {
-    /// Its name is empty if the alias has it.
+    /// The message. Its topic name is empty if the packet has only a topic alias.
     pub(crate) message: Message,
     pub(crate) id: u16,
     /// The DUP flag.
@@ -127,13 +127,13 @@ pub enum Ack {
     Completed,
 }
 
-/// The group and the filter in what a client subscribes to. `None` if that is not valid.
+/// Splits a subscription such as `$share/GROUP/FILTER` into its group, if it is shared, and its filter. `None` if it is invalid.
 pub(crate) fn split_filter(text: &str) -> Option<(Option<&str>, &str)> {
     let (group, filter) = match text.strip_prefix("$share/") {
         Some(rest) => {
             rest.split_once('/').filter(|it| names::is_name(it.0)).map(|it| (Some(it.0), it.1))?
         }
-        // EMQX's short form. It has the same group there.
+        // EMQX's short form of a shared subscription. EMQX also calls its group `$queue`.
         None if let Some(filter) = text.strip_prefix("$queue/") => (Some("$queue"), filter),
         None => (None, text),
     };

@@ -18,7 +18,7 @@ pub(super) struct Reader<'a> {
 /// The properties of a packet.
 #[derive(Default)]
 pub(super) struct PacketProperties {
-    /// A bit for each number.
+    /// Has bit `n` set if the packet has the property with the number `n`.
     seen: u64,
     pub message: Option<Box<Properties>>,
     pub lifetime_seconds: Option<u32>,
@@ -94,7 +94,7 @@ impl<'a> Reader<'a> {
         text.ok_or(MALFORMED.because("a string is not UTF-8, or has a control character"))
     }
 
-    /// Older versions have no properties. User properties are allowed everywhere.
+    /// Reads the property list, which is empty before version 5. Only user properties and those in `allowed` are accepted.
     pub(super) fn properties(
         &mut self,
         version: Version,
@@ -119,6 +119,7 @@ impl<'a> Reader<'a> {
         Ok(found)
     }
 
+    /// Reads the value of the property `number` into `properties`. A value that the broker does not use is skipped.
     fn property(&mut self, number: u8, found: &mut PacketProperties) -> Result<(), Fault> {
         match number {
             PAYLOAD_FORMAT => found.message().is_text = Some(self.flag()?),

@@ -6,7 +6,7 @@ use listeners::Input;
 use crate::codec::frame_len;
 use crate::codec::packets::{Fault, Reason};
 
-/// Takes the next packet out of `input`, if it is whole.
+/// Takes the next packet out of `input`, if it is complete. One above `bytes_max` is a fault with the text `limit`.
 pub(crate) fn next_frame(
     input: &mut Input,
     bytes_max: usize,

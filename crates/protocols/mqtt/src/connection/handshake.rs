@@ -169,8 +169,8 @@ impl NewConnection {
         poll_fn(|context| self.input.poll_fill(context, &mut self.stream)).await
     }
 
-    /// Returns if the client closes its socket while it waits. In a storm of reconnects, the turn of a client may come after
-    /// it has given up.
+    /// Completes only if the client closes its socket while it waits for its CONNACK. In a storm of reconnects, a client may have given
+    /// up before its turn comes.
     async fn abandoned(&mut self) {
         sleep(ABANDONED_AFTER).await;
         if !self.input.bytes().is_empty() || self.fill().await.is_ok() {

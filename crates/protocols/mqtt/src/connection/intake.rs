@@ -64,7 +64,7 @@ pub(super) struct Answer {
 
 pub(super) enum Outcome {
     Known(Reason),
-    /// The outcome of appending the parcels in these places.
+    /// The outcome of appending the batches with these indexes.
     Of(Places),
 }
 
@@ -84,8 +84,8 @@ impl Intake {
         self.waiting.push_back(Queued { request, bytes });
     }
 
-    /// Takes out the next SUBSCRIBE or UNSUBSCRIBE, if it is first in line. While a round is under way, it may be anywhere in
-    /// the line.
+    /// Takes out the next SUBSCRIBE or UNSUBSCRIBE, if it is first in the queue. While a round is under way, it may be anywhere in the
+    /// queue.
     pub(super) fn take_subscription_change(&mut self) -> Option<Request> {
         let searched = if self.round.is_some() { usize::MAX } else { 1 };
         let at = self.waiting.iter().take(searched).position(|queued| {
@@ -131,11 +131,11 @@ impl Intake {
         )?;
         self.aliases.resize(self.aliases.len().max(alias.into()), String::new());
 
-        let known = &mut self.aliases[usize::from(alias) - 1];
+        let alias_name = &mut self.aliases[usize::from(alias) - 1];
         if name.is_empty() {
-            name.clone_from(known);
+            name.clone_from(alias_name);
         } else {
-            known.clone_from(name);
+            alias_name.clone_from(name);
         }
         Reason::PROTOCOL_ERROR.unless(!name.is_empty(), "the topic alias has no name yet")
     }

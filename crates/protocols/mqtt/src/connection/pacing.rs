@@ -15,9 +15,9 @@ pub(super) struct Deadlines {
     pub packet: Option<Deadline>,
     /// The session is saved.
     pub save: Option<Deadline>,
-    /// The client has to take a message, or the session gives up its memory.
+    /// The client has to take a message, or the session frees the messages that it holds in memory.
     pub stall: Option<Deadline>,
-    /// Whether the session has given up its memory, because the client takes no messages.
+    /// Whether the session has freed its messages, because the client takes none.
     pub is_stalled: bool,
     /// A client whose pings wait behind its held messages gets an answer anyway.
     pub(super) pong: Option<Deadline>,

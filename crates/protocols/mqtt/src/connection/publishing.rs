@@ -206,7 +206,7 @@ impl Client {
         }
     }
 
-    /// Begins a round with at least one request, or returns what has to be done first.
+    /// Begins a round with at least one waiting request, or returns the blocking request that has to run first.
     fn begin_round(&mut self) -> Result<Option<BlockingRequest>, End> {
         let agent = self.session.agent();
         let config = agent.gateway().config();
@@ -259,7 +259,7 @@ impl Client {
         Ok(None)
     }
 
-    /// Answers the requests of the round. `outcomes` has the result of appending each parcel.
+    /// Answers the requests of the round. `outcomes` has the result of appending each of its batches.
     fn end_round(&mut self, outcomes: Vec<gateway::Result<()>>) -> Result<(), End> {
         let reason_of = |outcome: gateway::Result<()>| match outcome {
             Ok(()) => Ok(Reason::SUCCESS),

@@ -77,6 +77,7 @@ impl Window {
         self.in_flight.len() - self.unsent
     }
 
+    /// Removes the message at index `at` of `in_flight`, and keeps `unsent` right.
     pub(super) fn remove(&mut self, at: usize) -> Option<InFlight> {
         if at >= self.sent_count() {
             self.unsent -= 1;

@@ -1,4 +1,4 @@
-//! The way to the shards of the sessions, and what this node keeps for them. It acts with a node's rights.
+//! The client of the session shards, and this node's own shards and inboxes. It acts with a node's rights.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::machine::{Holder, Marks, Page, Reply, Request};
 
 /// How long a connection has to hand its session over. After that, the session goes on from its last save.
 const EVICTION_WAIT: Duration = Duration::from_secs(3);
-/// How often a silent node is told again that it has lost sessions.
+/// The most attempts to tell an unresponsive node that it has lost sessions.
 const EVICTIONS_MAX: usize = 200;
 
 /// A [`Remote`] that reaches the shards too.
@@ -32,9 +32,9 @@ pub(crate) struct ShardClient {
     pub sessions: Sessions,
     /// The connections that hold sessions.
     pub inboxes: Inboxes,
-    /// A request waits for the scan of a partition.
+    /// Signalled when a request waits for the scan of a partition.
     pub scan_wanted: watch::Sender<()>,
-    /// A scan has moved on.
+    /// Signalled when a scan has advanced.
     pub scan_moved: watch::Sender<()>,
 }
 
@@ -63,7 +63,7 @@ impl ShardClient {
         self.inboxes.evict(&self.inboxes.tokens(), why).await;
     }
 
-    /// Returns once this node works on no will. One that is interrupted would be published twice.
+    /// Waits until no shard of this node has a session task under way. A will whose task is interrupted would be published twice.
     pub(crate) async fn finish_wills(&self) {
         loop {
             let mut is_busy = false;
@@ -75,14 +75,15 @@ impl ShardClient {
         }
     }
 
-    /// The ends of partitions. All that was acknowledged before is below them, unless a transaction holds it back.
+    /// The end offsets of partitions. Every record acknowledged before the call is below them, unless an open transaction holds it back.
     pub(crate) async fn barrier(&self, partitions: &[Mapped]) -> Result<Marks> {
         let ends = Vec::from_iter(partitions.iter().map(|it| self.locate(it.id, Position::End)));
         let ends = try_join_all(ends).await?;
         Ok(partitions.iter().map(|it| it.id).zip(ends).collect())
     }
 
-    /// The topic of a rule. A missing one is created with one partition, which keeps the order across names, and takes the largest packet.
+    /// The topic that a mapping names. If it is missing, it is created with one partition, which keeps the order across MQTT topics, and
+    /// with a batch limit that fits the largest packet.
     pub(crate) async fn topic_of(&self, rule: &Rule) -> Result<Arc<TopicImage>> {
         let config = self.node().config();
         let is_raised = config.mqtt.packet_bytes_max > crate::limits::USUAL_PACKET_BYTES_MAX;
@@ -99,6 +100,7 @@ impl ShardClient {
         self.ensure(&rule.topic, self.replicas.create_topics(vec![new], false)).await
     }
 
+    /// Creates the topic of the session shards if it is missing. Fails until all nodes of the cluster are upgraded.
     pub(crate) async fn ensure_shards(&self) -> Result<()> {
         let is_upgraded = self.node().image().is_upgraded();
         Kind::Unavailable
@@ -111,7 +113,7 @@ impl ShardClient {
         Ok(partition_for(key, count.try_into().unwrap_or(1)).cast_signed())
     }
 
-    /// Asks the shard of a client id, a share or a name.
+    /// Sends a request to the shard that owns `key`: a client id, a shared subscription or an MQTT topic name.
     pub(crate) async fn ask(&self, key: &str, request: Request) -> Result<Reply> {
         self.ask_shard(self.shard_of(key)?, request).await
     }
@@ -126,6 +128,7 @@ impl ShardClient {
         self.at_shard(number, request, self.router.within(CALL_TIME_MAX)).await
     }
 
+    /// Sends a request to the leader of shard `number`, with leader epochs if all nodes can read them, and unwraps the reply.
     async fn at_shard(&self, number: i32, request: Request, patience: Patience) -> Result<Reply> {
         let request =
             if self.node().image().knows(Level::CONTRACT) { request.dated() } else { request };
@@ -167,7 +170,9 @@ impl ShardClient {
         }
     }
 
-    /// A node that was frozen or cut off may still have connections whose sessions are elsewhere.
+    /// Keeps telling `node` in the background to end the connections with these tokens.
+    ///
+    /// A node that was frozen or cut off may still have connections whose sessions have moved elsewhere.
     pub(crate) fn evict_later(
         self: &Arc<ShardClient>,
         node: NodeId,
@@ -185,6 +190,7 @@ impl ShardClient {
         });
     }
 
+    /// Tells `node` once to end the connections with these tokens. Returns whether it has confirmed that in time.
     async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, why: Eviction) -> bool {
         let request = Evict(tokens, why);
         let asking = self.router.at_node(node, &request);

@@ -45,7 +45,9 @@ impl SharedName<'_> {
         })
     }
 
-    /// A binding is its author's subscription, so a denial hides the name from it as from a subscriber of MQTT.
+    /// Whether an ACL denies the author of a binding to read this MQTT topic.
+    ///
+    /// A binding is its author's subscription, so a denial applies to it as to an MQTT subscriber.
     fn is_hidden_from(&self, topology: &Topology, binding: &Binding) -> bool {
         topology.author(&Route::Binding(binding.clone())).is_some_and(|author| {
             let who = (&*author.principal, author.address, "");

@@ -27,12 +27,13 @@ use crate::metrics::Dropped;
 
 /// How long one read of a feed waits.
 const READ_WAIT: Duration = Duration::from_secs(10);
-/// Rules reach the nodes at different times, and their clocks differ. So a feed begins this much before its rule, and
-/// ends this much after it.
+/// Topic mappings reach the nodes at different times, and their clocks differ. So a feed begins this much before its mapping appears,
+/// and ends this much after it is removed.
 pub(crate) const SLACK_MS: i64 = 3_000;
 /// The position of a feed that has not found its start yet.
 const UNKNOWN: i64 = -1;
 
+/// Reads each mapped partition once, with one feed each, and passes its messages to the inboxes of this node's subscriptions.
 pub(crate) struct Fanout {
     pub remote: Arc<ShardClient>,
     pub shares: Arc<Shares>,
@@ -48,13 +49,14 @@ struct State {
     /// The inboxes of each filter, by the slots of their subscriptions.
     filters: Trie<BTreeMap<u64, Arc<Inbox>>>,
     feeds: HashMap<PartitionId, Running>,
-    /// When the feeds were last compared with the rules.
+    /// When the feeds were last compared with the topic mappings.
     checked_ms: i64,
-    /// The topics of the rules at that time, and their partitions.
+    /// The mapped topics at `checked_ms`. `partitions` has their partitions.
     topics: HashSet<Arc<str>>,
     partitions: HashSet<PartitionId>,
 }
 
+/// A feed with its task, which is aborted on drop. `wanted_ms` is when a subscription last needed the feed.
 struct Running {
     feed: Arc<Feed>,
     task: Option<AbortHandle>,
@@ -62,9 +64,9 @@ struct Running {
 }
 
 struct Feed {
-    /// The prefix can change.
+    /// The partition with its mapping, whose prefix can change.
     mapped: Mutex<Mapped>,
-    /// All records below it are passed on.
+    /// All records below this offset have been passed to the inboxes.
     position: AtomicI64,
     /// The leader epoch of that position, and of the offsets of its sessions.
     epoch: AtomicI32,
@@ -98,7 +100,7 @@ impl Fanout {
         }
     }
 
-    /// Keeps the feeds in line with the rules and the topics. It sleeps while nobody subscribes.
+    /// Starts and stops feeds periodically, as mappings, topics and subscriptions change. It sleeps while nobody subscribes.
     pub(crate) async fn keep(self: Arc<Fanout>) {
         loop {
             let is_idle = {
@@ -113,13 +115,14 @@ impl Fanout {
         }
     }
 
-    /// A number for a subscription. Later ones are larger.
+    /// Allocates a slot: the number that identifies a subscription on this node. Later slots are larger.
     pub(crate) fn next_slot(&self) -> u64 {
         self.slots.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Adds subscriptions. `ends` has the recent ends of some of their partitions. Returns from where each of those
-    /// partitions is passed on.
+    /// Registers subscriptions, each a slot and a filter, for an inbox, and starts the missing feeds of `partitions`.
+    ///
+    /// `ends` has recent end offsets of some of those partitions. Returns for each of these the first offset that the inbox gets.
     pub(crate) fn add<'a>(
         self: &Arc<Fanout>,
         inbox: &Arc<Inbox>,
@@ -143,7 +146,7 @@ impl Fanout {
         self.used.notify_one();
         let start = |mapped: &Mapped| {
             let end = mark_of(ends, mapped.id);
-            // Also without an end, because a session saves its offsets with the epoch of their feed.
+            // Start the feed also if its end is unknown, because a session saves its offsets with the epoch of their feed.
             if !state.feeds.contains_key(&mapped.id) {
                 self.start(&mut state, mapped, end.unwrap_or(UNKNOWN));
             }
@@ -161,7 +164,8 @@ impl Fanout {
         }
     }
 
-    /// Makes a partition live for a session again, unless the feed is past its cursor.
+    /// Lets the feed of a partition fill a session's inbox again, from `cursor` on. Returns false, and changes nothing, if the feed is
+    /// past the cursor or has no position.
     pub(crate) fn rejoin(&self, inbox: &Inbox, partition: PartitionId, cursor: i64) -> bool {
         let can_join = |state: &State| state.position(partition).is_some_and(|it| it <= cursor);
         if !can_join(&self.state.read()) {
@@ -174,7 +178,7 @@ impl Fanout {
         }
     }
 
-    /// The positions of the feeds whose prefixes are wanted.
+    /// The next offset of each feed whose mapping has a prefix that `is_wanted` accepts.
     pub(crate) fn positions(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<PartitionId, i64> {
         let state = self.state.read();
         let wanted =
@@ -182,7 +186,7 @@ impl Fanout {
         wanted.filter_map(|(id, _)| Some((*id, state.position(*id)?))).collect()
     }
 
-    /// The leader epochs of the feeds whose prefixes are wanted.
+    /// The leader epoch of each feed whose mapping has a prefix that `is_wanted` accepts.
     pub(crate) fn epochs(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<PartitionId, i32> {
         let state = self.state.read();
         let wanted =
@@ -190,13 +194,14 @@ impl Fanout {
         wanted.map(|(id, it)| (*id, it.feed.epoch.load(Ordering::Acquire))).collect()
     }
 
-    /// Whether a log may have lost its end, and its feed has not found out where.
+    /// Whether the partition's log may have been truncated, and its feed has not yet found out at which offset.
     pub(crate) fn is_in_doubt(&self, partition: PartitionId) -> bool {
         let known =
             self.state.read().feeds.get(&partition).map(|it| it.feed.epoch.load(Ordering::Acquire));
         known.is_some_and(|it| self.remote.renew(partition, it).is_none())
     }
 
+    /// Starts a feed for each mapped partition that a filter can match, and stops those that were not needed for `SLACK_MS`.
     fn refresh(self: &Arc<Fanout>, state: &mut State) {
         let now_ms = self.remote.now_ms();
         let topics = self.remote.node().config().mqtt.rules().map(|it| it.topic.clone()).collect();
@@ -205,7 +210,8 @@ impl Fanout {
         all.retain(|it| state.filters.reaches(&it.rule.prefix));
 
         for mapped in all {
-            // Producers choose timestamps, so those find the start only where nothing else does.
+            // A partition that is newer than its mapping is read from offset 0. Producers choose timestamps, so a search by time is only
+            // the last resort.
             let is_newer_than_rule =
                 state.topics.contains(&mapped.rule.topic) && !state.partitions.contains(&mapped.id);
             match state.feeds.get_mut(&mapped.id) {
@@ -246,15 +252,18 @@ impl Fanout {
         }
     }
 
+    /// Reads a feed's partition once, and passes the records to the inboxes. A feed without a position first looks up `since_ms`.
+    ///
+    /// If the log was truncated, it moves the feed and all sessions back instead.
     async fn step(&self, feed: &Arc<Feed>, since_ms: i64) -> Result<()> {
         let mapped = feed.mapped.lock().clone();
-        let known = feed.epoch.load(Ordering::Acquire);
+        let known_epoch = feed.epoch.load(Ordering::Acquire);
         let (read, epoch) = match feed.position.load(Ordering::Acquire) {
-            UNKNOWN if self.remote.renew(mapped.id, known).is_some() => {
+            UNKNOWN if self.remote.renew(mapped.id, known_epoch).is_some() => {
                 let start = self.remote.locate(mapped.id, Position::Time(since_ms)).await?;
-                (records::Offset(start).into(), known)
+                (records::Offset(start).into(), known_epoch)
             }
-            from => match self.remote.feed(mapped.id, (from, known), READ_WAIT).await? {
+            from => match self.remote.feed(mapped.id, (from, known_epoch), READ_WAIT).await? {
                 Followed::Records(read, epoch) => (read, epoch),
                 Followed::Cut(Cut { end, epoch }) => {
                     // No subscription begins or rejoins in between.
@@ -272,7 +281,7 @@ impl Fanout {
 
         let state = self.state.read();
         let mapped = feed.mapped.lock().clone();
-        // An aborted feed runs until its next wait.
+        // An aborted feed runs until its next wait, and must not deliver meanwhile.
         if state.feeds.get(&mapped.id).is_some_and(|it| Arc::ptr_eq(&it.feed, feed)) {
             pass_on(&state, &mapped, &read, !self.remote.deliveries().is_plentiful());
         }
@@ -283,24 +292,25 @@ impl Fanout {
     }
 }
 
-fn pass_on(state: &State, mapped: &Mapped, read: &Response, is_short: bool) {
-    let (chunk, found) = Chunk::select(&state.filters, mapped, read);
+/// Matches the records of a read against all filters, and pushes one portion to each inbox that has a match.
+fn pass_on(state: &State, mapped: &Mapped, read: &Response, is_memory_short: bool) {
+    let (chunk, matches) = Chunk::select(&state.filters, mapped, read);
     let chunk = Arc::new(chunk);
-    let has_overlap = found.len() > 1;
-    let mut all = Vec::new();
-    for (inboxes, places) in found {
-        let places: Arc<[u32]> = places.into();
-        all.extend(inboxes.iter().map(|(slot, inbox)| (inbox, (*slot, places.clone()))));
+    let has_overlap = matches.len() > 1;
+    let mut hits = Vec::new();
+    for (inboxes, indexes) in matches {
+        let indexes: Arc<[u32]> = indexes.into();
+        hits.extend(inboxes.iter().map(|(slot, inbox)| (inbox, (*slot, indexes.clone()))));
     }
 
     if has_overlap {
-        all.sort_unstable_by_key(|it| Arc::as_ptr(it.0));
+        hits.sort_unstable_by_key(|it| Arc::as_ptr(it.0));
     }
 
-    let mut all = all.into_iter().peekable();
-    while let Some((inbox, first)) = all.next() {
+    let mut hits = hits.into_iter().peekable();
+    while let Some((inbox, first)) = hits.next() {
         let others =
-            std::iter::from_fn(|| Some(all.next_if(|it| Arc::ptr_eq(it.0, inbox))?.1)).collect();
-        inbox.push(Portion { chunk: chunk.clone(), first, others, from: 0 }, is_short);
+            std::iter::from_fn(|| Some(hits.next_if(|it| Arc::ptr_eq(it.0, inbox))?.1)).collect();
+        inbox.push(Portion { chunk: chunk.clone(), first, others, from: 0 }, is_memory_short);
     }
 }

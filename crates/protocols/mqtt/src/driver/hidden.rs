@@ -26,11 +26,12 @@ use crate::limits::{SHARED_KEPT_TIME, SHARED_WAIT};
 use crate::machine::{Reply, Request};
 use crate::metrics::Dropped;
 
-/// A message waits this long for each message of its lease if a node does not tell who takes it, so that it keeps no core busy.
+/// If a node does not answer which messages its members take, each message is suspended this long per hidden message of its lease. That
+/// avoids a busy loop.
 const PAUSE_EACH: Duration = Duration::from_millis(40);
-/// This node leases nothing for so long for each message that it gives back to another. Otherwise it would get them again.
+/// This node pauses its leasing this long per message that it returns for another node. Otherwise it would lease them again itself.
 const YIELD_EACH: Duration = Duration::from_millis(1);
-/// How often a node that keeps messages asks whether a member has left for good.
+/// How often a node with suspended messages asks whether an offline member has left for good.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
 
 /// The state of the members that may read a message. A later variant outranks an earlier one.
@@ -41,7 +42,8 @@ enum Reader {
     Taking,
 }
 
-/// The messages that this node keeps in one queue. They are suspended at its leader, so they take no work until their time is over.
+/// The messages of one queue that this node holds back for offline members. They are suspended at the queue's leader, so they cause no
+/// work until the suspension ends.
 pub(crate) struct Suspended {
     /// The name of the share.
     share: Arc<str>,
@@ -49,10 +51,10 @@ pub(crate) struct Suspended {
     leases: Arc<OpenLeases>,
     /// The end of each suspension, with the message's lease. The oldest comes first.
     messages: VecDeque<(Deadline, LeaseKey)>,
-    /// The last count of the share's news that has released them.
+    /// The value of the shared subscription's `news` counter at the last release.
     news: u64,
     next_release: Deadline,
-    /// The members that were away when messages were kept.
+    /// The members that were offline when messages were suspended.
     away: BTreeSet<u64>,
     /// When the shard is next asked whether those members still exist.
     next_members_check: Deadline,
@@ -73,7 +75,8 @@ impl Suspended {
         }
     }
 
-    /// Offers the messages again if a member or a rule has come since. Members that come all the time keep no core busy.
+    /// Releases the suspended messages if `news` has changed, which means a new member or ACL. It does so at most once per
+    /// `SHARED_WAIT`, so that a stream of new members causes no busy loop.
     pub(crate) fn follow(&mut self, news: u64) {
         if news != self.news && self.next_release.has_passed() {
             self.news = news;
@@ -99,6 +102,7 @@ impl Suspended {
         }
     }
 
+    /// Returns all suspended messages to the queue, which offers them again.
     pub(crate) fn release(&mut self) {
         self.away.clear();
         for (_, key) in std::mem::take(&mut self.messages) {
@@ -106,7 +110,9 @@ impl Suspended {
         }
     }
 
-    /// Decides about messages of one lease, given their offsets and names. Returns how many of them no member takes now.
+    /// Returns, suspends or drops each message of one lease that no local member takes. `hidden` has their offsets and topic names.
+    ///
+    /// Returns how many of them no member on any node takes now.
     pub(crate) async fn settle(
         &mut self,
         remote: &ShardClient,
@@ -151,7 +157,7 @@ impl Suspended {
         untaken
     }
 
-    /// Finds the reader of each name. Returns `None` if a node does not answer.
+    /// Finds for each MQTT topic name the best state among the members that may read it. Returns `None` if a node does not answer.
     async fn readers<'a>(
         &mut self,
         remote: &ShardClient,
@@ -193,7 +199,8 @@ impl Suspended {
     }
 }
 
-/// The answers of all live nodes. `None` while some may not know the task.
+/// Sends `task` to all live nodes. An answer is `None` after a timeout. The result is `None` while some nodes are too old to know the
+/// request.
 pub(crate) async fn ask_nodes<R: Rpc>(
     remote: &ShardClient,
     task: R,

@@ -24,29 +24,29 @@ use crate::limits::{INBOX_BYTES_MAX, INBOX_CHUNKS_MAX};
 use crate::machine::{Marks, Message};
 use crate::record;
 
-/// The records of one read that somebody wants, decoded once.
+/// The records of one read that match at least one subscription, decoded once.
 #[derive(Debug)]
 pub(crate) struct Chunk {
     pub partition: PartitionId,
     pub rule: Rule,
-    /// With their offsets.
+    /// The messages, each after its offset.
     pub messages: Vec<(i64, Arc<Message>)>,
     /// The read covered everything below this offset.
     pub end: i64,
     /// About how much memory it keeps alive.
     bytes: usize,
-    /// The budget counts the read for as long as its last record lives.
+    /// Keeps the read's last record alive, because the memory budget counts the read for as long as that record lives.
     _last: Option<Bytes>,
 }
 
-/// The slot of a subscription, and the places of its messages in a chunk.
+/// The slot of a subscription, and the indexes of its messages in [`Chunk::messages`].
 pub(crate) type Hits = (u64, Arc<[u32]>);
 
 /// A session's part of a chunk.
 #[derive(Debug)]
 pub(crate) struct Portion {
     pub chunk: Arc<Chunk>,
-    /// Most sessions have one subscription that matches.
+    /// The hits of the first matching subscription. They are apart from `others`, because most sessions have only one.
     pub first: Hits,
     pub others: Vec<Hits>,
     /// The session has had the messages below this offset.
@@ -65,11 +65,11 @@ struct State {
     bytes: usize,
     leased: VecDeque<Leased>,
     leased_bytes: usize,
-    /// The shares that wait until it takes their messages again.
+    /// The shared subscriptions to notify when this inbox has room for their messages again.
     sharers: Vec<Arc<Notify>>,
-    /// Sorted by partition. One without a lane is live.
+    /// The session's cursors, sorted by partition. A partition without an entry is live.
     lanes: Vec<PartitionCursor>,
-    /// Where logs have lost their ends. The session takes no portion before it has moved back.
+    /// The offsets at which logs were truncated. The session takes no portion before it has moved its cursors back.
     cuts: Marks,
     waker: Option<Waker>,
     /// Whether the session has found the inbox empty.
@@ -77,7 +77,7 @@ struct State {
     /// Whether its client has stopped taking messages.
     is_stalled: bool,
     eviction: Option<Eviction>,
-    /// They are dropped once the session is released.
+    /// One for each task that waits for the eviction. Dropping them tells those tasks that the session is released.
     evictors: Vec<oneshot::Sender<()>>,
 }
 
@@ -94,7 +94,8 @@ struct PartitionCursor {
 pub(crate) struct Inboxes(Mutex<HashMap<u64, Arc<Inbox>>>);
 
 impl Chunk {
-    /// Matches the records of a read. Returns, for each filter that selects some, its value and their places.
+    /// Matches the records of a read against `filters`. Returns the chunk and, for each filter with matches, its value in the trie and
+    /// the indexes of its messages in the chunk.
     pub(crate) fn select<'a, T>(
         filters: &'a Trie<T>,
         Mapped { id, rule }: &Mapped,
@@ -103,21 +104,21 @@ impl Chunk {
         let mut messages = Vec::new();
         let mut bytes = 0;
         let mut found = Vec::<(&T, Vec<u32>)>::new();
-        let mut places = HashMap::new();
+        let mut found_at = HashMap::new();
         let mut last = 0;
         for stored in &read.messages {
             let record = gateway::stored::parse(&stored.record);
             let name = record::name_of(rule, &record);
-            let place = u32::try_from(messages.len()).unwrap_or(u32::MAX);
+            let index = u32::try_from(messages.len()).unwrap_or(u32::MAX);
             let mut is_wanted = false;
             filters.select(&name, &mut |value| {
                 if found.get(last).is_none_or(|it| !std::ptr::eq(it.0, value)) {
-                    last = *places.entry(std::ptr::from_ref(value)).or_insert_with(|| {
+                    last = *found_at.entry(std::ptr::from_ref(value)).or_insert_with(|| {
                         found.push((value, Vec::new()));
                         found.len() - 1
                     });
                 }
-                found[last].1.push(place);
+                found[last].1.push(index);
                 is_wanted = true;
             });
             bytes += stored.record.len();
@@ -146,6 +147,7 @@ impl Chunk {
 }
 
 impl Portion {
+    /// The offset at which the session has to go on if it does not get this portion.
     fn start(&self) -> i64 {
         let first = self.others.iter().chain([&self.first]).filter_map(|it| it.1.first()).min();
         first.map_or(self.chunk.end, |it| self.chunk.messages[*it as usize].0).max(self.from)
@@ -153,6 +155,7 @@ impl Portion {
 }
 
 impl State {
+    /// The cursor of a partition. A missing one is added as live, at offset 0.
     fn lane(&mut self, partition: PartitionId) -> &mut PartitionCursor {
         let at =
             self.lanes.binary_search_by_key(&partition, |it| it.partition).unwrap_or_else(|at| {
@@ -163,7 +166,7 @@ impl State {
         &mut self.lanes[at]
     }
 
-    /// Gives up all portions. The session will find their messages in the log.
+    /// Discards all portions, and marks their partitions as behind. The session will read their messages from the log.
     fn shed(&mut self) {
         for portion in std::mem::take(&mut self.portions) {
             let lane = self.lane(portion.chunk.partition);
@@ -176,7 +179,7 @@ impl State {
         self.bytes = 0;
     }
 
-    /// The session takes messages.
+    /// Notes that the session takes messages again, and wakes the shared subscriptions that wait for it, if it has room.
     fn go_on(&mut self) {
         self.is_stalled = false;
         if self.leased_bytes < WAITING_DELIVERY_BYTES_MAX {
@@ -196,8 +199,10 @@ impl State {
 }
 
 impl Inbox {
-    /// With `is_short`, the node has little room for deliveries.
-    pub(crate) fn push(&self, mut portion: Portion, is_short: bool) {
+    /// Queues a portion and wakes the session, unless the partition is behind or the session is past the chunk.
+    ///
+    /// A full or stalled inbox discards all its portions. With `is_memory_short`, the inbox counts as full earlier.
+    pub(crate) fn push(&self, mut portion: Portion, is_memory_short: bool) {
         let mut state = self.0.lock();
         let lane = *state.lane(portion.chunk.partition);
         if lane.is_behind || lane.next >= portion.chunk.end {
@@ -211,7 +216,7 @@ impl Inbox {
         if state.is_stalled
             || (count > 1
                 && state.bytes
-                    > if is_short { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX })
+                    > if is_memory_short { WAITING_DELIVERY_BYTES_MAX } else { INBOX_BYTES_MAX })
             || count > INBOX_CHUNKS_MAX
         {
             state.shed();
@@ -219,9 +224,10 @@ impl Inbox {
         state.wake();
     }
 
+    /// Queues a message of a shared subscription, unless the inbox is stalled.
     pub(crate) fn push_leased(&self, leased: Leased) {
         let mut state = self.0.lock();
-        // Dropping it gives it back.
+        // A stalled inbox drops the lease, which returns the message to its queue.
         if !state.is_stalled {
             state.leased_bytes += crate::record::size_of(&leased.1);
             state.leased.push_back(leased);
@@ -229,7 +235,7 @@ impl Inbox {
         }
     }
 
-    /// Whether it wants more messages of shared subscriptions. Otherwise `freed` is notified when it does.
+    /// Whether the inbox has room for more messages of shared subscriptions. If not, `freed` is notified once it has.
     pub(crate) fn takes_leases(&self, freed: &Arc<Notify>) -> bool {
         let mut state = self.0.lock();
         let takes = !state.is_stalled && state.leased_bytes < WAITING_DELIVERY_BYTES_MAX;
@@ -244,7 +250,7 @@ impl Inbox {
         self.0.lock().is_stalled
     }
 
-    /// Has the next push wake the task of [`Inbox::poll_eviction`]. Returns whether anything waits already.
+    /// Returns whether anything waits in the inbox. If not, the next push wakes the task that last called [`Inbox::poll_eviction`].
     pub(crate) fn listen(&self) -> bool {
         let mut state = self.0.lock();
         let is_empty =
@@ -258,6 +264,7 @@ impl Inbox {
         !is_empty
     }
 
+    /// Takes the next portion, and moves the cursor past it. Returns `None` also while a truncation waits for [`Inbox::take_cuts`].
     pub(crate) fn take(&self) -> Option<Portion> {
         let mut state = self.0.lock();
         state.go_on();
@@ -276,7 +283,9 @@ impl Inbox {
         Some(leased)
     }
 
-    /// Keeps no chunks and no leases until the session takes messages again. It gives back the rest of a portion that it has taken.
+    /// Discards all portions and leases, and keeps no new ones until the session takes messages again.
+    ///
+    /// `unsent` is the partition and offset of the rest of a portion that the session has taken. It will read that from the log.
     pub(crate) fn stall(&self, unsent: Option<(PartitionId, i64)>) {
         let mut state = self.0.lock();
         state.shed();
@@ -288,7 +297,7 @@ impl Inbox {
         }
     }
 
-    /// For a partition that is behind: where the session goes on, and whether it is still behind there.
+    /// Sets the cursor of a partition that is behind to `next`, and notes whether it is still behind there.
     pub(crate) fn move_to(&self, partition: PartitionId, next: i64, is_behind: bool) {
         *self.0.lock().lane(partition) = PartitionCursor { partition, next, is_behind };
     }
@@ -297,8 +306,9 @@ impl Inbox {
         std::mem::take(&mut self.0.lock().cuts)
     }
 
-    /// Moves the cursor of a partition back to `end`, if it is beyond that, which it returns. The session gives back the rest
-    /// of a portion that it has taken.
+    /// Moves the cursor of a truncated partition back to `end`. Returns whether the cursor was beyond `end`.
+    ///
+    /// `unsent` is the first unsent offset of a portion that the session has taken, and counts as the cursor then.
     pub(crate) fn rewind(&self, partition: PartitionId, end: i64, unsent: Option<i64>) -> bool {
         let mut state = self.0.lock();
         if state.portions.iter().any(|it| it.chunk.partition == partition) {
@@ -321,7 +331,8 @@ impl Inbox {
         self.0.lock().lanes.retain(|it| it.partition != partition);
     }
 
-    /// A partition that is behind and may be read, with its cursor. They take turns.
+    /// Picks a partition that is behind and that `may_read` accepts, and returns it with its cursor. A rising `turn` picks them
+    /// round-robin.
     pub(crate) fn behind(
         &self,
         turn: usize,
@@ -336,7 +347,8 @@ impl Inbox {
         behind.nth(turn % behind.clone().count().max(1))
     }
 
-    /// Turns the positions of the feeds, which were read before, into the session's cursors.
+    /// Turns `marks` from the positions of the feeds, which the caller has read before, into the first offsets that the session has not
+    /// taken.
     pub(crate) fn cursors(&self, marks: &mut BTreeMap<PartitionId, i64>) {
         let state = self.0.lock();
         for lane in &state.lanes {
@@ -355,6 +367,7 @@ impl Inbox {
         }
     }
 
+    /// Returns why the connection has to end, if it has to. It also registers the waker that new messages use.
     pub(crate) fn poll_eviction(&self, context: &Context<'_>) -> Poll<Eviction> {
         let mut state = self.0.lock();
         if state.waker.as_ref().is_none_or(|it| !it.will_wake(context.waker())) {
@@ -363,7 +376,7 @@ impl Inbox {
         state.eviction.map_or(Poll::Pending, Poll::Ready)
     }
 
-    /// Gives the messages of shared subscriptions back.
+    /// Empties the inbox. Messages of shared subscriptions return to their queues.
     pub(crate) fn clear(&self) {
         let mut state = self.0.lock();
         (state.portions, state.leased, state.bytes, state.leased_bytes) = Default::default();
@@ -375,7 +388,7 @@ impl Inboxes {
         self.0.lock().entry(token).or_default().clone()
     }
 
-    /// Its session is released.
+    /// Removes the inbox of a released session, and so wakes those who wait for its eviction.
     pub(crate) fn remove(&self, token: u64) {
         if let Some(inbox) = self.0.lock().remove(&token) {
             inbox.0.lock().evictors.clear();

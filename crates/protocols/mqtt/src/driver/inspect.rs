@@ -26,7 +26,7 @@ use broker::topology::SHARED_EXCHANGE;
 
 /// How long a view waits for the scans, and again for the leaders of the shares.
 const WAIT: Duration = Duration::from_secs(2);
-/// The sessions with a backlog that one shard reports, and those that it reports for one message.
+/// The most backlogs of sessions that one shard reports.
 const BACKLOGS_MAX: usize = 10_000;
 const STANDINGS_MAX: usize = 200;
 /// The sessions of one shard that a route names because they nearly match.
@@ -202,7 +202,7 @@ impl Inspect for Sessions {
 }
 
 impl Sessions {
-    /// One for each partition that the filter of a share reaches.
+    /// Describes the queue of a shared subscription in each partition that its filter can match.
     fn of_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
         let reached = mapping::all(self.0.node(), |prefix| names::reaches(filter_of(name), prefix));
         let pending = |it: mapping::Mapped| Pending {
@@ -215,7 +215,7 @@ impl Sessions {
     }
 }
 
-/// A share has no index, so its count reads the log.
+/// Counts the backlog of a shared subscription, until `until` at the latest. It has no index, so this reads the log.
 async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Reader {
     let mut reader = pending.reader.clone();
     let left = until.saturating_sub(here.remote.router.now());
@@ -227,6 +227,7 @@ async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Rea
     reader
 }
 
+/// Describes what waits for a session in each partition: its cursor, its unacknowledged offsets and its filters.
 fn of_session(image: &Image, view: SessionView<'_>) -> Vec<Pending> {
     let pending = |reader: Reader| {
         let (partition, _) = *reader.heads.first()?;
@@ -264,7 +265,7 @@ fn session(view: SessionView<'_>, topic: &str) -> Reader {
     reader
 }
 
-/// One for each partition in which it has messages.
+/// The backlog of a session in each partition in which it has unsent or unacknowledged messages.
 fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader> + use<> {
     let mut all = BTreeMap::<PartitionId, Reader>::new();
     let unsent = view.waiting().map(|it| (it.partition, it.first, Some(it)));
@@ -284,6 +285,7 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
     all.into_values()
 }
 
+/// The delivery state of one message for a session, with the reason. `None` if no unshared subscription matches `name`.
 fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
     let (subscription, reached) =
         view.reached(name, spot.partition, spot.offset.unwrap_or(i64::MAX))?;
@@ -316,7 +318,7 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
     Some(Standing { holder: (state == State::Held).then(|| view.client.to_owned()), ..standing })
 }
 
-/// A session that does not get a name, although one of its filters looks meant for it.
+/// Explains why a session does not get the MQTT topic `name`, if none of its filters matches but one nearly does.
 fn near_miss(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
     let filter = view.all_filters().find(|it| insight::route::is_near(it, name, '/'))?;
     view.all_filters().all(|it| !names::matches(it, name)).then(|| {

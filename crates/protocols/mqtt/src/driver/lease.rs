@@ -35,9 +35,9 @@ pub(crate) struct Credit {
     pub held: AtomicUsize,
     /// Notified when a member has room again. All members of the share on this node have the same one.
     pub freed: Arc<Notify>,
-    /// Set when a member has joined, or takes messages again. All members have the same one.
+    /// Set when a member has joined, or takes messages again. All members of the shared subscription on this node share the flag.
     has_return: Arc<AtomicBool>,
-    /// The member counts as away from then on, unless it has room.
+    /// After this deadline, the member counts as away unless it has room.
     away_after: Mutex<Deadline>,
 }
 
@@ -68,7 +68,7 @@ impl Credit {
         !self.away_after.lock().has_passed()
     }
 
-    /// Postpones the time at which the member counts as away. Returns the earlier one.
+    /// Notes that the member has got or settled a message, which postpones `away_after`. Returns the previous deadline.
     fn note_move(&self) -> Deadline {
         std::mem::replace(&mut self.away_after.lock(), Deadline::after(SHARED_LEASE))
     }
@@ -93,7 +93,8 @@ impl OpenLeases {
         self.changed.notify_one();
     }
 
-    /// What to tell the leader. With `renews`, that includes all open leases.
+    /// Takes the dispositions for the queue's leader, each after its offset and token. With `renews`, it adds a renewal of each open
+    /// lease.
     pub(crate) fn take(&self, renews: bool) -> Vec<(i64, i64, Disposition)> {
         let mut state = self.state.lock();
         let mut dispositions = std::mem::take(&mut state.dispositions);
@@ -112,7 +113,7 @@ impl OpenLeases {
 }
 
 impl Lease {
-    /// The message is done.
+    /// Acknowledges the message, so that no other member gets it.
     pub fn accept(mut self) {
         self.disposition = Disposition::Accept;
     }

@@ -1,4 +1,4 @@
-//! The partitions that the rules map, and whether offsets in them are still right.
+//! The partitions that the topic mappings (`Rule`) cover, and whether stored offsets in them are still valid.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use gateway::PartitionId;
 
 use crate::metrics::Dropped;
 
-/// A partition with its rule.
+/// A partition with the mapping of its topic.
 #[derive(Clone, Debug)]
 pub(crate) struct Mapped {
     pub id: PartitionId,
     pub rule: Rule,
 }
 
-/// The partitions of the rules whose prefixes are wanted, sorted.
+/// The partitions of all mappings whose prefix `is_wanted` accepts, sorted.
 pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> {
     let config = node.config();
     let image = node.image();
@@ -38,7 +38,7 @@ pub(crate) fn undated_epoch(node: &Node, id: PartitionId) -> Option<i32> {
     Some(id.in_image(&node.image())?.safety.undated_epoch()?.0)
 }
 
-/// Counts and logs messages that waited in a partition when it lost its names.
+/// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped or given another prefix.
 pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
     if messages > 0 {
         let reason = loss_of(node, id);
@@ -55,12 +55,12 @@ pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
     }
 }
 
-/// Why what waited in a partition is for nobody.
+/// The reason to report for dropped messages of a partition: its topic is deleted, or else its mapping has changed.
 pub(crate) fn loss_of(node: &Node, id: PartitionId) -> Dropped {
     id.in_image(&node.image()).map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)
 }
 
-/// `None` if the topic is deleted, or has no rule.
+/// Looks up the mapping of a partition. `None` if its topic is deleted or not mapped.
 pub(crate) fn find(node: &Node, id: PartitionId) -> Option<Mapped> {
     let topic: Arc<str> = node.image().topic_by_id(id.topic_id())?.name.clone();
     Some(Mapped { id, rule: node.config().mqtt.rules().find(|it| it.topic == topic)?.clone() })

@@ -23,16 +23,17 @@ pub(crate) async fn run(client: Arc<ShardClient>) {
     }
 }
 
+/// Waits until all shards have scanned a partition to its present end, and then reports that offset to retention. `None` on any failure.
 async fn check(client: &ShardClient, topic: TopicId, number: i32) -> Option<()> {
-    let known = client.node().image().topic_by_id(topic)?.clone();
-    let epoch = known.partition(number)?.leader_epoch;
-    let mapped = mapping::find(client.node(), PartitionId::of(&known, number))?;
+    let topic_image = client.node().image().topic_by_id(topic)?.clone();
+    let epoch = topic_image.partition(number)?.leader_epoch;
+    let mapped = mapping::find(client.node(), PartitionId::of(&topic_image, number))?;
 
     let barrier = client.barrier(&[mapped]).await.ok()?;
     let &(_, end) = barrier.first()?;
     if let Err(error) = client.ask_all(Request::after(barrier)).await {
         tracing::warn!(
-            topic = &*known.name,
+            topic = &*topic_image.name,
             partition = number,
             error = error.message,
             "retention waits until __mqtt_state has stored the retained messages"

@@ -91,7 +91,7 @@ impl Rpc for Takers {
     type Reply = Reply;
 }
 
-/// Tells that the share with this generation has a member that takes messages again, or a new one.
+/// Tells a node that the shared subscription with this generation has a new member, or one that takes messages again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Returned(pub u64);
 

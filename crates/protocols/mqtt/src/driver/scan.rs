@@ -1,6 +1,6 @@
 //! Shows the records of one mapped partition to the shards that this node leads.
 //!
-//! It reads from where the slowest shard stands. Nobody waits for it but new subscriptions, so it gathers records.
+//! It reads from the offset of the slowest shard. Only new subscriptions wait for it, so it pauses to read in larger batches.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,24 +22,24 @@ use crate::record;
 
 /// The pause after a read that has reached the end of the log.
 const GATHERING: Duration = Duration::from_millis(50);
-/// A read with fewer bytes has probably reached it.
+/// A read with fewer bytes has probably reached the end of the log.
 const FULL_READ_BYTES: usize = 16 << 10;
 const READ_WAIT: Duration = Duration::from_secs(5);
-/// A new shard begins with the records of this time. Its topic may be that much older than its first leader.
+/// A new shard begins this far in the past, because the mapped topic may be that much older than the shard's first leader.
 const FIRST_LOOK_BACK_MS: i64 = 300_000;
 
-/// What the shards need next.
+/// What the shards need next from the scan. An earlier variant is more urgent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Need {
-    /// One has offsets of this epoch, which the log may have lost.
+    /// A shard has offsets of this leader epoch, which the log may have lost by truncation.
     Cut(i32),
-    /// One does not know the partition.
+    /// A shard has not scanned the partition yet.
     Start(Beginning),
     From(i64),
     Nothing,
 }
 
-/// Ends when the partition is no longer mapped.
+/// Scans a partition for the shards of this node, until it is no longer mapped.
 pub(crate) async fn run(remote: Arc<ShardClient>, partition: PartitionId) {
     let mut wanted = remote.scan_wanted.subscribe();
     while let Some(mapped) = mapping::find(remote.node(), partition) {
@@ -57,6 +57,7 @@ pub(crate) async fn run(remote: Arc<ShardClient>, partition: PartitionId) {
     }
 }
 
+/// The most urgent need of this node's shards in a partition. It also updates the leader epochs of their offsets.
 fn need(remote: &ShardClient, Mapped { id, rule }: &Mapped) -> Need {
     let mut need = Need::Nothing;
     let may_date = remote.node().image().knows(Level::CONTRACT);
@@ -67,10 +68,10 @@ fn need(remote: &ShardClient, Mapped { id, rule }: &Mapped) -> Need {
         {
             shard.date(*id, epoch);
         }
-        let known = shard.epoch(*id).unwrap_or_else(|| remote.epoch(*id));
-        need = need.min(match (shard.scanned(*id), remote.renew(*id, known)) {
+        let known_epoch = shard.epoch(*id).unwrap_or_else(|| remote.epoch(*id));
+        need = need.min(match (shard.scanned(*id), remote.renew(*id, known_epoch)) {
             (None, _) => Need::Start(shard.beginning(&rule.topic)),
-            (Some(_), None) => Need::Cut(known),
+            (Some(_), None) => Need::Cut(known_epoch),
             (Some(from), Some(epoch)) => {
                 may_date.then(|| shard.date(*id, epoch));
                 Need::From(from)
@@ -80,7 +81,7 @@ fn need(remote: &ShardClient, Mapped { id, rule }: &Mapped) -> Need {
     need
 }
 
-/// Returns how long to pause.
+/// Serves the most urgent [`ScanNeed`]: rewinds shards, gives them a start offset, or reads records for them. Returns how long to pause.
 async fn step(
     remote: &ShardClient,
     mapped: &Mapped,
@@ -89,10 +90,10 @@ async fn step(
     let id = mapped.id;
     let epoch = remote.epoch(id);
     let from = match need(remote, mapped) {
-        Need::Cut(known) => {
-            let Cut { end, epoch } = remote.cut(mapped.id, known).await?;
+        Need::Cut(known_epoch) => {
+            let Cut { end, epoch } = remote.cut(mapped.id, known_epoch).await?;
             remote.sessions.change(|shard, _, changes| {
-                if shard.epoch(id) == Some(known) {
+                if shard.epoch(id) == Some(known_epoch) {
                     shard.rewind(id, end, epoch, changes);
                 }
             });
@@ -108,7 +109,7 @@ async fn step(
                 Beginning::Start => 0,
             };
             remote.sessions.change(|shard, _, changes| {
-                // One that needs all records gets its own turn.
+                // A shard that needs all records must not get a start that was found by time, nor the reverse. A later step serves it.
                 let fits = (shard.beginning(&mapped.rule.topic) == Beginning::Start)
                     == (beginning == Beginning::Start);
                 if fits && shard.scanned(id).is_none() {
@@ -139,6 +140,7 @@ async fn step(
     Ok(if bytes < FULL_READ_BYTES { GATHERING } else { Duration::ZERO })
 }
 
+/// Passes the records that were read from offset `from` to all shards of this node, and reports what is dropped or not retained.
 fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
     let topic = &*mapped.rule.topic;
     let id = mapped.id;
@@ -155,7 +157,7 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
 
     let records: Vec<_> = read.messages.iter().map(|it| seen(remote, mapped, it)).collect();
     remote.sessions.change(|shard, turn, changes| {
-        // It has begun to lead during the read.
+        // This shard was loaded during the read, and has to be rewound first.
         if shard.epoch(id).is_some_and(|it| remote.renew(id, it).is_none()) {
             return;
         }
@@ -176,6 +178,7 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
     }
 }
 
+/// Converts a stored record for the shards: its MQTT topic name, and its message if it has the retain flag.
 fn seen<'a>(remote: &ShardClient, Mapped { id, rule }: &'a Mapped, stored: &'a Stored) -> Seen<'a> {
     let record = gateway::stored::parse(&stored.record);
     let &Stored { offset, timestamp, .. } = stored;
@@ -183,7 +186,7 @@ fn seen<'a>(remote: &ShardClient, Mapped { id, rule }: &'a Mapped, stored: &'a S
     let shard = record::is_retained(&record).then(|| remote.shard_of(&name).ok()).flatten();
     let kept = shard.map(|shard| {
         let message = record::message_of(&name, &record, &stored.record);
-        // A record from before a longer rule must not outrank those of the name's own topic.
+        // If a mapping with a longer prefix now sends this name to another topic, this old record must not replace the messages there.
         let is_own = remote.node().config().mqtt.rule_for(&name).topic == rule.topic;
         let timestamp = if is_own { timestamp } else { 0 };
         let kept =

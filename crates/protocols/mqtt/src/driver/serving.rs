@@ -73,9 +73,10 @@ impl ShardClient {
         is_rewinding
     }
 
+    /// Answers a request to a shard that this node leads. Fails as unavailable while the shard is not ready, so that the caller retries.
     async fn answer(self: Arc<Self>, AskShard(number, request): AskShard) -> Result<Reply> {
         if let Request::Claim(_, claim) = request.plain() {
-            // The shard would take the session away at once.
+            // Refuse the claim of a node that is not alive, because the shard would take the session away again at once.
             let image = self.node().image();
             let node = image.broker(NodeId(claim.holder.node));
             let is_alive = node.is_some_and(|it| it.epoch == claim.holder.epoch && !it.fenced);
@@ -105,6 +106,7 @@ impl ShardClient {
         }
     }
 
+    /// Repeats a request for retained messages until the shard has scanned up to the request's barrier.
     async fn after_barrier(&self, number: i32, mut request: Request) -> Reply {
         let began = self.router.now();
         let mut moved = self.scan_moved.subscribe();
@@ -123,6 +125,7 @@ impl ShardClient {
         }
     }
 
+    /// Leases up to `count` matching records from the queue of a shared subscription. It waits up to `SHARED_WAIT` for the first.
     async fn lease_shared(self: Arc<Self>, request: LeaseShared) -> Result<Response> {
         let LeaseShared {
             queue: SharedQueue { name: queue, partition: id },
@@ -153,6 +156,7 @@ impl ShardClient {
         }
     }
 
+    /// Applies the dispositions of leases to the queue of a shared subscription, and returns the first error.
     async fn settle_all(self: Arc<Self>, request: Settle) -> Result<Response> {
         let Settle { queue: SharedQueue { name: queue, partition: id }, dispositions } = request;
         let id = records::delivery::QueueId { topic: id.topic, partition: id.number };

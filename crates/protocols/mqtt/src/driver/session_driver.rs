@@ -21,6 +21,7 @@ use crate::limits::{CHORES_MAX, PATROL_PERIOD};
 use crate::machine::{Message, Peer, Request, SessionTask, Will, Work};
 use crate::metrics::Dropped;
 
+/// Runs the periodic patrol and the jobs of this node's shards, until the broker stops.
 pub(crate) async fn run(remote: Arc<ShardClient>) {
     let sessions = &remote.sessions;
     let patrolling = async {
@@ -47,13 +48,14 @@ pub(crate) async fn run(remote: Arc<ShardClient>) {
     }
 }
 
-/// Returns when the node leads no shard.
+/// Periodically starts a scan for each mapped partition, and passes the mappings, the time and the lost nodes to the shards. Returns
+/// when the node leads no shard.
 async fn patrol(remote: &Arc<ShardClient>) {
     let mut scans = JoinSet::supervised(&remote.node().env.supervisor);
     let mut scanned = HashMap::<_, AbortHandle>::new();
     let mut wanted = remote.scan_wanted.subscribe();
     while remote.sessions.leads() {
-        // In this order, a rule that comes in between is still new at the next turn.
+        // Read the mappings before their partitions, so that a mapping that arrives in between is still new in the next iteration.
         let config = remote.node().config();
         let rules = config.mqtt.rules().map(|it| (it.topic.clone(), it.prefix.clone())).collect();
         let mapped =
@@ -95,6 +97,7 @@ async fn patrol(remote: &Arc<ShardClient>) {
     }
 }
 
+/// Runs a job once its cause is committed, retries it after passing failures, and reports its end to the shard.
 async fn work(remote: Arc<ShardClient>, job: Job) {
     let sessions = &remote.sessions;
     let is_refused = loop {
@@ -102,7 +105,8 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
             return;
         }
 
-        // The next leader of the shard does it too, and then lets the client back in. A will must not follow that.
+        // Stop when this node loses the shard. The next leader repeats the job and then lets the client reconnect, and a will must not
+        // be published after that.
         let deposed = async {
             while sessions.has(&job) {
                 sleep(PATROL_PERIOD / 5).await;
@@ -133,6 +137,7 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
     }
 }
 
+/// Tries once to do the work of a shard.
 async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
     match work {
         Work::SessionTask(_, SessionTask::Append(parcel)) => {
@@ -177,6 +182,7 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
     }
 }
 
+/// Publishes the will of a client, if its user still has the permission to write the will's MQTT topic.
 async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Peer) -> Result<()> {
     let config = remote.node().config();
     let (_, name) = crate::special::split_delay(&will.message.name)?;

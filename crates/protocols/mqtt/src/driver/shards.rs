@@ -32,7 +32,7 @@ pub struct Sessions {
 #[derive(Debug)]
 pub struct Job(Due<Work>);
 
-/// What a change of a shard is told.
+/// What [`Sessions::change`] passes to its closure beside the shard.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardContext {
     /// The shard's partition.
@@ -138,6 +138,7 @@ impl Sessions {
         self.coordinator.shard(job.0.shard).filter(|it| it.epoch() == job.0.epoch)
     }
 
+    /// Calls `change` with a shard, and appends the resulting records. Returns false if the shard could not be changed now.
     fn change_one(
         &self,
         shard: &Arc<Shard<SessionShard>>,

@@ -30,12 +30,12 @@ use crate::record;
 
 /// The most messages in one lease.
 const LEASED_MAX: usize = 1_024;
-/// The most that a lease grows to while no member takes its messages, however little room the members have.
+/// The largest lease while no member takes the leased messages. Leases then grow up to this size, however little room the members have.
 const PASSED_MAX: usize = 256;
-/// Time for an operator to replace a rule.
+/// How long messages wait for a member that has lost its permission, so that an operator can replace an ACL.
 const RULE_GRACE: std::time::Duration = std::time::Duration::from_secs(50);
 
-/// The shares that have members on this node, by their generation.
+/// The shared subscriptions that have members on this node, by their generation.
 pub(crate) struct Shares {
     remote: Arc<ShardClient>,
     all: Mutex<HashMap<u64, Arc<Share>>>,
@@ -50,7 +50,7 @@ struct Share {
     freed: Arc<Notify>,
     /// A member has joined or takes messages again, and the nodes do not know that yet.
     has_return: Arc<AtomicBool>,
-    /// Counts the changes that can give a kept message a reader.
+    /// Counts the changes after which a suspended message may have a reader: new or returning members, and new ACLs.
     news: AtomicU64,
 }
 
@@ -65,7 +65,7 @@ struct Members {
 struct Member {
     subscriber: Subscriber,
     credit: Arc<Credit>,
-    /// The topics in which no rule allows its subscription, each with until when its messages wait for it.
+    /// The topics in which no ACL allows the member's subscription, each with the end of its grace period.
     graces: Mutex<HashMap<Box<str>, Deadline>>,
 }
 
@@ -84,9 +84,9 @@ pub(crate) struct Subscriber {
 /// The task that leases from the queue of one partition.
 struct LeaseTask {
     start: i64,
-    /// The leader epoch of that start. `None` until the shard has confirmed it.
+    /// The leader epoch of `start`. `None` until the shard has confirmed it.
     epoch: Option<i32>,
-    /// The last such epoch. The task deals nothing that a log with a lost end may have given since.
+    /// The last confirmed epoch. The task delivers nothing while the log may have been truncated since that epoch.
     confirmed: Arc<AtomicI32>,
     task: Option<AbortHandle>,
 }
@@ -96,6 +96,7 @@ impl Shares {
         Shares { remote, all: Mutex::default() }
     }
 
+    /// Adds a member to the shared subscription `name`. The first member on this node starts the leasing.
     pub(crate) fn join(
         &self,
         name: &Arc<str>,
@@ -131,6 +132,7 @@ impl Shares {
         }
     }
 
+    /// Removes the member with this slot, and forgets the shared subscription if it has no member left on this node.
     pub(crate) fn leave(&self, name: &str, slot: u64) {
         self.all.lock().retain(|_, share| {
             if *share.name == *name {
@@ -143,14 +145,15 @@ impl Shares {
 }
 
 impl Shares {
-    /// The answer to [`super::rpc::Takers`].
+    /// Answers a [`super::rpc::AskReadiness`]: lists the members on this node, and says for each name whether one of them may read it
+    /// and takes messages.
     pub(crate) fn takers(&self, generation: u64, topic: &str, names: &[Box<str>]) -> Reply {
         let Some(share) = self.all.lock().get(&generation).cloned() else {
             return Reply::Takers(Vec::new(), vec![None; names.len()]);
         };
 
         let Members { all: members, .. } = &*share.members.lock();
-        // One that has just lost its rule counts as away, because it may get the rule back.
+        // A member that has just lost its permission counts as away, because it may get the permission back.
         let is_settled = |it: &&Member| {
             it.has_right(&self.remote, &share.filter, topic)
                 || it.graces.lock().get(topic).is_some_and(|it| it.has_passed())
@@ -167,7 +170,7 @@ impl Shares {
         Reply::Takers(numbers, names.iter().map(|it| is_taken(it)).collect())
     }
 
-    /// Another node has a member that may want the messages that this one keeps.
+    /// Notes that another node has a member that may want the messages that this node has suspended.
     pub(crate) fn note_return(&self, generation: u64) {
         if let Some(share) = self.all.lock().get(&generation) {
             share.news.fetch_add(1, Ordering::AcqRel);
@@ -176,7 +179,7 @@ impl Shares {
 }
 
 impl Member {
-    /// Whether a rule allows its subscription. It also begins or ends the grace.
+    /// Whether an ACL allows the member's subscription in `topic`. It also starts or ends the grace period for that topic.
     fn has_right(&self, remote: &ShardClient, filter: &str, topic: &str) -> bool {
         let has_right = self.may_read(remote, filter, topic);
         let mut graces = self.graces.lock();
@@ -199,7 +202,7 @@ impl Member {
 }
 
 impl Share {
-    /// Once it has none, it gets none again.
+    /// Whether any member is on this node. After the last has left, a new member gets a new `Share`.
     fn has_members(&self) -> bool {
         !self.members.lock().all.is_empty()
     }
@@ -217,7 +220,8 @@ impl Share {
                 lease_task.epoch = lease_task.epoch.and_then(|it| remote.renew(*id, it));
             }
 
-            // The shard answers for these only after it has moved back.
+            // Find the partitions whose start is in doubt. The shard answers only after it has rewound them, so its reply confirms their
+            // epochs.
             let image = remote.node().image();
             let led = partitions.iter().filter_map(|it| {
                 let partition = it.id.in_image(&image)?;
@@ -270,7 +274,8 @@ impl Share {
         }
     }
 
-    /// Asks the nodes to offer their kept messages again if those may have a reader now. Each node notices new rules itself.
+    /// Makes all nodes release their suspended messages if a member has joined or returned. New ACLs count only here, because each node
+    /// notices them itself.
     fn spread_news(&self, remote: &Arc<ShardClient>, has_new_rules: bool) {
         let has_return = self.has_return.swap(false, Ordering::AcqRel) && !remote.guard.is_open();
         self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);
@@ -332,7 +337,7 @@ impl Share {
         tokio::join!(leasing, settling);
     }
 
-    /// Waits until a member takes messages. Returns how many all take, or `None` once there is no member.
+    /// Waits until a member has room and permission. Returns how many messages all such members take, or `None` once there is no member.
     async fn credit(&self, remote: &ShardClient, partition: PartitionId) -> Option<usize> {
         loop {
             let mut freed = pin!(self.freed.notified());
@@ -361,12 +366,15 @@ impl Share {
         member.credit.left() > 0 && member.subscriber.inbox.takes_leases(&self.freed)
     }
 
-    /// A member that stays connected and settles nothing must not stop the others.
+    /// Whether a member has room, or has got or settled a message lately. One that stays connected and settles nothing must not stop the
+    /// others.
     fn is_taking(&self, member: &Member) -> bool {
         self.has_room(member) || member.credit.has_moved()
     }
 
-    /// Returns how many messages of the lease no member takes.
+    /// Leases up to `count` messages from a queue, and distributes them to the members.
+    ///
+    /// Returns how many of them no member takes, or `None` if the lease has failed.
     async fn lease(
         &self,
         remote: &ShardClient,
@@ -377,7 +385,8 @@ impl Share {
         suspended: &mut Suspended,
     ) -> Option<usize> {
         let mapped = mapping::find(remote.node(), queue.partition)?;
-        // Clients choose the names of shares, so those cannot tell one crowd from another.
+        // The memory counts for the first member's user. Clients choose the names of shared subscriptions, so a name cannot tell users
+        // apart.
         let mut room = (self.members.lock().all.first()).map(|it| {
             remote.deliveries().room_for(it.subscriber.caller.principal(), &mapped.rule.topic)
         })?;
@@ -416,7 +425,10 @@ impl Share {
         Some(Box::pin(suspended.settle(remote, &mapped.rule.topic, token, hidden)).await)
     }
 
-    /// Returns the message's name if it is hidden from all members of this node that take messages.
+    /// Gives a leased message to the next member, round-robin, that has room and may read it. If such members are only busy, the message
+    /// returns to the queue.
+    ///
+    /// Returns the message's topic name if it is hidden from all members of this node that take messages. The caller settles it then.
     fn deal(
         &self,
         remote: &ShardClient,
@@ -432,7 +444,7 @@ impl Share {
         let Members { all: members, turn } = &mut *self.members.lock();
         let in_turn = || (0..members.len()).map(|it| (*turn + it) % members.len());
 
-        // The lease tasks of several partitions count on the same credit.
+        // The lease tasks of several partitions count on the same credit, so a member may get more than its window.
         let chosen = (in_turn().find(|it| self.has_room(&members[*it]) && may_read(&members[*it])))
             .or_else(|| {
                 in_turn().find(|it| {

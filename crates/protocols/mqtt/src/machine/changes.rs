@@ -39,8 +39,8 @@ pub enum Work {
     SessionTask(Arc<str>, SessionTask),
     /// Delete the queues of a shared subscription that has ended, given its generation and their starts.
     Retire(u64, Marks),
-    /// Count what a shared subscription waited for in a partition that has lost its names, given its generation, its start and
-    /// the end of the scan.
+    /// Count the messages that waited for a shared subscription in a partition whose mapping was removed or changed. It has the
+    /// generation, the partition, and the offsets from the subscription's start to the end of the scan.
     CountUnmapped(u64, gateway::PartitionId, std::ops::Range<i64>),
 }
 

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::changes::{Changes, DELETED, decode};
 use super::kept::Kept;
 
-/// The scans of two partitions are seldom further apart.
+/// The most deletions that are remembered. The scans of two partitions are seldom further apart than so many.
 const DELETIONS_MAX: usize = 4_096;
 
 #[derive(Debug, Default)]
@@ -52,7 +52,7 @@ impl Deletions {
         }
     }
 
-    /// Whether another partition has deleted the name since. Otherwise it notes a message that is a deletion.
+    /// Whether a later deletion in another partition supersedes `new`. If not, and `new` is a deletion itself, it is recorded.
     pub(super) fn outrank(&mut self, new: &Kept, now_ms: i64, changes: &mut Changes) -> bool {
         let is_deletion = new.message.payload.is_empty();
         if self.known.is_empty() && !is_deletion {

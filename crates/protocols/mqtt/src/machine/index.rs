@@ -81,20 +81,21 @@ pub(super) struct Index {
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Scanned {
-    /// When the list of partitions was last known to be whole.
+    /// When the list of mapped partitions was last known to be complete.
     checked_ms: Option<i64>,
-    /// The prefix of each topic's rule at that time.
+    /// The prefix of each mapped topic at `checked_ms`.
     rules: Prefixes,
-    /// For each partition, from where its records have their names, and where the scan goes on.
+    /// For each partition, the offsets that were scanned under its present prefix. The scan goes on at the range's end.
     offsets: BTreeMap<PartitionId, Range<i64>>,
-    /// The prefix of those names.
+    /// The present prefix of each partition.
     prefixes: BTreeMap<PartitionId, Arc<str>>,
-    /// The first epoch that the shard has noted, and that of its offsets. They are in the trailer.
+    /// For each partition, the first leader epoch that the shard has noted, and the epoch of its offsets. They are stored in the
+    /// trailer.
     #[serde(skip)]
     epochs: BTreeMap<PartitionId, (i32, i32)>,
 }
 
-/// A prefix for each name of a topic.
+/// The MQTT prefix of each mapped topic, by the topic's name.
 pub type Prefixes = BTreeMap<Arc<str>, Arc<str>>;
 
 /// Where the scan of a new partition begins.
@@ -102,27 +103,28 @@ pub type Prefixes = BTreeMap<Arc<str>, Arc<str>>;
 pub enum Beginning {
     /// The shard has never scanned anything.
     Unknown,
-    /// The rule came after this time. Older records are not for subscribers.
+    /// The mapping was added after this time. Older records are not for subscribers.
     Since(i64),
-    /// The partition is newer than its rule, so all its records count.
+    /// The partition is newer than its mapping, so all its records count.
     Start,
 }
 
+/// A filter in the index, with the offsets at which it has matched. `users` counts its subscriptions.
 #[derive(Debug)]
 struct Tracked {
     filter: Arc<str>,
     users: usize,
     is_changed: bool,
-    /// Sorted. A missing partition was mapped later, and has had no match.
+    /// Sorted by partition. A missing partition was mapped later, and has had no match.
     matches: Vec<(PartitionId, Matches)>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Matches {
-    /// Nothing is known below it.
+    /// Nothing is known about matches below this offset.
     from: i64,
     spans: Vec<Range<i64>>,
-    /// The matches in each span. They are in the trailer.
+    /// The number of matches in each span. They are stored in the trailer.
     #[serde(skip)]
     counts: Vec<u64>,
 }
@@ -138,6 +140,7 @@ impl Tracked {
 }
 
 impl Matches {
+    /// Records a match, in the last span or in a new one. Beyond `SPANS_MAX`, it merges the oldest two spans.
     fn add(&mut self, offset: i64) {
         let is_new = self.spans.last().is_none_or(|it| offset >= it.end);
         match self.spans.last_mut() {
@@ -192,6 +195,7 @@ impl Index {
         });
     }
 
+    /// Counts one more subscription with this filter. A new filter is indexed from the present end of each scan.
     pub(super) fn track(&mut self, filter: &str) {
         self.filters.update(filter, |value| {
             let tracked = value.get_or_insert_with(|| {
@@ -207,6 +211,7 @@ impl Index {
         });
     }
 
+    /// Counts one subscription fewer with this filter, and removes the filter with its last one.
     pub(super) fn untrack(&mut self, filter: &str) {
         self.filters.update(filter, |value| {
             let unused = value.take_if(|it| {
@@ -233,6 +238,7 @@ impl Index {
         });
     }
 
+    /// For each scanned partition, the offset ranges after `cursors` in which these subscriptions can have messages.
     pub(super) fn backlog<'a>(
         &mut self,
         subscriptions: impl Iterator<Item = &'a Subscription>,
@@ -289,17 +295,17 @@ impl Index {
         tracked.borrow().matches.iter().filter_map(in_partition).collect()
     }
 
-    /// The prefix of the names that it has seen in a partition.
+    /// The prefix under which the records of a partition were scanned.
     pub(super) fn prefix(&self, partition: PartitionId) -> Option<&str> {
         self.scanned.prefixes.get(&partition).map(|it| &**it)
     }
 
-    /// Whether the records that it has seen of a partition have other names under a prefix, or none without one.
+    /// Whether a partition was scanned under another prefix than `prefix`. `None` means that it is no longer mapped.
     pub(super) fn is_renamed(&self, partition: PartitionId, prefix: Option<&Arc<str>>) -> bool {
         self.scanned.prefixes.get(&partition).is_some_and(|it| Some(it) != prefix)
     }
 
-    /// The epoch of its offsets in each partition that has one.
+    /// The leader epoch of the scanned offsets in each partition that has one.
     pub(super) fn epochs(&self) -> impl Iterator<Item = (PartitionId, i32)> {
         self.scanned.epochs.iter().map(|(partition, it)| (*partition, it.1))
     }
@@ -308,7 +314,8 @@ impl Index {
         self.scanned.epochs.get(&partition).map(|it| it.1)
     }
 
-    /// The epochs of a session. A cursor without one is older than the shard's first, and a missing cursor is the shard's own.
+    /// The leader epochs of a session's offsets. A cursor that was stored without an epoch gets the first one that the shard has noted.
+    /// A partition without a cursor gets the shard's present epoch.
     pub(super) fn epochs_of(&self, progress: &Progress) -> Epochs {
         let of = |(&partition, &(first, newest)): (&PartitionId, &(i32, i32))| {
             (partition, mark_of(&progress.cursors, partition).map_or(newest, |_| first))
@@ -339,7 +346,8 @@ impl Index {
         }
     }
 
-    /// A new prefix gives records other names. What waited under the old ones is for nobody.
+    /// Sets the prefix of a partition. A new prefix changes the MQTT topics of its records, so nothing that was scanned before is
+    /// delivered.
     pub(super) fn rename(&mut self, partition: PartitionId, prefix: &Arc<str>) {
         let Scanned { offsets, prefixes, .. } = &mut self.scanned;
         if let Some(offsets) = offsets.get_mut(&partition)
@@ -350,7 +358,8 @@ impl Index {
         }
     }
 
-    /// Forgets the partitions that are not mapped. Once all others are known, it notes the rules and the time.
+    /// Forgets the partitions that are not in `mapped`, and updates the prefixes of the others. Once all of those are being scanned, it
+    /// notes the mappings and the time.
     pub(super) fn map(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
@@ -377,14 +386,14 @@ impl Index {
         }
     }
 
-    /// Begins with a partition, or begins again where its log now ends.
+    /// Starts the scan of a partition at `offset`, or moves it back there after a truncation.
     pub(super) fn start(&mut self, partition: PartitionId, offset: i64) {
         let scanned = self.scanned.offsets.entry(partition).or_insert(offset..offset);
         *scanned = scanned.start.min(offset)..scanned.end.min(offset);
         self.has_moved = true;
     }
 
-    /// Takes the records from the scanned offset up to `end`.
+    /// Adds the matches of `records` to the filters' spans, and advances the scan of the partition to `end`.
     pub(super) fn absorb(&mut self, partition: PartitionId, records: &[Seen<'_>], end: i64) {
         for record in records.iter().take_while(|_| !self.filters.is_empty()) {
             self.filters.select(&record.name, &mut |tracked| {
@@ -399,6 +408,7 @@ impl Index {
         self.has_moved = true;
     }
 
+    /// Stores the filters that have changed, and then the scanned offsets.
     pub(super) fn checkpoint(&mut self, changes: &mut Changes) {
         for filter in std::mem::take(&mut self.changed) {
             self.filters.update(&filter, |value| match value.as_mut().map(RefCell::get_mut) {

@@ -18,7 +18,7 @@ pub struct Kept {
     pub timestamp: i64,
     /// The message. An empty payload deletes.
     pub message: Message,
-    /// The name of the record's topic, whose rights hold also after its deletion. It is stored in the trailer, and travels in
+    /// The name of the record's topic, whose ACLs apply also after the topic is deleted. It is stored in the trailer, and travels in
     /// [`Reply::Sourced`](super::Reply::Sourced).
     #[serde(skip)]
     pub topic: Option<Arc<str>>,

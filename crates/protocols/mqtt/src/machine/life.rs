@@ -33,9 +33,9 @@ pub(super) struct SessionTable {
     /// Connections whose sessions have ended with their user, until the next tick.
     orphans: Vec<Holder>,
     pub doubt_seconds: u32,
-    /// After a restore, the lifetimes of replayed sessions count from this time.
+    /// After a restore from a backup, replayed sessions expire as if their clients had disconnected at this time.
     pub restored_ms: Option<i64>,
-    /// The sessions that the log still has with their old times.
+    /// The sessions whose `since_ms` the restore has moved, and which are not stored again yet.
     renewed: BTreeSet<Arc<str>>,
     sessions: BTreeMap<Arc<str>, Box<Session>>,
     timers: Deadlines<i64, Arc<str>>,
@@ -54,6 +54,7 @@ impl SessionTable {
         !self.busy.is_empty()
     }
 
+    /// Replaces a session by its record in the log, or removes it for a tombstone.
     pub(super) fn replay(&mut self, client: &str, value: Option<&[u8]>) {
         self.take(client);
         if let Some((mut session, epochs)) = value.and_then(decode_with_trailer::<Box<Session>, _>)
@@ -68,6 +69,7 @@ impl SessionTable {
         }
     }
 
+    /// Applies a record that has only the progress of a session.
     pub(super) fn replay_progress(&mut self, client: &str, value: Option<&[u8]>) {
         if let Some(session) = self.sessions.get_mut(client) {
             session.has_progress_record = value.is_some();
@@ -98,6 +100,9 @@ impl SessionTable {
             .collect()
     }
 
+    /// Gives the session of a client id to the claiming connection. It resumes the existing session, or creates one.
+    ///
+    /// It refuses if another connection or user has the session, if its tasks are not finished, or if the shard is full.
     pub(super) fn claim(
         &mut self,
         client: &Arc<str>,
@@ -111,42 +116,51 @@ impl SessionTable {
             return Reply::Later;
         }
 
-        if let Some(known) = self.sessions.get(client) {
-            // A user without any right keeps no client id from one that has some.
+        if let Some(existing) = self.sessions.get(client) {
+            // A user without any permission must not block a client id for a user with permissions.
             let yields = || {
-                known.subscriptions.is_empty()
-                    && !self.owners.has_rights(&known.peer.principal)
+                existing.subscriptions.is_empty()
+                    && !self.owners.has_rights(&existing.peer.principal)
                     && self.owners.has_rights(&claim.peer.principal)
             };
-            let is_other = claim.is_guarded && known.peer.principal != claim.peer.principal;
-            let has_ended = known.is_over || known.ends_ms().is_some_and(|it| it <= now_ms);
+            let is_other_user = claim.is_guarded && existing.peer.principal != claim.peer.principal;
+            let has_ended = existing.is_over || existing.ends_ms().is_some_and(|it| it <= now_ms);
 
-            match known.holder {
+            match existing.holder {
                 Some(holder) if holder == claim.holder => return self.claimed(client),
-                _ if is_other && !has_ended && *known.peer.principal != *NOBODY && !yields() => {
+                _ if is_other_user
+                    && !has_ended
+                    && *existing.peer.principal != *NOBODY
+                    && !yields() =>
+                {
                     return Reply::Foreign;
                 }
                 Some(holder) if claim.replaces != Some(holder) => return Reply::Held(holder),
-                None if !known.tasks.is_empty() => return Reply::Later,
+                None if !existing.tasks.is_empty() => return Reply::Later,
                 _ => {}
             }
 
-            let is_due = known.next_timer_ms().is_some_and(|it| it <= now_ms);
-            if known.holder.is_some() || is_due || claim.is_clean || is_other {
-                self.change(client, changes, |lives, session| {
-                    lives.detach(session, now_ms, true);
-                    if claim.is_clean || is_other {
-                        lives.end(session);
+            let is_due = existing.next_timer_ms().is_some_and(|it| it <= now_ms);
+            if existing.holder.is_some() || is_due || claim.is_clean || is_other_user {
+                self.change(client, changes, |table, session| {
+                    table.detach(session, now_ms, true);
+                    if claim.is_clean || is_other_user {
+                        table.end(session);
                     }
                 });
             }
         }
 
         let Claim { holder, peer, expiry_seconds, will, is_guarded, .. } = claim;
-        let own = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
+        let sessions_of_user = || if is_guarded { self.owners.count(&peer.principal) } else { 0 };
         let session = match self.sessions.get(client) {
-            Some(known) if !known.tasks.is_empty() => return Reply::Later,
-            None if !broker::access::share::admits((self.sessions.len(), sessions_max), 1, own) => {
+            Some(existing) if !existing.tasks.is_empty() => return Reply::Later,
+            None if !broker::access::share::admits(
+                (self.sessions.len(), sessions_max),
+                1,
+                sessions_of_user,
+            ) =>
+            {
                 return Reply::Full;
             }
             _ => self.take(client),
@@ -159,8 +173,8 @@ impl SessionTable {
         let holder = Some(holder);
         let since_ms = now_ms;
         let session = match session {
-            Some((_, known)) => {
-                Session { peer, holder, saves: 0, since_ms, expiry_seconds, will, ..*known }
+            Some((_, existing)) => {
+                Session { peer, holder, saves: 0, since_ms, expiry_seconds, will, ..*existing }
             }
             None => Session {
                 peer,
@@ -183,6 +197,7 @@ impl SessionTable {
         self.claimed(client)
     }
 
+    /// The reply to a successful claim. It has the session's state, unless this connection has created the session.
     fn claimed(&mut self, client: &str) -> Reply {
         let resumed =
             self.sessions.get(client).filter(|it| it.holder.is_some_and(|by| by.token != it.birth));
@@ -200,6 +215,9 @@ impl SessionTable {
         }))
     }
 
+    /// Stores the subscriptions and the progress that a session's connection reports. With `release`, it also detaches the connection.
+    ///
+    /// Replies `Gone` if the connection no longer holds the session. A save that is late or repeated changes nothing.
     pub(super) fn save(
         &mut self,
         client: &str,
@@ -220,7 +238,7 @@ impl SessionTable {
             Some(_) => save.subscriptions = None,
         }
 
-        // Most saves are of this kind, and must not write the will and all subscriptions again.
+        // Most saves change only the progress, and must not write the will and all subscriptions again.
         if let (None, None, Some(progress)) = (&save.subscriptions, release, &save.progress)
             && let Some(session) = self.sessions.get_mut(client)
         {
@@ -233,14 +251,14 @@ impl SessionTable {
             return Reply::Done;
         }
 
-        self.change(client, changes, |lives, session| {
+        self.change(client, changes, |table, session| {
             session.saves = save.number;
             if let Some(subscriptions) = save.subscriptions {
-                lives.subscribe(session, subscriptions);
+                table.subscribe(session, subscriptions);
             }
 
             if let Some(progress) = save.progress {
-                session.indexed().for_each(|it| lives.index.prune(&it.filter, &progress.cursors));
+                session.indexed().for_each(|it| table.index.prune(&it.filter, &progress.cursors));
                 session.progress = progress;
                 session.is_stale = false;
             }
@@ -248,12 +266,13 @@ impl SessionTable {
             if let Some(Release { keeps_will, expiry_seconds }) = release {
                 session.will.take_if(|_| !keeps_will);
                 session.expiry_seconds = expiry_seconds;
-                lives.detach(session, now_ms, false);
+                table.detach(session, now_ms, false);
             }
         });
         Reply::Done
     }
 
+    /// Whether the user's memory limit allows a session to replace its subscriptions by `new`.
     fn has_room(&self, session: &Session, new: Option<&[Subscription]>) -> bool {
         let more =
             new.map_or(0, |it| weight_of(it).saturating_sub(weight_of(&session.subscriptions)));
@@ -261,6 +280,7 @@ impl SessionTable {
         more == 0 || self.weights.admit(user, more, LARGE_SESSIONS_BYTES_MAX)
     }
 
+    /// Ends a session for an operator. A connected session stays, and the reply names its connection.
     pub(super) fn delete(&mut self, client: &str, changes: &mut Changes) -> Reply {
         match self.sessions.get(client).filter(|it| !it.is_over).map(|it| it.holder) {
             None => Reply::Gone,
@@ -294,12 +314,12 @@ impl SessionTable {
 
         let due = self.timers.due(now_ms).take(CHANGED_AT_ONCE);
         for client in due.chain(lost.iter().map(|it| &it.0)).cloned().collect::<Vec<_>>() {
-            self.change(&client, changes, |lives, session| lives.detach(session, now_ms, true));
+            self.change(&client, changes, |table, session| table.detach(session, now_ms, true));
         }
         lost.into_iter().map(|it| it.1).chain(std::mem::take(&mut self.orphans)).collect()
     }
 
-    /// Ends the sessions of deleted users. Those and the users whose logins were ended leave no will.
+    /// Ends the sessions of deleted users. It discards their wills, and those of users whose logins were revoked.
     fn end_deleted(&mut self, now_ms: i64, changes: &mut Changes) {
         self.owners.review(changes);
         for principal in std::mem::take(&mut self.owners.logged_out) {
@@ -317,11 +337,11 @@ impl SessionTable {
         let theirs = all.filter(|(_, it)| !it.is_over && deleted.contains(&it.peer.principal));
         let clients = Vec::from_iter(theirs.map(|it| it.0.clone()).take(CHANGED_AT_ONCE));
         for client in &clients {
-            self.change(client, changes, |lives, session| {
-                lives.orphans.extend(session.holder);
+            self.change(client, changes, |table, session| {
+                table.orphans.extend(session.holder);
                 session.will = None;
-                lives.detach(session, now_ms, true);
-                lives.end(session);
+                table.detach(session, now_ms, true);
+                table.end(session);
             });
         }
 
@@ -332,7 +352,9 @@ impl SessionTable {
         }
     }
 
-    /// `is_refused` says that a parcel will never be in its topic. The client then has to send its messages again.
+    /// Removes a session's first task, if that is `task`, and starts the next one.
+    ///
+    /// `is_refused` says that the task's batch will never be in its topic. The client then has to send those messages again.
     pub(super) fn finish(
         &mut self,
         client: &str,
@@ -388,7 +410,9 @@ impl SessionTable {
         near.take(count).map(|(client, it)| summary(client, it)).collect()
     }
 
-    /// Ends the connection if there is one, and does what is due.
+    /// Detaches the session's connection, if it has one, and then ends the session or publishes its will if that is due.
+    ///
+    /// `is_sudden` says that the connection has not saved its last progress.
     fn detach(&mut self, session: &mut Session, now_ms: i64, is_sudden: bool) {
         if session.holder.take().is_some() {
             session.since_ms = now_ms;
@@ -405,6 +429,7 @@ impl SessionTable {
         }
     }
 
+    /// Ends a session: queues its will, and removes its subscriptions and progress. The entry stays until its tasks are done.
     fn end(&mut self, session: &mut Session) {
         publish_will(session);
         self.subscribe(session, Vec::new());
@@ -412,10 +437,11 @@ impl SessionTable {
         session.is_over = true;
     }
 
+    /// Replaces a session's subscriptions. It updates the index, and queues a task to leave each shared subscription that is gone.
     fn subscribe(&mut self, session: &mut Session, new: Vec<Subscription>) {
         let before: Vec<_> = session.indexed().map(|it| it.filter.clone()).collect();
         let old = std::mem::replace(&mut session.subscriptions, new);
-        // In this order, a filter that stays keeps its spans.
+        // Track the new filters before untracking the old ones, so that a filter that stays keeps its spans.
         let kept =
             before.iter().zip(session.indexed()).take_while(|it| *it.0 == it.1.filter).count();
         session.indexed().skip(kept).for_each(|it| self.index.track(&it.filter));
@@ -428,6 +454,7 @@ impl SessionTable {
         session.tasks.extend(left.map(|it| SessionTask::Leave(*it)));
     }
 
+    /// Applies `change` to a session, if it exists, and stores the result.
     fn change(
         &mut self,
         client: &str,
@@ -440,6 +467,7 @@ impl SessionTable {
         }
     }
 
+    /// Stores a session, starts its first task, and puts it back into the table. One that is over and has no task is deleted instead.
     fn put(&mut self, client: Arc<str>, mut session: Box<Session>, changes: &mut Changes) {
         let is_gone = session.is_over && session.tasks.is_empty();
         if is_gone {
@@ -465,6 +493,7 @@ impl SessionTable {
         }
     }
 
+    /// Adds a session to the table, with its timer and its counts. It writes no record.
     fn insert(&mut self, client: Arc<str>, session: Box<Session>) {
         self.owners.add(&session.peer.principal);
         self.weights.add(Some(&session.peer.principal), weight_of(&session.subscriptions));
@@ -475,6 +504,7 @@ impl SessionTable {
         self.sessions.insert(client, session);
     }
 
+    /// Removes a session from the table, with its timer and its counts. It writes no record.
     fn take(&mut self, client: &str) -> Option<(Arc<str>, Box<Session>)> {
         let (client, session) = self.sessions.remove_entry(client)?;
         self.owners.remove(&session.peer.principal);

@@ -1,4 +1,4 @@
-//! A named message, and places in the logs that hold such messages. The order of fields is part of the format.
+//! An MQTT message, and offsets in the logs that hold such messages. The order of fields is part of the format.
 
 use bytes::Bytes;
 use gateway::PartitionId;
@@ -16,10 +16,10 @@ pub fn mark_of<T: Copy>(marks: &[(PartitionId, T)], partition: PartitionId) -> O
     Some(marks.get(marks.binary_search_by_key(&partition, |it| it.0).ok()?)?.1)
 }
 
-/// A message with a name.
+/// An MQTT message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Message {
-    /// Its name.
+    /// Its MQTT topic name.
     pub name: String,
     /// Its content.
     pub payload: Bytes,
@@ -31,7 +31,7 @@ pub struct Message {
     pub publisher: Bytes,
     /// When nobody gets it any more.
     pub expires_ms: Option<i64>,
-    /// What few messages have.
+    /// Its MQTT 5 properties. They are boxed, because few messages have any.
     pub properties: Option<Box<Properties>>,
 }
 
@@ -42,10 +42,10 @@ pub struct Properties {
     pub is_text: Option<bool>,
     /// The media type of the payload.
     pub content_type: Option<String>,
-    /// The name for an answer.
+    /// The response topic.
     pub reply_to: Option<String>,
     /// Ties an answer to its request.
     pub correlation: Option<Bytes>,
-    /// The publisher's own names and values, in order.
+    /// The user properties, as names and values, in order.
     pub user: Vec<(String, String)>,
 }

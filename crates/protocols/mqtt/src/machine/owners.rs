@@ -1,7 +1,7 @@
 //! The users that have sessions: how many each has, and whether it still exists.
 //!
-//! A user with a certificate or a token is not in the policy. So a shard stores the birth of each user that it has found there, and
-//! only such a user can count as deleted.
+//! A user with a certificate or a token is not in the policy. So a shard stores the `birth`, which marks an account's creation, of
+//! each user that it has found there. Only such a user can count as deleted.
 
 use broker::coordinator::Accounts;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,7 +16,7 @@ use super::changes::{Changes, OWNER, decode};
 pub(super) struct Owners {
     pub accounts: Option<Arc<dyn Accounts>>,
     counts: BTreeMap<Box<str>, usize>,
-    /// Each with the number that changes when the logins are ended.
+    /// For each user, its `birth`, and the number that changes when its logins are revoked.
     births: BTreeMap<Box<str>, (u64, u64)>,
     reviewed: Option<Arc<Policy>>,
     /// The deleted users whose sessions have not all ended yet.
@@ -53,7 +53,8 @@ impl Owners {
         }
     }
 
-    /// Stores a user's birth, or finds the user deleted.
+    /// Compares a user with the last reviewed policy. Marks it as deleted if its account is gone or was created anew, and as logged out
+    /// if its logins were revoked. Stores the account's numbers if they are new.
     pub(super) fn review_one(&mut self, principal: &str, changes: &mut Changes) {
         let user = self.reviewed.as_ref().zip(principal.strip_prefix("User:"));
         match (
@@ -83,7 +84,7 @@ impl Owners {
         }
     }
 
-    /// The user has no session left that goes on.
+    /// Deletes what is stored about a user that has no live session left.
     pub(super) fn forget(&mut self, principal: &str, changes: &mut Changes) {
         self.deleted.remove(principal);
         if self.births.remove(principal).is_some() {

@@ -11,14 +11,14 @@ use super::retained::{Branch, Page};
 use super::session::{Holder, Membership, Peer, Progress, Subscription, Will};
 use super::shares::Generation;
 
-/// The share of one shard in the cluster's limits.
+/// One shard's part of the cluster's limits.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     /// The most sessions.
     pub sessions: usize,
     /// The most memory for retained messages.
     pub retained_bytes: usize,
-    /// Whether the broker has logins. Retained messages have shares then.
+    /// Whether the broker authenticates clients. If so, no `Scopes` entry may take all the memory for retained messages.
     pub has_logins: bool,
 }
 
@@ -27,11 +27,11 @@ pub struct Limits {
 pub enum Request {
     /// Gives the session of a client id to a connection.
     Claim(Arc<str>, Box<Claim>),
-    /// Stores how far it has come.
+    /// Stores the progress and the subscriptions of a client's session.
     Save(Arc<str>, Box<Save>),
-    /// Takes it back.
+    /// Saves a session a last time, and detaches its connection.
     Release(Arc<str>, Box<Save>, Release),
-    /// Ends a session without a holder, for an operator.
+    /// Ends a session that has no connection, for an operator.
     Delete(Arc<str>),
     /// Looks at one session.
     Describe(Arc<str>),
@@ -47,7 +47,7 @@ pub enum Request {
     /// Adds a member to a shared subscription. If it is the first one, the subscription begins at these offsets.
     /// It then counts against the limit of the principal, on a broker with a login.
     Join(Membership, Option<Box<str>>, Marks),
-    /// Removes it.
+    /// Removes a member from a shared subscription.
     Leave(Membership),
     /// Asks where a shared subscription begins.
     Starts(Arc<str>),
@@ -62,7 +62,7 @@ pub enum Request {
     },
     /// Lists the levels that follow a prefix in the names of retained messages.
     Branches(String),
-    /// Counts.
+    /// Counts sessions, shared subscriptions and retained messages.
     Census,
     /// A claim, a save or a release, with [`Progress::epochs`]. Release 4a70d7a cannot read it.
     Dated(Epochs, Box<Request>),
@@ -90,7 +90,7 @@ impl Request {
         if let Request::Dated(_, request) = self { request } else { self }
     }
 
-    /// Asks for nothing, and so only waits until the shard has seen all records below a barrier.
+    /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`.
     #[must_use]
     pub fn after(barrier: Marks) -> Request {
         Request::Retained { filter: "".into(), after: String::new(), barrier }
@@ -104,7 +104,7 @@ pub struct Claim {
     pub holder: Holder,
     /// Its client.
     pub peer: Peer,
-    /// Whether principals count. A broker without a login has none.
+    /// Whether the broker authenticates clients, so that a session belongs to its principal.
     pub is_guarded: bool,
     /// Whether an earlier session ends.
     pub is_clean: bool,
@@ -173,8 +173,8 @@ pub enum Reply {
     Dated(Epochs, Box<Resumed>),
     /// For [`Request::Members`].
     Members(Vec<(u64, Option<Box<str>>)>),
-    /// From a node instead of a shard: its members of a share, and an entry for each name that it was asked about. `None` if
-    /// none of them may read the name, or else whether one that may takes messages.
+    /// From a node instead of a shard: its members of a shared subscription, and an entry for each MQTT topic that it was asked about.
+    /// An entry is `None` if no member may read the topic. Otherwise it says whether a member that may read it takes messages.
     Takers(Vec<u64>, Vec<Option<bool>>),
     /// A reply with retained messages, and the [`Kept::topic`] of each. Release 4a70d7a cannot read it.
     Sourced(Vec<Option<Arc<str>>>, Box<Reply>),
@@ -198,7 +198,7 @@ impl Reply {
         if topics.is_empty() { self } else { Reply::Sourced(topics, Box::new(self)) }
     }
 
-    /// Undoes what the way between nodes needs.
+    /// Unwraps [`Reply::Dated`] and [`Reply::Sourced`], and puts their epochs and topics back into the fields that serde skips.
     #[must_use]
     pub fn plain(self) -> Reply {
         match self {

@@ -48,7 +48,7 @@ pub(super) struct Retained {
     by_name: BTreeMap<Box<str>, Box<[u8]>>,
     expiring: Deadlines<i64, Box<str>>,
     pub bytes: usize,
-    /// Counted from the first time that the limit is near.
+    /// The bytes per scope. They are counted only from the first time that the limit is near.
     scopes: Option<Scopes>,
     pub deletions: Deletions,
 }
@@ -68,6 +68,7 @@ impl Retained {
         self.by_name.len()
     }
 
+    /// Replaces or removes the encoded message of a name, and updates the byte counts and the expiry. It writes no record.
     pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
         if let Some(old) = self.by_name.remove(name) {
             self.bytes -= ENTRY_BYTES + name.len() + old.len();
@@ -93,7 +94,7 @@ impl Retained {
         }
     }
 
-    /// The bytes of all messages that have one share with this one.
+    /// The bytes of all retained messages in the scope of `new`. It counts all scopes first if they are missing or outdated.
     fn bytes_in_scope(&mut self, new: &Kept, accounts: &dyn Accounts) -> usize {
         let policy = accounts.policy();
         self.scopes.take_if(|it| !it.follow(&policy));
@@ -108,8 +109,10 @@ impl Retained {
         scopes.bytes.of(&scopes.of(&new.message.name, new.partition))
     }
 
-    /// Returns false if there was no room. The name then has no message, rather than an outdated one.
-    /// Without `accounts`, there are no shares.
+    /// Retains `new` under its name, or deletes the name's message if the payload is empty. It ignores `new` if a later one is known.
+    ///
+    /// Returns false if there was no room. The name then has no message, rather than an outdated one. Without `accounts`, only the total
+    /// limit applies, and none per scope.
     pub(super) fn keep(
         &mut self,
         new: &Kept,
@@ -157,7 +160,8 @@ impl Retained {
         has_room
     }
 
-    /// A log has lost its records from `end` on. Their copies stay, and precede all that the log has.
+    /// Handles a log that was truncated at `end`. Retained copies of its lost records stay, with offset -1, so that any later record
+    /// replaces them.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         let is_lost = |value: &[u8]| {
             decode::<(PartitionId, i64)>(value).is_some_and(|it| it.0 == partition && it.1 >= end)
@@ -179,6 +183,7 @@ impl Retained {
         }
     }
 
+    /// The next page of retained messages that match `filter` and whose names sort after `after`.
     pub(super) fn page(&self, filter: &str, after: &str) -> Page {
         let stem = names::stem(filter);
         let start = if after < stem { Bound::Included(stem) } else { Bound::Excluded(after) };
@@ -201,7 +206,7 @@ impl Retained {
         Page { found, resume: None }
     }
 
-    /// What follows a prefix, up to the next slash. Also says whether there is more.
+    /// Lists the next level below `prefix` in the tree of retained names. The flag says whether the list was cut off at `BRANCHES_MAX`.
     pub(super) fn branches(&self, prefix: &str) -> (Vec<Branch>, bool) {
         const PREVIEW_BYTES: usize = 256;
         let mut found = Vec::new();

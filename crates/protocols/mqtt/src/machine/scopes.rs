@@ -1,7 +1,7 @@
-//! Which retained messages have one share.
+//! Groups retained messages into scopes, each of which may take only a part of their memory.
 //!
-//! A record does not name its user. So a message counts for the narrowest rule about names that lets somebody write it, and
-//! for each user apart if that rule has `%u`. Without such a rule, it counts for its topic.
+//! A record does not name its user. So a message counts for the narrowest ACL on MQTT topics that lets somebody write it, and
+//! for each user apart if that ACL has `%u`. Without such an ACL, it counts for its topic.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,6 +21,7 @@ pub(super) struct Scopes {
     pub bytes: Holdings,
 }
 
+/// The MQTT topic patterns of all ACLs that allow writing.
 fn patterns_of(policy: &Policy) -> BTreeSet<String> {
     let writing = policy.acls().iter().filter(|it| {
         it.allows && !it.is_prefix && matches!(it.action, Action::Write | Action::All)
@@ -33,7 +34,7 @@ fn patterns_of(policy: &Policy) -> BTreeSet<String> {
 }
 
 impl Scopes {
-    /// Without any bytes.
+    /// Builds the scopes of a policy, with no bytes counted yet.
     pub fn new(policy: Arc<Policy>) -> Scopes {
         let patterns = patterns_of(&policy);
         let mut by_filter = Trie::<Vec<String>>::default();
@@ -46,13 +47,13 @@ impl Scopes {
         Scopes { policy, patterns, by_filter, bytes: Holdings::default() }
     }
 
-    /// Moves on to a policy. Returns false if the scopes of that one differ.
+    /// Switches to a newer policy. Returns false if that one defines other scopes, so that the bytes have to be counted again.
     pub fn follow(&mut self, policy: &Arc<Policy>) -> bool {
         let known = std::mem::replace(&mut self.policy, policy.clone());
         std::ptr::eq(known.acls(), policy.acls()) || patterns_of(policy) == self.patterns
     }
 
-    /// The scope of a message.
+    /// The scope of a message: the narrowest pattern that matches its name, with `%u` filled in, or else the id of its topic.
     pub fn of(&self, name: &str, partition: PartitionId) -> String {
         // A client chooses its id, so `%c` narrows nothing.
         let narrowness = |pattern: &&String| {
@@ -63,7 +64,7 @@ impl Scopes {
         self.by_filter.select(name, &mut |patterns| found.extend(patterns));
 
         let Some(pattern) = found.into_iter().max_by_key(narrowness) else {
-            // No filter goes on after `#`.
+            // The leading `#` keeps this apart from all patterns, because no filter goes on after `#`.
             return format!("#{:x}", u128::from_be_bytes(partition.topic));
         };
 

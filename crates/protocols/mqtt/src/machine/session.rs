@@ -43,17 +43,17 @@ pub struct Subscription {
     pub membership: Option<Box<Membership>>,
     /// The highest quality of service.
     pub qos: u8,
-    /// Whether it leaves out the session's own messages.
+    /// The No Local option: whether it leaves out the session's own messages.
     pub skips_own: bool,
-    /// Whether new messages keep their flag for retaining.
+    /// The Retain As Published option: whether new messages keep their retain flag.
     pub keeps_retain: bool,
-    /// A number that its messages carry.
+    /// The subscription identifier, which its messages carry.
     pub id: Option<u32>,
-    /// Earlier records are not for it.
+    /// The offsets at which it began. Earlier records are not for it.
     pub since: Marks,
 }
 
-/// A place in a shared subscription.
+/// A session's membership in a shared subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The group, a slash and the filter.
@@ -73,7 +73,7 @@ pub struct Will {
     pub lifetime_seconds: Option<u32>,
 }
 
-/// A batch with a producer id of its session, so that appending it again does no harm.
+/// A batch of QoS 2 messages. It has a producer id of its session, so that appending it again makes no duplicate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Parcel {
     /// Where it belongs.
@@ -130,9 +130,9 @@ pub struct Progress {
     pub last_id: u16,
     /// See [`Owed`].
     pub owed: Vec<Owed>,
-    /// The id and a checksum of each message that arrived for exactly once, until the client releases the id.
+    /// The packet id and a checksum of each QoS 2 message from the client, until the client releases the id.
     pub received: Vec<(u16, u32)>,
-    /// The newest of those messages, while they may be missing in their topics.
+    /// The batches with the newest of those messages, while they may be missing in their topics.
     pub outbox: Vec<Parcel>,
     /// How many outboxes the session has had.
     pub outboxes: u64,
@@ -173,7 +173,7 @@ pub(super) struct Session {
     pub subscriptions: Vec<Subscription>,
     pub progress: Progress,
     pub tasks: Vec<SessionTask>,
-    /// Whether a record of its progress alone follows its own.
+    /// Whether the log has a separate progress record after the session's record.
     #[serde(skip)]
     pub has_progress_record: bool,
 }
@@ -227,6 +227,7 @@ impl Session {
             .filter(|it| self.is_lasting && it.qos > 0 && it.membership.is_none())
     }
 
+    /// The time `seconds` after the client disconnected. `None` while it is connected, or once the session is over.
     fn after(&self, seconds: u32) -> Option<i64> {
         (self.holder.is_none() && !self.is_over).then(|| self.since_ms + 1_000 * i64::from(seconds))
     }

@@ -28,7 +28,7 @@ pub struct SessionShard {
     table: SessionTable,
     retained: Retained,
     shares: Shares,
-    /// What the replay has found, until the first tick.
+    /// The unfinished work that the replay has found. The first tick starts it.
     inherited: Vec<Work>,
     checkpoint_ms: i64,
 }
@@ -70,7 +70,8 @@ impl SessionShard {
         self.inherited = self.table.begin().into_iter().chain(self.shares.work()).collect();
     }
 
-    /// The time may turn out to be later by so much. Sessions that lose their connection meanwhile last that much longer.
+    /// Notes that the true time may be later than the clock by `ms`. Sessions that lose their connection meanwhile last that much
+    /// longer.
     pub fn doubt_time(&mut self, ms: i64) {
         self.table.doubt_seconds = u32::try_from(ms / 1_000).unwrap_or(u32::MAX);
     }
@@ -140,7 +141,8 @@ impl SessionShard {
         }
     }
 
-    /// Lets time pass. `is_lost` is asked with the id and the epoch of nodes. Returns the connections that it has lost.
+    /// Runs the timers, and detaches the connections of lost nodes. `is_lost` gets a node's id and epoch. Returns the connections that
+    /// have lost their sessions.
     pub fn tick(
         &mut self,
         now_ms: i64,
@@ -205,8 +207,9 @@ impl SessionShard {
         self.table.index.beginning(topic)
     }
 
-    /// Sets the mapped partitions with their prefixes, and all rules. The shard takes no claim before it knows them.
-    /// Returns the partitions that have lost their names, with the messages that waited there for clients that are away.
+    /// Sets the mapped partitions with their prefixes, and all mappings. The shard takes no claim before it knows them.
+    ///
+    /// Returns each partition whose mapping was removed or changed, with the number of messages that waited there for offline clients.
     pub fn map(
         &mut self,
         mapped: &BTreeMap<PartitionId, Arc<str>>,
@@ -235,7 +238,8 @@ impl SessionShard {
         lost
     }
 
-    /// Returns the messages that waited in a partition for clients that are away, and orders the count for the shares.
+    /// Counts the messages that offline clients lose because a partition's mapping was removed or changed. It also queues work that
+    /// counts them for the shared subscriptions.
     fn lose_names(&mut self, partition: PartitionId, changes: &mut Changes) -> u64 {
         let index = &self.table.index;
         if let Some((prefix, scanned)) =

@@ -15,12 +15,12 @@ use super::session::Membership;
 
 /// The most shares of a shard. Each one reads its partitions whole.
 const SHARES_MAX: usize = 1_024;
-/// Those that one principal has begun, so that it cannot shut others out.
+/// The most shared subscriptions that one principal may have created, so that it cannot shut others out.
 const FOUNDED_MAX: usize = 128;
 /// The most members of a share. Each change writes them all.
 const MEMBERS_MAX: usize = 10_000;
 
-/// One life of a share.
+/// One incarnation of a shared subscription, from its first member to its last.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     /// The random number of its first member.
@@ -40,10 +40,11 @@ struct Share {
 }
 
 impl Share {
-    /// A member without a login has no principal, and so no share of its own.
+    /// Whether another member of `principal` fits the total and the per-user limit. A member without a login has no per-user limit.
     fn has_room_for(&self, principal: Option<&str>) -> bool {
-        let own = || principal.and_then(|it| self.users.get(it)).map_or(0, BTreeSet::len);
-        broker::access::share::admits((self.members.len(), MEMBERS_MAX), 1, own)
+        let members_of_user =
+            || principal.and_then(|it| self.users.get(it)).map_or(0, BTreeSet::len);
+        broker::access::share::admits((self.members.len(), MEMBERS_MAX), 1, members_of_user)
     }
 
     fn store(&self, name: &str, changes: &mut Changes) {
@@ -85,7 +86,8 @@ impl Shares {
         self.retired.iter().map(|(id, starts)| Work::Retire(*id, starts.clone()))
     }
 
-    /// `None` if a limit is reached.
+    /// Adds a member to a shared subscription, and creates that at `barrier` if it is new. Returns its generation, or `None` if a limit
+    /// is reached.
     pub(super) fn join(
         &mut self,
         membership: &Membership,
@@ -105,7 +107,7 @@ impl Shares {
         }
 
         let share = self.by_name.entry(name.clone()).or_insert_with(|| {
-            // A later rule may bring another partition within the filter's reach.
+            // Note a start in every scanned partition, because a later mapping may bring another one within the filter's reach.
             let starts: BTreeMap<_, _> =
                 scanned.iter().map(|(id, it)| (*id, it.end)).chain(barrier).collect();
             let generation = Generation { id: *member, starts: starts.into_iter().collect() };
@@ -142,7 +144,7 @@ impl Shares {
         Some(all.into_iter().collect())
     }
 
-    /// Adds the partitions that were mapped since the share began.
+    /// The generation of a shared subscription. It first adds a start for each partition that was mapped since the subscription began.
     pub(super) fn generation(
         &mut self,
         name: &str,
@@ -177,7 +179,7 @@ impl Shares {
         })
     }
 
-    /// A log has lost its records from `end` on.
+    /// Handles a log that was truncated at `end`: each start beyond it moves back there, and the queue of the old start is retired.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         for (name, share) in &mut self.by_name {
             let Generation { id, starts } = &mut share.generation;
@@ -190,6 +192,7 @@ impl Shares {
         }
     }
 
+    /// Removes a member. With the last one, the shared subscription ends, and its queues are retired.
     pub(super) fn leave(
         &mut self,
         Membership { share: name, member }: &Membership,

@@ -15,7 +15,7 @@ pub struct SessionView<'a> {
     pub(super) index: &'a Index,
 }
 
-/// Where a record is for a session whose filter matches it.
+/// The delivery state of a record for a session whose filter matches it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reached {
     /// It is older than the subscription.
@@ -55,7 +55,7 @@ impl<'a> SessionView<'a> {
         self.session.indexed().map(|it| &*it.filter)
     }
 
-    /// The places of the messages that are not acknowledged.
+    /// The partition and the offset of each message that was sent and is not acknowledged.
     pub fn sent(self) -> impl Iterator<Item = (PartitionId, i64)> + 'a {
         self.session.progress.sent.iter().filter_map(|it| match it.source {
             Source::Record(partition, offset) | Source::Retained(_, partition, offset) => {
@@ -78,13 +78,13 @@ impl<'a> SessionView<'a> {
         partition: PartitionId,
         offset: i64,
     ) -> Option<(&'a Subscription, Reached)> {
-        let own = self
+        let matching = self
             .session
             .subscriptions
             .iter()
             .filter(|it| it.membership.is_none() && names::matches(&it.filter, name));
         let is_since = |it: &Subscription| mark_of(&it.since, partition) <= Some(offset);
-        let subscription = own.max_by_key(|it| (is_since(it), it.qos))?;
+        let subscription = matching.max_by_key(|it| (is_since(it), it.qos))?;
         let reached = match () {
             () if self.sent().any(|it| it == (partition, offset)) => Reached::Sent,
             () if !is_since(subscription) => Reached::TooOld,

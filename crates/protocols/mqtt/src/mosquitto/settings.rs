@@ -21,7 +21,7 @@ pub(super) struct Limits {
 }
 
 impl Limits {
-    /// Returns false if the option is no limit.
+    /// Takes an option of `mosquitto.conf` if it is a limit. Returns whether it is one.
     pub(super) fn read(&mut self, name: &str, value: &str) -> bool {
         let number = value.parse().ok().map(NonZeroU64::get);
         match name {
@@ -47,7 +47,7 @@ impl Limits {
         nearest(self.wanted_packet_bytes()?, &PACKET_BYTES).try_into().ok()
     }
 
-    /// Each as `NAME=VALUE`. A value outside Walser's range gets a note.
+    /// The settings for these limits, each as `NAME=VALUE`. A value outside Walser's range is clamped, and gets a note.
     pub(super) fn settings(&self, notes: &mut Vec<String>) -> Vec<String> {
         let mut settings = Vec::new();
         for (name, wanted, range) in [

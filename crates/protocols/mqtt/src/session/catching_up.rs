@@ -23,7 +23,7 @@ use crate::machine::{Backlog, Kept, Marks, Message, Owed, Page, Source, mark_of}
 use crate::metrics::Dropped;
 use crate::record;
 
-/// A read at the end of the log waits so long. The feed has found its position by then.
+/// The longest wait of a read at the end of the log. The feed has found its position by then.
 const READ_WAIT: Duration = Duration::from_millis(100);
 
 async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
@@ -34,7 +34,7 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
     outcome
 }
 
-/// Retained messages, once the node has room for them.
+/// Reads the next page of retained messages for a filter. While the node lacks delivery memory for it, it waits and reads again.
 async fn page_for_client(
     agent: &MqttAgent,
     filter: &str,
@@ -61,7 +61,7 @@ fn spawn_page_read(agent: MqttAgent, owed: Owed, barrier: Marks) -> Spawned<Resu
     })
 }
 
-/// The first offset from `cursor` on that has to be read.
+/// The first offset from `cursor` on that has to be read: the next one at which the backlog can have a match.
 fn skip(backlog: &Backlog, cursor: i64) -> i64 {
     let span = backlog.spans.iter().find(|it| it.end > cursor);
     span.map_or(backlog.scanned, |it| it.start.min(backlog.scanned)).max(cursor)
@@ -92,7 +92,8 @@ impl Session {
             .behind(self.turn, |partition| epoch_checks.iter().all(|it| it.partition != partition))
     }
 
-    /// Makes a step in a partition that is behind. That may bring a current chunk. Pending also if none is behind.
+    /// Begins or finishes a read in a partition that is behind. A finished read becomes the current chunk. It is pending also if no
+    /// partition is behind.
     pub(crate) fn poll_behind(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(running) = self.catch_up.as_mut().and_then(|it| it.read.as_mut()) else {
             return self.begin_read();
@@ -142,7 +143,7 @@ impl Session {
         let fanout = self.agent.fanout.clone();
         let mapped = mapping::find(fanout.remote.node(), partition);
         if mapped.is_none() {
-            // Nobody can tell any more how many waited.
+            // Count one, because nobody can tell any more how many messages waited.
             mapping::loss_of(fanout.remote.node(), partition).count();
         }
 
@@ -158,7 +159,7 @@ impl Session {
                 self.inbox.move_to(partition, from, true);
                 let room = self.agent.room(&mapped.rule.topic);
                 let response = Spawned::new(async move {
-                    // The result would be dropped, and the next read would begin at once.
+                    // While the log is in doubt, the result would be dropped and the next read would begin at once. So pause first.
                     if fanout.is_in_doubt(partition) {
                         sleep(RETRY_PAUSE).await;
                     }
@@ -189,7 +190,7 @@ impl Session {
         let (chunk, found) = Chunk::select(&filters, mapped, read);
         let mut hits: Vec<_> = found
             .iter()
-            .flat_map(|(slot, places)| places.iter().map(|&place| Hit { place, slot: **slot }))
+            .flat_map(|(slot, indexes)| indexes.iter().map(|&place| Hit { place, slot: **slot }))
             .collect();
         hits.sort_unstable_by(|one, other| other.cmp(one));
 
@@ -255,7 +256,7 @@ impl Session {
         let epoch_checks = Vec::from_iter(
             self.catch_up.iter().flat_map(|it| &it.epoch_checks).map(|it| (it.partition, it.epoch)),
         );
-        // A task of its own, because a future that is not polled must not stand in line for room.
+        // A task of its own, because a future that is not polled must not wait in the queue for delivery memory.
         Spawned::new(async move {
             let remote = &agent.fanout.remote;
             let (partition, offset) = match source {

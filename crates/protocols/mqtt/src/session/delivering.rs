@@ -12,7 +12,7 @@ use crate::driver::lease::Lease;
 use crate::machine::{Kept, Message, Source, Subscription, mark_of};
 use crate::metrics::Dropped;
 
-/// Steps without a message, after which other connections get their turn.
+/// After this many steps without a message, the connection yields to others.
 const STEPS_MAX: usize = 256;
 
 /// A message for a client.
@@ -44,7 +44,8 @@ impl Delivery {
         Delivery { message, qos: 0, is_retained: false, subscription_ids: Vec::new(), origin }
     }
 
-    /// Subscriptions that overlap give one message, with the best of their options.
+    /// Applies the options of one more matching subscription. Overlapping subscriptions give one message, with the highest QoS and all
+    /// their identifiers.
     fn add(&mut self, subscription: &Subscription) {
         self.qos = self.qos.max(subscription.qos.min(self.message.qos));
         self.is_retained |= subscription.keeps_retain && self.message.is_retained;
@@ -59,7 +60,9 @@ impl Current {
         let mut hits: Vec<_> = others
             .iter()
             .chain([&first])
-            .flat_map(|(slot, places)| places.iter().rev().map(|&place| Hit { place, slot: *slot }))
+            .flat_map(|(slot, indexes)| {
+                indexes.iter().rev().map(|&place| Hit { place, slot: *slot })
+            })
             .collect();
         if !others.is_empty() {
             hits.sort_unstable_by(|one, other| other.cmp(one));
@@ -98,7 +101,7 @@ impl Session {
         Poll::Pending
     }
 
-    /// Keeps only the cursors until the client takes messages again.
+    /// Frees all messages that the session holds in memory, and keeps only its cursors until the client takes messages again.
     pub fn stall(&mut self) {
         self.shed();
         if let Some(catch_up) = &mut self.catch_up {
@@ -181,7 +184,8 @@ impl Session {
         Delivery { is_retained, ..delivery }
     }
 
-    /// Returns `None` if the subscription is gone or skips the message, or if the client may not read it.
+    /// The delivery of a retained message to the subscription in `slot`. `None` if that is gone or skips the message, or if the client
+    /// may not read it.
     fn retained_delivery(&self, slot: u64, kept: Kept) -> Option<Delivery> {
         let subscription = self.subscription(slot)?;
         if !self.wants(subscription, &kept.message) || !self.agent.may_read_kept(&kept) {
@@ -195,7 +199,8 @@ impl Session {
         Some(Delivery { is_retained: true, ..delivery })
     }
 
-    /// Returns `None` if the subscription is gone. The message then goes to another member.
+    /// The delivery of a leased message to the shared subscription in `slot`. `None` if that is gone; the message then goes to another
+    /// member.
     fn shared_delivery(&self, slot: u64, lease: Lease, message: Arc<Message>) -> Option<Delivery> {
         let subscription = self.subscription(slot)?;
         let mut delivery = Delivery::new(message, Origin::Shared(lease));

@@ -58,7 +58,7 @@ fn measure(agent: &MqttAgent) -> Vec<Message> {
 }
 
 impl Session {
-    /// Sends a new subscription its figures, if it has some.
+    /// Starts to send the broker's statistics to a new subscription, if it is below `$SYS` and not shared.
     pub(super) fn begin_figures(&mut self, slot: u64, subscription: &Subscription) {
         if subscription.filter.starts_with("$SYS/") && subscription.membership.is_none() {
             let mut slots = self.figures.take().map(|it| it.slots).unwrap_or_default();

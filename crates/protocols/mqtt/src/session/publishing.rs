@@ -24,9 +24,10 @@ use crate::machine::{Message, Parcel};
 use crate::record;
 use crate::special::split_delay;
 
-/// An outbox is an epoch of its session's producer id. So the partition knows a repeated one, and refuses an older one.
+/// The number of producer epochs. Each outbox is an epoch of its session's producer id, so the partition recognizes a repeated one, and
+/// refuses an older one.
 const EPOCHS: u64 = i16::MAX as u64;
-/// Most rounds have one batch. Copies for queues can make thousands.
+/// How many open batches are searched linearly. Most rounds have one batch, but copies for queues can make thousands.
 const SEARCHED_MAX: usize = 16;
 
 /// Collects messages, in one batch for each partition.
@@ -42,7 +43,7 @@ struct Batches<'a> {
     client: &'a str,
     now: Timestamp,
     open: Vec<OpenBatch>,
-    /// The places of the batches after the first [`SEARCHED_MAX`].
+    /// The indexes of the batches after the first [`SEARCHED_MAX`].
     further: BTreeMap<PartitionId, usize>,
     bytes: usize,
 }
@@ -73,11 +74,11 @@ impl PayloadForm {
     }
 }
 
-/// The indexes of the parcels that have a message.
+/// The indexes of the batches that have a message.
 pub struct Places {
-    /// The parcel for its own topic.
+    /// The batch for its own topic.
     pub own: usize,
-    /// The parcels for the queues that `amq.topic` routes it to.
+    /// The batches for the queues that `amq.topic` routes it to.
     pub copies: Box<[usize]>,
 }
 
@@ -87,8 +88,9 @@ fn has_delays(remote: &ShardClient, topic: &TopicImage) -> bool {
 }
 
 impl Packer<'_> {
-    /// Adds a message with a valid name, which its publisher may write. `id` is for [`Parcel::ids`]. Returns `None` if it has
-    /// to wait for the next packer. [`Kind::NoTopic`] asks for [`ShardClient::prepare`].
+    /// Adds a message with a valid name, which its publisher may write. `id` is its packet id for [`Parcel::ids`], if it has QoS 2.
+    ///
+    /// Returns `None` if it has to wait for the next packer. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare`].
     pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<Places>> {
         let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
@@ -99,7 +101,7 @@ impl Packer<'_> {
         let queues =
             shared.iter().flat_map(|key| shared_name.queues(image.topology(), key, *publisher));
 
-        // A queue on the topic of a rule would give MQTT's subscribers the copy too.
+        // Leave out a queue on a mapped topic, which would give MQTT's subscribers the copy too.
         let is_plain =
             |topic: &&Arc<TopicImage>| config.mqtt.rules().all(|it| it.topic != topic.name);
         let queues =
@@ -150,7 +152,7 @@ impl Packer<'_> {
         Ok(Some(Places { own, copies }))
     }
 
-    /// Builds the parcels. Given a session and the number of its outbox, it makes them idempotent.
+    /// Builds the batches. Given a session and the number of its outbox, it makes them idempotent.
     pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<Parcel>> {
         let finish = |OpenBatch { partition, mut batch, ids, .. }| {
             if let Some((session, number)) = outbox {
@@ -260,7 +262,7 @@ impl Session {
         async move { remote.prepare(name).await }
     }
 
-    /// Appends the parcels of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
+    /// Appends the batches of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
     pub fn append(
         &self,
         parcels: Vec<Parcel>,
@@ -327,16 +329,18 @@ impl ShardClient {
         )?;
 
         let rule = config.mqtt.rule_for(name);
-        let known = self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
-        let is_own =
-            rule.prefix.is_empty() && known.as_ref().is_none_or(|it| !it.log.cleanup.compact);
+        let topic_config =
+            self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
+        let is_default_topic = rule.prefix.is_empty()
+            && topic_config.as_ref().is_none_or(|it| !it.log.cleanup.compact);
         Kind::Invalid.unless(
-            is_own || known.is_some_and(|it| it.delivery_delay),
+            is_default_topic || topic_config.is_some_and(|it| it.delivery_delay),
             format_args!("Delayed messages need delivery.delay=true on topic {}.", rule.topic),
         )
     }
 
-    /// Creates the topic of a name, or enables delays on it if it exists. An operator has named it, so the right to publish is enough.
+    /// Creates the topic that stores an MQTT topic name, or enables delays on it if it exists. An operator has named it in a mapping, so
+    /// the permission to publish is enough.
     pub(crate) async fn prepare(&self, name: &str) -> Result<()> {
         let config = self.node().config();
         let (seconds, name) = split_delay(name)?;
@@ -368,6 +372,7 @@ impl ShardClient {
         topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
     }
 
+    /// Appends a batch through a connection's flow. An outbox batch keeps its own producer id, and any other gets that of the node.
     async fn append(&self, flow: &Flow, parcel: &Parcel, is_outbox: bool) -> Result<()> {
         let Parcel { partition, batch, .. } = parcel;
         let topic = self.topic_for(parcel)?;

@@ -18,7 +18,7 @@ use crate::machine::{
     Backlog, Marks, Membership, Owed, Progress, Reply, Request, Resumed, Subscription, mark_of,
 };
 
-/// How long a client that comes back waits for the ends of its partitions. It can do without them.
+/// How long a reconnecting client waits for the end offsets of its partitions. It can do without them.
 const ENDS_WAIT: Duration = Duration::from_secs(1);
 
 /// When a subscription gets the retained messages.
@@ -94,13 +94,14 @@ impl Session {
         let ends = fanout.remote.barrier(&partitions).await?;
 
         for (mut subscription, retain_handling) in granted {
-            let known = self.place_of(&subscription);
-            let slot = known.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].slot);
+            let existing = self.place_of(&subscription);
+            let slot =
+                existing.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].slot);
             if subscription.membership.is_none() {
                 let since = self.add_to_fanout(slot, &subscription.filter, &partitions, &ends);
                 let sends_retained = match retain_handling {
                     RetainHandling::Always => true,
-                    RetainHandling::IfNew => known.is_none(),
+                    RetainHandling::IfNew => existing.is_none(),
                     RetainHandling::Never => false,
                 };
                 if sends_retained {
@@ -108,7 +109,7 @@ impl Session {
                         slot,
                         &subscription.filter,
                         &since,
-                        known.is_none(),
+                        existing.is_none(),
                         usage.count,
                     );
                 }
@@ -118,7 +119,7 @@ impl Session {
             }
 
             self.begin_figures(slot, &subscription);
-            match known {
+            match existing {
                 Some(at) => self.replace_options(at, subscription),
                 None => {
                     self.add_subscription(slot, subscription);
@@ -300,8 +301,9 @@ impl Session {
         true
     }
 
-    /// Goes on with a stored session. All its partitions begin behind. Returns `None`, and changes nothing, if the shard
-    /// did not know one of them yet. The claim then has to be made again.
+    /// Resumes a stored session, and returns its progress. All its partitions begin behind.
+    ///
+    /// Returns `None`, and changes nothing, if the shard did not know one of them yet. The claim then has to be made again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
         let fanout = self.agent.fanout.clone();
         let Resumed { birth, subscriptions, mut progress, mut backlog, .. } = resumed;

@@ -14,21 +14,21 @@ use crate::turn::{Call, Effect, Id, Ticket};
 #[derive(Debug, Default)]
 pub(crate) struct Actor {
     pub activation: Option<Activation>,
-    /// The worker that has last let a call time out.
+    /// The worker that has last let a call time out. The actor avoids it if there is another one.
     pub suspect: Option<Peer>,
     pub mailbox: VecDeque<Waiting>,
     pub running: Option<Box<Running>>,
-    /// The connection whose session it is.
+    /// For a per-session actor, the connection that it belongs to.
     pub session: Option<Peer>,
-    /// Whose call has made it, if it had nothing stored then.
+    /// The principal whose call has created the actor, if it had nothing stored then. The actor counts against that user's limit.
     pub founder: Option<Arc<str>>,
     /// When the activation ends unless a call comes.
     pub idle_ms: i64,
-    /// That connection has ended.
+    /// Whether the connection in `session` has ended.
     pub is_orphan: bool,
     /// Reminders that have failed, each with the time of its next attempt.
     pub retries: Vec<(String, i64)>,
-    /// The worker and the session under which the shard's index has it.
+    /// The worker and the session under which `Shard::by_peer` lists the actor.
     pub indexed: [Option<Peer>; 2],
     /// The time of its entry among the shard's timers. It may be too early.
     pub timer_ms: Option<i64>,
@@ -97,9 +97,9 @@ impl Work {
         }
     }
 
-    /// What the worker receives.
-    pub(crate) fn message(&self, id: &Id, activation: Activation, kept: Option<&Kept>) -> Owned {
-        let state = kept.and_then(|it| it.state.as_deref()).map(encode_state);
+    /// Builds the message for the worker, with the actor's id, epoch and stored state in its headers.
+    pub(crate) fn message(&self, id: &Id, activation: Activation, stored: Option<&Kept>) -> Owned {
+        let state = stored.and_then(|it| it.state.as_deref()).map(encode_state);
         let block = activation.block(id).with_some(headers::STATE, state);
         let (block, payload) = match self {
             Work::Call(Waiting { call: Call { principal, message, .. }, .. }) => (

@@ -31,16 +31,16 @@ pub(crate) fn needs_storage(block: &[u8]) -> bool {
     [SET_STATE, REMIND].iter().any(|it| headers::values(block, it).next().is_some())
 }
 
-/// Applies the headers of an answer to a call on `subject`.
+/// Applies the state and reminder headers in a worker's answer to `stored`. New reminders will call `subject`.
 pub(crate) fn apply(
-    kept: &mut Kept,
+    stored: &mut Kept,
     block: &[u8],
     subject: &str,
     wall_ms: i64,
 ) -> Result<(), Refusal> {
     match headers::values(block, SET_STATE).last() {
         None => {}
-        Some(b"-" | b"") => kept.state = None,
+        Some(b"-" | b"") => stored.state = None,
         Some(text) => {
             let state = STANDARD.decode(text).or_else(|_| STANDARD_NO_PAD.decode(text));
             let state = state
@@ -49,7 +49,7 @@ pub(crate) fn apply(
                 state.len() <= STATE_BYTES_MAX,
                 Refusal::new(507, "An actor's state has at most 64 KiB."),
             )?;
-            kept.state = Some(state.into());
+            stored.state = Some(state.into());
         }
     }
     for item in headers::values(block, REMIND).flat_map(|it| it.split(|it| *it == b',')) {
@@ -61,16 +61,16 @@ pub(crate) fn apply(
         let item = str::from_utf8(item).ok().and_then(|it| it.trim().split_once(' '));
         let (name, when) =
             item.filter(|(name, _)| name.len() <= REMINDER_NAME_BYTES_MAX).ok_or(FORM)?;
-        kept.reminders.retain(|it| it.name != name);
+        stored.reminders.retain(|it| it.name != name);
         if when.trim() != "-" {
             let ms = when.trim().parse::<u64>().ok().filter(|it| *it <= MS_MAX).ok_or(FORM)?;
             require(
-                kept.reminders.len() < REMINDERS_MAX,
+                stored.reminders.len() < REMINDERS_MAX,
                 Refusal::new(507, "An actor has at most 32 reminders."),
             )?;
 
             let due_ms = wall_ms.saturating_add_unsigned(ms);
-            kept.reminders.push(Reminder {
+            stored.reminders.push(Reminder {
                 name: name.to_owned(),
                 subject: subject.to_owned(),
                 due_ms,

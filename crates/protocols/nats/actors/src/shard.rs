@@ -36,7 +36,7 @@ pub struct Shard {
     /// The actors of each worker and of each session.
     by_peer: HashMap<Peer, HashSet<Id>>,
     mailbox_bytes: Shares,
-    /// The actors that have a founder, by that user.
+    /// How many actors each user's calls have created.
     founded: Holdings,
     figures: BTreeMap<Box<str>, Figures>,
     /// Whether the replayed reminders have timers.
@@ -195,7 +195,7 @@ impl Shard {
                 (figures.calls, figures.errors) =
                     (figures.calls + 1, figures.errors + u64::from(has_failed));
 
-                // The pause doubles, because it is as long as the reminder is overdue.
+                // The pause before the next attempt is as long as the reminder is overdue, so it doubles with each failure.
                 if self
                     .store
                     .states
@@ -210,7 +210,7 @@ impl Shard {
             (work, Err(refusal)) => self.give_up(&id, &mut actor, work, refusal, turn),
         }
 
-        // After a refusal, the worker's memory is ahead of the state.
+        // After a refusal, the worker's memory is ahead of the stored state, so its activation has to end.
         if is_ended {
             self.deactivate(&id, &mut actor, &mut turn.effects);
         }
@@ -222,7 +222,7 @@ impl Shard {
         self.fill_window(worker, turn);
     }
 
-    /// A call has not reached its worker, so another one may get it.
+    /// Handles a call that has not reached its worker: ends the activation, and queues the call again for up to `ATTEMPTS_MAX` attempts.
     pub fn decline(&mut self, worker: Peer, ticket: Ticket, turn: &mut Turn<'_>) {
         let Some((id, mut actor, work)) = self.finish(worker, ticket, turn.now_ms) else { return };
         self.deactivate(&id, &mut actor, &mut turn.effects);
@@ -242,7 +242,7 @@ impl Shard {
         self.fill_window(worker, turn);
     }
 
-    /// Connections have ended: their actors move, and their sessions end.
+    /// Handles the connections that have ended: actors lose those workers, and per-session actors of those callers end.
     pub fn leave(&mut self, is_gone: impl Fn(Peer) -> bool, turn: &mut Turn<'_>) {
         let has_lost_worker = |actor: &Actor| actor.activation.is_some_and(|it| is_gone(it.worker));
         let touched = self.by_peer.iter().filter(|it| is_gone(*it.0)).flat_map(|it| it.1);
@@ -337,6 +337,7 @@ impl Shard {
         self.actors.contains_key(id) || self.store.states.contains_key(id)
     }
 
+    /// Checks a new call against the declarations and the limits. Returns the options of its service.
     fn admit(&self, call: &Call, turn: &mut Turn<'_>) -> Result<Keyed, Refusal> {
         let options = turn
             .world
@@ -395,7 +396,7 @@ impl Shard {
         Some((id, actor, running.work))
     }
 
-    /// Writes what an answer changes, all of it or nothing.
+    /// Stores the state and the reminders from a worker's answer, and its reply if the call has a message id. It writes all or nothing.
     fn commit(
         &mut self,
         id: &Id,
@@ -404,18 +405,18 @@ impl Shard {
         reply: &Reply,
         turn: &mut Turn<'_>,
     ) -> Result<(), Refusal> {
-        let mut kept = self.store.states.get(id).cloned().unwrap_or_default();
-        let before = kept.size(id);
+        let mut stored = self.store.states.get(id).cloned().unwrap_or_default();
+        let before = stored.size(id);
         let call_key = match work {
             Work::Call(it) => it.call.key(),
             Work::Reminder(done) => {
-                kept.reminders.retain(|it| it.name != done.name || is_error(reply));
+                stored.reminders.retain(|it| it.name != done.name || is_error(reply));
                 None
             }
         };
 
-        answer::apply(&mut kept, block, work.subject(), turn.wall_ms)?;
-        let growth = kept.size(id).saturating_sub(before);
+        answer::apply(&mut stored, block, work.subject(), turn.wall_ms)?;
+        let growth = stored.size(id).saturating_sub(before);
         let most = turn.limits.stored_bytes;
 
         // There was room for a reply when the call began. Only very many large ones at once pass the second limit.
@@ -424,7 +425,7 @@ impl Shard {
             && (call_key.is_none()
                 || self.store.reply_bytes.total() <= most.saturating_add(MAILBOX_BYTES_MAX));
         turn.effects.require_room(has_room, Refusal::new(507, "The states take too much memory, in all or of this service; see service.max.state.bytes."))?;
-        self.store.write_state(id, kept, &mut turn.effects);
+        self.store.write_state(id, stored, &mut turn.effects);
         if let Some(call_key) = call_key {
             self.store.write_reply(call_key, Some(reply.clone()), &mut turn.effects);
         }

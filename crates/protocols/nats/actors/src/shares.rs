@@ -5,12 +5,12 @@ use share::Holdings;
 /// The principal of a caller without a login.
 const ANONYMOUS: &str = "User:ANONYMOUS";
 
-/// Whose share a call takes. `None` without a login.
+/// The user whose limit a call counts against. `None` without a login.
 pub(crate) fn user(principal: &str) -> Option<&str> {
     (principal != ANONYMOUS).then_some(principal)
 }
 
-/// The service and the caller whose shares a call takes.
+/// The service and the caller whose limits a call counts against.
 #[derive(Clone, Copy)]
 pub(crate) struct Owners<'a> {
     pub service: &'a str,
@@ -33,8 +33,8 @@ impl Shares {
         self.by_service.of(service)
     }
 
-    /// Whether a call may take more. A service may until it has three times what is free: alone, that is three quarters.
-    /// A user has a share of what the service can still take.
+    /// Whether a call's service and user may take more of `limit`. A service may until it holds three times what is free: alone, that is
+    /// three quarters. A user may take a part of what the service can still take.
     pub(crate) fn has_room(&self, owners: Owners<'_>, limit: usize) -> bool {
         let most = limit.saturating_sub(self.total()).saturating_mul(3);
         let left = most.saturating_sub(self.of(owners.service)).div_ceil(4);

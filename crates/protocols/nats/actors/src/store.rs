@@ -38,7 +38,7 @@ impl CallKey {
     }
 }
 
-/// What a durable actor keeps.
+/// What is stored for a durable actor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Kept {
     pub state: Option<Bytes>,
@@ -102,6 +102,7 @@ impl Reply {
 }
 
 impl Store {
+    /// Applies a record of the log. One that cannot be decoded marks the whole store as unreadable.
     pub(crate) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         fn read<T: DeserializeOwned>(value: Option<&[u8]>) -> Option<Option<T>> {
             value.map_or(Some(None), |it| {
@@ -116,11 +117,11 @@ impl Store {
         self.is_unreadable |= applied.is_none();
     }
 
-    pub(crate) fn write_state(&mut self, id: &Id, kept: Kept, effects: &mut Effects) {
-        let kept = Some(kept).filter(|it| *it != Kept::default());
-        if self.states.get(id) != kept.as_ref() {
-            effects.records.push(record(&Key::State(id.clone()), kept.as_ref()));
-            self.set_state(id.clone(), kept);
+    pub(crate) fn write_state(&mut self, id: &Id, stored: Kept, effects: &mut Effects) {
+        let stored = Some(stored).filter(|it| *it != Kept::default());
+        if self.states.get(id) != stored.as_ref() {
+            effects.records.push(record(&Key::State(id.clone()), stored.as_ref()));
+            self.set_state(id.clone(), stored);
         }
     }
 
@@ -146,12 +147,12 @@ impl Store {
         }
     }
 
-    fn set_state(&mut self, id: Id, kept: Option<Kept>) {
+    fn set_state(&mut self, id: Id, stored: Option<Kept>) {
         let service = Some(id.service());
         self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |it| it.size(&id)));
-        if let Some(kept) = kept {
-            self.state_bytes.add(service, kept.size(&id));
-            self.states.insert(id, kept);
+        if let Some(stored) = stored {
+            self.state_bytes.add(service, stored.size(&id));
+            self.states.insert(id, stored);
         }
     }
 

@@ -61,7 +61,7 @@ pub struct Call {
 }
 
 impl Call {
-    /// The service and the principal whose shares it takes.
+    /// The service and the principal whose limits the call counts against.
     pub(crate) fn owners(&self) -> Owners<'_> {
         Owners { service: self.actor.service(), principal: &self.principal }
     }
@@ -119,11 +119,11 @@ pub struct Limits {
     pub actors: usize,
     /// The memory of states and reminders. Stored replies may take as much again.
     pub stored_bytes: usize,
-    /// Whether the broker has logins. Each service then has a share of the states.
+    /// Whether the broker has logins. If so, no service may take all of `stored_bytes`.
     pub has_logins: bool,
 }
 
-/// One change of a shard.
+/// The inputs of one change of a shard, and the effects that it collects.
 pub struct Turn<'a> {
     /// The time on a clock that never jumps.
     pub now_ms: i64,

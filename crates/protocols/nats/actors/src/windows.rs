@@ -12,7 +12,7 @@ use crate::limits::{WINDOW_FIRST, WINDOW_MAX};
 use crate::store::Reminder;
 use crate::turn::Id;
 
-/// Those of the workers that have got a reminder.
+/// The window of each worker that has got a reminder.
 #[derive(Debug, Default)]
 pub(crate) struct Windows(HashMap<Peer, Window>);
 
@@ -28,7 +28,7 @@ struct Window {
 }
 
 impl Windows {
-    /// Counts a reminder as running, or else puts it in line.
+    /// Counts a reminder as running and returns true if the worker's window has room. Otherwise it queues the reminder.
     pub(crate) fn admit(&mut self, worker: Peer, id: &Id, reminder: &Reminder) -> bool {
         let new = || Window {
             size: WINDOW_FIRST,
@@ -48,7 +48,7 @@ impl Windows {
         has_room
     }
 
-    /// A reminder has ended after so much of its time.
+    /// Notes that a reminder has ended after `used_ms` of its `timeout_ms`, and grows or shrinks the worker's window.
     pub(crate) fn end(&mut self, worker: Peer, used_ms: u64, timeout_ms: u64) {
         let Some(window) = self.0.get_mut(&worker) else { return };
         window.running = window.running.saturating_sub(1);

@@ -252,7 +252,8 @@ async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Resu
     }
 }
 
-/// A worker chooses the status of its errors. A 401, 503 or 504 would look like the broker's own.
+/// Turns a worker's reply into an HTTP response. The worker chooses the status of its errors, but 401, 503 and 504 become 502, because
+/// they would look like the broker's own.
 fn respond(Reply { headers: block, payload }: Reply) -> Response {
     let code = headers::get(&block, headers::ERROR_CODE);
     let status = code.map(|it| {
@@ -317,6 +318,7 @@ async fn subscribe(call: Call, (): ()) -> Result<Response> {
     Ok(event_stream(Body::from_stream(ready.chain(events).map(Ok::<_, Infallible>))))
 }
 
+/// A message as the JSON of an event. A payload that is not UTF-8 is in `payload_base64`.
 fn shown(message: &Owned) -> Value {
     let lossy = |it| String::from_utf8_lossy(it).into_owned();
     let named: Map<String, Value> = headers::all(&message.headers)

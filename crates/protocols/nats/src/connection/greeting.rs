@@ -38,7 +38,8 @@ pub(crate) struct Connect {
 }
 
 impl ListenerInfo {
-    /// A whole `INFO`: clients forget what a later one leaves out. Only a client that may come in learns of other nodes.
+    /// Builds a complete `INFO` line, because clients forget what a later one leaves out. Only an admitted client gets the addresses of
+    /// other nodes.
     pub(crate) fn info(&self, client: IpAddr, payload_max: usize, is_admitted: bool) -> Vec<u8> {
         let (mut addresses, is_leaving) = self.gateway.part::<SubjectRouter>().advertised();
         if !client.is_loopback() {

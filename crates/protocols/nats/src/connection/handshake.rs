@@ -98,7 +98,7 @@ impl Server {
         });
     }
 
-    /// Sends its clients to other nodes, and ends.
+    /// Sends the server's clients to other nodes, and stops serving.
     pub async fn stop(self) {
         self.service.close();
         self.gateway
@@ -172,7 +172,7 @@ async fn open(
     Ok((Box::pin(connection.run()), Some(caller)))
 }
 
-/// Sets the transport up, and sends the first `INFO` at its place in that.
+/// Sets up TLS or WebSocket, and sends the first `INFO`: before TLS on plain TCP, and after the handshake on WebSocket.
 async fn greet(
     listener_info: &ListenerInfo,
     mut stream: Stream,
@@ -206,7 +206,8 @@ async fn greet(
     Ok((stream, (entrance, certified)))
 }
 
-/// The options in the first line, which stays in the input. As in nats-server, a client may begin without them.
+/// Reads the options of the `CONNECT` in the first line, which stays in the input. As in nats-server, a client that begins without one
+/// gets the defaults. The inner error is the text for `-ERR`.
 async fn read_connect(
     stream: &mut Stream,
     input: &mut Input,

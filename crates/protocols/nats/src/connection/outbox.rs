@@ -42,7 +42,7 @@ impl Outbox {
         Outbox { queued: Mutex::default(), has_headers, wants_no_responders, bytes_max }
     }
 
-    /// Adds the connection's own lines.
+    /// Adds the connection's own protocol lines, such as `PONG` and `-ERR`.
     pub(crate) fn write(&self, write: impl FnOnce(&mut Output)) {
         self.add(&mut self.queued.lock(), write);
     }

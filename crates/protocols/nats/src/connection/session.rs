@@ -62,7 +62,7 @@ impl Session {
         self.outbox.write(|it| it.tail().extend_from_slice(line));
     }
 
-    /// Drives the pause. Once it is over, this sends the `PONG` that has waited for it.
+    /// Polls the pause, and returns whether it still lasts. Once it is over, this sends the `PONG` that has waited for it.
     pub(crate) fn is_paused(&mut self, context: &mut Context<'_>) -> bool {
         self.pause.take_if(|it| it.as_mut().poll(context).is_ready());
         if self.pause.is_none() && std::mem::take(&mut self.owes_pong) {
@@ -76,7 +76,7 @@ impl Session {
         self.write_line(b"PONG\r\n");
     }
 
-    /// Wakes the subscribers of what the client has published. A pause for that follows the current one.
+    /// Wakes the subscribers of what the client has published. If they cannot keep up, it adds a pause after the current one.
     pub(crate) fn end_round(&mut self) {
         self.pause = match (self.pause.take(), self.client.end_round()) {
             (Some(first), Some(second)) => Some(Box::pin(async {
@@ -119,6 +119,7 @@ impl Session {
         (bytes.len() - rest.len(), next)
     }
 
+    /// Carries out one operation of the client. An error ends the connection.
     fn perform(&mut self, op: Op<'_>) -> Result<(), End> {
         if matches!(op, Op::Connect(_) | Op::Publish(_) | Op::Unsubscribe(..)) {
             self.confirm();

@@ -1,4 +1,4 @@
-//! What a node says about its own part of the services, and does to it, when another one asks.
+//! Answers the questions that nodes ask each other about services: figures, live actors, purges and versions.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -70,6 +70,7 @@ impl SubjectRouter {
         }
     }
 
+    /// The figures of each service on this node, summed over its shards, its timers and its services without actors.
     fn figures(&self) -> BTreeMap<Arc<str>, Figures> {
         let mut all = self.counts.lock().figures.clone();
         let mut add = |pattern: &str, figures| {
@@ -86,7 +87,8 @@ impl SubjectRouter {
         all
     }
 
-    /// Takes the calls since the last beat into the rates, which forget earlier ones within a few seconds.
+    /// Updates the calls and errors per second of each service. Each is a moving average that forgets earlier beats within a few
+    /// seconds.
     pub(crate) fn measure_rates(&self) {
         let figures = self.figures();
         let mut counts = self.counts.lock();
@@ -110,6 +112,7 @@ impl SubjectRouter {
     }
 }
 
+/// Keeps the `count` actors with the most calls, sorted by calls and then by key. Each entry is a key, a worker and its calls.
 pub(crate) fn keep_busiest<K: Ord, W>(actors: &mut Vec<(K, W, usize)>, count: usize) {
     let order =
         |one: &(K, W, usize), other: &(K, W, usize)| (other.2, &one.0).cmp(&(one.2, &other.0));

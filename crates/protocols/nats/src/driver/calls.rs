@@ -34,13 +34,14 @@ impl World for SubjectRouter {
 
     fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
         let table = self.table.read();
-        let found = table.router.select(subject);
-        let can = |it: &&Member| self.may_serve(it, subject, "", true);
+        let selection = table.router.select(subject);
+        let can_work = |it: &&Member| self.may_serve(it, subject, "", true);
         let is_current = |it: &&Member| Some(it.client(self.here)) == current;
-        let stays = current
-            .and_then(|it| found.members(None, Some(it.node), 0).filter(is_current).find(can));
+        let stays = current.and_then(|it| {
+            selection.members(None, Some(it.node), 0).filter(is_current).find(can_work)
+        });
         let others = || {
-            let mut all = found.members(None, None, self.turn()).filter(can);
+            let mut all = selection.members(None, None, self.turn()).filter(can_work);
             let first = all.next()?;
             [first]
                 .into_iter()
@@ -79,9 +80,9 @@ impl SubjectRouter {
         Some(self.node().image().topic(ACTORS_TOPIC)?.partition(number)?.leader?.0)
     }
 
-    /// Takes a call of a local connection to its shard.
+    /// Routes the call of a local connection to the leader of its shard, or refuses it if that is not possible.
     pub(crate) fn call(&self, call: Call, round: &mut Round) {
-        // The caller of a node that wakes from a freeze may have made newer calls elsewhere.
+        // A node that wakes from a freeze must not forward calls, because their caller may have made newer ones elsewhere.
         let is_admitted = !self.node().is_cut_off() && self.node().image().is_alive(self.node().id);
         let number = self.actors().partition_of(&call.actor).filter(|_| is_admitted);
         match number.and_then(|it| Some((it, self.leader_of(it)?))) {
@@ -92,6 +93,7 @@ impl SubjectRouter {
         }
     }
 
+    /// Passes a call to the local shard `number`, or refuses it if that shard is not ready.
     pub(crate) fn call_here(&self, number: i32, call: Call, round: &mut Round) {
         let mut call = Some(call);
         self.change_shard(
@@ -114,7 +116,7 @@ impl SubjectRouter {
             .inspect(|it| self.reply(it.view(), round));
     }
 
-    /// Takes the answer of a local worker to where its subject points.
+    /// Routes the answer of a local worker to the node that its reply subject names.
     pub(crate) fn answer_call(&self, client: u64, message: Message<'_>, round: &mut Round) {
         match parse(message.subject) {
             Some((node, ..)) if node == self.here => {
@@ -127,7 +129,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Without an `answer`, the worker has not received the call.
+    /// Passes a worker's answer to the local shard or timer that `subject` names. Without an `answer`, the worker has not received the
+    /// call.
     pub(crate) fn answer_here(
         &self,
         worker: Peer,
@@ -149,7 +152,7 @@ impl SubjectRouter {
         self.change_shard(number, change, round);
     }
 
-    /// Connections have ended, here or at other nodes.
+    /// Tells the timers and shards of this node that connections have ended, here or at other nodes.
     pub(crate) fn leave(&self, is_gone: impl Fn(Peer) -> bool) {
         self.ticks.lock().retain(|_, it| !is_gone(it.0));
         self.silence.forget(&is_gone);
@@ -162,7 +165,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Returns false if the shard is not ready at this node.
+    /// Calls `change` with a local shard, and sends its immediate effects. Returns false if the shard is not ready at this node.
     pub(crate) fn change_shard(
         &self,
         number: i32,
@@ -175,6 +178,7 @@ impl SubjectRouter {
             .is_some()
     }
 
+    /// Sends the replies, notices and calls of shard `number`. A call that cannot be sent is declined, which may cause further effects.
     fn perform(&self, number: i32, effects: Vec<Effect>, round: &mut Round) {
         let mut effects = VecDeque::from(effects);
         while let Some(effect) = effects.pop_front() {
@@ -199,7 +203,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Returns false if the worker certainly does not get the message.
+    /// Sends a call or a tick to a worker on any node. Returns false if the worker certainly does not get it.
     pub(crate) fn give_work(
         &self,
         Peer { node, id }: Peer,
@@ -213,6 +217,7 @@ impl SubjectRouter {
         }
     }
 
+    /// Gives a call or a tick to a queue subscription of the local connection `client`. Returns whether it has one for the subject.
     pub(crate) fn work_here(&self, client: u64, message: Message<'_>, round: &mut Round) -> bool {
         let table: &Table = &self.table.read();
         table.clients.get(&client).inspect(|it| it.is_known.store(true, Relaxed));
@@ -225,9 +230,11 @@ impl SubjectRouter {
     pub(crate) fn notice_here(&self, client: u64, message: Message<'_>, round: &mut Round) {
         let table = self.table.read();
         let delivery = Delivery::new(message, &self.budget);
-        let found = table.router.select(message.subject);
-        let all =
-            found.members(None, Some(self.here), 0).chain(found.plain()).filter_map(Member::local);
+        let selection = table.router.select(message.subject);
+        let all = selection
+            .members(None, Some(self.here), 0)
+            .chain(selection.plain())
+            .filter_map(Member::local);
         all.filter(|it| it.client.id == client).for_each(|it| _ = self.hand(it, &delivery, round));
     }
 }

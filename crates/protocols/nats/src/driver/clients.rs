@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use super::signal::Identity;
 use super::sink::Sink;
 
-/// A right to answer lasts for one to two such times, or for one to two such numbers of later requests.
+/// A permission to answer to an inbox lasts for one to two times `GRANT_TIME`, or for one to two times `GRANTS_MAX` later requests.
 const GRANT_TIME: Duration = Duration::from_secs(120);
 const GRANTS_MAX: usize = 65_536;
 
@@ -39,7 +39,7 @@ pub(crate) struct ClientState {
     pub has_echo: bool,
     /// Shards may know it as a worker or a session, so they have to hear of its end.
     pub is_known: AtomicBool,
-    /// By their `sid`. They change only under the table's lock for writing.
+    /// Its subscriptions, by their `sid`. They change only under the table's write lock.
     pub subscriptions: Mutex<HashMap<Box<[u8]>, Arc<Subscription>>>,
     pub grants: Mutex<Option<Box<Grants>>>,
 }
@@ -51,9 +51,9 @@ pub(crate) struct Subscription {
     pub filter: Arc<str>,
     pub queue: Option<Arc<str>>,
     pub delivered: AtomicU64,
-    /// It ends after so many messages.
+    /// The subscription ends once it has delivered this many messages.
     pub most: AtomicU64,
-    /// Its size, among those of its node.
+    /// Counts the subscription's size against the node's limit for as long as it exists.
     pub _share: broker::security::Portion,
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct Grants {
     hasher: RandomState,
     newer: HashSet<u64>,
     older: HashSet<u64>,
-    /// When the newer ones become the older ones, and when they end.
+    /// When `newer` becomes `older`, and when its entries expire.
     until: [Deadline; 2],
 }
 
@@ -102,6 +102,7 @@ impl Grants {
         [GRANT_TIME, 2 * GRANT_TIME].map(Deadline::after)
     }
 
+    /// Starts a new generation if `newer` is full or old enough. That forgets the grants in `older`.
     fn age(&mut self) {
         if self.newer.len() >= GRANTS_MAX || self.until[0].has_passed() {
             let older =

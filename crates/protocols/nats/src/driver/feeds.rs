@@ -30,7 +30,7 @@ const READ_WAIT: Duration = Duration::from_secs(3);
 const ROOM_PERIOD: Duration = Duration::from_millis(5);
 
 impl SubjectRouter {
-    /// Counts an own interest that comes or goes.
+    /// Counts a local interest that is added (`comes`) or removed, and starts or stops the feeds of the stored events that it matches.
     pub(crate) fn want(self: &Arc<SubjectRouter>, table: &mut Table, filter: &str, comes: bool) {
         let mut has_changed = false;
         for pattern in Table::stored_in(&table.services, filter) {
@@ -43,6 +43,7 @@ impl SubjectRouter {
         }
     }
 
+    /// Counts anew how many local interests match each pattern of stored events.
     pub(crate) fn count_wanted(table: &mut Table) {
         table.wanted.clear();
         for pattern in
@@ -95,7 +96,7 @@ impl SubjectRouter {
         table.fed = fed;
     }
 
-    /// Whether all feeds that a filter reaches have found their start.
+    /// Whether all feeds whose pattern overlaps `filter` have found their start offset.
     pub(crate) fn are_feeds_placed(&self, filter: &str) -> bool {
         let table = self.table.read();
         let mut reached =
@@ -103,7 +104,8 @@ impl SubjectRouter {
         reached.all(|it| it.0.progress.lock().position.is_some())
     }
 
-    /// Waits for that, unless a partition has no leader.
+    /// Waits until all feeds whose pattern overlaps `filter` have found their start offset. It gives up after `SPREAD_WAIT`, because a
+    /// partition may have no leader.
     pub(crate) async fn until_feeds_are_placed(&self, filter: &str) {
         let waiting = async {
             while !self.are_feeds_placed(filter) {
@@ -127,8 +129,11 @@ impl SubjectRouter {
         }
     }
 
+    /// Reads a feed's partition once, and passes the records to the local subscribers. A new feed only looks up the log's end.
+    ///
+    /// If the log was truncated, it moves the feed and the subscribers that are behind back instead.
     async fn step(self: &Arc<SubjectRouter>, feed: &Arc<Feed>) -> Result<()> {
-        let (from, known) = {
+        let (from, known_epoch) = {
             let progress = feed.progress.lock();
             (progress.position, progress.epoch)
         };
@@ -140,7 +145,7 @@ impl SubjectRouter {
             return Ok(());
         };
 
-        let reading = self.remote().feed(feed.partition, (from, known), READ_WAIT);
+        let reading = self.remote().feed(feed.partition, (from, known_epoch), READ_WAIT);
         let (read, epoch) = match timeout(2 * READ_WAIT, reading).await.transpose()? {
             None => return Ok(()),
             Some(Followed::Records(read, epoch)) => (read, epoch),
@@ -163,7 +168,7 @@ impl SubjectRouter {
         let table = self.table.read();
         let mut progress = feed.progress.lock();
 
-        // An aborted feed runs until its next wait.
+        // An aborted feed runs until its next wait, and must not deliver meanwhile.
         if table.feeds.get(&feed.partition).is_some_and(|it| Arc::ptr_eq(&it.0, feed)) {
             for stored in &read.messages {
                 self.with_event(feed, stored, |it| {
@@ -177,6 +182,7 @@ impl SubjectRouter {
         Ok(())
     }
 
+    /// Converts a stored record to a NATS message, and calls `take` with its delivery.
     fn with_event<T>(
         &self,
         feed: &Feed,
@@ -197,6 +203,8 @@ impl SubjectRouter {
         take(&Delivery::new(message, &self.budget))
     }
 
+    /// Delivers a stored event to the local subscribers that are not behind. One whose sink fills up leaves the feed, and catches up
+    /// from the log.
     fn pass_on(
         self: &Arc<SubjectRouter>,
         table: &Table,
@@ -208,12 +216,12 @@ impl SubjectRouter {
     ) {
         let subject = delivery.message.subject;
         let topic = &*feed.topic;
-        let found = table.router.select(subject);
-        let plain = found
+        let selection = table.router.select(subject);
+        let plain = selection
             .plain()
             .filter_map(Member::local)
             .filter(|it| self.may_read(&it.client.who, subject, topic));
-        let members = found
+        let members = selection
             .groups()
             .into_iter()
             .filter_map(|group| self.member_for(table, group, subject, topic));
@@ -228,7 +236,8 @@ impl SubjectRouter {
         }
     }
 
-    /// The member of a group that gets a subject, if it is here. Every node with a member follows the topic, and finds the same one.
+    /// The member of a queue group that gets a subject, if it is on this node. Every node with a member follows the topic, and chooses
+    /// the same member by a hash.
     fn member_for<'a>(
         &self,
         table: &'a Table,
@@ -243,6 +252,7 @@ impl SubjectRouter {
         members.filter(|it| self.may_serve(it, subject, topic, false)).min_by_key(rank)?.local()
     }
 
+    /// Reads the log from `cursor` for a subscription that has fallen behind, until it reaches the feed's position or ends.
     async fn catch_up(
         self: Arc<SubjectRouter>,
         feed: Arc<Feed>,
@@ -299,7 +309,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Gives records to one subscription. Returns the next offset if its sink is full before their end.
+    /// Delivers to one subscription the records that it should get. Returns the offset to go on from if its sink fills up or it ends.
     fn resend<'a>(
         &self,
         feed: &Feed,
@@ -311,7 +321,7 @@ impl SubjectRouter {
         let topic = &*feed.topic;
         let mut fills = |delivery: &Delivery<'_>| {
             let subject = delivery.message.subject;
-            let is_own = match &subscription.queue {
+            let is_recipient = match &subscription.queue {
                 Some(group) => self
                     .member_for(&table, group, subject, topic)
                     .is_some_and(|it| it.id == subscription.id),
@@ -320,7 +330,7 @@ impl SubjectRouter {
                         && self.may_read(&subscription.client.who, subject, topic)
                 }
             };
-            is_own && self.hand(subscription, delivery, &mut round) != Some(Fill::Low)
+            is_recipient && self.hand(subscription, delivery, &mut round) != Some(Fill::Low)
         };
         records.find(|it| self.with_event(feed, it, &mut fills)).map(|it| it.offset + 1)
     }

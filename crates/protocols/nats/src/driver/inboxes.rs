@@ -11,14 +11,14 @@ use env::clock::Deadline;
 
 use super::signal::{Identity, Interest};
 
-/// An inbox without a subscription is kept for one to two such times.
+/// An inbox without a subscription stays its user's for one to two times this period.
 const KEPT_TIME: Duration = Duration::from_secs(600);
-/// The inboxes that one user can leave in that time and keep.
+/// The most inboxes without a subscription that one user keeps per period.
 const KEPT_PER_USER_MAX: usize = 20_000;
 
 #[derive(Default)]
 pub(crate) struct Inboxes {
-    /// The principal of each, and the number of interests in it.
+    /// The inboxes with subscriptions, each with its principal and its number of interests.
     used: HashMap<Box<str>, (Arc<str>, usize)>,
     newer: HashMap<Box<str>, Arc<str>>,
     older: HashMap<Box<str>, Arc<str>>,
@@ -40,7 +40,7 @@ impl Inboxes {
         subjects::inbox_of(filter).and_then(owner).is_some_and(|it| *it != who.principal)
     }
 
-    /// Counts an interest that comes, or one that goes.
+    /// Counts an interest in an inbox that is added (`comes`) or removed. The first interest decides who owns the inbox.
     pub(crate) fn count(&mut self, interest: &Interest, comes: bool) {
         let Some(inbox) = subjects::inbox_of(&interest.filter) else { return };
         match self.used.get_mut(inbox) {
@@ -54,7 +54,7 @@ impl Inboxes {
         }
     }
 
-    /// Forgets those that were left long ago.
+    /// Once per `KEPT_TIME`, forgets the inboxes that have had no subscription for a whole period.
     pub(crate) fn age(&mut self) {
         if self.until.is_none_or(Deadline::has_passed) {
             self.older = std::mem::take(&mut self.newer);
@@ -63,16 +63,18 @@ impl Inboxes {
         }
     }
 
-    /// The inboxes of single requests are many, so they leave half of the room to those with a wildcard.
+    /// Reserves an inbox for its user after its last interest is gone, unless the user has too many reserved.
+    ///
+    /// The inboxes of single requests are many, so they leave half of the limit to those with a wildcard.
     fn release(&mut self, inbox: &str, last: &Interest) {
         let Some((inbox, (principal, _))) = self.used.remove_entry(inbox) else { return };
-        let most = if subjects::is_subject(&last.filter) {
+        let reserved_max = if subjects::is_subject(&last.filter) {
             KEPT_PER_USER_MAX / 2
         } else {
             KEPT_PER_USER_MAX
         };
         let count = self.counts.entry(principal.clone()).or_default();
-        if *count < most && inbox.len() <= gateway::limits::ID_BYTES_MAX {
+        if *count < reserved_max && inbox.len() <= gateway::limits::ID_BYTES_MAX {
             *count += usize::from(self.newer.insert(inbox, principal).is_none());
         }
     }

@@ -53,6 +53,7 @@ impl Inspect for Subjects {
 }
 
 impl Subjects {
+    /// Explains where a message on a subject would go: its service, its subscribers, and the filters that nearly match.
     fn explain(&self, agent: &Agent, question: &Question) -> Result<Routed> {
         let is_subject =
             |it: &&str| subjects::is_filter(it) && !it.split('.').any(|it| it == "*" || it == ">");

@@ -31,6 +31,7 @@ impl SubjectRouter {
         })
     }
 
+    /// Handles one signal of the node `from`.
     fn take_signal(
         self: &Arc<SubjectRouter>,
         NodeId(from): NodeId,
@@ -99,7 +100,7 @@ impl Drop for Asking<'_> {
 }
 
 impl SubjectRouter {
-    /// Adds an own interest.
+    /// Adds a local interest, and tells all other nodes.
     pub(crate) fn announce(self: &Arc<SubjectRouter>, table: &mut Table, interest: Interest) {
         let interest = Arc::new(interest);
         table.version += 1;
@@ -111,6 +112,7 @@ impl SubjectRouter {
         table.own.insert(interest.id, interest);
     }
 
+    /// Removes a local interest, and tells all other nodes.
     pub(crate) fn withdraw(self: &Arc<SubjectRouter>, table: &mut Table, id: u64) {
         let Some(interest) = table.own.remove(&id) else { return };
         table.version += 1;
@@ -198,6 +200,7 @@ impl SubjectRouter {
         join_all(Vec::from_iter(asking)).await.into_iter().flatten().collect()
     }
 
+    /// Sends a question to a node. Returns a guard that forgets the question on drop, and the receiver of the answer.
     fn post_question(
         &self,
         node: i32,
@@ -210,6 +213,7 @@ impl SubjectRouter {
         (Asking(self, id), told)
     }
 
+    /// Tells all other nodes the version of the local interests, and asks for each table that is missing.
     pub(crate) fn beat(&self) {
         let table = self.table.read();
         for (node, other) in &table.others {
@@ -220,7 +224,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Returns the nodes that have died or restarted.
+    /// Adds and removes the entries of other nodes to match the metadata. Returns the nodes that have died or restarted.
     pub(crate) fn follow_nodes(&self, table: &mut Table, image: &Image) -> Vec<i32> {
         let is_lost = |(node, other): &(&i32, &RemoteNode)| {
             image
@@ -256,6 +260,7 @@ impl SubjectRouter {
         );
     }
 
+    /// Replaces the interests and the client address of another node by the whole table that it has sent.
     fn replace(
         &self,
         node: i32,
@@ -279,16 +284,18 @@ impl SubjectRouter {
         }
     }
 
-    /// Applies a change if it lies so many versions after the known one.
+    /// Calls `apply` if `version` is exactly `step` after the known version of a node's interests. Otherwise a change was lost, and this
+    /// asks for the whole table.
     fn change(&self, node: i32, version: u64, step: u64, apply: impl FnOnce(&mut Table)) {
         let mut table = self.table.write();
         let Some(other) = table.others.get_mut(&node) else { return };
-        let known = other.version;
+        let known_version = other.version;
         let was_silent = std::mem::take(&mut other.is_silent);
-        other.version = Some(version).filter(|_| known.is_some_and(|it| it + step == version));
+        other.version =
+            Some(version).filter(|_| known_version.is_some_and(|it| it + step == version));
         match other.version {
             Some(_) => apply(&mut table),
-            None if known.is_some() || was_silent => self.tell(node, &Signal::Resend),
+            None if known_version.is_some() || was_silent => self.tell(node, &Signal::Resend),
             None => {}
         }
     }

@@ -38,7 +38,7 @@ pub(crate) struct SubjectRouter {
     pub(crate) table: RwLock<Table>,
     /// It starts at random, so that a restarted node has other ids than its predecessor.
     next: AtomicU64,
-    /// Subscriptions that have had their last message under the lock for reading.
+    /// Subscriptions that have delivered their last message under the table's read lock. [`SubjectRouter::reap`] removes them.
     pub(crate) spent: Mutex<Vec<Arc<Subscription>>>,
     pub(crate) has_spent: AtomicBool,
     pub(crate) ticks: Mutex<HashMap<u64, Tick>>,
@@ -53,9 +53,9 @@ type Tick = (Peer, oneshot::Sender<Option<Owned>>);
 
 #[derive(Default)]
 pub(crate) struct Counts {
-    /// Of the services without actors.
+    /// The figures of the services without actors.
     pub figures: BTreeMap<Arc<str>, Figures>,
-    /// Of all services: the figures at the last beat, and the calls and errors in a second.
+    /// For each service: its figures at the last beat, and its calls and errors per second.
     pub rates: BTreeMap<Arc<str>, (Figures, [f64; 2])>,
 }
 
@@ -102,12 +102,12 @@ impl SubjectRouter {
         Peer { node: self.here, id }
     }
 
-    /// Sends a signal that keeps the nodes in step.
+    /// Sends a control signal to a node, also if the link is overloaded.
     pub(crate) fn tell(&self, node: i32, signal: &Signal<'_>) {
         let _ = self.remote().router.signal(NodeId(node), SIGNAL, signal, false);
     }
 
-    /// Sends a signal with a message, unless the link is overloaded. Returns whether it has.
+    /// Sends a signal that carries a message, unless the link is overloaded. Returns whether it was sent.
     pub(crate) fn send(&self, node: i32, signal: &Signal<'_>, round: &mut Round) -> bool {
         let backlog = self.remote().router.signal(NodeId(node), SIGNAL, signal, true);
         round.is_crowded |= backlog.is_none_or(|it| it > CROWDED_LINK_BYTES);
@@ -145,7 +145,8 @@ impl SubjectRouter {
 
             let began = self.node().env.clock.monotonic();
             timeout(BEAT_PERIOD, following).await;
-            // After a freeze or a cut, their answers may be lost. The other nodes rely on these timers again.
+            // After a freeze or a lost network, the answers to running ticks may be lost. End those ticks, because the other nodes rely
+            // on these timers again.
             if self.node().is_cut_off()
                 || self.node().env.clock.monotonic() > began + 3 * BEAT_PERIOD
             {
@@ -157,7 +158,7 @@ impl SubjectRouter {
             self.beat();
             self.measure_rates();
 
-            // Its subscribers would wait for ever, because it still answers their pings.
+            // A node that stays cut off ends its connections. Its subscribers would wait for ever, because it still answers their pings.
             cut_off = if self.node().is_cut_off() { cut_off + BEAT_PERIOD } else { Duration::ZERO };
             if cut_off >= OBSTACLE_TIME_MAX {
                 self.table.read().clients.values().for_each(|it| it.sink.notify(Notice::End));

@@ -1,6 +1,6 @@
 //! Takes a message to its subscribers, here and at other nodes.
 //!
-//! Every delivery checks the subscriber's permission, so a new rule also holds for an old subscription.
+//! Every delivery checks the subscriber's permission, so a new ACL also holds for an old subscription.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,7 +14,7 @@ use super::signal::{Identity, Signal};
 use super::sink::{Delivery, Fill, Round};
 use super::table::{Member, Table};
 
-/// About the work of a delivery, as bytes.
+/// The fixed cost of one delivery, counted as bytes of a round.
 const DELIVERY_BYTES: usize = 64;
 
 /// Which subscribers a message is for.
@@ -47,7 +47,9 @@ struct Eligibility {
 }
 
 impl SubjectRouter {
-    /// `topic` is that of stored events, or else empty. Inboxes and notices have been checked in other ways.
+    /// Whether a user may receive a message on `subject`. `topic` is the topic of a stored event, or else empty.
+    ///
+    /// Inboxes and notices are always allowed, because they are checked in other ways.
     pub(crate) fn may_read(&self, who: &Identity, subject: &str, topic: &str) -> bool {
         self.guard().is_open()
             || subjects::inbox_of(subject).is_some()
@@ -59,12 +61,14 @@ impl SubjectRouter {
             )
     }
 
-    /// A worker decides what callers and subscribers are told, and changes states. Neither of their rights is enough for that.
+    /// Whether a user may be a worker for `subject`. A worker decides what callers and subscribers are told, and changes states, so the
+    /// permission to read or write is not enough.
     pub(crate) fn may_work(&self, who: &Identity, subject: &str) -> bool {
         self.guard().permits_subjects((&who.principal, who.address), Action::Alter, (subject, ""))
     }
 
-    /// Whether a member of a group can get a message, or with `is_work` a call. One that takes all subjects is no worker.
+    /// Whether a member of a queue group may get a message, or with `is_work` a call. A filter that begins with a wildcard makes no
+    /// worker.
     pub(crate) fn may_serve(
         &self,
         member: &Member,
@@ -86,7 +90,10 @@ impl SubjectRouter {
                     && guard.permits_to((principal, *address), Action::Read, group)))
     }
 
-    /// Gives a message to a subscription that may have it. `None` if that has ended.
+    /// Delivers a message to a subscription whose permission is checked already, and lets its connection answer to the message's
+    /// inboxes.
+    ///
+    /// Returns the fill of its sink, or `None` if the subscription has ended.
     pub(crate) fn hand(
         &self,
         subscription: &Arc<Subscription>,
@@ -121,13 +128,13 @@ impl SubjectRouter {
     /// Gives a message to the local subscribers outside of groups. Returns whether there was one.
     pub(crate) fn hand_to_plain(
         &self,
-        found: &Selection<'_, Member>,
+        selection: &Selection<'_, Member>,
         delivery: &Delivery<'_>,
         excluded: Option<u64>,
         round: &mut Round,
     ) -> bool {
         let mut is_received = false;
-        for subscription in found.plain().filter_map(Member::local) {
+        for subscription in selection.plain().filter_map(Member::local) {
             if Some(subscription.client.id) != excluded
                 && self.may_read(&subscription.client.who, delivery.message.subject, "")
             {
@@ -145,30 +152,31 @@ impl SubjectRouter {
         audience: Audience<'_>,
         round: &mut Round,
     ) -> bool {
-        let found = table.router.select(message.subject);
+        let selection = table.router.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
         let mut hops = Hops::new();
         let mut is_received = false;
         let mut excluded = None;
         if let Audience::All(from) = audience {
             excluded = from.filter(|it| !it.has_echo).map(|it| it.id);
-            is_received = self.hand_to_plain(&found, &delivery, excluded, round);
+            is_received = self.hand_to_plain(&selection, &delivery, excluded, round);
             if !table.others.is_empty() {
-                for node in found.plain().filter_map(Member::remote) {
+                for node in selection.plain().filter_map(Member::remote) {
                     hop(&mut hops, node).is_plain = true;
                 }
             }
         }
 
         let eligibility = Eligibility { excluded, is_work: matches!(audience, Audience::Workers) };
-        for group in found.groups() {
+        for group in selection.groups() {
             is_received |=
-                self.hand_to_member(&found, group, &delivery, eligibility, &mut hops, round);
+                self.hand_to_member(&selection, group, &delivery, eligibility, &mut hops, round);
         }
         self.forward(message, hops, false, round) || is_received
     }
 
-    /// Takes a message that another node has routed here.
+    /// Delivers a message that another node has routed here: to the subscribers outside of groups if `is_plain`, and to one member of
+    /// each of `groups`.
     pub(crate) fn arrive(
         &self,
         message: Message<'_>,
@@ -178,20 +186,20 @@ impl SubjectRouter {
         round: &mut Round,
     ) {
         let table = self.table.read();
-        let found = table.router.select(message.subject);
+        let selection = table.router.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
         let mut hops = Hops::new();
         let is_work = table.services.of(message.subject).is_some();
         if is_plain {
-            self.hand_to_plain(&found, &delivery, None, round);
+            self.hand_to_plain(&selection, &delivery, None, round);
         }
 
         let eligibility = Eligibility { excluded: None, is_work };
         for group in groups {
-            self.hand_to_member(&found, group, &delivery, eligibility, &mut hops, round);
+            self.hand_to_member(&selection, group, &delivery, eligibility, &mut hops, round);
         }
 
-        // The last member here has left meanwhile, as in a drain.
+        // A group's last member here may have left meanwhile, as in a drain. The message is then passed on, but only once.
         if !is_passed_on {
             self.forward(message, hops, true, round);
         }
@@ -214,9 +222,9 @@ impl SubjectRouter {
         accepts: impl Fn(&Member) -> bool,
         round: &mut Round,
     ) -> bool {
-        let found = table.router.select(message.subject);
+        let selection = table.router.select(message.subject);
         let delivery = Delivery::new(message, &self.budget);
-        let all = found.members(None, Some(self.here), 0).chain(found.plain());
+        let all = selection.members(None, Some(self.here), 0).chain(selection.plain());
         let own = all.filter(|it| it.client(self.here) == self.peer(client) && accepts(it));
         own.filter_map(Member::local).any(|it| self.hand(it, &delivery, round).is_some())
     }
@@ -224,7 +232,7 @@ impl SubjectRouter {
     /// Gives a message to a local member of a group, and returns true, or else adds the hop to another one.
     fn hand_to_member<'a>(
         &self,
-        found: &Selection<'_, Member>,
+        selection: &Selection<'_, Member>,
         group: &'a str,
         delivery: &Delivery<'_>,
         eligibility: Eligibility,
@@ -236,7 +244,7 @@ impl SubjectRouter {
         let may_serve =
             |member: &&Member| self.may_serve(member, delivery.message.subject, "", is_work);
 
-        let local = found.members(Some(group), Some(self.here), turn).filter(may_serve);
+        let local = selection.members(Some(group), Some(self.here), turn).filter(may_serve);
         for subscription in local.filter_map(Member::local) {
             if Some(subscription.client.id) != excluded
                 && self.hand(subscription, delivery, round).is_some()
@@ -245,14 +253,14 @@ impl SubjectRouter {
             }
         }
 
-        let mut anywhere = found.members(Some(group), None, turn).filter(may_serve);
+        let mut anywhere = selection.members(Some(group), None, turn).filter(may_serve);
         if let Some(node) = anywhere.find_map(Member::remote) {
             hop(hops, node).groups.push(group);
         }
         false
     }
 
-    /// A number that chooses a member. Counting would give each of two groups every second member.
+    /// A well-mixed number that chooses a member of a group. A plain counter would give each of two groups only every second member.
     pub(crate) fn turn(&self) -> usize {
         let mixed = self.next_id().wrapping_mul(0x9e37_79b9_7f4a_7c15);
         ((mixed ^ (mixed >> 29)).wrapping_mul(0xbf58_476d_1ce4_e5b9) >> 40) as usize

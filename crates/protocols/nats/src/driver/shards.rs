@@ -44,7 +44,7 @@ pub enum Job {
     Send(Vec<Effect>),
 }
 
-/// A shard with its next tick, and the place for its last effects.
+/// A shard as the coordinator runs it, with the time of its next tick, and the channel for its last effects when it ends.
 #[derive(Debug)]
 pub(crate) struct Hosted {
     pub shard: Shard,
@@ -124,7 +124,7 @@ impl Actors {
         }
     }
 
-    /// Passes on the jobs of all shards when they are due, each with its partition. For one task.
+    /// Calls `perform` with each job of all shards and its partition, once the job is due. Only one task may run this.
     pub async fn run(&self, perform: impl Fn(i32, Job)) {
         let mut queues = self.queues.lock().await;
         let mut waiting = FuturesUnordered::new();
@@ -133,12 +133,12 @@ impl Actors {
         loop {
             tokio::select! {
                 Some((number, effects)) = waiting.next() => perform(number, Job::Send(effects)),
-                // They have no call, so their partition does not matter.
+                // The last effects of a shard contain no call, so their partition does not matter.
                 Some(effects) = last.recv() => perform(0, Job::Send(effects)),
                 count = jobs.recv_many(&mut new, 1_024) => if count == 0 { return },
             }
 
-            // Jobs that come together wait together.
+            // The effects of one shard that arrive together wait for one commit.
             let mut together = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
             for Due { shard, epoch, after, task } in new.drain(..) {
                 match task {
@@ -158,7 +158,9 @@ impl Actors {
         }
     }
 
-    /// Returns those effects that are still right once the records below an offset are committed, or lost.
+    /// Waits until the shard's records below `after` are committed, and returns the partition with the effects to send.
+    ///
+    /// If this node has lost the shard, that is only the replies, or nothing if the commit was not confirmed.
     async fn after_commit(
         &self,
         number: i32,

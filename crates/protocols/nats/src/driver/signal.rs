@@ -13,7 +13,7 @@ use subjects::Message;
 /// The id of signals on the link.
 pub(crate) const SIGNAL: u8 = 6;
 
-/// A user at an address, for the rules about subjects.
+/// A user at an address, for checking the ACLs on subjects.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub principal: Arc<str>,
@@ -59,13 +59,13 @@ pub(crate) enum Signal<'a> {
     Call(i32, Call),
     /// A call or a tick for this connection of the receiver.
     Work(u64, Message<'a>),
-    /// A notice for it.
+    /// A notice for this connection of the receiver.
     Notice(u64, Message<'a>),
     /// The answer of this connection of the sender.
     Answer(u64, Message<'a>),
-    /// That connection has not received the work with this reply subject.
+    /// This connection of the sender has not received the work with this reply subject.
     Declined(u64, &'a str),
-    /// It has ended.
+    /// This connection of the sender has ended.
     Gone(u64),
     Ask(u64, Question),
     Tell(u64, NodeAnswer),

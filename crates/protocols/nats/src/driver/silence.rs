@@ -39,7 +39,7 @@ impl WorkerTimeouts {
         }
     }
 
-    /// Whether a worker may get a new actor. A yes uses up its probe.
+    /// Whether a worker may get a new actor. A silent worker may once per `PROBE_PERIOD`, and a true result uses that probe up.
     pub(crate) fn admits(&self, worker: Peer, now: impl FnOnce() -> Duration) -> bool {
         if !self.has_any.load(Relaxed) {
             return true;

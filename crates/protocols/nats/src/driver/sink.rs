@@ -13,10 +13,10 @@ pub trait Sink: Send + Sync {
     /// Takes a message of the subscription `sid`. It leaves the waking of its task to `round`.
     fn deliver(&self, sid: &[u8], delivery: &Delivery<'_>, round: &mut Round) -> Fill;
 
-    /// How much it holds.
+    /// How full the sink is.
     fn fill(&self) -> Fill;
 
-    /// Something has happened to the node.
+    /// Tells the connection of a change at its node.
     fn notify(&self, notice: Notice);
 }
 
@@ -34,9 +34,9 @@ pub enum Fill {
     /// It keeps up.
     #[default]
     Low,
-    /// Stored events wait in their log.
+    /// It lags, so stored events are left in their log until it has room.
     Behind,
-    /// Publishers are slowed down.
+    /// It is close to its limit, so publishers are slowed down.
     High,
 }
 
@@ -60,12 +60,12 @@ pub struct Round {
 }
 
 impl Fill {
-    /// The fill of a sink that holds so many bytes, and is cut off at `most`.
+    /// The fill of a sink that holds `bytes`, and is cut off at `bytes_max`.
     #[must_use]
-    pub fn of(bytes: usize, most: usize) -> Fill {
+    pub fn of(bytes: usize, bytes_max: usize) -> Fill {
         match bytes {
-            _ if bytes > most / 2 => Fill::High,
-            _ if bytes > BEHIND_BYTES.min(most / 8) => Fill::Behind,
+            _ if bytes > bytes_max / 2 => Fill::High,
+            _ if bytes > BEHIND_BYTES.min(bytes_max / 8) => Fill::Behind,
             _ => Fill::Low,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! One round is under way at a time. What arrives meanwhile shares the next round, with one batch for each partition.
 //!
-//! Events that were waiting when the cluster gave the node up are not stored. Their connection then ends, with all it has sent.
+//! Events that were waiting when the cluster fenced this node are not stored. Their connection then ends, with all it has sent.
 
 use crate::agent::NatsAgent;
 use std::collections::{BTreeMap, VecDeque};
@@ -37,10 +37,10 @@ pub(crate) struct Backlog {
 
 struct State {
     waiting: VecDeque<Event>,
-    /// With those of the running round. A task runs while there are any.
+    /// The size of the waiting events and of those in the running round. A task runs while this is not zero.
     bytes: usize,
     tally: Tally,
-    /// The flow whose tenure has ended. All later events belong to it too.
+    /// Set once the cluster has fenced this node during a flow. All later events use that flow too, and so fail.
     lost: Option<Flow>,
 }
 
@@ -55,7 +55,8 @@ impl Event {
         EVENT_BYTES + self.message.view().size()
     }
 
-    /// A JetStream client would believe that its conditions hold.
+    /// Refuses an event with a `Nats-Expected-*` header, except for its own topic as the stream. These conditions are not checked, and a
+    /// JetStream client would believe that they hold.
     fn check_conditions(&self) -> Result<()> {
         let is_condition = |name: &[u8]| {
             name.get(..14).is_some_and(|it| it.eq_ignore_ascii_case(b"Nats-Expected-"))
@@ -105,7 +106,7 @@ impl Backlog {
         self.state.lock().bytes
     }
 
-    /// Returns once at most so many bytes wait, unless the connection has to end. For one task.
+    /// Waits until the backlog has at most `bytes`. It never returns if the connection has to end. Only one task may wait at a time.
     pub(crate) async fn until_at_most(self: Arc<Backlog>, bytes: usize) {
         let must_wait = |state: &State| state.bytes > bytes || state.lost.is_some();
         while must_wait(&self.state.lock()) {
@@ -117,6 +118,7 @@ impl Backlog {
         &self.agent.router
     }
 
+    /// Stores the waiting events round by round, until none is left.
     async fn run(self: Arc<Backlog>, flow: Flow) {
         loop {
             let round = self.next_round();
@@ -137,6 +139,8 @@ impl Backlog {
         }
     }
 
+    /// Takes the next events that can be stored together: those of one topic, up to `PACKED_BYTES_MAX`.
+    ///
     /// An event with an id goes alone, because the id becomes the producer of its batch.
     fn next_round(&self) -> Vec<Event> {
         let mut state = self.state.lock();
@@ -157,6 +161,7 @@ impl Backlog {
         round
     }
 
+    /// Appends the events of one round to the partitions of their subjects, and replies to each.
     async fn store_round(&self, flow: &Flow, round: &[Event]) {
         let Some(first) = round.first() else { return };
         let topic = match self.agent.gateway().topic(&first.topic) {
@@ -179,25 +184,26 @@ impl Backlog {
         join_all(Vec::from_iter(partitions.into_iter().map(store))).await;
     }
 
-    async fn store(&self, flow: &Flow, place: (&TopicImage, i32), events: Vec<&Event>) {
-        match self.append(flow, place, &events).await {
+    /// Appends events to one partition, and replies to each. If the batch is refused as invalid or too large, it tries them one by one.
+    async fn store(&self, flow: &Flow, partition: (&TopicImage, i32), events: Vec<&Event>) {
+        match self.append(flow, partition, &events).await {
             // A refusal may be the fault of one event, or of their sum.
             Err(error)
                 if events.len() > 1 && matches!(error.kind, Kind::TooLarge | Kind::Invalid) =>
             {
                 for event in events.chunks(1) {
-                    self.confirm(event, place.1, &self.append(flow, place, event).await);
+                    self.confirm(event, partition.1, &self.append(flow, partition, event).await);
                 }
             }
-            outcome => self.confirm(&events, place.1, &outcome),
+            outcome => self.confirm(&events, partition.1, &outcome),
         }
     }
 
-    /// Returns the first offset.
+    /// Appends events to a partition as one batch. Returns the first offset.
     async fn append(
         &self,
         flow: &Flow,
-        place: (&TopicImage, i32),
+        partition: (&TopicImage, i32),
         events: &[&Event],
     ) -> Result<i64> {
         let gateway = self.agent.gateway();
@@ -209,17 +215,18 @@ impl Backlog {
 
         let batch = batch.build().map_err(|it| Kind::TooLarge.because(it))?;
         let done = match events.first().and_then(|it| it.id()) {
-            // HTTP's keys have another content, and must not meet these.
+            // The prefix keeps these ids apart from the idempotency keys of HTTP, whose records have another content.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
-                let write = |patience| self.agent.append_keyed(place, batch, &key, 0, patience);
-                flow.write((&place.0.name, place.1), write).await
+                let write = |patience| self.agent.append_keyed(partition, batch, &key, 0, patience);
+                flow.write((&partition.0.name, partition.1), write).await
             }
-            None => flow.append(&self.agent.router.remote.producer, place, batch, false).await,
+            None => flow.append(&self.agent.router.remote.producer, partition, batch, false).await,
         };
         Ok(done?.offset)
     }
 
+    /// Counts the outcome of an append, and sends each event with a reply subject an acknowledgement or an error in JetStream's format.
     fn confirm(&self, events: &[&Event], partition: i32, outcome: &Result<i64>) {
         let mut round = Round::default();
         let count = events.len() as u64;

@@ -16,7 +16,8 @@ use crate::limits::MEMBERS_MAX;
 const REMOVED_MAX: usize = 256;
 
 impl SubjectRouter {
-    /// Adds a subscription that its connection may have. As in NATS, a `sid` that is in use changes nothing.
+    /// Adds a subscription whose permission is checked already, and announces a new interest. As in NATS, a `sid` that is in use changes
+    /// nothing.
     pub(crate) fn subscribe(
         self: &Arc<SubjectRouter>,
         subscription: Subscription,
@@ -123,6 +124,7 @@ impl SubjectRouter {
         }
     }
 
+    /// Removes a subscription, unless it is gone already. With the last one of an interest, it withdraws that and stops its timer.
     fn remove(self: &Arc<SubjectRouter>, table: &mut Table, subscription: &Subscription) {
         let Subscription { id, client, sid, filter, queue, .. } = subscription;
         {

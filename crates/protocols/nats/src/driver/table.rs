@@ -33,7 +33,7 @@ pub(crate) struct Table {
     pub version: u64,
     /// The other live nodes.
     pub others: BTreeMap<i32, RemoteNode>,
-    /// Only on a broker with a login.
+    /// The owners of inboxes. They are tracked only on a broker with authentication.
     pub inboxes: Inboxes,
     /// Where clients reach this node.
     pub address: Option<String>,
@@ -42,7 +42,7 @@ pub(crate) struct Table {
     pub followed: Option<u64>,
     pub services: Arc<Services>,
     pub timers: HashMap<Arc<str>, Running<Timer>>,
-    /// How many of them each principal has started.
+    /// How many timers each principal has started.
     pub timer_counts: HashMap<Arc<str>, usize>,
     /// The patterns of stored events, each with the number of own interests in it.
     pub wanted: HashMap<Arc<str>, usize>,
@@ -64,11 +64,11 @@ pub(crate) struct RemoteNode {
     pub version: Option<u64>,
     pub interests: HashMap<u64, Arc<Interest>>,
     pub address: Option<String>,
-    /// It has not answered a flush in time. Others do not wait for it until it is heard again.
+    /// The node has not answered a flush in time. Later flushes do not wait for it until it is heard again.
     pub is_silent: bool,
 }
 
-/// Something with a task, which ends when this is dropped.
+/// A timer or a feed with its task. Dropping this aborts the task.
 pub(crate) struct Running<T>(pub Arc<T>, pub Option<AbortHandle>);
 
 /// The timer of a subject with local subscribers.
@@ -80,7 +80,7 @@ pub(crate) struct Timer {
     pub last: Mutex<Option<Owned>>,
 }
 
-/// Follows one partition of stored events. The prefix of its rule is the pattern.
+/// Follows one partition of stored events.
 pub(crate) struct Feed {
     pub partition: PartitionId,
     /// The pattern of its service, and the topic of that.
@@ -96,7 +96,8 @@ pub(crate) struct Progress {
     pub position: Option<i64>,
     /// The leader epoch of that position.
     pub epoch: i32,
-    /// The subscriptions that read the log by themselves, with an offset that their cursors have to move back to.
+    /// The subscriptions that read the log by themselves, by id. After a truncation, each has the offset that its cursor has to move
+    /// back to.
     pub behind: HashMap<u64, Option<i64>>,
 }
 

@@ -59,7 +59,7 @@ impl SubjectRouter {
         let timer =
             Arc::new(Timer { subject, pattern, mode: mode.clone(), principal, last: None.into() });
 
-        // Otherwise the last value is on its way.
+        // The first node with subscribers ticks at once. Any other gets the last value from a node that has it.
         let is_first = table.router.exactly(filter).plain().all(|it| it.remote().is_none());
         let task = self.remote().spawn(self.clone().keep_time(timer.clone(), is_first));
         table.timers.insert(filter.clone(), Running(timer, task));
@@ -74,7 +74,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Brings the timers in line with the rules and the users.
+    /// Reviews the timers after a change of ACLs or users, with [`SubjectRouter::review_timer`].
     pub(crate) fn review_timers(self: &Arc<SubjectRouter>, table: &mut Table) {
         let is_affected = |(filter, (interest, _)): &(&Arc<str>, &(u64, usize))| {
             table.timers.contains_key(*filter) || !table.own.contains_key(interest)
@@ -85,7 +85,7 @@ impl SubjectRouter {
         }
     }
 
-    /// Stops a timer that has no reader on this node, and starts it again once it has one.
+    /// Stops the timer of a filter and withdraws its interest if no local subscriber may read it, and starts both again once one may.
     pub(crate) fn review_timer(self: &Arc<SubjectRouter>, table: &mut Table, filter: &Arc<str>) {
         let Some(&(id, count)) = table.plain.get(filter) else { return };
         let is_timed = matches!(table.services.of(filter), Some((_, Mode::Timed { .. })));
@@ -158,7 +158,9 @@ impl SubjectRouter {
         }
     }
 
-    /// Gives a result to the local subscribers. An old one is only for those of a timer without a value.
+    /// Stores the result of a tick as the timer's last value, and gives it to the local subscribers.
+    ///
+    /// With `is_old`, it is another node's last value, which is used only if the timer has none yet.
     pub(crate) fn push_here(
         &self,
         table: &Table,
@@ -174,12 +176,12 @@ impl SubjectRouter {
             **last = (message.size() <= LAST_VALUE_BYTES_MAX).then(|| message.owned());
         }
 
-        let found = if is_old {
+        let selection = if is_old {
             table.router.exactly(message.subject)
         } else {
             table.router.select(message.subject)
         };
-        self.hand_to_plain(&found, &Delivery::new(message, &self.budget), None, round);
+        self.hand_to_plain(&selection, &Delivery::new(message, &self.budget), None, round);
     }
 
     /// Takes a worker's answer to a tick.
@@ -191,6 +193,7 @@ impl SubjectRouter {
         }
     }
 
+    /// Runs a timer: in each period, the node that owns its subject calls a worker and pushes the result. Missed periods are skipped.
     async fn keep_time(self: Arc<SubjectRouter>, timer: Arc<Timer>, is_first: bool) {
         let Mode::Timed { every_ms, mutes_empty } = timer.mode else { return };
         let period = Duration::from_millis(every_ms);
@@ -212,7 +215,8 @@ impl SubjectRouter {
         }
     }
 
-    /// Whether this node ranks first among those with subscribers. The hash spreads the subjects over them.
+    /// Whether this node calls the worker for a timed subject: it does if it ranks first among the nodes with subscribers. The hash
+    /// spreads the subjects over them.
     pub(crate) fn owns(&self, table: &Table, subject: &str) -> bool {
         let rank = |node: i32| BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, node));
         table
@@ -223,6 +227,7 @@ impl SubjectRouter {
             .all(|it| rank(it) > rank(self.here))
     }
 
+    /// Calls a worker for one tick of a timer. Returns its answer, or a message with an error header.
     async fn compute(&self, timer: &Timer) -> Owned {
         let failure =
             |code, text| Owned { headers: headers::error(code, text).into(), ..Owned::default() };
@@ -255,6 +260,7 @@ impl SubjectRouter {
         }
     }
 
+    /// Sends the result of a tick to the subscribers on all nodes.
     fn push(&self, message: Message<'_>) {
         let mut round = Round::default();
         let table = self.table.read();

@@ -58,7 +58,7 @@ struct WatchBuffer {
 
 #[derive(Default)]
 struct Buffered {
-    /// Each with its share of `bytes`.
+    /// The messages, each with its part of `bytes`.
     messages: VecDeque<(Owned, usize)>,
     bytes: usize,
     end: Option<Error>,

@@ -64,7 +64,7 @@ impl MailSettings {
         Ok((to, mail.map_err(unwritable)?.formatted()))
     }
 
-    /// The link to the notice's page. A path has none without `page_url`.
+    /// The URL of the notice's page. `None` if it has no page, or only a path while `page_url` is not set.
     fn page(&self, notice: &Notice) -> Option<String> {
         match notice.page.as_deref()? {
             url if is_url(url) => Some(url.to_owned()),
@@ -78,6 +78,7 @@ pub fn check_address(email: &str) -> Result<(), String> {
     address(email).map(drop)
 }
 
+/// Parses one plain mail address in ASCII, without a name, quotes or comments.
 fn address(email: &str) -> Result<Address, String> {
     let is_dotted = |text: &str, symbols: &[u8]| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || symbols.contains(&byte);

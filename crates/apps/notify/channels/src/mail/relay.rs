@@ -42,6 +42,7 @@ pub(super) enum Tls {
 }
 
 impl Relay {
+    /// Reads the relay's address, TLS mode and login from a channel's table. Only a relay on loopback goes without TLS by default.
     pub(super) fn read(table: &Table<'_>) -> Result<Relay, String> {
         let url = table.url(
             "url",

@@ -49,6 +49,7 @@ impl Shard {
         self.put_back(id, actor, turn);
     }
 
+    /// Frees the slot of a finished reminder in its worker's window. It does nothing for a call.
     pub(super) fn note_end(&mut self, running: &Running, now_ms: i64) {
         if let Running { work: Work::Reminder(_), worker, since_ms, until_ms, .. } = *running {
             self.windows.end(worker, now_ms.abs_diff(since_ms), until_ms.abs_diff(since_ms));
@@ -62,6 +63,7 @@ impl Shard {
         }
     }
 
+    /// Ends the delay of a reminder that has waited for room at a worker, so that it can start.
     pub(super) fn resume(&mut self, id: &Id, reminder: &str, turn: &mut Turn<'_>) {
         if let Some((id, mut actor)) = self.actors.remove_entry(id) {
             actor.retries.retain(|it| it.0 != reminder);
@@ -78,6 +80,7 @@ impl Shard {
         }
     }
 
+    /// The actor's earliest reminder, with its due time on the clock of `turn.now_ms`, including any delay for a retry.
     fn next_reminder(&self, id: &Id, actor: &Actor, turn: &Turn<'_>) -> Option<(i64, &Reminder)> {
         let due_ms = |reminder: &Reminder| {
             let retry_ms =
@@ -87,6 +90,9 @@ impl Shard {
         self.store.states.get(id)?.reminders.iter().map(|it| (due_ms(it), it)).min_by_key(|it| it.0)
     }
 
+    /// Sends a call or a reminder to a worker, and activates the actor there if necessary.
+    ///
+    /// A repeated call gets its stored reply instead, and a reminder is delayed if the worker's window is full.
     fn start(
         &mut self,
         id: &Id,
@@ -153,6 +159,7 @@ impl Shard {
         self.running.insert(ticket, id.clone());
     }
 
+    /// Returns an actor to the table, and updates its timer and its entries in `by_peer`. An actor with nothing ahead of it is dropped.
     pub(super) fn put_back(&mut self, id: Id, mut actor: Actor, turn: &Turn<'_>) {
         let due_ms = match &actor.running {
             Some(running) => Some(running.until_ms),
@@ -184,6 +191,7 @@ impl Shard {
         }
     }
 
+    /// Moves an actor in `by_peer` from the connections in `before` to those in `after`.
     fn index(&mut self, id: &Id, before: [Option<Peer>; 2], after: [Option<Peer>; 2]) {
         if before == after {
             return;
@@ -198,7 +206,7 @@ impl Shard {
         }
     }
 
-    /// Ends the activation, whatever its worker is doing.
+    /// Ends the activation without waiting for its worker. Running work fails with `why`, and the worker becomes a suspect.
     pub(super) fn abandon(
         &mut self,
         id: &Id,
@@ -223,6 +231,7 @@ impl Shard {
         }
     }
 
+    /// Ends work that has failed: a call gets an error reply, and a reminder is tried again later.
     pub(super) fn give_up(
         &mut self,
         id: &Id,
@@ -247,6 +256,7 @@ impl Shard {
         self.end(call, true);
     }
 
+    /// Ends a call, and sends its reply if it has a reply subject. The reply of a durable actor waits for the commit.
     pub(super) fn reply(
         &mut self,
         call: &Call,
@@ -264,11 +274,12 @@ impl Shard {
         }
     }
 
+    /// Releases the mailbox memory of a finished call, and counts it in its service's figures.
     fn end(&mut self, call: &Call, has_failed: bool) {
         self.mailbox_bytes.remove(call.owners(), call.size());
-        let it = self.count(&call.actor);
-        (it.waiting, it.calls, it.errors) =
-            (it.waiting - 1, it.calls + 1, it.errors + u64::from(has_failed));
+        let figures = self.count(&call.actor);
+        (figures.waiting, figures.calls, figures.errors) =
+            (figures.waiting - 1, figures.calls + 1, figures.errors + u64::from(has_failed));
     }
 
     pub(super) fn count(&mut self, id: &Id) -> &mut Figures {
