@@ -71,7 +71,7 @@ struct Pong {
 }
 
 /// Forgets a request when its caller stops waiting, so that a late reply finds nothing.
-struct Waiting<'a>(&'a Client, u64);
+struct PendingRequest<'a>(&'a Client, u64);
 
 impl Client {
     fn new(env: Env) -> Client {
@@ -108,7 +108,7 @@ impl Client {
             state.requests.insert(id, Request { subject: message.subject.to_owned(), reply });
             Ok(id)
         });
-        let _waiting = Waiting(self, sent.await?);
+        let _waiting = PendingRequest(self, sent.await?);
         outcome(limit.saturating_sub(self.env.clock.monotonic() - began), replied).await
     }
 
@@ -192,7 +192,7 @@ impl Subscription {
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingRequest<'_> {
     fn drop(&mut self) {
         self.0.state.lock().requests.remove(&self.1);
     }

@@ -1,6 +1,6 @@
 //! What this process counts of notices.
 
-use crate::driver::shards::Hosted;
+use crate::driver::shards::HostedLedger;
 use ledger::Figures;
 use monitor::metrics::{Metric, Scrape, gauge};
 use std::sync::atomic::AtomicUsize;
@@ -25,6 +25,6 @@ pub static METRICS: &[Metric] = &[
 
 fn total(scrape: &Scrape) -> Figures {
     let mut total = Figures::default();
-    scrape.look(|it: &Hosted| total += it.ledger.total());
+    scrape.look(|it: &HostedLedger| total += it.ledger.total());
     total
 }

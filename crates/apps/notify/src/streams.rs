@@ -42,7 +42,7 @@ pub enum InboxEvent {
 pub struct InboxStream {
     subscriber: Subscriber,
     place: (i32, u64),
-    bell: Arc<Notify>,
+    wakeup: Arc<Notify>,
     position: i64,
     unread: usize,
     events: VecDeque<InboxEvent>,
@@ -79,7 +79,7 @@ impl Subscriber {
     /// Follows the inbox after a position, or else from now on.
     pub async fn follow(self, after: Option<i64>) -> Outcome<InboxStream> {
         let ledgers = self.ledgers.clone();
-        let bell = Arc::new(Notify::new());
+        let wakeup = Arc::new(Notify::new());
         let place = (ledgers.partition_of(&self.person.key)?, ledger::tag_of(&self.person.key));
         {
             let mut feeds = ledgers.feeds.lock();
@@ -87,19 +87,19 @@ impl Subscriber {
                 by_tag: HashMap::new(),
                 task: ledgers.remote.spawn(ledgers.clone().feed(place.0)),
             };
-            let bells =
+            let wakeups =
                 feeds.entry(place.0).or_insert_with(start).by_tag.entry(place.1).or_default();
             Kind::Busy.unless(
-                bells.len() < OF_USER_MAX,
+                wakeups.len() < OF_USER_MAX,
                 format_args!("A user has at most {OF_USER_MAX} streams on a node."),
             )?;
-            bells.push(bell.clone());
+            wakeups.push(wakeup.clone());
         }
 
         let mut stream = InboxStream {
             subscriber: self,
             place,
-            bell,
+            wakeup,
             position: 0,
             unread: 0,
             events: VecDeque::new(),
@@ -112,7 +112,7 @@ impl Subscriber {
         stream.unread = unread;
         stream.events.push_back(InboxEvent::Ready(unread, stream.position));
         if stream.position < end {
-            stream.bell.notify_one();
+            stream.wakeup.notify_one();
         }
         Ok(stream)
     }
@@ -139,13 +139,13 @@ impl InboxStream {
                 return InboxEvent::Idle;
             }
 
-            if timeout(IDLE_PERIOD.min(Duration::from_millis(left)), self.bell.notified())
+            if timeout(IDLE_PERIOD.min(Duration::from_millis(left)), self.wakeup.notified())
                 .await
                 .is_some()
                 && Box::pin(self.read()).await.is_err()
             {
                 sleep(RETRY_PAUSE).await;
-                self.bell.notify_one();
+                self.wakeup.notify_one();
             }
         }
     }
@@ -158,7 +158,7 @@ impl InboxStream {
             self.position = last.position;
         }
         if next.is_some() {
-            self.bell.notify_one();
+            self.wakeup.notify_one();
         }
 
         self.events.extend(notices.into_iter().map(Box::new).map(InboxEvent::Notice));
@@ -174,9 +174,9 @@ impl Drop for InboxStream {
         let mut feeds = self.subscriber.ledgers.feeds.lock();
         let (partition, tag) = self.place;
         let Some(feed) = feeds.get_mut(&partition) else { return };
-        let bells = feed.by_tag.entry(tag).or_default();
-        bells.retain(|it| !Arc::ptr_eq(it, &self.bell));
-        if bells.is_empty() {
+        let wakeups = feed.by_tag.entry(tag).or_default();
+        wakeups.retain(|it| !Arc::ptr_eq(it, &self.wakeup));
+        if wakeups.is_empty() {
             feed.by_tag.remove(&tag);
         }
         if feed.by_tag.is_empty() {

@@ -11,18 +11,19 @@ use crate::sending::Cursor;
 use crate::tokens::{self, Grant};
 use crate::views::{self, Change, Export, Message, Paged, Results, Token};
 
-/// The default and the longest life of a user's token.
-const TOKEN_MS: (u64, u64) = (3_600_000, templates::limits::TOKEN_MS_MAX);
+/// The default lifetime of a user's token.
+const TOKEN_MS_DEFAULT: u64 = 3_600_000;
+const TOKEN_MS_MAX: u64 = templates::limits::TOKEN_MS_MAX;
 
 impl NotifyAgent {
     /// Makes a token with which a user acts.
     pub fn user_token(&self, app: &str, user: &str, lifetime_ms: Option<u64>) -> Outcome<Token> {
         self.app(Action::Read, app)?;
         let person = AppUser::new(self.app(Action::Write, app)?, user)?;
-        let lifetime_ms =
-            Some(lifetime_ms.unwrap_or(TOKEN_MS.0)).filter(|it| (1..=TOKEN_MS.1).contains(it));
+        let lifetime_ms = Some(lifetime_ms.unwrap_or(TOKEN_MS_DEFAULT))
+            .filter(|it| (1..=TOKEN_MS_MAX).contains(it));
         let lifetime_ms = lifetime_ms
-            .ok_or_else(|| invalid(format_args!("A token lives for 1 to {} ms.", TOKEN_MS.1)))?;
+            .ok_or_else(|| invalid(format_args!("A token lives for 1 to {TOKEN_MS_MAX} ms.")))?;
         let expires = self.ledgers().remote.now_ms().saturating_add_unsigned(lifetime_ms);
 
         let epoch = person.app.token_epoch;

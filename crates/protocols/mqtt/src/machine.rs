@@ -30,15 +30,16 @@ mod shares;
 mod tests;
 mod view;
 
-pub use self::kept::Kept;
+pub use self::kept::RetainedMessage;
 pub use changes::{Changes, Work};
-pub use index::{Backlog, Beginning, Prefixes, Retainable, Seen, Waiting};
+pub use index::{Backlog, Prefixes, Retainable, ScanStart, ScannedRecord, Waiting};
 pub use message::{Epochs, Marks, Message, Properties, mark_of};
 pub use request::{Census, Claim, Limits, Release, Reply, Request, Resumed, Save, Summary};
 pub use retained::{Branch, Page};
 pub use session::{
-    Holder, Membership, Owed, Parcel, Peer, Progress, Sent, SessionTask, Source, Subscription, Will,
+    Holder, Membership, PackedBatch, Peer, PendingRetained, Progress, SentMessage, SessionTask,
+    Source, Subscription, Will,
 };
 pub use shard::SessionShard;
 pub use shares::Generation;
-pub use view::{Reached, SessionView};
+pub use view::{RecordDelivery, SessionView};

@@ -102,8 +102,8 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
     let mut translation = Translation::default();
     let mut options = Options::default();
     translation.read_options(text, &mut options, files, true)?;
-    if lines(text).any(|translation| first_word(translation.1).0 == "pattern")
-        || lines(text).all(|translation| ["user", "topic"].contains(&first_word(translation.1).0))
+    if lines(text).any(|(_, line)| first_word(line).0 == "pattern")
+        || lines(text).all(|(_, line)| ["user", "topic"].contains(&first_word(line).0))
     {
         return Err(
             "this is empty or an ACL file; give the mosquitto.conf that names it".to_owned()
@@ -116,11 +116,9 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
             options.host.as_deref().unwrap_or_default()
         );
         translation.add_listener(&text, &mut options);
-        options
-            .listeners
-            .last_mut()
-            .into_iter()
-            .for_each(|translation| translation.1 |= options.has_tls);
+        if let Some((_, has_tls)) = options.listeners.last_mut() {
+            *has_tls |= options.has_tls;
+        }
     }
     if options.acl_files.len() > 1 || options.password_files.len() > 1 {
         return Err("the listeners have different password or ACL files, and Walser has the same users on all; import a configuration with one of each".to_owned());
@@ -153,7 +151,7 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
 
     translation.settings = options.limits.settings(&mut translation.notes);
     translation.packet_bytes_max = options.limits.packet_bytes();
-    if options.listeners.iter().any(|translation| !translation.1)
+    if options.listeners.iter().any(|(_, has_tls)| !has_tls)
         || (options.listeners.is_empty() && translation.needs_login)
     {
         translation.notes.push(match translation.needs_login {
@@ -167,7 +165,7 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
         });
         translation.settings.push("allow.insecure.listeners=true".to_owned());
     }
-    let addresses = Vec::from_iter(options.listeners.into_iter().map(|translation| translation.0));
+    let addresses = Vec::from_iter(options.listeners.into_iter().map(|(address, _)| address));
     let listeners = settings::bindable(&addresses).join(",");
     translation.settings.insert(
         0,

@@ -27,8 +27,8 @@ use crate::agent::MqttAgent;
 use crate::driver::client::ShardClient;
 use crate::driver::inbox::{Chunk, Inbox};
 use crate::machine::{
-    Backlog, Claim, Holder, Kept, Marks, Message, Owed, Page, Peer, Progress, Release, Reply,
-    Request, Save, Sent, Source, Subscription, Will, mark_of,
+    Backlog, Claim, Holder, Marks, Message, Page, Peer, PendingRetained, Progress, Release, Reply,
+    Request, RetainedMessage, Save, SentMessage, Source, Subscription, Will, mark_of,
 };
 use crate::special::{is_silent, split_delay};
 
@@ -77,11 +77,11 @@ pub struct Session {
     /// An index of `subscriptions`. Only a session with many of them has one.
     directory: Option<Box<Directory>>,
     /// The state of the broker's statistics, while the session subscribes below `$SYS`.
-    figures: Option<Box<Figures>>,
+    figures: Option<Box<SysStatistics>>,
     pub(crate) has_unsaved_subscriptions: bool,
     /// Shared subscriptions from this slot on have not joined their shares.
     pub(crate) unjoined_from: u64,
-    pub(crate) current: Option<Current>,
+    pub(crate) current: Option<CurrentChunk>,
     /// The offsets at which logs were truncated, until the connection has called [`Session::mark_lost`].
     pub(crate) cuts: Marks,
     /// `None` while the session only takes what the feeds bring.
@@ -119,7 +119,7 @@ struct Directory {
 }
 
 /// The `$SYS` statistics that a session has yet to get, and the timer for the next ones.
-struct Figures {
+struct SysStatistics {
     timer: Timer,
     /// The messages that are still to be sent, in reverse order.
     due: Vec<Message>,
@@ -130,7 +130,7 @@ struct Figures {
 }
 
 /// The chunk that is being sent.
-pub(crate) struct Current {
+pub(crate) struct CurrentChunk {
     pub chunk: Arc<Chunk>,
     /// The matches that are still to be sent, in reverse order.
     pub hits: Vec<Hit>,
@@ -178,14 +178,14 @@ pub(crate) struct PartitionRead {
 /// A subscription that has not got all its retained messages yet.
 pub(crate) struct OwedRetained {
     pub slot: u64,
-    pub owed: Owed,
+    pub owed: PendingRetained,
     /// From these offsets on, the subscription gets messages from the partitions instead.
     pub barrier: Marks,
 }
 
 /// Retained messages that are read and not sent yet.
 pub(crate) struct RetainedPage {
-    pub messages: VecDeque<Kept>,
+    pub messages: VecDeque<RetainedMessage>,
     /// The name after which the next page begins. `None` on the last page.
     pub resume: Option<String>,
 }
@@ -209,7 +209,7 @@ pub(crate) struct EpochCheck {
     pub end: Spawned<Result<i64>>,
 }
 
-impl Current {
+impl CurrentChunk {
     /// The next message to send, with its offset.
     pub(crate) fn next_message(&self) -> Option<&(i64, Arc<Message>)> {
         self.chunk.messages.get(self.hits.last()?.place as usize)
@@ -443,7 +443,7 @@ impl Session {
 
     /// Marks those sent messages whose records a log has lost, so that no new record is sent in their place. Call this
     /// before each further message joins them.
-    pub fn mark_lost<'a>(&mut self, sent: impl Iterator<Item = &'a mut Sent>) {
+    pub fn mark_lost<'a>(&mut self, sent: impl Iterator<Item = &'a mut SentMessage>) {
         if !self.cuts.is_empty() {
             for sent in sent {
                 self.mark_if_lost(sent);
@@ -453,7 +453,7 @@ impl Session {
     }
 
     /// Makes the offset of a sent message invalid if it is at or beyond a cut.
-    fn mark_if_lost(&self, sent: &mut Sent) {
+    fn mark_if_lost(&self, sent: &mut SentMessage) {
         if let Source::Record(partition, offset) | Source::Retained(_, partition, offset) =
             &mut sent.source
             && self.cuts.iter().any(|(cut, end)| *cut == *partition && *end <= *offset)
@@ -498,7 +498,7 @@ impl Session {
         }
 
         self.inbox.cursors(&mut cursors);
-        cursors.extend(self.current.as_ref().and_then(Current::cursor));
+        cursors.extend(self.current.as_ref().and_then(CurrentChunk::cursor));
         let owed = self.catch_up.iter().flat_map(|it| &it.owed).map(|it| it.owed.clone()).collect();
         Progress { cursors: cursors.into_iter().collect(), owed, epochs, ..progress }
     }

@@ -1,6 +1,6 @@
 //! What this process counts of the messages on subjects.
 
-use crate::driver::shards::Hosted;
+use crate::driver::shards::HostedActors;
 use actors::Figures;
 use broker::activity::drops::{self, About};
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
@@ -82,7 +82,7 @@ fn dropped(_: &Scrape, out: &mut Samples<'_>) {
 /// The figures of all services together, and the memory of what they have stored.
 fn total(scrape: &Scrape) -> (Figures, usize) {
     let mut total = (Figures::default(), 0);
-    scrape.look(|Hosted { shard, .. }| {
+    scrape.look(|HostedActors { shard, .. }| {
         total.0 = shard.figures().fold(total.0, |sum, it| sum + it.1);
         total.1 += shard.stored_bytes();
     });

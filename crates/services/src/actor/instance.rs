@@ -24,7 +24,7 @@ pub(super) struct Instance {
     activation: Activation,
     mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     /// The filter of the subjects that reach this actor. A session has none, because the connection chooses it.
-    own: Option<String>,
+    own_filter: Option<String>,
 }
 
 impl Instance {
@@ -65,7 +65,7 @@ impl Instance {
 
         if let Some(actor) = active {
             let ending = async { actor.deactivate(&self.activation).await };
-            let ending = chain::within(&[], self.own.as_deref(), Box::pin(ending));
+            let ending = chain::within(&[], self.own_filter.as_deref(), Box::pin(ending));
             timeout(DEACTIVATION, guarded(ending)).await;
         }
     }
@@ -98,7 +98,7 @@ impl Instance {
             let mut actor = create(&self.activation.key);
             actor.activate(&mut self.activation).await.map(|()| actor)
         };
-        let activating = chain::within(&call.headers, self.own.as_deref(), activating);
+        let activating = chain::within(&call.headers, self.own_filter.as_deref(), activating);
         let failure = match guarded(activating).await.flatten() {
             Ok(actor) => return Some(actor),
             Err(failure) => failure,
@@ -119,7 +119,8 @@ impl Instance {
             Ok((turn.end()?, payload))
         };
 
-        let outcome = guarded(chain::within(&call.headers, self.own.as_deref(), handling)).await;
+        let outcome =
+            guarded(chain::within(&call.headers, self.own_filter.as_deref(), handling)).await;
         let is_sound = outcome.is_ok();
         self.answer(call, began, outcome.flatten(), !is_sound).await;
         is_sound
@@ -165,6 +166,6 @@ impl Instance {
         timer.due = now.saturating_add(timer.every);
         let name = timer.name.clone();
         let ticking = async { actor.tick(&name, &mut self.activation).await };
-        guarded(chain::within(&[], self.own.as_deref(), ticking)).await.is_ok()
+        guarded(chain::within(&[], self.own_filter.as_deref(), ticking)).await.is_ok()
     }
 }

@@ -7,7 +7,7 @@ use subjects::Message;
 use subjects::codec::{Fault, Op};
 use tokio::task::JoinHandle;
 
-use super::dial::{Dialer, Opened};
+use super::dial::{Dialer, OpenedStream};
 use super::sink::Event;
 use super::{Client, INBOX_SID, State};
 use crate::error::Error;
@@ -32,7 +32,7 @@ impl Client {
     }
 
     /// Runs the connection, and reconnects whenever it is lost, until the client is closed.
-    async fn run(self: Arc<Client>, dialer: Dialer, mut opened: Opened) {
+    async fn run(self: Arc<Client>, dialer: Dialer, mut opened: OpenedStream) {
         while let Some(outbox) = self.attach(opened.payload_max) {
             let connection = Connection { client: &self, dialer: &dialer, outbox };
             let end =

@@ -42,7 +42,7 @@ pub(crate) struct Dialer {
 }
 
 /// A connection whose login is accepted.
-pub(super) struct Opened {
+pub(super) struct OpenedStream {
     pub stream: Stream,
     pub unread: BytesMut,
     pub payload_max: usize,
@@ -82,7 +82,7 @@ impl Dialer {
     }
 
     /// Tries each address once, from a random one on, so that clients spread over the nodes.
-    pub(super) async fn dial(&self) -> Result<Opened, Error> {
+    pub(super) async fn dial(&self) -> Result<OpenedStream, Error> {
         let mut addresses = match &self.server {
             Server::At(given) => [&given[..], &self.discovered.lock()].concat(),
             Server::Hub(hub) => {
@@ -108,7 +108,7 @@ impl Dialer {
     }
 
     /// Tries until a server accepts.
-    pub(super) async fn dial_again(&self) -> Opened {
+    pub(super) async fn dial_again(&self) -> OpenedStream {
         let mut backoff = Backoff::new(&self.env, PAUSE_MIN, PAUSE_MAX, Duration::MAX);
         let mut last_error = None;
         loop {
@@ -147,7 +147,7 @@ impl Dialer {
     }
 
     /// Reads the server's `INFO`, starts TLS if it is configured, sends `CONNECT`, and waits until the server has accepted that.
-    async fn log_in(&self, mut stream: Stream, address: &str) -> Result<Opened, End> {
+    async fn log_in(&self, mut stream: Stream, address: &str) -> Result<OpenedStream, End> {
         let mut unread = BytesMut::new();
         let greeting = read_until(&mut stream, &mut unread, 0, |op| match op {
             Op::Info(json) => Some(Ok(json.to_vec())),
@@ -180,7 +180,7 @@ impl Dialer {
         if !has_tls {
             self.discover(&greeting);
         }
-        Ok(Opened { stream, unread, payload_max: info.max_payload })
+        Ok(OpenedStream { stream, unread, payload_max: info.max_payload })
     }
 
     /// The JSON of `CONNECT`, with the credentials.

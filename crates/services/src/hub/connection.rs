@@ -9,7 +9,7 @@ use serde_json::json;
 use subjects::codec::{Fault, Op};
 
 use super::shared::Shared;
-use super::table::Abilities;
+use super::table::ClientCapabilities;
 use crate::limits::PAYLOAD_BYTES_MAX;
 use crate::wire::{self, End, Outbox, Side};
 
@@ -59,7 +59,7 @@ impl Side for Connection {
             }
             Op::Unsubscribe(sid, max) => shared.change(|it| it.table.unsubscribe(*id, sid, max)),
             Op::Connect(json) => {
-                let abilities: Abilities =
+                let abilities: ClientCapabilities =
                     serde_json::from_slice(json).map_err(|_| Fault::Unknown)?;
                 self.is_verbose.store(abilities.verbose, Ordering::Relaxed);
                 shared.change(|it| it.table.describe(*id, abilities));

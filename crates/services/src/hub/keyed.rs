@@ -11,7 +11,7 @@ use super::table::{Table, peer};
 use crate::limits::ACTORS;
 
 /// The hub's services and workers, as the shard of actors sees them.
-struct Surroundings<'a> {
+struct HubWorld<'a> {
     services: &'a Services,
     table: &'a Table,
 }
@@ -66,7 +66,7 @@ impl Switch {
             wall_ms: self.clock.wall_ms(),
             term: 0,
             limits: ACTORS,
-            world: &Surroundings { services: &self.services, table: &self.table },
+            world: &HubWorld { services: &self.services, table: &self.table },
             effects: Effects::default(),
         };
         change(&mut self.shard, &mut turn);
@@ -75,7 +75,7 @@ impl Switch {
     }
 }
 
-impl World for Surroundings<'_> {
+impl World for HubWorld<'_> {
     fn service(&self, pattern: &str) -> Option<Keyed> {
         match self.services.get(pattern)? {
             Mode::Keyed(keyed) => Some(*keyed),

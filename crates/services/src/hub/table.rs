@@ -34,7 +34,7 @@ pub(super) struct Route {
 /// What a client says in its `CONNECT`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Abilities {
+pub(super) struct ClientCapabilities {
     pub verbose: bool,
     echo: Option<bool>,
     headers: bool,
@@ -43,7 +43,7 @@ pub(super) struct Abilities {
 
 struct Connection {
     outbox: Arc<Outbox>,
-    abilities: Abilities,
+    abilities: ClientCapabilities,
     sids: HashMap<Box<[u8]>, u64>,
 }
 
@@ -69,12 +69,13 @@ pub(super) fn hash(value: impl Hash) -> usize {
 impl Table {
     pub(super) fn join(&mut self, outbox: Arc<Outbox>) -> u64 {
         self.last_id += 1;
-        let new = Connection { outbox, abilities: Abilities::default(), sids: HashMap::new() };
+        let new =
+            Connection { outbox, abilities: ClientCapabilities::default(), sids: HashMap::new() };
         self.connections.insert(self.last_id, new);
         self.last_id
     }
 
-    pub(super) fn describe(&mut self, connection: u64, abilities: Abilities) {
+    pub(super) fn describe(&mut self, connection: u64, abilities: ClientCapabilities) {
         self.connections.entry(connection).and_modify(|it| it.abilities = abilities);
     }
 

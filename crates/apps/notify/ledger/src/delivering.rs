@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use crate::ledger::{Ledger, Outcome, Turn};
 use crate::limits::{LOG_MAX, RESEND_MS, STEP_SLOTS_MAX};
-use crate::request::{DeliveryAttempt, Refusal, Reply, Report, Terms, Verdict};
+use crate::request::{AttemptOptions, DeliveryAttempt, Refusal, Reply, Report, Verdict};
 use crate::stored::{Delivery, Ending, Id, Progress};
 use crate::visit::Visit;
 
@@ -40,7 +40,7 @@ impl Ledger {
     pub(crate) fn begin_attempts(
         &mut self,
         turn: &mut Turn<'_>,
-        options: &Terms,
+        options: &AttemptOptions,
     ) -> Vec<DeliveryAttempt> {
         let mut attempts = Vec::new();
         let mut busy = BTreeSet::new();
@@ -78,7 +78,7 @@ impl Visit<'_, '_> {
     /// Records the start of an attempt for a message's due delivery, and returns the attempt.
     ///
     /// Returns `None` if the delivery is not due, or ends instead: as cancelled, expired, failed or unknown.
-    fn begin_attempt(&mut self, id: Id, options: &Terms) -> Option<DeliveryAttempt> {
+    fn begin_attempt(&mut self, id: Id, options: &AttemptOptions) -> Option<DeliveryAttempt> {
         let mut message = self.message(id)?;
         let now = self.turn.now;
         let is_barred = self.obstacle(&message).is_some();

@@ -9,7 +9,7 @@ use templates::Catalog;
 
 use crate::account::{Account, Figures, Slot};
 use crate::limits::{CHANGES_MAX, STEP_BYTES_MAX, STEP_MAX, STEP_SLOTS_MAX, TICK_MS_MAX};
-use crate::request::{Ask, Mark, Refusal, Reply, Request, Scan};
+use crate::request::{Ask, ChangeCursor, Refusal, Reply, Request, Scan};
 use crate::stored::{Consent, Entry, Head, Id, Message, Part, app_of, decode, digest, tag_of};
 
 pub(crate) type Outcome = Result<Reply, Refusal>;
@@ -318,13 +318,16 @@ impl Ledger {
     }
 
     /// Replies with the tags of the inboxes that have changed since a mark. They are `None` if the mark is too old or of another ledger.
-    fn changes_since(&mut self, since: Option<Mark>) -> Reply {
+    fn changes_since(&mut self, since: Option<ChangeCursor>) -> Reply {
         let changes = self.changes.get_or_insert_default();
         let (life, end) = self.mark;
         let count = since
             .filter(|it| it.0 == life)
             .and_then(|it| usize::try_from(end.checked_sub(it.1)?).ok());
         let first = count.and_then(|it| changes.len().checked_sub(it));
-        Reply::Changes(Mark(life, end), first.map(|it| changes.range(it..).copied().collect()))
+        Reply::Changes(
+            ChangeCursor(life, end),
+            first.map(|it| changes.range(it..).copied().collect()),
+        )
     }
 }

@@ -24,8 +24,8 @@ mod visit;
 pub use account::Figures;
 pub use ledger::{Ledger, Turn};
 pub use request::{
-    Answers, Ask, Cancellation, Counts, DeliveryAttempt, Draft, Filter, Mark, Reading, Refusal,
-    Reply, Report, Request, Scan, Summary, Terms, Verdict,
+    Answers, Ask, AttemptOptions, Cancellation, ChangeCursor, Counts, DeliveryAttempt, Draft,
+    Filter, Reading, Refusal, Reply, Report, Request, Scan, Summary, Verdict,
 };
 pub use stored::{
     Consent, ConsentAction, Delivery, Ending, Entry, Head, Id, Message, Origin, Progress, State,

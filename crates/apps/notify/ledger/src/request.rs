@@ -31,9 +31,9 @@ pub enum Request {
     /// The figures of each application.
     Figures,
     /// The inboxes that have changed since a mark.
-    Changes(Option<Mark>),
+    Changes(Option<ChangeCursor>),
     /// Begins attempts that are due.
-    Take(Terms),
+    Take(AttemptOptions),
 }
 
 /// What to do for one user.
@@ -155,7 +155,7 @@ pub struct Cancellation {
 
 /// The options with which the sender of a channel begins attempts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Terms {
+pub struct AttemptOptions {
     /// Its name.
     pub channel: String,
     /// How many attempts may begin now.
@@ -219,7 +219,7 @@ pub enum Verdict {
 
 /// A position in a ledger's list of changes: a number that identifies this instance of the ledger, and the count of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark(pub u64, pub u64);
+pub struct ChangeCursor(pub u64, pub u64);
 
 /// What a step has done to messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -287,7 +287,7 @@ pub enum Reply {
     /// The figures of each application.
     Figures(Vec<(String, Figures)>),
     /// The next mark, and the tags of changed inboxes. `None` means that any may have changed.
-    Changes(Mark, Option<Vec<u64>>),
+    Changes(ChangeCursor, Option<Vec<u64>>),
     /// Attempts to make.
     Parcels(Vec<DeliveryAttempt>),
     /// Attempts not to make, because their records may be lost. In case they are not, each needs its report.

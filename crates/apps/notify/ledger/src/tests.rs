@@ -127,7 +127,7 @@ impl Bench {
 
     fn attempts(&mut self, is_once: bool) -> Vec<DeliveryAttempt> {
         match self
-            .take(Request::Take(Terms {
+            .take(Request::Take(AttemptOptions {
                 channel: "c".into(),
                 count: 8,
                 lease_ms: 100,

@@ -133,7 +133,9 @@ impl Visit<'_, '_> {
 
         self.has_new_inbox |= slot.is_in_inbox() && old.is_none_or(|it| it.stage != slot.stage);
         self.turn.has_news |= slot.open_count > old.map_or(0, |it| it.open_count);
-        old.inspect(|it| self.ledger.enqueue(&self.key, it, false));
+        if let Some(old) = old {
+            self.ledger.enqueue(&self.key, old, false);
+        }
         self.ledger.enqueue(&self.key, &slot, true);
         self.account.set(slot);
         self.write(Part::Message(id), Some(bytes));

@@ -3,14 +3,14 @@
 use futures_util::future::BoxFuture;
 use insight::{Inspect, Inspector, Need, Reader};
 
-use crate::driver::shards::Hosted;
+use crate::driver::shards::HostedLedger;
 
 pub(crate) struct Notices;
 
 impl Inspect for Notices {
     fn readers<'a>(&'a self, here: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         let mut readers = Vec::new();
-        here.remote.drivers.look(|Hosted { ledger, .. }| {
+        here.remote.drivers.look(|HostedLedger { ledger, .. }| {
             let mut add = |name: &str, waiting: usize, delayed: usize| {
                 let mut reader = Reader::new("notices", name, None, Need::Cluster);
                 reader.backlog.waiting = waiting.try_into().ok();

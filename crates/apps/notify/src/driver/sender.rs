@@ -11,7 +11,7 @@ use env::JoinSet;
 use env::clock::{sleep, timeout};
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
-use ledger::{Ask, DeliveryAttempt, Reply, Report, Request, State, Terms, Verdict};
+use ledger::{Ask, AttemptOptions, DeliveryAttempt, Reply, Report, Request, State, Verdict};
 
 use super::client::{LedgerClient, NEWS_PAUSE, user_in};
 use crate::tokens::{self, Grant};
@@ -20,11 +20,14 @@ use crate::views::version_of;
 /// The time for an attempt's record to be committed, and for its report to arrive.
 const REPORT_TIME: Duration = Duration::from_secs(5);
 /// The shortest and the longest wait for the next attempt. There is a longest, because a ledger does not signal when it has loaded.
-const WAIT_MS: (i64, i64) = (20, 1_000);
+const WAIT_MS_MIN: i64 = 20;
+const WAIT_MS_MAX: i64 = 1_000;
 /// How long a node that stops waits for its attempts.
 const STOP_TIME: Duration = Duration::from_secs(5);
-/// How often a node checks for stranded deliveries and full ledgers, and after how many checks it repeats its warning.
-const PATROL: (Duration, usize) = (Duration::from_secs(5), 60);
+/// How often a node checks for stranded deliveries and full ledgers.
+const PATROL_PERIOD: Duration = Duration::from_secs(5);
+/// After how many such checks it repeats a warning.
+const PATROLS_PER_WARNING: usize = 60;
 
 fn ms(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
@@ -46,7 +49,7 @@ pub(crate) async fn finish(client: &LedgerClient) {
 pub(crate) async fn patrol(client: Arc<LedgerClient>) {
     let mut quiet = 0;
     loop {
-        sleep(PATROL.0).await;
+        sleep(PATROL_PERIOD).await;
         let mut stranded = BTreeMap::<String, usize>::new();
         let mut full = 0;
         client.ledgers.look(|ledger, bytes_max| {
@@ -61,7 +64,7 @@ pub(crate) async fn patrol(client: Arc<LedgerClient>) {
         quiet = usize::saturating_sub(quiet, 1);
 
         if quiet == 0 && (full > 0 || !stranded.is_empty()) {
-            quiet = PATROL.1;
+            quiet = PATROLS_PER_WARNING;
             for (channel, count) in stranded {
                 tracing::error!(
                     channel,
@@ -96,7 +99,7 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
                 return;
             }
 
-            let options = Terms {
+            let options = AttemptOptions {
                 channel: channel.name.clone(),
                 count: channel.parallel - running.len(),
                 lease_ms: ms(channel.timeout + REPORT_TIME),
@@ -122,7 +125,7 @@ pub(crate) async fn run(client: Arc<LedgerClient>, channel: Arc<Channel>) {
             }
         }
 
-        let wait = next.first().map_or(i64::MAX, |it| it.1 - now).clamp(WAIT_MS.0, WAIT_MS.1);
+        let wait = next.first().map_or(i64::MAX, |it| it.1 - now).clamp(WAIT_MS_MIN, WAIT_MS_MAX);
         let is_full = running.len() == channel.parallel;
         tokio::select! {
             Some(_) = running.join_next() => {}

@@ -27,13 +27,13 @@ pub type Answer = Result<Result<Reply, Refusal>, &'static str>;
 /// The ledgers of this node.
 #[derive(Debug)]
 pub struct Ledgers {
-    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
+    pub(crate) coordinator: Arc<Coordinator<HostedLedger>>,
     news: watch::Sender<()>,
 }
 
 /// A ledger as the coordinator runs it, with its node and the time of its next tick.
 #[derive(Debug)]
-pub(crate) struct Hosted {
+pub(crate) struct HostedLedger {
     node: Arc<Node>,
     news: watch::Sender<()>,
     pub ledger: Ledger,
@@ -102,7 +102,7 @@ fn reason(why: Unavailable) -> &'static str {
     }
 }
 
-impl Hosted {
+impl HostedLedger {
     fn bytes_max(&self) -> usize {
         let partitions =
             self.node.image().topic(NOTIFY_TOPIC).map_or(1, |it| it.partitions.len().max(1));
@@ -115,7 +115,7 @@ impl Hosted {
         now: Duration,
         Timestamp(wall): Timestamp,
         change: impl FnOnce(&mut Ledger, &mut Turn<'_>) -> Option<(Token, Answer)>,
-    ) -> Step<Hosted> {
+    ) -> Step<HostedLedger> {
         let image = self.node.image();
         let mut turn = Turn::new(wall, image.catalog(), self.bytes_max());
         turn.doubt_ms = self.node.quorum.time_doubt_ms();
@@ -137,16 +137,16 @@ impl Hosted {
     }
 }
 
-impl Machine for Hosted {
+impl Machine for HostedLedger {
     const TOPIC: &'static str = NOTIFY_TOPIC;
     type Config = (Arc<Node>, watch::Sender<()>);
     type Request = Request;
     type Reply = Answer;
     type Task = ();
 
-    fn create((node, news): Self::Config) -> Hosted {
+    fn create((node, news): Self::Config) -> HostedLedger {
         let ledger = Ledger::new(node.config().notify.retention_ms, node.env.random.next_u64());
-        Hosted { node, news, ledger, due: None, unreadable: 0 }
+        HostedLedger { node, news, ledger, due: None, unreadable: 0 }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {

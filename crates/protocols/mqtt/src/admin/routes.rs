@@ -12,7 +12,7 @@ use http::routes::{Need, Route, route};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Census, Kept, Message, Summary};
+use crate::machine::{Census, Message, RetainedMessage, Summary};
 
 /// The routes.
 #[must_use]
@@ -177,7 +177,7 @@ impl From<Summary> for MqttSession {
 }
 
 /// Converts a retained message for the API. `bytes` is the size of the whole payload, of which the message may have only the start.
-fn shown(Kept { timestamp, message, .. }: Kept, bytes: usize) -> MqttMessage {
+fn shown(RetainedMessage { timestamp, message, .. }: RetainedMessage, bytes: usize) -> MqttMessage {
     let Message { name, payload, qos, .. } = message;
     let text = match str::from_utf8(&payload) {
         // The beginning of a payload can end inside a character.

@@ -65,7 +65,7 @@ fn connect_fields(
         "a password needs a user name",
     )?;
 
-    let found = reader.properties(
+    let properties = reader.properties(
         version,
         &[
             SESSION_EXPIRY,
@@ -79,9 +79,12 @@ fn connect_fields(
         ],
     )?;
 
-    Reason::BAD_AUTHENTICATION_METHOD
-        .unless(!found.has(AUTHENTICATION_METHOD), "log in with a password or a certificate")?;
-    PROTOCOL_ERROR.unless(!found.has(AUTHENTICATION_DATA), "authentication data need a method")?;
+    Reason::BAD_AUTHENTICATION_METHOD.unless(
+        !properties.has(AUTHENTICATION_METHOD),
+        "log in with a password or a certificate",
+    )?;
+    PROTOCOL_ERROR
+        .unless(!properties.has(AUTHENTICATION_DATA), "authentication data need a method")?;
     let client = reader.text()?.to_owned();
     let will = has_will.then(|| will(&mut reader, version, qos, is_retained)).transpose()?;
     let user = has_user.then(|| reader.text().map(str::to_owned)).transpose()?;
@@ -98,9 +101,9 @@ fn connect_fields(
         will,
         user,
         password,
-        expiry_seconds: found.expiry_seconds.unwrap_or(default_expiry),
-        receive_max: found.receive_max.unwrap_or(u16::MAX),
-        packet_bytes_max: found.packet_bytes_max.unwrap_or(u32::MAX),
+        expiry_seconds: properties.expiry_seconds.unwrap_or(default_expiry),
+        receive_max: properties.receive_max.unwrap_or(u16::MAX),
+        packet_bytes_max: properties.packet_bytes_max.unwrap_or(u32::MAX),
     })
 }
 
@@ -120,7 +123,7 @@ fn will(
         CORRELATION_DATA,
     ];
 
-    let found = reader.properties(version, &allowed)?;
+    let properties = reader.properties(version, &allowed)?;
     let name = reader.text()?.to_owned();
     let payload = reader.binary()?;
     Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
@@ -132,11 +135,11 @@ fn will(
         payload,
         qos,
         is_retained,
-        properties: found.message,
+        properties: properties.message,
         ..Message::default()
     };
-    let delay_seconds = found.delay_seconds.unwrap_or(0);
-    Ok(Box::new(Will { message, delay_seconds, lifetime_seconds: found.lifetime_seconds }))
+    let delay_seconds = properties.delay_seconds.unwrap_or(0);
+    Ok(Box::new(Will { message, delay_seconds, lifetime_seconds: properties.lifetime_seconds }))
 }
 
 /// Decodes a whole frame that follows CONNECT.
@@ -157,15 +160,15 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
         0x82 => subscribe(&mut reader, version)?,
         0xA2 => {
             let (id, _) = (reader.id()?, reader.properties(version, &[])?);
-            Packet::Unsubscribe(id, some(&mut reader, |it| it.text().map(str::to_owned))?)
+            Packet::Unsubscribe(id, read_filters(&mut reader, |it| it.text().map(str::to_owned))?)
         }
         0xC0 => Packet::Ping,
         0xE0 => {
             let reason = reason(&mut reader, version)?;
             let allowed = [SESSION_EXPIRY, REASON_STRING, SERVER_REFERENCE];
-            let found =
+            let properties =
                 (!reader.is_empty()).then(|| reader.properties(version, &allowed)).transpose()?;
-            Packet::Disconnect(reason, found.and_then(|it| it.expiry_seconds))
+            Packet::Disconnect(reason, properties.and_then(|it| it.expiry_seconds))
         }
         0x10 | 0x20 | 0x90 | 0xB0 | 0xD0 | 0xF0 => {
             return Err(PROTOCOL_ERROR.because("a client cannot send this packet now"));
@@ -195,12 +198,14 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         SUBSCRIPTION_ID,
     ];
 
-    let found = reader.properties(version, &allowed)?;
+    let properties = reader.properties(version, &allowed)?;
     PROTOCOL_ERROR
-        .unless(!found.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
+        .unless(!properties.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
     if name.is_empty() {
-        PROTOCOL_ERROR
-            .unless(found.alias.is_some(), "the message has neither a topic name nor an alias")?;
+        PROTOCOL_ERROR.unless(
+            properties.alias.is_some(),
+            "the message has neither a topic name nor an alias",
+        )?;
     } else {
         Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
     }
@@ -210,7 +215,7 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         payload: reader.rest(),
         qos,
         is_retained,
-        properties: found.message,
+        properties: properties.message,
         ..Message::default()
     };
 
@@ -218,8 +223,8 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         message,
         id,
         is_repeated,
-        alias: found.alias,
-        lifetime_seconds: found.lifetime_seconds,
+        alias: properties.alias,
+        lifetime_seconds: properties.lifetime_seconds,
     })
 }
 
@@ -245,7 +250,7 @@ fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
 fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
     let packet_id = reader.id()?;
     let id = reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id;
-    let requests = some(reader, |reader| {
+    let requests = read_filters(reader, |reader| {
         let text = reader.text()?;
         let options = reader.byte()?;
         let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };

@@ -100,7 +100,7 @@ impl<'a> Reader<'a> {
         version: Version,
         allowed: &[u8],
     ) -> Result<PacketProperties, Fault> {
-        let mut found = PacketProperties::default();
+        let mut properties = PacketProperties::default();
         if version == Version::V5 {
             let len = usize::try_from(self.varint()?).map_err(|_| SHORT)?;
             let mut reader = Reader { frame: self.frame, rest: self.take(len)? };
@@ -111,47 +111,47 @@ impl<'a> Reader<'a> {
                     "the packet cannot have this property",
                 )?;
                 Reason::PROTOCOL_ERROR
-                    .unless(number == USER || !found.has(number), "a property is repeated")?;
-                found.seen |= 1 << number;
-                reader.property(number, &mut found)?;
+                    .unless(number == USER || !properties.has(number), "a property is repeated")?;
+                properties.seen |= 1 << number;
+                reader.property(number, &mut properties)?;
             }
         }
-        Ok(found)
+        Ok(properties)
     }
 
     /// Reads the value of the property `number` into `properties`. A value that the broker does not use is skipped.
-    fn property(&mut self, number: u8, found: &mut PacketProperties) -> Result<(), Fault> {
+    fn property(&mut self, number: u8, properties: &mut PacketProperties) -> Result<(), Fault> {
         match number {
-            PAYLOAD_FORMAT => found.message().is_text = Some(self.flag()?),
+            PAYLOAD_FORMAT => properties.message().is_text = Some(self.flag()?),
             // As in Mosquitto, 0 means that the message does not expire.
-            MESSAGE_EXPIRY => found.lifetime_seconds = Some(self.long()?).filter(|it| *it > 0),
-            CONTENT_TYPE => found.message().content_type = Some(self.text()?.to_owned()),
+            MESSAGE_EXPIRY => properties.lifetime_seconds = Some(self.long()?).filter(|it| *it > 0),
+            CONTENT_TYPE => properties.message().content_type = Some(self.text()?.to_owned()),
             RESPONSE_TOPIC => {
                 let name = self.text()?;
                 Reason::PROTOCOL_ERROR
                     .unless(names::is_name(name), "the response topic is not a topic name")?;
-                found.message().reply_to = Some(name.to_owned());
+                properties.message().reply_to = Some(name.to_owned());
             }
-            CORRELATION_DATA => found.message().correlation = Some(self.binary()?),
+            CORRELATION_DATA => properties.message().correlation = Some(self.binary()?),
             SUBSCRIPTION_ID => {
-                found.subscription_id =
+                properties.subscription_id =
                     Some(positive(self.varint()?, "the subscription identifier is 0")?);
             }
-            SESSION_EXPIRY => found.expiry_seconds = Some(self.long()?),
-            WILL_DELAY => found.delay_seconds = Some(self.long()?),
+            SESSION_EXPIRY => properties.expiry_seconds = Some(self.long()?),
+            WILL_DELAY => properties.delay_seconds = Some(self.long()?),
             RECEIVE_MAXIMUM => {
-                found.receive_max = Some(positive(self.short()?, "the receive maximum is 0")?);
+                properties.receive_max = Some(positive(self.short()?, "the receive maximum is 0")?);
             }
             MAXIMUM_PACKET_SIZE => {
-                found.packet_bytes_max =
+                properties.packet_bytes_max =
                     Some(positive(self.long()?, "the maximum packet size is 0")?);
             }
-            TOPIC_ALIAS => found.alias = Some(self.short()?),
+            TOPIC_ALIAS => properties.alias = Some(self.short()?),
             TOPIC_ALIAS_MAXIMUM => _ = self.short()?,
             REQUEST_PROBLEM_INFORMATION | REQUEST_RESPONSE_INFORMATION => _ = self.flag()?,
             AUTHENTICATION_DATA => _ = self.counted()?,
             USER => {
-                let user = &mut found.message().user;
+                let user = &mut properties.message().user;
                 Reason::QUOTA_EXCEEDED.unless(
                     user.len() < USER_PROPERTIES_MAX,
                     "a packet has at most 1,000 user properties",

@@ -14,7 +14,7 @@ use super::{Client, End};
 use crate::codec::encode::{self, Outgoing};
 use crate::codec::packets::{Ack, Reason};
 use crate::limits::DELIVERY_BYTES_MAX;
-use crate::machine::{Message, Sent, Source};
+use crate::machine::{Message, SentMessage, Source};
 use crate::metrics::{DELIVERED, Dropped};
 use crate::session::delivering::{Delivery, Origin};
 
@@ -89,7 +89,7 @@ impl Client {
             Origin::Shared(lease) => (Source::Arrived, Some(lease)),
         };
         let id = if qos > 0 { self.window.next_id() } else { 0 };
-        let sent = Sent { id, qos, is_retained, subscription_ids, source };
+        let sent = SentMessage { id, qos, is_retained, subscription_ids, source };
 
         let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
         if has_expired {
@@ -119,11 +119,11 @@ impl Client {
     fn write_publish(
         &mut self,
         message: &Message,
-        sent: &Sent,
+        sent: &SentMessage,
         is_repeated: bool,
         now_ms: i64,
     ) -> bool {
-        let Sent { id, qos, is_retained, ref subscription_ids, .. } = *sent;
+        let SentMessage { id, qos, is_retained, ref subscription_ids, .. } = *sent;
         let outgoing =
             Outgoing { message, qos, id, is_retained, is_repeated, subscription_ids, now_ms };
         let fits = encode::publish(self.output.tail(), self.negotiated.recipient(), &outgoing);

@@ -6,9 +6,9 @@ use futures_util::future::BoxFuture;
 
 use crate::codec::packets::{Ack, Fault, Reason};
 use crate::limits::{ALIASES_MAX, INTAKE_BYTES_MAX};
-use crate::machine::{Message, Parcel, Progress};
+use crate::machine::{Message, PackedBatch, Progress};
 use crate::metrics::Dropped;
-use crate::session::publishing::Places;
+use crate::session::publishing::BatchIndexes;
 use crate::session::subscribing::SubscriptionRequest;
 
 /// The requests of a client that are not answered yet.
@@ -51,7 +51,7 @@ pub(super) struct Round {
     pub(super) bytes: usize,
     /// The number of the save that has to finish before the append begins.
     pub(super) after: u64,
-    pub(super) outbox: Vec<Parcel>,
+    pub(super) outbox: Vec<PackedBatch>,
     pub(super) append: Option<BoxFuture<'static, Vec<gateway::Result<()>>>>,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Answer {
 pub(super) enum Outcome {
     Known(Reason),
     /// The outcome of appending the batches with these indexes.
-    Of(Places),
+    Of(BatchIndexes),
 }
 
 impl Intake {

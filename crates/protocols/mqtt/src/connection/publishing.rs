@@ -18,7 +18,7 @@ use crate::codec::encode;
 use crate::codec::packets::{Ack, Fault, Publish, Reason, Version};
 use crate::machine::Message;
 use crate::metrics::{Dropped, PUBLISHED};
-use crate::session::publishing::{Packer, Places};
+use crate::session::publishing::{BatchIndexes, Packer};
 use crate::special::is_silent;
 
 /// Tells a duplicate from a new message with the same packet id. A client that has lost its state reuses ids without releasing them.
@@ -283,7 +283,7 @@ impl Client {
         for Answer { kind, id, outcome } in round.answers {
             let reason = match outcome {
                 Outcome::Known(reason) => reason,
-                Outcome::Of(Places { own, copies }) => {
+                Outcome::Of(BatchIndexes { own, copies }) => {
                     let places = std::iter::once(&own).chain(&copies);
                     if let Some(failure) = places.map(|at| reasons[*at]).find(|it| it.is_failure())
                     {

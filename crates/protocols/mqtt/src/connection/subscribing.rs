@@ -12,17 +12,17 @@ use crate::limits::{SAVE_PERIOD, SUBSCRIPTIONS_FREE};
 use crate::session::subscribing::SubscriptionRequest;
 
 /// What the SUBACK needs to know of one requested subscription.
-struct Asked {
+struct RequestedSubscription {
     qos: u8,
     /// The group, a slash and the filter, if the subscription is shared.
     share: Option<String>,
 }
 
-impl Asked {
-    fn of(request: &SubscriptionRequest) -> Asked {
+impl RequestedSubscription {
+    fn of(request: &SubscriptionRequest) -> RequestedSubscription {
         let SubscriptionRequest { group, subscription, .. } = request;
         let share = group.as_ref().map(|group| format!("{group}/{}", subscription.filter));
-        Asked { qos: subscription.qos, share }
+        RequestedSubscription { qos: subscription.qos, share }
     }
 
     /// The reason code in the SUBACK. A refusal because of a limit is logged and counted.
@@ -47,7 +47,8 @@ impl Client {
         id: u16,
         requests: Vec<Option<SubscriptionRequest>>,
     ) -> Result<(), End> {
-        let asked: Vec<_> = requests.iter().map(|it| it.as_ref().map(Asked::of)).collect();
+        let asked: Vec<_> =
+            requests.iter().map(|it| it.as_ref().map(RequestedSubscription::of)).collect();
         let mut requests: Vec<_> = requests.into_iter().flatten().collect();
         if self.negotiated.is_bridge {
             for SubscriptionRequest { subscription, group, .. } in &mut requests {
@@ -66,7 +67,7 @@ impl Client {
         }
 
         // Only the valid filters have outcomes.
-        let reason_for = |asked: Option<Asked>| {
+        let reason_for = |asked: Option<RequestedSubscription>| {
             if let Some(asked) = asked
                 && let Some(outcome) = outcomes.next()
             {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use futures_util::future::BoxFuture;
 
 use crate::driver::lease::Lease;
-use crate::machine::{Message, Progress, Sent};
+use crate::machine::{Message, Progress, SentMessage};
 
 /// The number of packet ids.
 const IDS: u64 = u16::MAX as u64;
@@ -29,7 +29,7 @@ pub(super) struct Reread {
 
 /// A message that the client has not acknowledged.
 pub(super) struct InFlight {
-    pub(super) sent: Sent,
+    pub(super) sent: SentMessage,
     /// The value of [`Window::issued`] when the message got its id, or 0 if it is from an earlier connection.
     pub(super) number: u64,
     /// Set for a message of a shared subscription. Such a message ends with the connection.
@@ -37,7 +37,7 @@ pub(super) struct InFlight {
 }
 
 impl Window {
-    pub(super) fn new(sent: Vec<Sent>, last_id: u16, is_stale: bool) -> Window {
+    pub(super) fn new(sent: Vec<SentMessage>, last_id: u16, is_stale: bool) -> Window {
         // The client may still hold ids that were used after the last save.
         let issued = IDS + u64::from(last_id) + if is_stale { IDS / 2 } else { 0 };
         let in_flight: VecDeque<_> =

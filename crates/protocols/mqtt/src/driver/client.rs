@@ -15,7 +15,7 @@ use gateway::{Eviction, Flow, Kind, Patience, Position, Remote, Result, incomple
 use tokio::sync::watch;
 
 use super::inbox::Inboxes;
-use super::mapping::Mapped;
+use super::mapping::MappedPartition;
 use super::rpc::{AskShard, Evict};
 use super::shards::Sessions;
 use crate::machine::{Holder, Marks, Page, Reply, Request};
@@ -76,7 +76,7 @@ impl ShardClient {
     }
 
     /// The end offsets of partitions. Every record acknowledged before the call is below them, unless an open transaction holds it back.
-    pub(crate) async fn barrier(&self, partitions: &[Mapped]) -> Result<Marks> {
+    pub(crate) async fn barrier(&self, partitions: &[MappedPartition]) -> Result<Marks> {
         let ends = Vec::from_iter(partitions.iter().map(|it| self.locate(it.id, Position::End)));
         let ends = try_join_all(ends).await?;
         Ok(partitions.iter().map(|it| it.id).zip(ends).collect())

@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 
 use super::client::ShardClient;
 use super::inbox::{Chunk, Inbox, Portion};
-use super::mapping::{self, Mapped};
+use super::mapping::{self, MappedPartition};
 use super::sharing::Shares;
 use crate::limits::PATROL_PERIOD;
 use crate::machine::{Marks, mark_of};
@@ -48,7 +48,7 @@ pub(crate) struct Fanout {
 struct State {
     /// The inboxes of each filter, by the slots of their subscriptions.
     filters: Trie<BTreeMap<u64, Arc<Inbox>>>,
-    feeds: HashMap<PartitionId, Running>,
+    feeds: HashMap<PartitionId, RunningFeed>,
     /// When the feeds were last compared with the topic mappings.
     checked_ms: i64,
     /// The mapped topics at `checked_ms`. `partitions` has their partitions.
@@ -57,7 +57,7 @@ struct State {
 }
 
 /// A feed with its task, which is aborted on drop. `wanted_ms` is when a subscription last needed the feed.
-struct Running {
+struct RunningFeed {
     feed: Arc<Feed>,
     task: Option<AbortHandle>,
     wanted_ms: i64,
@@ -65,14 +65,14 @@ struct Running {
 
 struct Feed {
     /// The partition with its mapping, whose prefix can change.
-    mapped: Mutex<Mapped>,
+    mapped: Mutex<MappedPartition>,
     /// All records below this offset have been passed to the inboxes.
     position: AtomicI64,
     /// The leader epoch of that position, and of the offsets of its sessions.
     epoch: AtomicI32,
 }
 
-impl Drop for Running {
+impl Drop for RunningFeed {
     fn drop(&mut self) {
         if let Some(task) = &self.task {
             task.abort();
@@ -127,7 +127,7 @@ impl Fanout {
         self: &Arc<Fanout>,
         inbox: &Arc<Inbox>,
         subscriptions: impl Iterator<Item = (u64, &'a str)>,
-        partitions: &[Mapped],
+        partitions: &[MappedPartition],
         ends: &Marks,
     ) -> Marks {
         let mut state = self.state.write();
@@ -144,7 +144,7 @@ impl Fanout {
         }
 
         self.used.notify_one();
-        let start = |mapped: &Mapped| {
+        let start = |mapped: &MappedPartition| {
             let end = mark_of(ends, mapped.id);
             // Start the feed also if its end is unknown, because a session saves its offsets with the epoch of their feed.
             if !state.feeds.contains_key(&mapped.id) {
@@ -172,10 +172,12 @@ impl Fanout {
             return false;
         }
         let state = self.state.write();
-        can_join(&state) && {
-            inbox.move_to(partition, cursor, false);
-            true
+        if !can_join(&state) {
+            return false;
         }
+
+        inbox.move_to(partition, cursor, false);
+        true
     }
 
     /// The next offset of each feed whose mapping has a prefix that `is_wanted` accepts.
@@ -229,13 +231,13 @@ impl Fanout {
         state.partitions = partitions;
     }
 
-    fn start(self: &Arc<Fanout>, state: &mut State, mapped: &Mapped, position: i64) {
+    fn start(self: &Arc<Fanout>, state: &mut State, mapped: &MappedPartition, position: i64) {
         let epoch = self.remote.epoch(mapped.id).into();
         let feed =
             Arc::new(Feed { mapped: Mutex::new(mapped.clone()), position: position.into(), epoch });
         let task =
             self.remote.spawn(self.clone().follow(feed.clone(), state.checked_ms - SLACK_MS));
-        state.feeds.insert(mapped.id, Running { feed, task, wanted_ms: self.remote.now_ms() });
+        state.feeds.insert(mapped.id, RunningFeed { feed, task, wanted_ms: self.remote.now_ms() });
     }
 
     async fn follow(self: Arc<Fanout>, feed: Arc<Feed>, since_ms: i64) {
@@ -293,7 +295,7 @@ impl Fanout {
 }
 
 /// Matches the records of a read against all filters, and pushes one portion to each inbox that has a match.
-fn pass_on(state: &State, mapped: &Mapped, read: &Response, is_memory_short: bool) {
+fn pass_on(state: &State, mapped: &MappedPartition, read: &Response, is_memory_short: bool) {
     let (chunk, matches) = Chunk::select(&state.filters, mapped, read);
     let chunk = Arc::new(chunk);
     let has_overlap = matches.len() > 1;

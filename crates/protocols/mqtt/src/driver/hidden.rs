@@ -21,7 +21,7 @@ use gateway::{Disposition, Result};
 
 use super::client::ShardClient;
 use super::lease::{LeaseKey, OpenLeases, RETURN};
-use super::rpc::Takers;
+use super::rpc::AskReadiness;
 use crate::limits::{SHARED_KEPT_TIME, SHARED_WAIT};
 use crate::machine::{Reply, Request};
 use crate::metrics::Dropped;
@@ -36,7 +36,7 @@ const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
 
 /// The state of the members that may read a message. A later variant outranks an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reader {
+enum ReaderState {
     Nobody,
     Away,
     Taking,
@@ -44,7 +44,7 @@ enum Reader {
 
 /// The messages of one queue that this node holds back for offline members. They are suspended at the queue's leader, so they cause no
 /// work until the suspension ends.
-pub(crate) struct Suspended {
+pub(crate) struct SuspendedMessages {
     /// The name of the share.
     share: Arc<str>,
     generation: u64,
@@ -60,10 +60,14 @@ pub(crate) struct Suspended {
     next_members_check: Deadline,
 }
 
-impl Suspended {
-    pub(crate) fn new(share: Arc<str>, generation: u64, leases: Arc<OpenLeases>) -> Suspended {
+impl SuspendedMessages {
+    pub(crate) fn new(
+        share: Arc<str>,
+        generation: u64,
+        leases: Arc<OpenLeases>,
+    ) -> SuspendedMessages {
         let now = Deadline::after(Duration::ZERO);
-        Suspended {
+        SuspendedMessages {
             share,
             generation,
             leases,
@@ -131,18 +135,18 @@ impl Suspended {
             let key = LeaseKey { offset: *offset, token };
             let disposition = match readers.as_ref().and_then(|it| it.get(&**name)) {
                 None => Disposition::Suspend(pause.max(RETRY_PAUSE)),
-                Some(Reader::Taking) => {
+                Some(ReaderState::Taking) => {
                     for_other_nodes += 1;
                     Disposition::Suspend(RETRY_PAUSE)
                 }
-                Some(Reader::Away) => {
+                Some(ReaderState::Away) => {
                     // A suspension gives the lease the next token.
                     let suspended = LeaseKey { token: token.saturating_add(1), ..key };
                     self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), suspended));
                     untaken += 1;
                     Disposition::Suspend(SHARED_KEPT_TIME)
                 }
-                Some(Reader::Nobody) => {
+                Some(ReaderState::Nobody) => {
                     Dropped::Hidden.count();
                     untaken += 1;
                     Disposition::Accept
@@ -163,21 +167,23 @@ impl Suspended {
         remote: &ShardClient,
         topic: &Arc<str>,
         names: BTreeSet<&'a str>,
-    ) -> Option<BTreeMap<&'a str, Reader>> {
+    ) -> Option<BTreeMap<&'a str, ReaderState>> {
         let share = &self.share;
-        let question = Takers {
+        let question = AskReadiness {
             generation: self.generation,
             topic: topic.clone(),
             names: names.iter().map(|it| (*it).into()).collect(),
         };
 
-        let mut readers: BTreeMap<_, _> = names.iter().map(|it| (*it, Reader::Nobody)).collect();
+        let mut readers: BTreeMap<_, _> =
+            names.iter().map(|it| (*it, ReaderState::Nobody)).collect();
         let mut connected = BTreeSet::new();
         for answer in ask_nodes(remote, question).await? {
             let Reply::Takers(members, flags) = answer?.ok()? else { return None };
             connected.extend(members);
             for (reader, flag) in readers.values_mut().zip(flags) {
-                let here = flag.map(|takes| if takes { Reader::Taking } else { Reader::Away });
+                let here =
+                    flag.map(|takes| if takes { ReaderState::Taking } else { ReaderState::Away });
                 *reader = here.map_or(*reader, |it| it.max(*reader));
             }
         }
@@ -189,10 +195,12 @@ impl Suspended {
             all.into_iter().filter(|(member, _)| !connected.contains(member)).unzip();
         self.away.extend(away);
 
-        for (name, reader) in readers.iter_mut().filter(|(_, reader)| **reader == Reader::Nobody) {
+        for (name, reader) in
+            readers.iter_mut().filter(|(_, reader)| **reader == ReaderState::Nobody)
+        {
             let hides = |user: &str| remote.guard.hides_name(user, name);
             if !users.iter().all(|it| it.as_deref().is_some_and(hides)) {
-                *reader = Reader::Away;
+                *reader = ReaderState::Away;
             }
         }
         Some(readers)

@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use super::lease::Lease;
-use super::mapping::Mapped;
+use super::mapping::MappedPartition;
 use crate::limits::{INBOX_BYTES_MAX, INBOX_CHUNKS_MAX};
 use crate::machine::{Marks, Message};
 use crate::record;
@@ -54,7 +54,7 @@ pub(crate) struct Portion {
 }
 
 /// A message of a shared subscription, with the slot of the member.
-pub(crate) type Leased = (u64, Arc<Message>, Lease);
+pub(crate) type LeasedMessage = (u64, Arc<Message>, Lease);
 
 #[derive(Debug, Default)]
 pub(crate) struct Inbox(Mutex<State>);
@@ -63,7 +63,7 @@ pub(crate) struct Inbox(Mutex<State>);
 struct State {
     portions: VecDeque<Portion>,
     bytes: usize,
-    leased: VecDeque<Leased>,
+    leased: VecDeque<LeasedMessage>,
     leased_bytes: usize,
     /// The shared subscriptions to notify when this inbox has room for their messages again.
     sharers: Vec<Arc<Notify>>,
@@ -98,7 +98,7 @@ impl Chunk {
     /// the indexes of its messages in the chunk.
     pub(crate) fn select<'a, T>(
         filters: &'a Trie<T>,
-        Mapped { id, rule }: &Mapped,
+        MappedPartition { id, rule }: &MappedPartition,
         read: &Response,
     ) -> (Chunk, Vec<(&'a T, Vec<u32>)>) {
         let mut messages = Vec::new();
@@ -225,7 +225,7 @@ impl Inbox {
     }
 
     /// Queues a message of a shared subscription, unless the inbox is stalled.
-    pub(crate) fn push_leased(&self, leased: Leased) {
+    pub(crate) fn push_leased(&self, leased: LeasedMessage) {
         let mut state = self.0.lock();
         // A stalled inbox drops the lease, which returns the message to its queue.
         if !state.is_stalled {
@@ -275,7 +275,7 @@ impl Inbox {
         Some(portion)
     }
 
-    pub(crate) fn take_leased(&self) -> Option<Leased> {
+    pub(crate) fn take_leased(&self) -> Option<LeasedMessage> {
         let mut state = self.0.lock();
         let leased = state.leased.pop_front()?;
         state.leased_bytes -= crate::record::size_of(&leased.1);

@@ -19,7 +19,7 @@ use records::{Offset, Record};
 
 use crate::driver::client::ShardClient;
 use crate::driver::mapping;
-use crate::machine::{Generation, Reached, Request, SessionShard, SessionView, mark_of};
+use crate::machine::{Generation, RecordDelivery, Request, SessionShard, SessionView, mark_of};
 use crate::record::{has_qos_0, key_of, name_of};
 use crate::special;
 use broker::topology::SHARED_EXCHANGE;
@@ -28,6 +28,7 @@ use broker::topology::SHARED_EXCHANGE;
 const WAIT: Duration = Duration::from_secs(2);
 /// The most backlogs of sessions that one shard reports.
 const BACKLOGS_MAX: usize = 10_000;
+/// The most sessions of one shard, and the most shared subscriptions, that are reported for one message.
 const STANDINGS_MAX: usize = 200;
 /// The sessions of one shard that a route names because they nearly match.
 const MISSES_MAX: usize = 5;
@@ -89,20 +90,16 @@ impl Inspect for Sessions {
             self.0.drivers.look(|shard: &SessionShard| {
                 let standings = shard.sessions().filter_map(|view| {
                     let standing = standing(view, &name, spot)?;
-                    Some(
-                        match self.0.guard.permits_names(
-                            view.owner(),
-                            Action::Read,
-                            (&name, &spot.topic),
-                        ) {
-                            true => standing,
-                            false => Standing::new(
-                                standing.reader,
-                                State::Skipped,
-                                "its user may not read this name",
-                            ),
-                        },
-                    )
+                    if self.0.guard.permits_names(view.owner(), Action::Read, (&name, &spot.topic))
+                    {
+                        return Some(standing);
+                    }
+
+                    Some(Standing::new(
+                        standing.reader,
+                        State::Skipped,
+                        "its user may not read this name",
+                    ))
                 });
 
                 all.extend(standings.take(STANDINGS_MAX));
@@ -115,11 +112,10 @@ impl Inspect for Sessions {
             });
 
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
-                match spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
-                    true => {
-                        Standing::new(reader, State::Skipped, "the share began after this message")
-                    }
-                    false => Standing { holder: None, ..here.in_queue(reader, &queue, spot).await },
+                if spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
+                    Standing::new(reader, State::Skipped, "the share began after this message")
+                } else {
+                    Standing { holder: None, ..here.in_queue(reader, &queue, spot).await }
                 }
             });
             let shared: Vec<_> =
@@ -205,7 +201,7 @@ impl Sessions {
     /// Describes the queue of a shared subscription in each partition that its filter can match.
     fn of_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
         let reached = mapping::all(self.0.node(), |prefix| names::reaches(filter_of(name), prefix));
-        let pending = |it: mapping::Mapped| Pending {
+        let pending = |it: mapping::MappedPartition| Pending {
             reader: share(name, &it.rule.topic),
             partition: it.id,
             progress: Progress::Queue(queue_of(generation, it.id).to_string()),
@@ -292,22 +288,24 @@ fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> 
     let filter = &subscription.filter;
     let is_connected = view.is_connected();
     let (state, why) = match reached {
-        Reached::TooOld => (State::Skipped, ", but began after this message"),
-        Reached::Untracked if !is_connected && spot.offset.is_none() => {
+        RecordDelivery::TooOld => (State::Skipped, ", but began after this message"),
+        RecordDelivery::Untracked if !is_connected && spot.offset.is_none() => {
             (State::Skipped, " with QoS 0, but the client is away")
         }
-        Reached::Untracked if spot.offset.is_none() => (State::Waiting, ""),
-        Reached::Untracked => (State::Unknown, "; QoS 0 and clean sessions keep no progress"),
-        Reached::Unsent if spot.has_qos_0 && !is_connected => {
+        RecordDelivery::Untracked if spot.offset.is_none() => (State::Waiting, ""),
+        RecordDelivery::Untracked => {
+            (State::Unknown, "; QoS 0 and clean sessions keep no progress")
+        }
+        RecordDelivery::Unsent if spot.has_qos_0 && !is_connected => {
             (State::Skipped, ", but a message with QoS 0 waits for nobody")
         }
-        Reached::Passed if spot.has_qos_0 => {
+        RecordDelivery::Passed if spot.has_qos_0 => {
             (State::Unknown, "; with QoS 0, it got the message only if it was connected")
         }
-        Reached::Unsent => (State::Waiting, ""),
-        Reached::Sent if is_connected => (State::Held, ""),
-        Reached::Sent => (State::Waiting, "; it was sent and not acknowledged"),
-        Reached::Passed => (State::Done, "; it got the message, or subscribed after it"),
+        RecordDelivery::Unsent => (State::Waiting, ""),
+        RecordDelivery::Sent if is_connected => (State::Held, ""),
+        RecordDelivery::Sent => (State::Waiting, "; it was sent and not acknowledged"),
+        RecordDelivery::Passed => (State::Done, "; it got the message, or subscribed after it"),
     };
 
     let standing = Standing::new(

@@ -11,13 +11,13 @@ use crate::metrics::Dropped;
 
 /// A partition with the mapping of its topic.
 #[derive(Clone, Debug)]
-pub(crate) struct Mapped {
+pub(crate) struct MappedPartition {
     pub id: PartitionId,
     pub rule: Rule,
 }
 
 /// The partitions of all mappings whose prefix `is_wanted` accepts, sorted.
-pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> {
+pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<MappedPartition> {
     let config = node.config();
     let image = node.image();
     let mut found = Vec::new();
@@ -25,7 +25,7 @@ pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> 
         if let Some(topic) = image.topic(&rule.topic) {
             let ids =
                 (0..).take(topic.partitions.len()).map(|number| PartitionId::of(topic, number));
-            found.extend(ids.map(|id| Mapped { id, rule: rule.clone() }));
+            found.extend(ids.map(|id| MappedPartition { id, rule: rule.clone() }));
         }
     }
 
@@ -61,7 +61,10 @@ pub(crate) fn loss_of(node: &Node, id: PartitionId) -> Dropped {
 }
 
 /// Looks up the mapping of a partition. `None` if its topic is deleted or not mapped.
-pub(crate) fn find(node: &Node, id: PartitionId) -> Option<Mapped> {
+pub(crate) fn find(node: &Node, id: PartitionId) -> Option<MappedPartition> {
     let topic: Arc<str> = node.image().topic_by_id(id.topic_id())?.name.clone();
-    Some(Mapped { id, rule: node.config().mqtt.rules().find(|it| it.topic == topic)?.clone() })
+    Some(MappedPartition {
+        id,
+        rule: node.config().mqtt.rules().find(|it| it.topic == topic)?.clone(),
+    })
 }

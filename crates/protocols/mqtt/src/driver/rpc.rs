@@ -79,13 +79,13 @@ impl Rpc for Settle {
 
 /// Asks which names of a topic the node's members of a share take.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Takers {
+pub(crate) struct AskReadiness {
     pub generation: u64,
     pub topic: Arc<str>,
     pub names: Vec<Box<str>>,
 }
 
-impl Rpc for Takers {
+impl Rpc for AskReadiness {
     const ID: &'static [u8] = &[18, 6];
     const LEVEL: Level = Level::CONTRACT;
     type Reply = Reply;
@@ -93,9 +93,9 @@ impl Rpc for Takers {
 
 /// Tells a node that the shared subscription with this generation has a new member, or one that takes messages again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Returned(pub u64);
+pub(crate) struct MemberReturned(pub u64);
 
-impl Rpc for Returned {
+impl Rpc for MemberReturned {
     const ID: &'static [u8] = &[18, 7];
     const LEVEL: Level = Level::CONTRACT;
     type Reply = Response;

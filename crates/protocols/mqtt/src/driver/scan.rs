@@ -14,9 +14,9 @@ use tokio::sync::watch;
 
 use super::client::ShardClient;
 use super::fanout::SLACK_MS;
-use super::mapping::{self, Mapped};
+use super::mapping::{self, MappedPartition};
 use crate::limits::PATROL_PERIOD;
-use crate::machine::{Beginning, Kept, Retainable, Seen};
+use crate::machine::{Retainable, RetainedMessage, ScanStart, ScannedRecord};
 use crate::metrics::Dropped;
 use crate::record;
 
@@ -30,11 +30,11 @@ const FIRST_LOOK_BACK_MS: i64 = 300_000;
 
 /// What the shards need next from the scan. An earlier variant is more urgent.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Need {
+enum ScanNeed {
     /// A shard has offsets of this leader epoch, which the log may have lost by truncation.
     Cut(i32),
     /// A shard has not scanned the partition yet.
-    Start(Beginning),
+    Start(ScanStart),
     From(i64),
     Nothing,
 }
@@ -58,8 +58,8 @@ pub(crate) async fn run(remote: Arc<ShardClient>, partition: PartitionId) {
 }
 
 /// The most urgent need of this node's shards in a partition. It also updates the leader epochs of their offsets.
-fn need(remote: &ShardClient, Mapped { id, rule }: &Mapped) -> Need {
-    let mut need = Need::Nothing;
+fn need(remote: &ShardClient, MappedPartition { id, rule }: &MappedPartition) -> ScanNeed {
+    let mut need = ScanNeed::Nothing;
     let may_date = remote.node().image().knows(Level::CONTRACT);
     remote.sessions.change(|shard, _, _| {
         if shard.epoch(*id).is_none()
@@ -70,11 +70,13 @@ fn need(remote: &ShardClient, Mapped { id, rule }: &Mapped) -> Need {
         }
         let known_epoch = shard.epoch(*id).unwrap_or_else(|| remote.epoch(*id));
         need = need.min(match (shard.scanned(*id), remote.renew(*id, known_epoch)) {
-            (None, _) => Need::Start(shard.beginning(&rule.topic)),
-            (Some(_), None) => Need::Cut(known_epoch),
+            (None, _) => ScanNeed::Start(shard.beginning(&rule.topic)),
+            (Some(_), None) => ScanNeed::Cut(known_epoch),
             (Some(from), Some(epoch)) => {
-                may_date.then(|| shard.date(*id, epoch));
-                Need::From(from)
+                if may_date {
+                    shard.date(*id, epoch);
+                }
+                ScanNeed::From(from)
             }
         });
     });
@@ -84,13 +86,13 @@ fn need(remote: &ShardClient, Mapped { id, rule }: &Mapped) -> Need {
 /// Serves the most urgent [`ScanNeed`]: rewinds shards, gives them a start offset, or reads records for them. Returns how long to pause.
 async fn step(
     remote: &ShardClient,
-    mapped: &Mapped,
+    mapped: &MappedPartition,
     wanted: &mut watch::Receiver<()>,
 ) -> Result<Duration> {
     let id = mapped.id;
     let epoch = remote.epoch(id);
     let from = match need(remote, mapped) {
-        Need::Cut(known_epoch) => {
+        ScanNeed::Cut(known_epoch) => {
             let Cut { end, epoch } = remote.cut(mapped.id, known_epoch).await?;
             remote.sessions.change(|shard, _, changes| {
                 if shard.epoch(id) == Some(known_epoch) {
@@ -99,19 +101,19 @@ async fn step(
             });
             return Ok(Duration::ZERO);
         }
-        Need::Nothing => return Ok(PATROL_PERIOD),
-        Need::From(from) => from,
-        Need::Start(beginning) => {
+        ScanNeed::Nothing => return Ok(PATROL_PERIOD),
+        ScanNeed::From(from) => from,
+        ScanNeed::Start(beginning) => {
             let since = |time_ms| remote.locate(mapped.id, Position::Time(time_ms));
             let start = match beginning {
-                Beginning::Unknown => since(remote.now_ms() - FIRST_LOOK_BACK_MS).await?,
-                Beginning::Since(checked_ms) => since(checked_ms - SLACK_MS).await?,
-                Beginning::Start => 0,
+                ScanStart::Unknown => since(remote.now_ms() - FIRST_LOOK_BACK_MS).await?,
+                ScanStart::Since(checked_ms) => since(checked_ms - SLACK_MS).await?,
+                ScanStart::Start => 0,
             };
             remote.sessions.change(|shard, _, changes| {
                 // A shard that needs all records must not get a start that was found by time, nor the reverse. A later step serves it.
-                let fits = (shard.beginning(&mapped.rule.topic) == Beginning::Start)
-                    == (beginning == Beginning::Start);
+                let fits = (shard.beginning(&mapped.rule.topic) == ScanStart::Start)
+                    == (beginning == ScanStart::Start);
                 if fits && shard.scanned(id).is_none() {
                     if remote.node().image().knows(Level::CONTRACT) {
                         shard.date(id, epoch);
@@ -125,7 +127,7 @@ async fn step(
     };
 
     let new_shard = async {
-        while wanted.changed().await.is_ok() && need(remote, mapped) == Need::From(from) {}
+        while wanted.changed().await.is_ok() && need(remote, mapped) == ScanNeed::From(from) {}
     };
     let read = tokio::select! {
             read = remote.follow(mapped.id, (from, epoch), READ_WAIT) => read?,
@@ -134,14 +136,16 @@ async fn step(
     let Followed::Records(read, _) = read else { return Ok(Duration::ZERO) };
 
     // The rule may have changed during the wait.
-    mapping::find(remote.node(), id).inspect(|mapped| absorb(remote, mapped, from, &read));
+    if let Some(mapped) = mapping::find(remote.node(), id) {
+        absorb(remote, &mapped, from, &read);
+    }
     remote.scan_moved.send_replace(());
     let bytes: usize = read.messages.iter().map(|it| it.record.len()).sum();
     Ok(if bytes < FULL_READ_BYTES { GATHERING } else { Duration::ZERO })
 }
 
 /// Passes the records that were read from offset `from` to all shards of this node, and reports what is dropped or not retained.
-fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
+fn absorb(remote: &ShardClient, mapped: &MappedPartition, from: i64, read: &Response) {
     let topic = &*mapped.rule.topic;
     let id = mapped.id;
     let mut unretained = 0;
@@ -155,7 +159,8 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
         );
     }
 
-    let records: Vec<_> = read.messages.iter().map(|it| seen(remote, mapped, it)).collect();
+    let records: Vec<_> =
+        read.messages.iter().map(|it| scanned_record(remote, mapped, it)).collect();
     remote.sessions.change(|shard, turn, changes| {
         // This shard was loaded during the read, and has to be rewound first.
         if shard.epoch(id).is_some_and(|it| remote.renew(id, it).is_none()) {
@@ -179,7 +184,11 @@ fn absorb(remote: &ShardClient, mapped: &Mapped, from: i64, read: &Response) {
 }
 
 /// Converts a stored record for the shards: its MQTT topic name, and its message if it has the retain flag.
-fn seen<'a>(remote: &ShardClient, Mapped { id, rule }: &'a Mapped, stored: &'a Stored) -> Seen<'a> {
+fn scanned_record<'a>(
+    remote: &ShardClient,
+    MappedPartition { id, rule }: &'a MappedPartition,
+    stored: &'a Stored,
+) -> ScannedRecord<'a> {
     let record = gateway::stored::parse(&stored.record);
     let &Stored { offset, timestamp, .. } = stored;
     let name = record::name_of(rule, &record);
@@ -189,9 +198,14 @@ fn seen<'a>(remote: &ShardClient, Mapped { id, rule }: &'a Mapped, stored: &'a S
         // If a mapping with a longer prefix now sends this name to another topic, this old record must not replace the messages there.
         let is_own = remote.node().config().mqtt.rule_for(&name).topic == rule.topic;
         let timestamp = if is_own { timestamp } else { 0 };
-        let kept =
-            Kept { partition: *id, offset, timestamp, message, topic: Some(rule.topic.clone()) };
+        let kept = RetainedMessage {
+            partition: *id,
+            offset,
+            timestamp,
+            message,
+            topic: Some(rule.topic.clone()),
+        };
         Box::new(Retainable { shard, kept, now_ms: remote.stamp_ms() })
     });
-    Seen { offset, name, kept }
+    ScannedRecord { offset, name, kept }
 }

@@ -15,7 +15,7 @@ use records::Offset;
 
 use super::client::ShardClient;
 use super::mapping;
-use super::rpc::{AskShard, Evict, LeaseShared, Returned, Settle, SharedQueue, Takers};
+use super::rpc::{AskReadiness, AskShard, Evict, LeaseShared, MemberReturned, Settle, SharedQueue};
 use super::sharing::Shares;
 use crate::limits::{SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Reply, Request};
@@ -49,10 +49,10 @@ pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<Shares>) {
         it.inboxes.evict(&tokens, why).await;
         Ok(Response::default())
     });
-    router.serve(shares, |it, Takers { generation, topic, names }| async move {
+    router.serve(shares, |it, AskReadiness { generation, topic, names }| async move {
         Ok(it.takers(generation, &topic, &names))
     });
-    router.serve(shares, |it, Returned(generation)| async move {
+    router.serve(shares, |it, MemberReturned(generation)| async move {
         it.note_return(generation);
         Ok(Response::default())
     });

@@ -2,7 +2,7 @@
 //!
 //! A node leases only as many as its members take. So the nodes compete, and a slow member gets less.
 
-use super::rpc::{LeaseShared, Returned, Settle, SharedQueue};
+use super::rpc::{LeaseShared, MemberReturned, Settle, SharedQueue};
 use std::collections::HashMap;
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,10 +20,10 @@ use tokio::sync::Notify;
 use tokio::task::AbortHandle;
 
 use super::client::ShardClient;
-use super::hidden::{Suspended, ask_nodes};
+use super::hidden::{SuspendedMessages, ask_nodes};
 use super::inbox::Inbox;
 use super::lease::{Credit, LeaseKey, OpenLeases, RETURN};
-use super::mapping::{self, Mapped};
+use super::mapping::{self, MappedPartition};
 use crate::limits::{PATROL_PERIOD, SHARED_LEASE, SHARED_WAIT};
 use crate::machine::{Generation, Reply, Request, mark_of};
 use crate::record;
@@ -247,7 +247,7 @@ impl Share {
                 }
             }
 
-            for Mapped { id, .. } in partitions {
+            for MappedPartition { id, .. } in partitions {
                 if let Some(start) = mark_of(&generation.starts, id)
                     && lease_tasks.get(&id).is_none_or(|it| it.start != start)
                 {
@@ -281,7 +281,7 @@ impl Share {
         self.news.fetch_add((has_return || has_new_rules).into(), Ordering::AcqRel);
         if has_return {
             let asker = remote.clone();
-            let task = Returned(self.generation);
+            let task = MemberReturned(self.generation);
             remote.spawn(async move { drop(ask_nodes(&asker, task).await) });
         }
     }
@@ -296,7 +296,8 @@ impl Share {
         let leases = Arc::new(OpenLeases::default());
         let is_over = AtomicBool::new(false);
         let leasing = async {
-            let mut suspended = Suspended::new(self.name.clone(), self.generation, leases.clone());
+            let mut suspended =
+                SuspendedMessages::new(self.name.clone(), self.generation, leases.clone());
             let mut untaken = 0;
             while let Some(credit) = self.credit(&remote, queue.partition).await {
                 suspended.follow(self.news.load(Ordering::Acquire));
@@ -382,7 +383,7 @@ impl Share {
         leases: &Arc<OpenLeases>,
         count: usize,
         confirmed: &AtomicI32,
-        suspended: &mut Suspended,
+        suspended: &mut SuspendedMessages,
     ) -> Option<usize> {
         let mapped = mapping::find(remote.node(), queue.partition)?;
         // The memory counts for the first member's user. Clients choose the names of shared subscriptions, so a name cannot tell users
@@ -432,7 +433,7 @@ impl Share {
     fn deal(
         &self,
         remote: &ShardClient,
-        mapped: &Mapped,
+        mapped: &MappedPartition,
         leases: &Arc<OpenLeases>,
         stored: &Stored,
         token: i64,

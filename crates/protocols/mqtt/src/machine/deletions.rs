@@ -7,7 +7,7 @@ use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, DELETED, decode};
-use super::kept::Kept;
+use super::kept::RetainedMessage;
 
 /// The most deletions that are remembered. The scans of two partitions are seldom further apart than so many.
 const DELETIONS_MAX: usize = 4_096;
@@ -53,7 +53,12 @@ impl Deletions {
     }
 
     /// Whether a later deletion in another partition supersedes `new`. If not, and `new` is a deletion itself, it is recorded.
-    pub(super) fn outrank(&mut self, new: &Kept, now_ms: i64, changes: &mut Changes) -> bool {
+    pub(super) fn outrank(
+        &mut self,
+        new: &RetainedMessage,
+        now_ms: i64,
+        changes: &mut Changes,
+    ) -> bool {
         let is_deletion = new.message.payload.is_empty();
         if self.known.is_empty() && !is_deletion {
             return false;

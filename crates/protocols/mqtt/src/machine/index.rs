@@ -13,7 +13,7 @@ use names::Trie;
 use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, FILTER, SCANNED, decode_with_trailer};
-use super::kept::Kept;
+use super::kept::RetainedMessage;
 use super::message::{Epochs, Marks, mark_of};
 use super::session::{Progress, Subscription};
 
@@ -24,7 +24,7 @@ const GAP_MIN: i64 = 64;
 
 /// A record of a mapped partition.
 #[derive(Debug)]
-pub struct Seen<'a> {
+pub struct ScannedRecord<'a> {
     /// Its offset.
     pub offset: i64,
     /// Its name.
@@ -39,7 +39,7 @@ pub struct Retainable {
     /// The shard of its name.
     pub shard: i32,
     /// The message.
-    pub kept: Kept,
+    pub kept: RetainedMessage,
     /// The time of this scan.
     pub now_ms: i64,
 }
@@ -72,15 +72,15 @@ pub struct Waiting {
 
 #[derive(Debug, Default)]
 pub(super) struct Index {
-    scanned: Scanned,
+    scanned: ScanState,
     /// Matching changes a filter's spans, and never the shape of the trie.
-    filters: Trie<RefCell<Tracked>>,
+    filters: Trie<RefCell<IndexedFilter>>,
     changed: BTreeSet<Arc<str>>,
     has_moved: bool,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Scanned {
+struct ScanState {
     /// When the list of mapped partitions was last known to be complete.
     checked_ms: Option<i64>,
     /// The prefix of each mapped topic at `checked_ms`.
@@ -100,7 +100,7 @@ pub type Prefixes = BTreeMap<Arc<str>, Arc<str>>;
 
 /// Where the scan of a new partition begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Beginning {
+pub enum ScanStart {
     /// The shard has never scanned anything.
     Unknown,
     /// The mapping was added after this time. Older records are not for subscribers.
@@ -111,7 +111,7 @@ pub enum Beginning {
 
 /// A filter in the index, with the offsets at which it has matched. `users` counts its subscriptions.
 #[derive(Debug)]
-struct Tracked {
+struct IndexedFilter {
     filter: Arc<str>,
     users: usize,
     is_changed: bool,
@@ -129,7 +129,7 @@ struct Matches {
     counts: Vec<u64>,
 }
 
-impl Tracked {
+impl IndexedFilter {
     fn matches_in(&mut self, partition: PartitionId) -> &mut Matches {
         let at = self.matches.binary_search_by_key(&partition, |it| it.0).unwrap_or_else(|at| {
             self.matches.insert(at, (partition, Matches::default()));
@@ -164,7 +164,7 @@ impl Matches {
 impl Index {
     pub(super) fn replay_scanned(&mut self, value: Option<&[u8]>) {
         let (scanned, epochs) = value.and_then(decode_with_trailer).unwrap_or_default();
-        self.scanned = Scanned { epochs, ..scanned };
+        self.scanned = ScanState { epochs, ..scanned };
     }
 
     pub(super) fn replay_filter(&mut self, filter: &str, value: Option<&[u8]>) {
@@ -175,7 +175,12 @@ impl Index {
                 it.counts = counts.next().unwrap_or_default();
                 it.counts.resize(it.spans.len(), 1);
             }
-            RefCell::new(Tracked { filter: filter.into(), users: 0, is_changed: false, matches })
+            RefCell::new(IndexedFilter {
+                filter: filter.into(),
+                users: 0,
+                is_changed: false,
+                matches,
+            })
         });
 
         match &tracked {
@@ -205,7 +210,7 @@ impl Index {
                     |scanned: &Range<i64>| Matches { from: scanned.end, ..Matches::default() };
                 let matches =
                     self.scanned.offsets.iter().map(|(id, it)| (*id, unknown(it))).collect();
-                RefCell::new(Tracked { filter, users: 0, is_changed: true, matches })
+                RefCell::new(IndexedFilter { filter, users: 0, is_changed: true, matches })
             });
             tracked.get_mut().users += 1;
         });
@@ -338,18 +343,18 @@ impl Index {
         self.scanned.checked_ms.is_some()
     }
 
-    pub(super) fn beginning(&self, topic: &str) -> Beginning {
+    pub(super) fn beginning(&self, topic: &str) -> ScanStart {
         match self.scanned.checked_ms {
-            _ if self.scanned.rules.contains_key(topic) => Beginning::Start,
-            Some(checked_ms) => Beginning::Since(checked_ms),
-            None => Beginning::Unknown,
+            _ if self.scanned.rules.contains_key(topic) => ScanStart::Start,
+            Some(checked_ms) => ScanStart::Since(checked_ms),
+            None => ScanStart::Unknown,
         }
     }
 
     /// Sets the prefix of a partition. A new prefix changes the MQTT topics of its records, so nothing that was scanned before is
     /// delivered.
     pub(super) fn rename(&mut self, partition: PartitionId, prefix: &Arc<str>) {
-        let Scanned { offsets, prefixes, .. } = &mut self.scanned;
+        let ScanState { offsets, prefixes, .. } = &mut self.scanned;
         if let Some(offsets) = offsets.get_mut(&partition)
             && prefixes.insert(partition, prefix.clone()).is_some_and(|old| old != *prefix)
         {
@@ -394,7 +399,12 @@ impl Index {
     }
 
     /// Adds the matches of `records` to the filters' spans, and advances the scan of the partition to `end`.
-    pub(super) fn absorb(&mut self, partition: PartitionId, records: &[Seen<'_>], end: i64) {
+    pub(super) fn absorb(
+        &mut self,
+        partition: PartitionId,
+        records: &[ScannedRecord<'_>],
+        end: i64,
+    ) {
         for record in records.iter().take_while(|_| !self.filters.is_empty()) {
             self.filters.select(&record.name, &mut |tracked| {
                 let mut tracked = tracked.borrow_mut();

@@ -9,7 +9,7 @@ use super::message::Message;
 
 /// A retained message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Kept {
+pub struct RetainedMessage {
     /// The partition of its record.
     pub partition: PartitionId,
     /// The record's offset; -1 if its log has lost it.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::index::Backlog;
-use super::kept::Kept;
+use super::kept::RetainedMessage;
 use super::message::{Epochs, Marks};
 use super::retained::{Branch, Page};
 use super::session::{Holder, Membership, Peer, Progress, Subscription, Will};
@@ -176,12 +176,12 @@ pub enum Reply {
     /// From a node instead of a shard: its members of a shared subscription, and an entry for each MQTT topic that it was asked about.
     /// An entry is `None` if no member may read the topic. Otherwise it says whether a member that may read it takes messages.
     Takers(Vec<u64>, Vec<Option<bool>>),
-    /// A reply with retained messages, and the [`Kept::topic`] of each. Release 4a70d7a cannot read it.
+    /// A reply with retained messages, and the [`RetainedMessage::topic`] of each. Release 4a70d7a cannot read it.
     Sourced(Vec<Option<Arc<str>>>, Box<Reply>),
 }
 
 impl Reply {
-    fn retained(&mut self) -> Vec<&mut Kept> {
+    fn retained(&mut self) -> Vec<&mut RetainedMessage> {
         match self {
             Reply::Page(page) => page.found.iter_mut().collect(),
             Reply::Branches(all, _) => {

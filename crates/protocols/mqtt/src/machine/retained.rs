@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, RETAINED, decode, decode_with_trailer, encode};
 use super::deletions::Deletions;
-use super::kept::Kept;
+use super::kept::RetainedMessage;
 use super::message::Message;
 use super::scopes::Scopes;
 
@@ -28,7 +28,7 @@ const ENTRY_BYTES: usize = 80;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Page {
     /// The messages. There may be none although more follow.
-    pub found: Vec<Kept>,
+    pub found: Vec<RetainedMessage>,
     /// More may follow after this name.
     pub resume: Option<String>,
 }
@@ -39,7 +39,7 @@ pub struct Branch {
     /// A whole name, or a prefix with its final slash.
     pub path: String,
     /// The message of a whole name, with only the beginning of its payload, and the size of that payload.
-    pub kept: Option<(Kept, usize)>,
+    pub kept: Option<(RetainedMessage, usize)>,
 }
 
 #[derive(Debug, Default)]
@@ -53,14 +53,18 @@ pub(super) struct Retained {
     pub deletions: Deletions,
 }
 
-fn unpack(name: &str, value: &[u8]) -> Option<Kept> {
-    let (kept, topic): (Kept, _) = decode_with_trailer(value)?;
-    Some(Kept { message: Message { name: name.to_owned(), ..kept.message }, topic, ..kept })
+fn unpack(name: &str, value: &[u8]) -> Option<RetainedMessage> {
+    let (kept, topic): (RetainedMessage, _) = decode_with_trailer(value)?;
+    Some(RetainedMessage {
+        message: Message { name: name.to_owned(), ..kept.message },
+        topic,
+        ..kept
+    })
 }
 
-fn pack(kept: &Kept) -> Vec<u8> {
+fn pack(kept: &RetainedMessage) -> Vec<u8> {
     let message = Message { name: String::new(), ..kept.message.clone() };
-    encode(&(Kept { message, topic: None, ..*kept }, &kept.topic))
+    encode(&(RetainedMessage { message, topic: None, ..*kept }, &kept.topic))
 }
 
 impl Retained {
@@ -72,7 +76,7 @@ impl Retained {
     pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
         if let Some(old) = self.by_name.remove(name) {
             self.bytes -= ENTRY_BYTES + name.len() + old.len();
-            let kept = decode::<Kept>(&old);
+            let kept = decode::<RetainedMessage>(&old);
             if let Some((scopes, kept)) = self.scopes.as_mut().zip(kept.as_ref()) {
                 let scope = scopes.of(name, kept.partition);
                 scopes.bytes.remove(Some(&scope), ENTRY_BYTES + name.len() + old.len());
@@ -81,7 +85,7 @@ impl Retained {
                 self.expiring.cancel(expires_ms, name.into());
             }
         }
-        if let Some((value, kept)) = value.zip(value.and_then(decode::<Kept>)) {
+        if let Some((value, kept)) = value.zip(value.and_then(decode::<RetainedMessage>)) {
             if let Some(expires_ms) = kept.message.expires_ms {
                 self.expiring.set(expires_ms, name.into());
             }
@@ -95,7 +99,7 @@ impl Retained {
     }
 
     /// The bytes of all retained messages in the scope of `new`. It counts all scopes first if they are missing or outdated.
-    fn bytes_in_scope(&mut self, new: &Kept, accounts: &dyn Accounts) -> usize {
+    fn bytes_in_scope(&mut self, new: &RetainedMessage, accounts: &dyn Accounts) -> usize {
         let policy = accounts.policy();
         self.scopes.take_if(|it| !it.follow(&policy));
         let scopes = self.scopes.get_or_insert_with(|| {
@@ -115,7 +119,7 @@ impl Retained {
     /// limit applies, and none per scope.
     pub(super) fn keep(
         &mut self,
-        new: &Kept,
+        new: &RetainedMessage,
         now_ms: i64,
         bytes_max: usize,
         accounts: Option<&dyn Accounts>,
@@ -129,7 +133,7 @@ impl Retained {
         let stored = self.by_name.get(name);
         // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
         // comes from a clock that was wrong, and gives none.
-        let is_newer = |old: Kept| {
+        let is_newer = |old: RetainedMessage| {
             if old.partition == new.partition {
                 old.offset >= new.offset && old.timestamp >= new.timestamp
             } else {
@@ -169,7 +173,7 @@ impl Retained {
         let lost = self.by_name.iter().filter(|it| is_lost(it.1));
         let lost = lost.filter_map(|(name, value)| Some((name.clone(), unpack(name, value)?)));
         for (name, kept) in Vec::from_iter(lost) {
-            let value = pack(&Kept { offset: -1, ..kept });
+            let value = pack(&RetainedMessage { offset: -1, ..kept });
             self.replay(&name, Some(&value));
             changes.put_encoded(RETAINED, &name, Some(value));
         }

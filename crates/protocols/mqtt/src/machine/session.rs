@@ -75,7 +75,7 @@ pub struct Will {
 
 /// A batch of QoS 2 messages. It has a producer id of its session, so that appending it again makes no duplicate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parcel {
+pub struct PackedBatch {
     /// Where it belongs.
     pub partition: PartitionId,
     /// The batch.
@@ -97,7 +97,7 @@ pub enum Source {
 
 /// A message that its subscriber has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sent {
+pub struct SentMessage {
     /// The id of its packet.
     pub id: u16,
     /// 1 or 2.
@@ -112,7 +112,7 @@ pub struct Sent {
 
 /// Retained messages that a subscription has not got yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owed {
+pub struct PendingRetained {
     /// Its filter.
     pub filter: Box<str>,
     /// It has got those up to this name.
@@ -125,15 +125,15 @@ pub struct Progress {
     /// The first offsets that were not sent.
     pub cursors: Marks,
     /// What was sent and is not acknowledged, in order.
-    pub sent: Vec<Sent>,
+    pub sent: Vec<SentMessage>,
     /// The id of the last packet that was sent.
     pub last_id: u16,
-    /// See [`Owed`].
-    pub owed: Vec<Owed>,
+    /// See [`PendingRetained`].
+    pub owed: Vec<PendingRetained>,
     /// The packet id and a checksum of each QoS 2 message from the client, until the client releases the id.
     pub received: Vec<(u16, u32)>,
     /// The batches with the newest of those messages, while they may be missing in their topics.
-    pub outbox: Vec<Parcel>,
+    pub outbox: Vec<PackedBatch>,
     /// How many outboxes the session has had.
     pub outboxes: u64,
     /// The epochs of all offsets of the session. Records and messages carry them separately.
@@ -145,7 +145,7 @@ pub struct Progress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionTask {
     /// Append a part of the outbox.
-    Append(Parcel),
+    Append(PackedBatch),
     /// Publish a will, if this peer still may.
     Publish(Box<Will>, Peer),
     /// End a membership.

@@ -10,8 +10,8 @@ use gateway::PartitionId;
 use super::changes::{
     Changes, DELETED, FILTER, OWNER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE, Work,
 };
-use super::index::{Beginning, Prefixes, Retainable, Seen};
-use super::kept::Kept;
+use super::index::{Prefixes, Retainable, ScanStart, ScannedRecord};
+use super::kept::RetainedMessage;
 use super::life::SessionTable;
 use super::request::{Census, Limits, Reply, Request};
 use super::retained::Retained;
@@ -203,7 +203,7 @@ impl SessionShard {
 
     /// Where the shard begins with a partition of a topic that it does not scan yet.
     #[must_use]
-    pub fn beginning(&self, topic: &str) -> Beginning {
+    pub fn beginning(&self, topic: &str) -> ScanStart {
         self.table.index.beginning(topic)
     }
 
@@ -291,7 +291,7 @@ impl SessionShard {
         &mut self,
         partition: PartitionId,
         offsets: &Range<i64>,
-        records: &[Seen<'_>],
+        records: &[ScannedRecord<'_>],
         number: i32,
         limits: Limits,
         changes: &mut Changes,
@@ -309,8 +309,8 @@ impl SessionShard {
             records.iter().filter_map(|it| it.kept.as_deref()).filter(|it| it.shard == number)
         {
             // A record from the future must not outrank those that follow it.
-            let early =
-                (kept.timestamp > now_ms).then(|| Kept { timestamp: now_ms, ..kept.clone() });
+            let early = (kept.timestamp > now_ms)
+                .then(|| RetainedMessage { timestamp: now_ms, ..kept.clone() });
             let new = early.as_ref().unwrap_or(kept);
             if !self.retained.keep(new, now_ms, limits.retained_bytes, accounts, changes) {
                 unretained += 1;

@@ -59,7 +59,7 @@ pub(super) struct Shares {
     retired: BTreeMap<u64, Marks>,
 }
 
-type Scanned = BTreeMap<PartitionId, Range<i64>>;
+type ScannedOffsets = BTreeMap<PartitionId, Range<i64>>;
 
 impl Shares {
     pub(super) fn count(&self) -> usize {
@@ -93,7 +93,7 @@ impl Shares {
         membership: &Membership,
         founder: Option<Box<str>>,
         barrier: Marks,
-        scanned: &Scanned,
+        scanned: &ScannedOffsets,
         changes: &mut Changes,
     ) -> Option<Generation> {
         let Membership { share: name, member } = membership;
@@ -148,7 +148,7 @@ impl Shares {
     pub(super) fn generation(
         &mut self,
         name: &str,
-        scanned: &Scanned,
+        scanned: &ScannedOffsets,
         changes: &mut Changes,
     ) -> Option<Generation> {
         let share = self.by_name.get_mut(name)?;
@@ -237,7 +237,7 @@ mod tests {
         let mut joins = |member, user: Option<&str>| {
             let membership = Membership { share: "g/a".into(), member };
             let founder = user.map(Into::into);
-            let scanned = Scanned::new();
+            let scanned = ScannedOffsets::new();
             shares
                 .join(&membership, founder, Vec::new(), &scanned, &mut Changes::default())
                 .is_some()

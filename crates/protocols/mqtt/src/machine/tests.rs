@@ -144,7 +144,7 @@ impl Lab {
                 ..Message::default()
             };
             let kept = payload.map(|it| {
-                let kept = Kept {
+                let kept = RetainedMessage {
                     partition: PARTITION,
                     offset,
                     timestamp: 0,
@@ -153,7 +153,7 @@ impl Lab {
                 };
                 Box::new(super::Retainable { shard: 0, kept, now_ms: 1 })
             });
-            Seen { offset, name: name.into(), kept }
+            ScannedRecord { offset, name: name.into(), kept }
         });
 
         let records = Vec::from_iter(records);
@@ -202,7 +202,7 @@ fn only_the_holder_changes_a_session_and_only_its_owner_takes_it_over() {
 fn a_lost_node_leaves_an_outbox_and_a_will_that_come_before_the_next_connection() {
     let mut lab = Lab::new();
     lab.claim(with_will(claim(1, 60), 0));
-    let outbox = vec![Parcel { partition: PARTITION, batch: "batch".into(), ids: vec![7] }];
+    let outbox = vec![PackedBatch { partition: PARTITION, batch: "batch".into(), ids: vec![7] }];
     lab.ask(Request::Save(
         "c".into(),
         save(
@@ -351,7 +351,7 @@ fn a_new_prefix_hides_the_records_before_it_and_a_new_partition_hides_none() {
     assert_eq!(resumed.backlog[0].first, 5);
     assert_eq!(
         [lab.shard.beginning("topic"), lab.shard.beginning("new")],
-        [Beginning::Start, Beginning::Since(0)]
+        [ScanStart::Start, ScanStart::Since(0)]
     );
 }
 
@@ -503,8 +503,13 @@ fn each_rule_and_each_of_its_users_has_a_share_of_the_retained_bytes() {
     let users = Users(Arc::new(policy));
     let keep = |all: &mut retained::Retained, name: String, (offset, len), has_logins: bool| {
         let message = Message { name, payload: vec![0; len].into(), ..Message::default() };
-        let kept =
-            Kept { partition: PARTITION, offset, timestamp: 0, message, topic: Some("t".into()) };
+        let kept = RetainedMessage {
+            partition: PARTITION,
+            offset,
+            timestamp: 0,
+            message,
+            topic: Some("t".into()),
+        };
         let accounts = has_logins.then_some(&users as &dyn Accounts);
         all.keep(&kept, 9, 1_000_000, accounts, &mut Changes::default())
     };

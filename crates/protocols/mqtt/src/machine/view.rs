@@ -17,7 +17,7 @@ pub struct SessionView<'a> {
 
 /// The delivery state of a record for a session whose filter matches it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reached {
+pub enum RecordDelivery {
     /// It is older than the subscription.
     TooOld,
     /// The session keeps no progress for it.
@@ -77,7 +77,7 @@ impl<'a> SessionView<'a> {
         name: &str,
         partition: PartitionId,
         offset: i64,
-    ) -> Option<(&'a Subscription, Reached)> {
+    ) -> Option<(&'a Subscription, RecordDelivery)> {
         let matching = self
             .session
             .subscriptions
@@ -85,14 +85,16 @@ impl<'a> SessionView<'a> {
             .filter(|it| it.membership.is_none() && names::matches(&it.filter, name));
         let is_since = |it: &Subscription| mark_of(&it.since, partition) <= Some(offset);
         let subscription = matching.max_by_key(|it| (is_since(it), it.qos))?;
-        let reached = match () {
-            () if self.sent().any(|it| it == (partition, offset)) => Reached::Sent,
-            () if !is_since(subscription) => Reached::TooOld,
-            () if !self.session.is_lasting || subscription.qos == 0 => Reached::Untracked,
-            () if mark_of(&self.session.progress.cursors, partition) > Some(offset) => {
-                Reached::Passed
-            }
-            () => Reached::Unsent,
+        let reached = if self.sent().any(|it| it == (partition, offset)) {
+            RecordDelivery::Sent
+        } else if !is_since(subscription) {
+            RecordDelivery::TooOld
+        } else if !self.session.is_lasting || subscription.qos == 0 {
+            RecordDelivery::Untracked
+        } else if mark_of(&self.session.progress.cursors, partition) > Some(offset) {
+            RecordDelivery::Passed
+        } else {
+            RecordDelivery::Unsent
         };
         Some((subscription, reached))
     }

@@ -15,11 +15,13 @@ use gateway::stored::within;
 use gateway::{PartitionId, Response, Result, Spawned};
 use names::Trie;
 
-use super::{Current, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};
+use super::{CurrentChunk, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};
 use crate::agent::MqttAgent;
 use crate::driver::inbox::Chunk;
-use crate::driver::mapping::{self, Mapped};
-use crate::machine::{Backlog, Kept, Marks, Message, Owed, Page, Source, mark_of};
+use crate::driver::mapping::{self, MappedPartition};
+use crate::machine::{
+    Backlog, Marks, Message, Page, PendingRetained, RetainedMessage, Source, mark_of,
+};
 use crate::metrics::Dropped;
 use crate::record;
 
@@ -54,7 +56,11 @@ async fn page_for_client(
 }
 
 /// Starts to read the next page of retained messages for a subscription.
-fn spawn_page_read(agent: MqttAgent, owed: Owed, barrier: Marks) -> Spawned<Result<Page>> {
+fn spawn_page_read(
+    agent: MqttAgent,
+    owed: PendingRetained,
+    barrier: Marks,
+) -> Spawned<Result<Page>> {
     Spawned::new(async move {
         let page = page_for_client(&agent, &owed.filter, &owed.after, barrier).await;
         pause_after_failure(page).await
@@ -116,7 +122,7 @@ impl Session {
     }
 
     /// Counts the records from `from` on that compaction or retention has removed before this read.
-    fn count_lost_records(&self, mapped: &Mapped, from: i64, read: &Response) {
+    fn count_lost_records(&self, mapped: &MappedPartition, from: i64, read: &Response) {
         let backlog = self.catch_up.as_ref().and_then(|it| it.backlog_of(mapped.id));
         let backlog = backlog.map(|it| &it.indexed);
         let config = self.agent.gateway().topic_config(mapped.id.topic_id());
@@ -181,7 +187,7 @@ impl Session {
     }
 
     /// Makes the matching messages of a read the current chunk.
-    fn take_read(&mut self, mapped: &Mapped, read: &Response) {
+    fn take_read(&mut self, mapped: &MappedPartition, read: &Response) {
         let mut filters = Trie::default();
         for (slot, filter) in self.filters() {
             filters.update(filter, |it| *it = Some(slot));
@@ -197,11 +203,14 @@ impl Session {
         let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
         let online_from = backlog.map_or(0, |it| it.online_from);
         self.inbox.move_to(mapped.id, read.offset, true);
-        self.current = Some(Current { chunk: Arc::new(chunk), hits, online_from });
+        self.current = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from });
     }
 
     /// The next retained message that a subscription is owed, with its slot. `None` if nothing is owed.
-    pub(crate) fn poll_owed(&mut self, context: &mut Context<'_>) -> Poll<Option<(u64, Kept)>> {
+    pub(crate) fn poll_owed(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<(u64, RetainedMessage)>> {
         let Some(catch_up) = self.catch_up.as_deref_mut() else { return Poll::Ready(None) };
         while let Some(OwedRetained { slot, owed, barrier }) = catch_up.owed.front_mut() {
             let Some(subscription) = in_slot(&self.subscriptions, *slot) else {
@@ -311,8 +320,8 @@ impl Session {
 
 impl MqttAgent {
     /// Whether the client may read a retained message. The permissions on the topic that the message came from count.
-    pub(crate) fn may_read_kept(&self, kept: &Kept) -> bool {
-        let Kept { partition, message, topic, .. } = kept;
+    pub(crate) fn may_read_kept(&self, kept: &RetainedMessage) -> bool {
+        let RetainedMessage { partition, message, topic, .. } = kept;
         // An earlier release let clients write below `$SYS`.
         if crate::special::is_system(&message.name) {
             return false;

@@ -6,10 +6,10 @@ use std::task::{Context, Poll, ready};
 use broker::access::{Action, QuotaKind};
 use env::clock::{Deadline, Timer};
 
-use super::{Current, Hit, Session};
+use super::{CurrentChunk, Hit, Session};
 use crate::driver::inbox::Portion;
 use crate::driver::lease::Lease;
-use crate::machine::{Kept, Message, Source, Subscription, mark_of};
+use crate::machine::{Message, RetainedMessage, Source, Subscription, mark_of};
 use crate::metrics::Dropped;
 
 /// After this many steps without a message, the connection yields to others.
@@ -53,9 +53,9 @@ impl Delivery {
     }
 }
 
-impl Current {
+impl CurrentChunk {
     /// Merges the matches of a portion's subscriptions, and leaves out those before its first offset.
-    fn of(portion: Portion) -> Current {
+    fn of(portion: Portion) -> CurrentChunk {
         let Portion { chunk, first, others, from } = portion;
         let mut hits: Vec<_> = others
             .iter()
@@ -73,7 +73,7 @@ impl Current {
             *offset < from
         };
         while hits.pop_if(|hit| is_early(hit)).is_some() {}
-        Current { chunk, hits, online_from: 0 }
+        CurrentChunk { chunk, hits, online_from: 0 }
     }
 }
 
@@ -118,7 +118,7 @@ impl Session {
 
     /// Frees the messages that are queued behind a long wait. The session may be waiting for that very memory.
     pub fn shed(&mut self) {
-        self.inbox.stall(self.current.take().as_ref().and_then(Current::cursor));
+        self.inbox.stall(self.current.take().as_ref().and_then(CurrentChunk::cursor));
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.read = None;
             if self.pause.is_some() {
@@ -152,7 +152,7 @@ impl Session {
         for source in (first..first + 3).map(|it| it % 3) {
             match source {
                 0 if let Some(portion) = self.inbox.take() => {
-                    self.current = Some(Current::of(portion));
+                    self.current = Some(CurrentChunk::of(portion));
                     return Poll::Ready(None);
                 }
                 1 if let Some((slot, message, lease)) = self.inbox.take_leased() => {
@@ -186,7 +186,7 @@ impl Session {
 
     /// The delivery of a retained message to the subscription in `slot`. `None` if that is gone or skips the message, or if the client
     /// may not read it.
-    fn retained_delivery(&self, slot: u64, kept: Kept) -> Option<Delivery> {
+    fn retained_delivery(&self, slot: u64, kept: RetainedMessage) -> Option<Delivery> {
         let subscription = self.subscription(slot)?;
         if !self.wants(subscription, &kept.message) || !self.agent.may_read_kept(&kept) {
             return None;

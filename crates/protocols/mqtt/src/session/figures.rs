@@ -7,7 +7,7 @@ use std::time::Duration;
 use broker::access::Action;
 use env::clock::{Deadline, Timer};
 
-use super::{Figures, Session, in_slot};
+use super::{Session, SysStatistics, in_slot};
 use crate::agent::MqttAgent;
 use crate::machine::{Census, Message, SessionShard, Subscription};
 use crate::metrics::{CONNECTIONS, DELIVERED, PUBLISHED, dropped_in_all};
@@ -66,13 +66,14 @@ impl Session {
             slots.push(slot);
             let timer = Timer::at(Deadline::after(Duration::ZERO));
             self.figures =
-                Some(Box::new(Figures { timer, due: Vec::new(), slots, is_first: true }));
+                Some(Box::new(SysStatistics { timer, due: Vec::new(), slots, is_first: true }));
         }
     }
 
     /// The next figure that the client subscribes to and may read, with its subscription.
     pub(super) fn poll_figure(&mut self, context: &mut Context<'_>) -> Poll<(u64, Message)> {
-        let Some(Figures { timer, due, slots, is_first }) = self.figures.as_deref_mut() else {
+        let Some(SysStatistics { timer, due, slots, is_first }) = self.figures.as_deref_mut()
+        else {
             return Poll::Pending;
         };
         loop {

@@ -20,7 +20,7 @@ use super::Session;
 use crate::driver::client::ShardClient;
 use crate::driver::exchange::SharedName;
 use crate::limits::COPIES_BYTES_MAX;
-use crate::machine::{Message, Parcel};
+use crate::machine::{Message, PackedBatch};
 use crate::record;
 use crate::special::split_delay;
 
@@ -75,7 +75,7 @@ impl PayloadForm {
 }
 
 /// The indexes of the batches that have a message.
-pub struct Places {
+pub struct BatchIndexes {
     /// The batch for its own topic.
     pub own: usize,
     /// The batches for the queues that `amq.topic` routes it to.
@@ -88,10 +88,10 @@ fn has_delays(remote: &ShardClient, topic: &TopicImage) -> bool {
 }
 
 impl Packer<'_> {
-    /// Adds a message with a valid name, which its publisher may write. `id` is its packet id for [`Parcel::ids`], if it has QoS 2.
+    /// Adds a message with a valid name, which its publisher may write. `id` is its packet id for [`PackedBatch::ids`], if it has QoS 2.
     ///
     /// Returns `None` if it has to wait for the next packer. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare`].
-    pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<Places>> {
+    pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<BatchIndexes>> {
         let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
         let size = record::size_of(message) + batches.client.len();
@@ -149,11 +149,11 @@ impl Packer<'_> {
         }
 
         batches.open[own].ids.extend(id);
-        Ok(Some(Places { own, copies }))
+        Ok(Some(BatchIndexes { own, copies }))
     }
 
     /// Builds the batches. Given a session and the number of its outbox, it makes them idempotent.
-    pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<Parcel>> {
+    pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<PackedBatch>> {
         let finish = |OpenBatch { partition, mut batch, ids, .. }| {
             if let Some((session, number)) = outbox {
                 // A recovered session repeats numbers that the partition has seen, so it is another producer. An id drops three bits.
@@ -163,7 +163,7 @@ impl Packer<'_> {
                 batch =
                     batch.producer(id, ProducerEpoch((number % EPOCHS).try_into().unwrap_or(0)), 0);
             }
-            Ok(Parcel {
+            Ok(PackedBatch {
                 partition,
                 batch: batch.build().map_err(|it| Kind::TooLarge.because(it))?,
                 ids,
@@ -265,7 +265,7 @@ impl Session {
     /// Appends the batches of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
     pub fn append(
         &self,
-        parcels: Vec<Parcel>,
+        parcels: Vec<PackedBatch>,
         is_outbox: bool,
     ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
         let agent = self.agent.clone();
@@ -359,7 +359,7 @@ impl ShardClient {
     }
 
     /// Ignores the failure to append copies for a queue that has been deleted meanwhile.
-    pub(crate) fn unless_deleted(&self, parcel: &Parcel, outcome: Result<()>) -> Result<()> {
+    pub(crate) fn unless_deleted(&self, parcel: &PackedBatch, outcome: Result<()>) -> Result<()> {
         let is_gone = || self.node().image().topic_by_id(parcel.partition.topic_id()).is_none();
         match outcome {
             Err(_) if is_gone() && record::begins_with(&parcel.batch, EXCHANGE) => Ok(()),
@@ -367,14 +367,14 @@ impl ShardClient {
         }
     }
 
-    fn topic_for(&self, parcel: &Parcel) -> Result<Arc<TopicImage>> {
+    fn topic_for(&self, parcel: &PackedBatch) -> Result<Arc<TopicImage>> {
         let topic = self.node().image().topic_by_id(parcel.partition.topic_id()).cloned();
         topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
     }
 
     /// Appends a batch through a connection's flow. An outbox batch keeps its own producer id, and any other gets that of the node.
-    async fn append(&self, flow: &Flow, parcel: &Parcel, is_outbox: bool) -> Result<()> {
-        let Parcel { partition, batch, .. } = parcel;
+    async fn append(&self, flow: &Flow, parcel: &PackedBatch, is_outbox: bool) -> Result<()> {
+        let PackedBatch { partition, batch, .. } = parcel;
         let topic = self.topic_for(parcel)?;
         if is_outbox {
             flow.write((&topic.name, partition.number), |patience| {

@@ -11,8 +11,8 @@ use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
 use gateway::{PartitionId, Spawned};
 
-use super::{Current, EpochCheck, Session, SubscriptionSlot};
-use crate::driver::mapping::{self, Mapped};
+use super::{CurrentChunk, EpochCheck, Session, SubscriptionSlot};
+use crate::driver::mapping::{self, MappedPartition};
 use crate::machine::{Epochs, Marks, mark_of};
 
 /// Lowers the mark of a partition to `end`. Returns whether the mark was beyond it.
@@ -28,7 +28,7 @@ fn lower(marks: &mut Marks, partition: PartitionId, end: i64) -> bool {
 
 impl Session {
     /// Asks for the ends of those stored epochs that are in doubt.
-    pub(crate) fn check_epochs(&mut self, partitions: &[Mapped], stored: &Epochs) {
+    pub(crate) fn check_epochs(&mut self, partitions: &[MappedPartition], stored: &Epochs) {
         for partition in partitions.iter().map(|it| it.id) {
             let is_doubted = |epoch: &i32| self.remote().renew(partition, *epoch).is_none();
             let undated = || mapping::undated_epoch(self.remote().node(), partition);
@@ -96,7 +96,7 @@ impl Session {
     fn rewind(&mut self, partition: PartitionId, end: i64) -> bool {
         self.cuts.push((partition, end));
         let current = self.current.take_if(|it| it.chunk.partition == partition);
-        let unsent = current.as_ref().and_then(Current::cursor).map(|(_, offset)| offset);
+        let unsent = current.as_ref().and_then(CurrentChunk::cursor).map(|(_, offset)| offset);
 
         let mut has_moved = self.inbox.rewind(partition, end, unsent);
         for SubscriptionSlot { subscription, .. } in &mut self.subscriptions {

@@ -11,11 +11,12 @@ use gateway::{Kind, PartitionId, Result, incomplete};
 
 use super::directory::size_of;
 use super::{OwedRetained, PartitionBacklog, Session, SubscriptionSlot};
-use crate::driver::mapping::{self, Mapped};
+use crate::driver::mapping::{self, MappedPartition};
 use crate::driver::sharing::Subscriber;
 use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_FREE};
 use crate::machine::{
-    Backlog, Marks, Membership, Owed, Progress, Reply, Request, Resumed, Subscription, mark_of,
+    Backlog, Marks, Membership, PendingRetained, Progress, Reply, Request, Resumed, Subscription,
+    mark_of,
 };
 
 /// How long a reconnecting client waits for the end offsets of its partitions. It can do without them.
@@ -170,7 +171,7 @@ impl Session {
     fn partitions_reached<'a>(
         &self,
         subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
-    ) -> Vec<Mapped> {
+    ) -> Vec<MappedPartition> {
         let unshared = subscriptions.filter(|it| it.membership.is_none());
         mapping::all(self.remote().node(), |prefix| {
             unshared.clone().any(|it| names::reaches(&it.filter, prefix))
@@ -182,7 +183,7 @@ impl Session {
         &mut self,
         slot: u64,
         filter: &str,
-        partitions: &[Mapped],
+        partitions: &[MappedPartition],
         ends: &Marks,
     ) -> Marks {
         let mut reached = partitions.to_vec();
@@ -216,7 +217,7 @@ impl Session {
         let is_short = queue.len() < unsearched_max.max(SUBSCRIPTIONS_FREE);
 
         if is_new || is_short || queue.iter().all(|it| it.slot != slot) {
-            let owed = Owed { filter: filter.into(), after: String::new() };
+            let owed = PendingRetained { filter: filter.into(), after: String::new() };
             queue.push_back(OwedRetained { slot, owed, barrier: barrier.to_vec() });
         }
     }
@@ -368,7 +369,7 @@ impl Session {
     /// Empties `stored`, and finds the slot and the barrier for each subscription that is still owed retained messages.
     fn restore_owed(
         &self,
-        stored: &mut Vec<Owed>,
+        stored: &mut Vec<PendingRetained>,
         cursors: &BTreeMap<PartitionId, i64>,
     ) -> VecDeque<OwedRetained> {
         if stored.is_empty() {
@@ -376,7 +377,7 @@ impl Session {
         }
 
         let slots = BTreeMap::from_iter(self.filters().map(|(slot, filter)| (filter, slot)));
-        let restore = |owed: Owed| {
+        let restore = |owed: PendingRetained| {
             let slot = *slots.get(&*owed.filter)?;
             let since = &self.subscription(slot)?.since;
             // The partitions bring what is retained from these offsets on.

@@ -8,7 +8,7 @@ use subjects::{NOTICES, Owned, Peer};
 
 use crate::answer::encode_state;
 use crate::limits::ENTRY_BYTES;
-use crate::store::{CallKey, Kept, Reminder};
+use crate::store::{CallKey, Reminder, StoredActor};
 use crate::turn::{Call, Effect, Id, Ticket};
 
 #[derive(Debug, Default)]
@@ -16,8 +16,8 @@ pub(crate) struct Actor {
     pub activation: Option<Activation>,
     /// The worker that has last let a call time out. The actor avoids it if there is another one.
     pub suspect: Option<Peer>,
-    pub mailbox: VecDeque<Waiting>,
-    pub running: Option<Box<Running>>,
+    pub mailbox: VecDeque<QueuedCall>,
+    pub running: Option<Box<RunningWork>>,
     /// For a per-session actor, the connection that it belongs to.
     pub session: Option<Peer>,
     /// The principal whose call has created the actor, if it had nothing stored then. The actor counts against that user's limit.
@@ -42,7 +42,7 @@ pub(crate) struct Activation {
 }
 
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct QueuedCall {
     pub call: Call,
     pub since_ms: i64,
     pub attempts: u8,
@@ -50,12 +50,12 @@ pub(crate) struct Waiting {
 
 #[derive(Debug)]
 pub(crate) enum Work {
-    Call(Waiting),
+    Call(QueuedCall),
     Reminder(Reminder),
 }
 
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct RunningWork {
     pub work: Work,
     pub ticket: Ticket,
     pub worker: Peer,
@@ -98,11 +98,16 @@ impl Work {
     }
 
     /// Builds the message for the worker, with the actor's id, epoch and stored state in its headers.
-    pub(crate) fn message(&self, id: &Id, activation: Activation, stored: Option<&Kept>) -> Owned {
+    pub(crate) fn message(
+        &self,
+        id: &Id,
+        activation: Activation,
+        stored: Option<&StoredActor>,
+    ) -> Owned {
         let state = stored.and_then(|it| it.state.as_deref()).map(encode_state);
         let block = activation.block(id).with_some(headers::STATE, state);
         let (block, payload) = match self {
-            Work::Call(Waiting { call: Call { principal, message, .. }, .. }) => (
+            Work::Call(QueuedCall { call: Call { principal, message, .. }, .. }) => (
                 block
                     .with(headers::PRINCIPAL, &**principal)
                     .with_those(&message.headers, headers::is_allowed),

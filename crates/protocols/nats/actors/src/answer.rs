@@ -6,7 +6,7 @@ use subjects::headers::{self, REMIND, SET_STATE};
 use subjects::service::MS_MAX;
 
 use crate::limits::{REMINDER_NAME_BYTES_MAX, REMINDERS_MAX, STATE_BYTES_MAX};
-use crate::store::{Kept, Reminder};
+use crate::store::{Reminder, StoredActor};
 
 /// Why a call or a worker's answer is not accepted, as the caller is told.
 #[derive(Clone, Copy, Debug)]
@@ -33,7 +33,7 @@ pub(crate) fn needs_storage(block: &[u8]) -> bool {
 
 /// Applies the state and reminder headers in a worker's answer to `stored`. New reminders will call `subject`.
 pub(crate) fn apply(
-    stored: &mut Kept,
+    stored: &mut StoredActor,
     block: &[u8],
     subject: &str,
     wall_ms: i64,

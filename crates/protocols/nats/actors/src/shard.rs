@@ -13,14 +13,14 @@ use share::Holdings;
 use subjects::service::{Keyed, Per};
 use subjects::{Message, Peer, headers};
 
-use crate::actor::{Actor, Running, Waiting, Work};
+use crate::actor::{Actor, QueuedCall, RunningWork, Work};
 use crate::answer::{self, Refusal, require};
 use crate::limits::{
     ACTOR_MAILBOX_BYTES_MAX, ATTEMPTS_MAX, MAILBOX_BYTES_MAX, MESSAGE_ID_BYTES_MAX, RETRY_MS,
     RETRY_MS_MAX, TIMERS_PER_TICK_MAX,
 };
-use crate::shares::{Shares, user};
-use crate::store::{Kept, Reply, Store};
+use crate::shares::{MemoryUsage, user};
+use crate::store::{Reply, Store, StoredActor};
 use crate::turn::{Call, Effect, Effects, Id, Ticket, Turn};
 use crate::windows::Windows;
 
@@ -35,7 +35,7 @@ pub struct Shard {
     last_number: i64,
     /// The actors of each worker and of each session.
     by_peer: HashMap<Peer, HashSet<Id>>,
-    mailbox_bytes: Shares,
+    mailbox_bytes: MemoryUsage,
     /// How many actors each user's calls have created.
     founded: Holdings,
     figures: BTreeMap<Box<str>, Figures>,
@@ -149,7 +149,7 @@ impl Shard {
         }
 
         actor.session = (options.per == Per::Session).then_some(call.caller);
-        actor.mailbox.push_back(Waiting { call, since_ms: turn.now_ms, attempts: 0 });
+        actor.mailbox.push_back(QueuedCall { call, since_ms: turn.now_ms, attempts: 0 });
         self.settle(id, actor, turn);
     }
 
@@ -230,7 +230,7 @@ impl Shard {
         actor.idle_ms = turn.now_ms + RETRY_MS;
         match work {
             Work::Call(it) if it.attempts < ATTEMPTS_MAX => {
-                actor.mailbox.push_front(Waiting { attempts: it.attempts + 1, ..it });
+                actor.mailbox.push_front(QueuedCall { attempts: it.attempts + 1, ..it });
             }
             work => {
                 let refusal = Refusal::new(503, "No worker takes the call.");
@@ -299,13 +299,13 @@ impl Shard {
         for id in Vec::from_iter(self.actors.keys().filter(|it| it.service() == service).cloned()) {
             let (id, mut actor) = self.take(&id);
             self.abandon(&id, &mut actor, "The service was deleted.", turn);
-            self.store.write_state(&id, Kept::default(), &mut turn.effects);
+            self.store.write_state(&id, StoredActor::default(), &mut turn.effects);
             self.settle(id, actor, turn);
         }
         for id in
             Vec::from_iter(self.store.states.keys().filter(|it| it.service() == service).cloned())
         {
-            self.store.write_state(&id, Kept::default(), &mut turn.effects);
+            self.store.write_state(&id, StoredActor::default(), &mut turn.effects);
         }
         for call_key in Vec::from_iter(
             self.store.replies.keys().filter(|it| it.actor.service() == service).cloned(),
@@ -318,7 +318,9 @@ impl Shard {
     pub fn close(&mut self) -> Vec<Effect> {
         let mut effects = Effects::default();
         for (id, mut actor) in std::mem::take(&mut self.actors) {
-            if let Some(Running { work: Work::Call(it), .. }) = actor.running.take().map(|it| *it) {
+            if let Some(RunningWork { work: Work::Call(it), .. }) =
+                actor.running.take().map(|it| *it)
+            {
                 let refusal = Refusal::new(504, "The actor has moved during the call.");
                 self.fail(&it.call, refusal, &mut effects);
             }

@@ -19,12 +19,12 @@ pub(crate) struct Owners<'a> {
 
 /// Bytes by service, and the same bytes by caller.
 #[derive(Debug, Default)]
-pub(crate) struct Shares {
+pub(crate) struct MemoryUsage {
     by_service: Holdings,
     by_user: Holdings,
 }
 
-impl Shares {
+impl MemoryUsage {
     pub(crate) fn total(&self) -> usize {
         self.by_service.total()
     }

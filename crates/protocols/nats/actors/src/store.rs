@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use share::Holdings;
 
 use crate::limits::{ENTRY_BYTES, REPLY_KEPT_MS, TIMERS_PER_TICK_MAX};
-use crate::shares::{Owners, Shares};
+use crate::shares::{MemoryUsage, Owners};
 use crate::turn::{Effects, Id};
 
 /// The first byte of every value.
@@ -40,7 +40,7 @@ impl CallKey {
 
 /// What is stored for a durable actor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct StoredActor {
     pub state: Option<Bytes>,
     pub reminders: Vec<Reminder>,
 }
@@ -63,23 +63,23 @@ pub(crate) struct Reply {
 
 #[derive(Debug, Default)]
 pub(crate) struct Store {
-    pub states: HashMap<Id, Kept>,
+    pub states: HashMap<Id, StoredActor>,
     pub replies: HashMap<Arc<CallKey>, Reply>,
     expiries: Deadlines<i64, Arc<CallKey>>,
     /// By service, because a state has no user.
     pub state_bytes: Holdings,
-    pub reply_bytes: Shares,
+    pub reply_bytes: MemoryUsage,
     /// A record is of a later release, or damaged. Serving without it would lose a state.
     pub is_unreadable: bool,
 }
 
-impl Kept {
+impl StoredActor {
     pub(crate) fn size(&self, id: &Id) -> usize {
         let reminders = self
             .reminders
             .iter()
             .map(|it| size_of::<Reminder>() + it.name.len() + it.subject.len());
-        if *self == Kept::default() {
+        if *self == StoredActor::default() {
             0
         } else {
             ENTRY_BYTES
@@ -117,8 +117,8 @@ impl Store {
         self.is_unreadable |= applied.is_none();
     }
 
-    pub(crate) fn write_state(&mut self, id: &Id, stored: Kept, effects: &mut Effects) {
-        let stored = Some(stored).filter(|it| *it != Kept::default());
+    pub(crate) fn write_state(&mut self, id: &Id, stored: StoredActor, effects: &mut Effects) {
+        let stored = Some(stored).filter(|it| *it != StoredActor::default());
         if self.states.get(id) != stored.as_ref() {
             effects.records.push(record(&Key::State(id.clone()), stored.as_ref()));
             self.set_state(id.clone(), stored);
@@ -147,7 +147,7 @@ impl Store {
         }
     }
 
-    fn set_state(&mut self, id: Id, stored: Option<Kept>) {
+    fn set_state(&mut self, id: Id, stored: Option<StoredActor>) {
         let service = Some(id.service());
         self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |it| it.size(&id)));
         if let Some(stored) = stored {

@@ -112,8 +112,11 @@ impl SubjectRouter {
 
     pub(crate) fn refuse(&self, call: &Call, round: &mut Round) {
         Dropped::NoLeader.count();
-        call.failure(503, "The actor's partition has no leader that can take calls.")
-            .inspect(|it| self.reply(it.view(), round));
+        if let Some(reply) =
+            call.failure(503, "The actor's partition has no leader that can take calls.")
+        {
+            self.reply(reply.view(), round);
+        }
     }
 
     /// Routes the answer of a local worker to the node that its reply subject names.
@@ -220,7 +223,10 @@ impl SubjectRouter {
     /// Gives a call or a tick to a queue subscription of the local connection `client`. Returns whether it has one for the subject.
     pub(crate) fn work_here(&self, client: u64, message: Message<'_>, round: &mut Round) -> bool {
         let table: &Table = &self.table.read();
-        table.clients.get(&client).inspect(|it| it.is_known.store(true, Relaxed));
+        if let Some(worker) = table.clients.get(&client) {
+            worker.is_known.store(true, Relaxed);
+        }
+
         let is_member = |it: &Member| {
             it.local().is_some_and(|it| it.queue.is_some() && !it.filter.starts_with(['*', '>']))
         };

@@ -33,7 +33,9 @@ impl SubjectRouter {
         {
             let mut table = self.table.write();
             table.is_leaving = true;
-            table.address.is_some().then(|| self.set_address(&mut table, None));
+            if table.address.is_some() {
+                self.set_address(&mut table, None);
+            }
         }
 
         for sink in &all() {

@@ -20,7 +20,7 @@ use subjects::service::Mode;
 use super::clients::Subscription;
 use super::router::SubjectRouter;
 use super::sink::{Delivery, Fill, Round};
-use super::table::{Feed, Member, Progress, Running, Table};
+use super::table::{Feed, Member, Progress, Table, WithTask};
 use crate::metrics::Dropped;
 use crate::record;
 
@@ -85,7 +85,7 @@ impl SubjectRouter {
                     });
                     table.feeds.insert(
                         id,
-                        Running(feed.clone(), self.remote().spawn(self.clone().follow(feed))),
+                        WithTask(feed.clone(), self.remote().spawn(self.clone().follow(feed))),
                     );
                 }
             }
@@ -299,7 +299,10 @@ impl SubjectRouter {
             .await
             {
                 Ok(Followed::Records(read, _)) if read.offset != cursor => {
-                    read.is_early.then(|| Dropped::Overtaken.count());
+                    if read.is_early {
+                        Dropped::Overtaken.count();
+                    }
+
                     let due = read.messages.iter().take_while(|it| it.offset < end);
                     cursor = self.resend(&feed, &subscription, due).unwrap_or(read.offset.min(end));
                 }

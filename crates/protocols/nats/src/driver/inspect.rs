@@ -10,7 +10,7 @@ use insight::{Inspect, Inspector, Need, Question, Reader, Routed, Step};
 use subjects::service::Mode;
 
 use crate::driver::router::SubjectRouter;
-use crate::driver::shards::Hosted;
+use crate::driver::shards::HostedActors;
 use crate::driver::table::Member;
 
 /// The subscribers that a route names, and those that it names because they nearly match.
@@ -24,7 +24,7 @@ impl Inspect for Subjects {
         Box::pin(async move {
             let now_ms = here.remote.now_ms();
             let mut services = BTreeMap::<String, Reader>::new();
-            here.remote.drivers.look(|Hosted { shard, .. }| {
+            here.remote.drivers.look(|HostedActors { shard, .. }| {
                 for (service, due_ms, runs) in all.then(|| shard.reminders()).into_iter().flatten()
                 {
                     if !services.contains_key(service) {

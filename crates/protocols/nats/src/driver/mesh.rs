@@ -91,9 +91,9 @@ impl SubjectRouter {
 }
 
 /// Forgets a question whose answer nobody waits for any more.
-struct Asking<'a>(&'a SubjectRouter, u64);
+struct PendingQuestion<'a>(&'a SubjectRouter, u64);
 
-impl Drop for Asking<'_> {
+impl Drop for PendingQuestion<'_> {
     fn drop(&mut self) {
         self.0.asked.lock().remove(&self.1);
     }
@@ -205,12 +205,12 @@ impl SubjectRouter {
         &self,
         node: i32,
         question: Question,
-    ) -> (Asking<'_>, oneshot::Receiver<NodeAnswer>) {
+    ) -> (PendingQuestion<'_>, oneshot::Receiver<NodeAnswer>) {
         let id = self.next_id();
         let (sender, told) = oneshot::channel();
         self.asked.lock().insert(id, sender);
         self.tell(node, &Signal::Ask(id, question));
-        (Asking(self, id), told)
+        (PendingQuestion(self, id), told)
     }
 
     /// Tells all other nodes the version of the local interests, and asks for each table that is missing.

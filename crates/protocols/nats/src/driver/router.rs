@@ -111,7 +111,10 @@ impl SubjectRouter {
     pub(crate) fn send(&self, node: i32, signal: &Signal<'_>, round: &mut Round) -> bool {
         let backlog = self.remote().router.signal(NodeId(node), SIGNAL, signal, true);
         round.is_crowded |= backlog.is_none_or(|it| it > CROWDED_LINK_BYTES);
-        backlog.map_or_else(|| Dropped::Overloaded.count(), drop);
+        if backlog.is_none() {
+            Dropped::Overloaded.count();
+        }
+
         backlog.is_some()
     }
 

@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Actors {
     node: Arc<Node>,
-    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
+    pub(crate) coordinator: Arc<Coordinator<HostedActors>>,
     queues: Mutex<Queues>,
 }
 
@@ -46,19 +46,19 @@ pub enum Job {
 
 /// A shard as the coordinator runs it, with the time of its next tick, and the channel for its last effects when it ends.
 #[derive(Debug)]
-pub(crate) struct Hosted {
+pub(crate) struct HostedActors {
     pub shard: Shard,
     due: Option<Duration>,
-    farewells: mpsc::UnboundedSender<Vec<Effect>>,
+    last_effects: mpsc::UnboundedSender<Vec<Effect>>,
 }
 
 impl Actors {
     pub(crate) fn new(node: Arc<Node>) -> Actors {
         let (tasks, jobs) = mpsc::unbounded_channel();
-        let (farewells, last) = mpsc::unbounded_channel();
+        let (last_effects, last) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             node.env.clone(),
-            farewells,
+            last_effects,
             COMMIT_TIMEOUT,
             node.quorum.clone(),
             tasks,
@@ -184,7 +184,11 @@ impl Actors {
     }
 
     /// The shard of a partition, if this node still leads it in that epoch.
-    fn shard_of(&self, number: i32, epoch: LeaderEpoch) -> Option<Arc<coordinator::Shard<Hosted>>> {
+    fn shard_of(
+        &self,
+        number: i32,
+        epoch: LeaderEpoch,
+    ) -> Option<Arc<coordinator::Shard<HostedActors>>> {
         self.coordinator.shard(number).filter(|it| it.epoch() == epoch)
     }
 
@@ -205,7 +209,7 @@ impl Actors {
     }
 }
 
-fn step(job: Option<Job>) -> Step<Hosted> {
+fn step(job: Option<Job>) -> Step<HostedActors> {
     Step {
         records: Vec::new(),
         transaction: None,
@@ -216,15 +220,15 @@ fn step(job: Option<Job>) -> Step<Hosted> {
 }
 
 /// The only request asks whether all is committed. Changes come through [`Actors::change`].
-impl Machine for Hosted {
+impl Machine for HostedActors {
     const TOPIC: &'static str = ACTORS_TOPIC;
     type Config = mpsc::UnboundedSender<Vec<Effect>>;
     type Request = ();
     type Reply = bool;
     type Task = Job;
 
-    fn create(farewells: Self::Config) -> Hosted {
-        Hosted { shard: Shard::default(), due: None, farewells }
+    fn create(last_effects: Self::Config) -> HostedActors {
+        HostedActors { shard: Shard::default(), due: None, last_effects }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -250,7 +254,7 @@ impl Machine for Hosted {
     }
 
     fn end(&mut self, _: Unavailable) -> Vec<(Token, bool)> {
-        let _ = self.farewells.send(self.shard.close());
+        let _ = self.last_effects.send(self.shard.close());
         Vec::new()
     }
 

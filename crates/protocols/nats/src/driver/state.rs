@@ -14,7 +14,7 @@ use subjects::Peer;
 use subjects::service::{Mode, Per};
 
 use crate::agent::NatsAgent;
-use crate::driver::shards::Hosted;
+use crate::driver::shards::HostedActors;
 
 /// The state and the reminders of a durable actor.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl Reply for ActorState {
 pub(crate) fn serve(remote: &std::sync::Arc<Remote>) {
     remote.router.serve(remote, |remote, AskState(id)| async move {
         let mut found = ActorState::default();
-        remote.drivers.look(|Hosted { shard, .. }| {
+        remote.drivers.look(|HostedActors { shard, .. }| {
             found.state = found.state.take().or(shard.state_of(&id).map(<[u8]>::to_vec));
             found
                 .reminders

@@ -125,7 +125,9 @@ impl Backlog {
             self.store_round(&flow, &round).await;
             if flow.require_tenure().is_err() {
                 self.state.lock().lost = Some(flow.clone());
-                self.sink.upgrade().inspect(|it| it.notify(Notice::End));
+                if let Some(sink) = self.sink.upgrade() {
+                    sink.notify(Notice::End);
+                }
             }
 
             let mut state = self.state.lock();
@@ -230,12 +232,15 @@ impl Backlog {
     fn confirm(&self, events: &[&Event], partition: i32, outcome: &Result<i64>) {
         let mut round = Round::default();
         let count = events.len() as u64;
-        events.first().inspect(|it| {
-            self.router().count(&it.pattern, count, if outcome.is_ok() { 0 } else { count });
-        });
+        if let Some(first) = events.first() {
+            let errors = if outcome.is_ok() { 0 } else { count };
+            self.router().count(&first.pattern, count, errors);
+        }
 
         for (delta, Event { topic, message, .. }) in (0..).zip(events) {
-            outcome.as_ref().inspect_err(|_| Dropped::NotStored.count()).ok();
+            if outcome.is_err() {
+                Dropped::NotStored.count();
+            }
             if message.reply.is_empty() {
                 continue;
             }

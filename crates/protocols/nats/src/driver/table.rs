@@ -41,14 +41,14 @@ pub(crate) struct Table {
     /// The version of the metadata that the fields below, and `others`, follow.
     pub followed: Option<u64>,
     pub services: Arc<Services>,
-    pub timers: HashMap<Arc<str>, Running<Timer>>,
+    pub timers: HashMap<Arc<str>, WithTask<Timer>>,
     /// How many timers each principal has started.
     pub timer_counts: HashMap<Arc<str>, usize>,
     /// The patterns of stored events, each with the number of own interests in it.
     pub wanted: HashMap<Arc<str>, usize>,
     /// The patterns and topics that were followed when the feeds last changed.
     pub fed: HashSet<(Arc<str>, Arc<str>)>,
-    pub feeds: HashMap<PartitionId, Running<Feed>>,
+    pub feeds: HashMap<PartitionId, WithTask<Feed>>,
 }
 
 pub(crate) enum Member {
@@ -69,7 +69,7 @@ pub(crate) struct RemoteNode {
 }
 
 /// A timer or a feed with its task. Dropping this aborts the task.
-pub(crate) struct Running<T>(pub Arc<T>, pub Option<AbortHandle>);
+pub(crate) struct WithTask<T>(pub Arc<T>, pub Option<AbortHandle>);
 
 /// The timer of a subject with local subscribers.
 pub(crate) struct Timer {
@@ -101,7 +101,7 @@ pub(crate) struct Progress {
     pub behind: HashMap<u64, Option<i64>>,
 }
 
-impl<T> Drop for Running<T> {
+impl<T> Drop for WithTask<T> {
     fn drop(&mut self) {
         if let Some(task) = &self.1 {
             task.abort();

@@ -20,13 +20,13 @@ use super::clients::{ClientState, Subscription};
 use super::router::SubjectRouter;
 use super::signal::{Interest, Signal};
 use super::sink::{Delivery, Round};
-use super::table::{Member, Running, Table, Timer};
+use super::table::{Member, Table, Timer, WithTask};
 use crate::limits::{LAST_VALUE_BYTES_MAX, TIMERS_MAX, TIMERS_PER_USER_MAX};
 
 /// Forgets a tick whose timer has stopped.
-struct Ticking<'a>(&'a SubjectRouter, u64);
+struct PendingTick<'a>(&'a SubjectRouter, u64);
 
-impl Drop for Ticking<'_> {
+impl Drop for PendingTick<'_> {
     fn drop(&mut self) {
         self.0.ticks.lock().remove(&self.1);
     }
@@ -62,7 +62,7 @@ impl SubjectRouter {
         // The first node with subscribers ticks at once. Any other gets the last value from a node that has it.
         let is_first = table.router.exactly(filter).plain().all(|it| it.remote().is_none());
         let task = self.remote().spawn(self.clone().keep_time(timer.clone(), is_first));
-        table.timers.insert(filter.clone(), Running(timer, task));
+        table.timers.insert(filter.clone(), WithTask(timer, task));
         true
     }
 
@@ -232,7 +232,7 @@ impl SubjectRouter {
         let failure =
             |code, text| Owned { headers: headers::error(code, text).into(), ..Owned::default() };
         let subject = &*timer.subject;
-        let ticking = Ticking(self, self.next_id());
+        let ticking = PendingTick(self, self.next_id());
         let (sender, answer) = oneshot::channel();
         let worker = {
             let table = self.table.read();

@@ -36,7 +36,7 @@ fn run(events: &[Event], parts_users: bool) -> Result<(), TestCaseError> {
                 from: String::new(),
                 scan: Scan::Broadcast(draft(ONCE, Some("x"), &key, bench.now + 2)),
             },
-            10 => Request::Take(Terms {
+            10 => Request::Take(AttemptOptions {
                 channel: "c".into(),
                 count: 2,
                 lease_ms: 3,

@@ -11,8 +11,13 @@ fn a_deletion_outranks_an_older_message_that_another_partition_shows_later() {
     {
         let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
         let partition = PartitionId { number, ..PARTITION };
-        let kept =
-            Kept { partition, offset: timestamp, timestamp, message, topic: Some("t".into()) };
+        let kept = RetainedMessage {
+            partition,
+            offset: timestamp,
+            timestamp,
+            message,
+            topic: Some("t".into()),
+        };
         retained.keep(&kept, 9, usize::MAX, None, &mut changes);
         assert_eq!(retained.count(), count, "after {payload:?}");
     }
@@ -24,9 +29,10 @@ impl Lab {
         let partition = PartitionId { number, ..PARTITION };
         let limits = self.limits;
         let message = Message { name: "a".into(), payload: payload.into(), ..Message::default() };
-        let kept = Kept { partition, offset: 0, timestamp, message, topic: Some("t".into()) };
+        let kept =
+            RetainedMessage { partition, offset: 0, timestamp, message, topic: Some("t".into()) };
         let kept = Retainable { shard: 0, kept, now_ms };
-        let records = [Seen { offset: 0, name: "a".into(), kept: Some(Box::new(kept)) }];
+        let records = [ScannedRecord { offset: 0, name: "a".into(), kept: Some(Box::new(kept)) }];
         self.step(|shard, changes| {
             if shard.scanned(partition).is_none() {
                 shard.start(partition, 0, changes);

@@ -4,7 +4,7 @@ use subjects::service::Keyed;
 use subjects::{Owned, Peer, headers};
 
 use super::{Figures, Shard};
-use crate::actor::{Activation, Actor, Running, Waiting, Work};
+use crate::actor::{Activation, Actor, QueuedCall, RunningWork, Work};
 use crate::answer::{Refusal, require};
 use crate::limits::{IN_LINE_MS, RETRY_MS, SUSPECT_MS};
 use crate::shares::user;
@@ -15,7 +15,7 @@ impl Shard {
     /// Starts the actor's next work if it has none, and puts it back.
     pub(super) fn settle(&mut self, id: Id, mut actor: Actor, turn: &mut Turn<'_>) {
         let options = turn.world.service(id.service());
-        let is_stale = |it: &mut Waiting| {
+        let is_stale = |it: &mut QueuedCall| {
             options.is_none_or(|options| {
                 it.since_ms.saturating_add_unsigned(options.timeout_ms) < turn.now_ms
             })
@@ -50,8 +50,8 @@ impl Shard {
     }
 
     /// Frees the slot of a finished reminder in its worker's window. It does nothing for a call.
-    pub(super) fn note_end(&mut self, running: &Running, now_ms: i64) {
-        if let Running { work: Work::Reminder(_), worker, since_ms, until_ms, .. } = *running {
+    pub(super) fn note_end(&mut self, running: &RunningWork, now_ms: i64) {
+        if let RunningWork { work: Work::Reminder(_), worker, since_ms, until_ms, .. } = *running {
             self.windows.end(worker, now_ms.abs_diff(since_ms), until_ms.abs_diff(since_ms));
         }
     }
@@ -103,7 +103,7 @@ impl Shard {
     ) {
         let is_durable = options.is_durable;
         if is_durable
-            && let Work::Call(Waiting { call, .. }) = &work
+            && let Work::Call(QueuedCall { call, .. }) = &work
             && let Some(call_key) = call.key()
         {
             if let Some(reply) = self.store.replies.get(&call_key).cloned() {
@@ -155,7 +155,7 @@ impl Shard {
         turn.effects.add(is_durable, Effect::Call(worker, ticket, message));
         let until_ms = turn.now_ms.saturating_add_unsigned(options.timeout_ms);
         actor.running =
-            Some(Box::new(Running { work, ticket, worker, since_ms: turn.now_ms, until_ms }));
+            Some(Box::new(RunningWork { work, ticket, worker, since_ms: turn.now_ms, until_ms }));
         self.running.insert(ticket, id.clone());
     }
 
