@@ -16,7 +16,7 @@ use crate::failure::Outcome;
 use crate::subscriber::Subscriber;
 use crate::views::{Inbox, Notice};
 
-/// Streams of one user on one node: the tabs of a browser. One token must not take all places.
+/// The most streams of one user on one node, enough for the tabs of a browser. One token must not take all streams of the node.
 const OF_USER_MAX: usize = 16;
 /// Notices in one read.
 const PAGE: usize = 50;
@@ -42,14 +42,14 @@ pub enum InboxEvent {
 pub struct InboxStream {
     subscriber: Subscriber,
     place: (i32, u64),
-    bell: Arc<Notify>,
+    wakeup: Arc<Notify>,
     position: i64,
     unread: usize,
     events: VecDeque<InboxEvent>,
 }
 
 impl LedgerClient {
-    /// Runs while the partition has streams on this node.
+    /// Polls a partition for changed inboxes, and wakes their streams. It runs while the partition has streams on this node.
     async fn feed(self: Arc<LedgerClient>, partition: i32) {
         let mut mark = None;
         loop {
@@ -79,7 +79,7 @@ impl Subscriber {
     /// Follows the inbox after a position, or else from now on.
     pub async fn follow(self, after: Option<i64>) -> Outcome<InboxStream> {
         let ledgers = self.ledgers.clone();
-        let bell = Arc::new(Notify::new());
+        let wakeup = Arc::new(Notify::new());
         let place = (ledgers.partition_of(&self.person.key)?, ledger::tag_of(&self.person.key));
         {
             let mut feeds = ledgers.feeds.lock();
@@ -87,19 +87,19 @@ impl Subscriber {
                 by_tag: HashMap::new(),
                 task: ledgers.remote.spawn(ledgers.clone().feed(place.0)),
             };
-            let bells =
+            let wakeups =
                 feeds.entry(place.0).or_insert_with(start).by_tag.entry(place.1).or_default();
             Kind::Busy.unless(
-                bells.len() < OF_USER_MAX,
+                wakeups.len() < OF_USER_MAX,
                 format_args!("A user has at most {OF_USER_MAX} streams on a node."),
             )?;
-            bells.push(bell.clone());
+            wakeups.push(wakeup.clone());
         }
 
         let mut stream = InboxStream {
             subscriber: self,
             place,
-            bell,
+            wakeup,
             position: 0,
             unread: 0,
             events: VecDeque::new(),
@@ -112,7 +112,7 @@ impl Subscriber {
         stream.unread = unread;
         stream.events.push_back(InboxEvent::Ready(unread, stream.position));
         if stream.position < end {
-            stream.bell.notify_one();
+            stream.wakeup.notify_one();
         }
         Ok(stream)
     }
@@ -139,17 +139,18 @@ impl InboxStream {
                 return InboxEvent::Idle;
             }
 
-            if timeout(IDLE_PERIOD.min(Duration::from_millis(left)), self.bell.notified())
+            if timeout(IDLE_PERIOD.min(Duration::from_millis(left)), self.wakeup.notified())
                 .await
                 .is_some()
                 && Box::pin(self.read()).await.is_err()
             {
                 sleep(RETRY_PAUSE).await;
-                self.bell.notify_one();
+                self.wakeup.notify_one();
             }
         }
     }
 
+    /// Reads the next notices after the stream's position, and queues them as events, with any change of the unread count.
     async fn read(&mut self) -> Outcome<()> {
         let Inbox { items: notices, unread, next } =
             self.subscriber.notices(Reading::After(self.position, PAGE)).await?;
@@ -157,7 +158,7 @@ impl InboxStream {
             self.position = last.position;
         }
         if next.is_some() {
-            self.bell.notify_one();
+            self.wakeup.notify_one();
         }
 
         self.events.extend(notices.into_iter().map(Box::new).map(InboxEvent::Notice));
@@ -173,9 +174,9 @@ impl Drop for InboxStream {
         let mut feeds = self.subscriber.ledgers.feeds.lock();
         let (partition, tag) = self.place;
         let Some(feed) = feeds.get_mut(&partition) else { return };
-        let bells = feed.by_tag.entry(tag).or_default();
-        bells.retain(|it| !Arc::ptr_eq(it, &self.bell));
-        if bells.is_empty() {
+        let wakeups = feed.by_tag.entry(tag).or_default();
+        wakeups.retain(|it| !Arc::ptr_eq(it, &self.wakeup));
+        if wakeups.is_empty() {
             feed.by_tag.remove(&tag);
         }
         if feed.by_tag.is_empty() {

@@ -24,7 +24,7 @@ pub(super) struct Instance {
     activation: Activation,
     mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     /// The filter of the subjects that reach this actor. A session has none, because the connection chooses it.
-    own: Option<String>,
+    own_filter: Option<String>,
 }
 
 impl Instance {
@@ -36,7 +36,7 @@ impl Instance {
         mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     ) -> Instance {
         let pattern = &listing.filter;
-        let own = match key_of(pattern, &first.subject) == Some(key) {
+        let own_filter = match key_of(pattern, &first.subject) == Some(key) {
             true => Some(pattern.replacen('*', key, 1)),
             false => (key == "-").then(|| pattern.clone()),
         };
@@ -44,9 +44,10 @@ impl Instance {
         let key = key.to_owned();
         let epoch = epoch.to_owned();
         let activation = Activation { bus, key, epoch, timers: Vec::new() };
-        Instance { listing, activation, mailbox, own }
+        Instance { listing, activation, mailbox, own_filter }
     }
 
+    /// Runs the instance from its `first` call until it ends or is `revoked`, and then calls the actor's `deactivate`.
     pub(super) async fn run<A: Actor>(
         mut self,
         create: &impl Fn(&str) -> A,
@@ -64,12 +65,14 @@ impl Instance {
 
         if let Some(actor) = active {
             let ending = async { actor.deactivate(&self.activation).await };
-            let ending = chain::within(&[], self.own.as_deref(), Box::pin(ending));
+            let ending = chain::within(&[], self.own_filter.as_deref(), Box::pin(ending));
             timeout(DEACTIVATION, guarded(ending)).await;
         }
     }
 
-    /// Returns when the instance ends by itself. The futures of hooks are boxed, so that an idle actor is small.
+    /// Activates the actor, and handles its calls one by one. Returns when the instance ends by itself.
+    ///
+    /// The futures of hooks are boxed, so that an idle actor is small.
     async fn live<A: Actor>(
         &mut self,
         active: &mut Option<A>,
@@ -87,6 +90,7 @@ impl Instance {
         }
     }
 
+    /// Creates the actor and runs its `activate`. On a failure, it answers `call` with that and returns `None`.
     async fn activate<A: Actor>(&mut self, create: &impl Fn(&str) -> A, call: &Owned) -> Option<A> {
         let began = self.listing.now();
         self.activation.timers.clear();
@@ -94,7 +98,7 @@ impl Instance {
             let mut actor = create(&self.activation.key);
             actor.activate(&mut self.activation).await.map(|()| actor)
         };
-        let activating = chain::within(&call.headers, self.own.as_deref(), activating);
+        let activating = chain::within(&call.headers, self.own_filter.as_deref(), activating);
         let failure = match guarded(activating).await.flatten() {
             Ok(actor) => return Some(actor),
             Err(failure) => failure,
@@ -115,12 +119,14 @@ impl Instance {
             Ok((turn.end()?, payload))
         };
 
-        let outcome = guarded(chain::within(&call.headers, self.own.as_deref(), handling)).await;
+        let outcome =
+            guarded(chain::within(&call.headers, self.own_filter.as_deref(), handling)).await;
         let is_sound = outcome.is_ok();
         self.answer(call, began, outcome.flatten(), !is_sound).await;
         is_sound
     }
 
+    /// Counts a call and sends its outcome. With `is_last`, a failure also asks the broker to end the activation.
     async fn answer(&self, call: &Owned, began: Duration, outcome: Outcome, is_last: bool) {
         self.listing.count(began, &outcome);
         // Release 4a70d7a ends a reminder with any answer, so a failure sets it again.
@@ -160,6 +166,6 @@ impl Instance {
         timer.due = now.saturating_add(timer.every);
         let name = timer.name.clone();
         let ticking = async { actor.tick(&name, &mut self.activation).await };
-        guarded(chain::within(&[], self.own.as_deref(), ticking)).await.is_ok()
+        guarded(chain::within(&[], self.own_filter.as_deref(), ticking)).await.is_ok()
     }
 }

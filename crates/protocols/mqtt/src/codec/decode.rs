@@ -15,8 +15,9 @@ const BAD_NAME: &str = "a topic name is not empty, and has no wildcard and at mo
 /// The size of the packet that begins with these bytes. `None` until its length has arrived.
 pub fn frame_len(bytes: &[u8]) -> Result<Option<usize>, Fault> {
     let length = varint(bytes.get(1..).unwrap_or_default())?;
-    Ok(length
-        .map(|(rest, own)| usize::try_from(rest).unwrap_or(usize::MAX).saturating_add(1 + own)))
+    Ok(length.map(|(rest, length_bytes)| {
+        usize::try_from(rest).unwrap_or(usize::MAX).saturating_add(1 + length_bytes)
+    }))
 }
 
 /// Decodes the first packet of a connection. A fault has the version in which to answer, if the peer speaks MQTT.
@@ -36,12 +37,14 @@ pub fn connect(frame: &Bytes) -> Result<Connect, (Option<Version>, Fault)> {
     connect_fields(reader, version, level & 0x80 != 0).map_err(|fault| (Some(version), fault))
 }
 
+/// Reads the start of a CONNECT. Returns the protocol name, the protocol level, and a reader of the remaining fields.
 fn protocol(frame: &Bytes) -> Result<(&str, u8, Reader<'_>), Fault> {
     let (first, mut reader) = Reader::open(frame)?;
     PROTOCOL_ERROR.unless(first == 0x10, "the first packet is not CONNECT")?;
     Ok((reader.text()?, reader.byte()?, reader))
 }
 
+/// Decodes the fields of a CONNECT that follow the protocol name and level.
 fn connect_fields(
     mut reader: Reader<'_>,
     version: Version,
@@ -62,7 +65,7 @@ fn connect_fields(
         "a password needs a user name",
     )?;
 
-    let found = reader.properties(
+    let properties = reader.properties(
         version,
         &[
             SESSION_EXPIRY,
@@ -76,9 +79,12 @@ fn connect_fields(
         ],
     )?;
 
-    Reason::BAD_AUTHENTICATION_METHOD
-        .unless(!found.has(AUTHENTICATION_METHOD), "log in with a password or a certificate")?;
-    PROTOCOL_ERROR.unless(!found.has(AUTHENTICATION_DATA), "authentication data need a method")?;
+    Reason::BAD_AUTHENTICATION_METHOD.unless(
+        !properties.has(AUTHENTICATION_METHOD),
+        "log in with a password or a certificate",
+    )?;
+    PROTOCOL_ERROR
+        .unless(!properties.has(AUTHENTICATION_DATA), "authentication data need a method")?;
     let client = reader.text()?.to_owned();
     let will = has_will.then(|| will(&mut reader, version, qos, is_retained)).transpose()?;
     let user = has_user.then(|| reader.text().map(str::to_owned)).transpose()?;
@@ -95,12 +101,13 @@ fn connect_fields(
         will,
         user,
         password,
-        expiry_seconds: found.expiry_seconds.unwrap_or(default_expiry),
-        receive_max: found.receive_max.unwrap_or(u16::MAX),
-        packet_bytes_max: found.packet_bytes_max.unwrap_or(u32::MAX),
+        expiry_seconds: properties.expiry_seconds.unwrap_or(default_expiry),
+        receive_max: properties.receive_max.unwrap_or(u16::MAX),
+        packet_bytes_max: properties.packet_bytes_max.unwrap_or(u32::MAX),
     })
 }
 
+/// Decodes the will in the payload of a CONNECT. Its QoS and retain flag come from the connect flags.
 fn will(
     reader: &mut Reader<'_>,
     version: Version,
@@ -116,7 +123,7 @@ fn will(
         CORRELATION_DATA,
     ];
 
-    let found = reader.properties(version, &allowed)?;
+    let properties = reader.properties(version, &allowed)?;
     let name = reader.text()?.to_owned();
     let payload = reader.binary()?;
     Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
@@ -128,17 +135,17 @@ fn will(
         payload,
         qos,
         is_retained,
-        properties: found.message,
+        properties: properties.message,
         ..Message::default()
     };
-    let delay_seconds = found.delay_seconds.unwrap_or(0);
-    Ok(Box::new(Will { message, delay_seconds, lifetime_seconds: found.lifetime_seconds }))
+    let delay_seconds = properties.delay_seconds.unwrap_or(0);
+    Ok(Box::new(Will { message, delay_seconds, lifetime_seconds: properties.lifetime_seconds }))
 }
 
 /// Decodes a whole frame that follows CONNECT.
 pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
     let (first, mut reader) = Reader::open(frame)?;
-    // Version 3.1 marks any packet that is sent again.
+    // Version 3.1 sets the DUP flag on any packet that is sent again, so clear it for PUBREL, SUBSCRIBE and UNSUBSCRIBE.
     let first = if version == Version::V31 && matches!(first, 0x6A | 0x8A | 0xAA) {
         first & !8
     } else {
@@ -153,15 +160,15 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
         0x82 => subscribe(&mut reader, version)?,
         0xA2 => {
             let (id, _) = (reader.id()?, reader.properties(version, &[])?);
-            Packet::Unsubscribe(id, some(&mut reader, |it| it.text().map(str::to_owned))?)
+            Packet::Unsubscribe(id, read_filters(&mut reader, |it| it.text().map(str::to_owned))?)
         }
         0xC0 => Packet::Ping,
         0xE0 => {
             let reason = reason(&mut reader, version)?;
             let allowed = [SESSION_EXPIRY, REASON_STRING, SERVER_REFERENCE];
-            let found =
+            let properties =
                 (!reader.is_empty()).then(|| reader.properties(version, &allowed)).transpose()?;
-            Packet::Disconnect(reason, found.and_then(|it| it.expiry_seconds))
+            Packet::Disconnect(reason, properties.and_then(|it| it.expiry_seconds))
         }
         0x10 | 0x20 | 0x90 | 0xB0 | 0xD0 | 0xF0 => {
             return Err(PROTOCOL_ERROR.because("a client cannot send this packet now"));
@@ -171,6 +178,7 @@ pub fn packet(frame: &Bytes, version: Version) -> Result<Packet, Fault> {
     reader.end().map(|()| packet)
 }
 
+/// Decodes a PUBLISH. `first` is the packet's first byte, which has the DUP flag, the QoS and the retain flag.
 fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publish, Fault> {
     let qos = (first >> 1) & 3;
     let is_retained = first & 1 != 0;
@@ -190,12 +198,14 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         SUBSCRIPTION_ID,
     ];
 
-    let found = reader.properties(version, &allowed)?;
+    let properties = reader.properties(version, &allowed)?;
     PROTOCOL_ERROR
-        .unless(!found.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
+        .unless(!properties.has(SUBSCRIPTION_ID), "only a server sends subscription identifiers")?;
     if name.is_empty() {
-        PROTOCOL_ERROR
-            .unless(found.alias.is_some(), "the message has neither a topic name nor an alias")?;
+        PROTOCOL_ERROR.unless(
+            properties.alias.is_some(),
+            "the message has neither a topic name nor an alias",
+        )?;
     } else {
         Reason::TOPIC_NAME_INVALID.unless(names::is_name(&name), BAD_NAME)?;
     }
@@ -205,7 +215,7 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         payload: reader.rest(),
         qos,
         is_retained,
-        properties: found.message,
+        properties: properties.message,
         ..Message::default()
     };
 
@@ -213,8 +223,8 @@ fn publish(mut reader: Reader<'_>, version: Version, first: u8) -> Result<Publis
         message,
         id,
         is_repeated,
-        alias: found.alias,
-        lifetime_seconds: found.lifetime_seconds,
+        alias: properties.alias,
+        lifetime_seconds: properties.lifetime_seconds,
     })
 }
 
@@ -227,6 +237,7 @@ fn ack(reader: &mut Reader<'_>, version: Version, kind: Ack) -> Result<Packet, F
     Ok(Packet::Ack(kind, id, reason))
 }
 
+/// Reads an optional reason code. A packet without one, as in all versions before 5, reports success.
 fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
     if version == Version::V5 && !reader.is_empty() {
         reader.byte().map(Reason)
@@ -235,10 +246,11 @@ fn reason(reader: &mut Reader<'_>, version: Version) -> Result<Reason, Fault> {
     }
 }
 
+/// Decodes a SUBSCRIBE. In version 5, an invalid topic filter becomes `None`, so that the SUBACK can refuse it alone.
 fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault> {
     let packet_id = reader.id()?;
     let id = reader.properties(version, &[SUBSCRIPTION_ID])?.subscription_id;
-    let requests = some(reader, |reader| {
+    let requests = read_filters(reader, |reader| {
         let text = reader.text()?;
         let options = reader.byte()?;
         let reserved = if version == Version::V5 { 0xC0 } else { 0xFC };
@@ -257,7 +269,7 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
         };
 
         let Some((group, filter)) = split_filter(text) else {
-            // Older versions have no code for it.
+            // Versions before 5 have no reason code for an invalid filter, so the whole packet is malformed there.
             return MALFORMED
                 .unless(version == Version::V5, "a topic filter is not valid")
                 .map(|()| None);
@@ -284,8 +296,8 @@ fn subscribe(reader: &mut Reader<'_>, version: Version) -> Result<Packet, Fault>
     Ok(Packet::Subscribe(packet_id, requests))
 }
 
-/// Reads filters up to the end of the packet.
-fn some<'a, T>(
+/// Calls `read` for each topic filter up to the end of the packet. Fails if there is none, or more than 1,024.
+fn read_filters<'a, T>(
     reader: &mut Reader<'a>,
     read: impl Fn(&mut Reader<'a>) -> Result<T, Fault>,
 ) -> Result<Vec<T>, Fault> {

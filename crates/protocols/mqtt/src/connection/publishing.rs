@@ -18,7 +18,7 @@ use crate::codec::encode;
 use crate::codec::packets::{Ack, Fault, Publish, Reason, Version};
 use crate::machine::Message;
 use crate::metrics::{Dropped, PUBLISHED};
-use crate::session::publishing::{Packer, Places};
+use crate::session::publishing::{BatchIndexes, Packer};
 use crate::special::is_silent;
 
 /// Tells a duplicate from a new message with the same packet id. A client that has lost its state reuses ids without releasing them.
@@ -206,7 +206,7 @@ impl Client {
         }
     }
 
-    /// Begins a round with at least one request, or returns what has to be done first.
+    /// Begins a round with at least one waiting request, or returns the blocking request that has to run first.
     fn begin_round(&mut self) -> Result<Option<BlockingRequest>, End> {
         let agent = self.session.agent();
         let config = agent.gateway().config();
@@ -259,7 +259,7 @@ impl Client {
         Ok(None)
     }
 
-    /// Answers the requests of the round. `outcomes` has the result of appending each parcel.
+    /// Answers the requests of the round. `outcomes` has the result of appending each of its batches.
     fn end_round(&mut self, outcomes: Vec<gateway::Result<()>>) -> Result<(), End> {
         let reason_of = |outcome: gateway::Result<()>| match outcome {
             Ok(()) => Ok(Reason::SUCCESS),
@@ -283,7 +283,7 @@ impl Client {
         for Answer { kind, id, outcome } in round.answers {
             let reason = match outcome {
                 Outcome::Known(reason) => reason,
-                Outcome::Of(Places { own, copies }) => {
+                Outcome::Of(BatchIndexes { own, copies }) => {
                     let places = std::iter::once(&own).chain(&copies);
                     if let Some(failure) = places.map(|at| reasons[*at]).find(|it| it.is_failure())
                     {

@@ -19,15 +19,16 @@ use records::{Offset, Record};
 
 use crate::driver::client::ShardClient;
 use crate::driver::mapping;
-use crate::machine::{Generation, Reached, Request, SessionShard, SessionView, mark_of};
+use crate::machine::{Generation, RecordDelivery, Request, SessionShard, SessionView, mark_of};
 use crate::record::{has_qos_0, key_of, name_of};
 use crate::special;
 use broker::topology::SHARED_EXCHANGE;
 
 /// How long a view waits for the scans, and again for the leaders of the shares.
 const WAIT: Duration = Duration::from_secs(2);
-/// The sessions with a backlog that one shard reports, and those that it reports for one message.
+/// The most backlogs of sessions that one shard reports.
 const BACKLOGS_MAX: usize = 10_000;
+/// The most sessions of one shard, and the most shared subscriptions, that are reported for one message.
 const STANDINGS_MAX: usize = 200;
 /// The sessions of one shard that a route names because they nearly match.
 const MISSES_MAX: usize = 5;
@@ -89,20 +90,16 @@ impl Inspect for Sessions {
             self.0.drivers.look(|shard: &SessionShard| {
                 let standings = shard.sessions().filter_map(|view| {
                     let standing = standing(view, &name, spot)?;
-                    Some(
-                        match self.0.guard.permits_names(
-                            view.owner(),
-                            Action::Read,
-                            (&name, &spot.topic),
-                        ) {
-                            true => standing,
-                            false => DeliveryStatus::new(
-                                standing.reader,
-                                State::Skipped,
-                                "its user may not read this name",
-                            ),
-                        },
-                    )
+                    if self.0.guard.permits_names(view.owner(), Action::Read, (&name, &spot.topic))
+                    {
+                        return Some(standing);
+                    }
+
+                    Some(DeliveryStatus::new(
+                        standing.reader,
+                        State::Skipped,
+                        "its user may not read this name",
+                    ))
                 });
 
                 all.extend(standings.take(STANDINGS_MAX));
@@ -115,15 +112,10 @@ impl Inspect for Sessions {
             });
 
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
-                match spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
-                    true => DeliveryStatus::new(
-                        reader,
-                        State::Skipped,
-                        "the share began after this message",
-                    ),
-                    false => {
-                        DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, spot).await }
-                    }
+                if spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
+                    DeliveryStatus::new(reader, State::Skipped, "the share began after this message")
+                } else {
+                    DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, spot).await }
                 }
             });
             let shared: Vec<_> =
@@ -206,10 +198,10 @@ impl Inspect for Sessions {
 }
 
 impl Sessions {
-    /// One for each partition that the filter of a share reaches.
+    /// Describes the queue of a shared subscription in each partition that its filter can match.
     fn of_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
         let reached = mapping::all(self.0.node(), |prefix| names::reaches(filter_of(name), prefix));
-        let pending = |it: mapping::Mapped| Pending {
+        let pending = |it: mapping::MappedPartition| Pending {
             reader: share(name, &it.rule.topic),
             partition: it.id,
             progress: Progress::Queue(queue_of(generation, it.id).to_string()),
@@ -219,7 +211,7 @@ impl Sessions {
     }
 }
 
-/// A share has no index, so its count reads the log.
+/// Counts the backlog of a shared subscription, until `until` at the latest. It has no index, so this reads the log.
 async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Reader {
     let mut reader = pending.reader.clone();
     let left = until.saturating_sub(here.remote.router.now());
@@ -231,6 +223,7 @@ async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Rea
     reader
 }
 
+/// Describes what waits for a session in each partition: its cursor, its unacknowledged offsets and its filters.
 fn of_session(image: &Image, view: SessionView<'_>) -> Vec<Pending> {
     let pending = |reader: Reader| {
         let (partition, _) = *reader.heads.first()?;
@@ -268,7 +261,7 @@ fn session(view: SessionView<'_>, topic: &str) -> Reader {
     reader
 }
 
-/// One for each partition in which it has messages.
+/// The backlog of a session in each partition in which it has unsent or unacknowledged messages.
 fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader> + use<> {
     let mut all = BTreeMap::<PartitionId, Reader>::new();
     let unsent = view.waiting().map(|it| (it.partition, it.first, Some(it)));
@@ -288,28 +281,31 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
     all.into_values()
 }
 
+/// The delivery state of one message for a session, with the reason. `None` if no unshared subscription matches `name`.
 fn standing(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
     let (subscription, reached) =
         view.reached(name, spot.partition, spot.offset.unwrap_or(i64::MAX))?;
     let filter = &subscription.filter;
     let is_connected = view.is_connected();
     let (state, why) = match reached {
-        Reached::TooOld => (State::Skipped, ", but began after this message"),
-        Reached::Untracked if !is_connected && spot.offset.is_none() => {
+        RecordDelivery::TooOld => (State::Skipped, ", but began after this message"),
+        RecordDelivery::Untracked if !is_connected && spot.offset.is_none() => {
             (State::Skipped, " with QoS 0, but the client is away")
         }
-        Reached::Untracked if spot.offset.is_none() => (State::Waiting, ""),
-        Reached::Untracked => (State::Unknown, "; QoS 0 and clean sessions keep no progress"),
-        Reached::Unsent if spot.has_qos_0 && !is_connected => {
+        RecordDelivery::Untracked if spot.offset.is_none() => (State::Waiting, ""),
+        RecordDelivery::Untracked => {
+            (State::Unknown, "; QoS 0 and clean sessions keep no progress")
+        }
+        RecordDelivery::Unsent if spot.has_qos_0 && !is_connected => {
             (State::Skipped, ", but a message with QoS 0 waits for nobody")
         }
-        Reached::Passed if spot.has_qos_0 => {
+        RecordDelivery::Passed if spot.has_qos_0 => {
             (State::Unknown, "; with QoS 0, it got the message only if it was connected")
         }
-        Reached::Unsent => (State::Waiting, ""),
-        Reached::Sent if is_connected => (State::Held, ""),
-        Reached::Sent => (State::Waiting, "; it was sent and not acknowledged"),
-        Reached::Passed => (State::Done, "; it got the message, or subscribed after it"),
+        RecordDelivery::Unsent => (State::Waiting, ""),
+        RecordDelivery::Sent if is_connected => (State::Held, ""),
+        RecordDelivery::Sent => (State::Waiting, "; it was sent and not acknowledged"),
+        RecordDelivery::Passed => (State::Done, "; it got the message, or subscribed after it"),
     };
 
     let standing = DeliveryStatus::new(
@@ -323,7 +319,7 @@ fn standing(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option
     })
 }
 
-/// A session that does not get a name, although one of its filters looks meant for it.
+/// Explains why a session does not get the MQTT topic `name`, if none of its filters matches but one nearly does.
 fn near_miss(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
     let filter = view.all_filters().find(|it| insight::route::is_near(it, name, '/'))?;
     view.all_filters().all(|it| !names::matches(it, name)).then(|| {

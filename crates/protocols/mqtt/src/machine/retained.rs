@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::changes::{Changes, RETAINED, decode, decode_with_trailer, encode};
 use super::deletions::Deletions;
-use super::kept::Kept;
+use super::kept::RetainedMessage;
 use super::message::Message;
 use super::scopes::Scopes;
 
@@ -28,7 +28,7 @@ const ENTRY_BYTES: usize = 80;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Page {
     /// The messages. There may be none although more follow.
-    pub found: Vec<Kept>,
+    pub found: Vec<RetainedMessage>,
     /// More may follow after this name.
     pub resume: Option<String>,
 }
@@ -39,7 +39,7 @@ pub struct Branch {
     /// A whole name, or a prefix with its final slash.
     pub path: String,
     /// The message of a whole name, with only the beginning of its payload, and the size of that payload.
-    pub kept: Option<(Kept, usize)>,
+    pub kept: Option<(RetainedMessage, usize)>,
 }
 
 #[derive(Debug, Default)]
@@ -48,19 +48,23 @@ pub(super) struct Retained {
     by_name: BTreeMap<Box<str>, Box<[u8]>>,
     expiring: Deadlines<i64, Box<str>>,
     pub bytes: usize,
-    /// Counted from the first time that the limit is near.
+    /// The bytes per scope. They are counted only from the first time that the limit is near.
     scopes: Option<Scopes>,
     pub deletions: Deletions,
 }
 
-fn unpack(name: &str, value: &[u8]) -> Option<Kept> {
-    let (kept, topic): (Kept, _) = decode_with_trailer(value)?;
-    Some(Kept { message: Message { name: name.to_owned(), ..kept.message }, topic, ..kept })
+fn unpack(name: &str, value: &[u8]) -> Option<RetainedMessage> {
+    let (kept, topic): (RetainedMessage, _) = decode_with_trailer(value)?;
+    Some(RetainedMessage {
+        message: Message { name: name.to_owned(), ..kept.message },
+        topic,
+        ..kept
+    })
 }
 
-fn pack(kept: &Kept) -> Vec<u8> {
+fn pack(kept: &RetainedMessage) -> Vec<u8> {
     let message = Message { name: String::new(), ..kept.message.clone() };
-    encode(&(Kept { message, topic: None, ..*kept }, &kept.topic))
+    encode(&(RetainedMessage { message, topic: None, ..*kept }, &kept.topic))
 }
 
 impl Retained {
@@ -68,10 +72,11 @@ impl Retained {
         self.by_name.len()
     }
 
+    /// Replaces or removes the encoded message of a name, and updates the byte counts and the expiry. It writes no record.
     pub(super) fn replay(&mut self, name: &str, value: Option<&[u8]>) {
         if let Some(old) = self.by_name.remove(name) {
             self.bytes -= ENTRY_BYTES + name.len() + old.len();
-            let kept = decode::<Kept>(&old);
+            let kept = decode::<RetainedMessage>(&old);
             if let Some((scopes, kept)) = self.scopes.as_mut().zip(kept.as_ref()) {
                 let scope = scopes.of(name, kept.partition);
                 scopes.bytes.remove(Some(&scope), ENTRY_BYTES + name.len() + old.len());
@@ -80,7 +85,7 @@ impl Retained {
                 self.expiring.cancel(expires_ms, name.into());
             }
         }
-        if let Some((value, kept)) = value.zip(value.and_then(decode::<Kept>)) {
+        if let Some((value, kept)) = value.zip(value.and_then(decode::<RetainedMessage>)) {
             if let Some(expires_ms) = kept.message.expires_ms {
                 self.expiring.set(expires_ms, name.into());
             }
@@ -93,8 +98,8 @@ impl Retained {
         }
     }
 
-    /// The bytes of all messages that have one share with this one.
-    fn bytes_in_scope(&mut self, new: &Kept, accounts: &dyn Accounts) -> usize {
+    /// The bytes of all retained messages in the scope of `new`. It counts all scopes first if they are missing or outdated.
+    fn bytes_in_scope(&mut self, new: &RetainedMessage, accounts: &dyn Accounts) -> usize {
         let policy = accounts.policy();
         self.scopes.take_if(|it| !it.follow(&policy));
         let scopes = self.scopes.get_or_insert_with(|| {
@@ -108,11 +113,13 @@ impl Retained {
         scopes.bytes.of(&scopes.of(&new.message.name, new.partition))
     }
 
-    /// Returns false if there was no room. The name then has no message, rather than an outdated one.
-    /// Without `accounts`, there are no shares.
+    /// Retains `new` under its name, or deletes the name's message if the payload is empty. It ignores `new` if a later one is known.
+    ///
+    /// Returns false if there was no room. The name then has no message, rather than an outdated one. Without `accounts`, only the total
+    /// limit applies, and none per scope.
     pub(super) fn keep(
         &mut self,
-        new: &Kept,
+        new: &RetainedMessage,
         now_ms: i64,
         bytes_max: usize,
         accounts: Option<&dyn Accounts>,
@@ -126,7 +133,7 @@ impl Retained {
         let stored = self.by_name.get(name);
         // A new leader scans some records again. Across partitions, only time gives an order. A time in the future
         // comes from a clock that was wrong, and gives none.
-        let is_newer = |old: Kept| {
+        let is_newer = |old: RetainedMessage| {
             if old.partition == new.partition {
                 old.offset >= new.offset && old.timestamp >= new.timestamp
             } else {
@@ -157,7 +164,8 @@ impl Retained {
         has_room
     }
 
-    /// A log has lost its records from `end` on. Their copies stay, and precede all that the log has.
+    /// Handles a log that was truncated at `end`. Retained copies of its lost records stay, with offset -1, so that any later record
+    /// replaces them.
     pub(super) fn rewind(&mut self, partition: PartitionId, end: i64, changes: &mut Changes) {
         let is_lost = |value: &[u8]| {
             decode::<(PartitionId, i64)>(value).is_some_and(|it| it.0 == partition && it.1 >= end)
@@ -165,7 +173,7 @@ impl Retained {
         let lost = self.by_name.iter().filter(|it| is_lost(it.1));
         let lost = lost.filter_map(|(name, value)| Some((name.clone(), unpack(name, value)?)));
         for (name, kept) in Vec::from_iter(lost) {
-            let value = pack(&Kept { offset: -1, ..kept });
+            let value = pack(&RetainedMessage { offset: -1, ..kept });
             self.replay(&name, Some(&value));
             changes.put_encoded(RETAINED, &name, Some(value));
         }
@@ -179,6 +187,7 @@ impl Retained {
         }
     }
 
+    /// The next page of retained messages that match `filter` and whose names sort after `after`.
     pub(super) fn page(&self, filter: &str, after: &str) -> Page {
         let stem = names::stem(filter);
         let start = if after < stem { Bound::Included(stem) } else { Bound::Excluded(after) };
@@ -201,7 +210,7 @@ impl Retained {
         Page { found, resume: None }
     }
 
-    /// What follows a prefix, up to the next slash. Also says whether there is more.
+    /// Lists the next level below `prefix` in the tree of retained names. The flag says whether the list was cut off at `BRANCHES_MAX`.
     pub(super) fn branches(&self, prefix: &str) -> (Vec<Branch>, bool) {
         const PREVIEW_BYTES: usize = 256;
         let mut found = Vec::new();

@@ -15,15 +15,17 @@ use gateway::stored::within;
 use gateway::{AbortOnDrop, PartitionId, Response, Result};
 use names::Trie;
 
-use super::{Current, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};
+use super::{CurrentChunk, Hit, OwedRetained, PartitionRead, RetainedPage, Session, in_slot};
 use crate::agent::MqttAgent;
 use crate::driver::inbox::Chunk;
-use crate::driver::mapping::{self, Mapped};
-use crate::machine::{Backlog, Kept, Marks, Message, Owed, Page, Source, mark_of};
+use crate::driver::mapping::{self, MappedPartition};
+use crate::machine::{
+    Backlog, Marks, Message, Page, PendingRetained, RetainedMessage, Source, mark_of,
+};
 use crate::metrics::Dropped;
 use crate::record;
 
-/// A read at the end of the log waits so long. The feed has found its position by then.
+/// The longest wait of a read at the end of the log. The feed has found its position by then.
 const READ_WAIT: Duration = Duration::from_millis(100);
 
 async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
@@ -34,7 +36,7 @@ async fn pause_after_failure<T>(outcome: Result<T>) -> Result<T> {
     outcome
 }
 
-/// Retained messages, once the node has room for them.
+/// Reads the next page of retained messages for a filter. While the node lacks delivery memory for it, it waits and reads again.
 async fn page_for_client(
     agent: &MqttAgent,
     filter: &str,
@@ -54,14 +56,18 @@ async fn page_for_client(
 }
 
 /// Starts to read the next page of retained messages for a subscription.
-fn spawn_page_read(agent: MqttAgent, owed: Owed, barrier: Marks) -> AbortOnDrop<Result<Page>> {
+fn spawn_page_read(
+    agent: MqttAgent,
+    owed: PendingRetained,
+    barrier: Marks,
+) -> AbortOnDrop<Result<Page>> {
     AbortOnDrop::new(async move {
         let page = page_for_client(&agent, &owed.filter, &owed.after, barrier).await;
         pause_after_failure(page).await
     })
 }
 
-/// The first offset from `cursor` on that has to be read.
+/// The first offset from `cursor` on that has to be read: the next one at which the backlog can have a match.
 fn skip(backlog: &Backlog, cursor: i64) -> i64 {
     let span = backlog.spans.iter().find(|it| it.end > cursor);
     span.map_or(backlog.scanned, |it| it.start.min(backlog.scanned)).max(cursor)
@@ -92,7 +98,8 @@ impl Session {
             .behind(self.turn, |partition| epoch_checks.iter().all(|it| it.partition != partition))
     }
 
-    /// Makes a step in a partition that is behind. That may bring a current chunk. Pending also if none is behind.
+    /// Begins or finishes a read in a partition that is behind. A finished read becomes the current chunk. It is pending also if no
+    /// partition is behind.
     pub(crate) fn poll_behind(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Some(running) = self.catch_up.as_mut().and_then(|it| it.read.as_mut()) else {
             return self.begin_read();
@@ -115,7 +122,7 @@ impl Session {
     }
 
     /// Counts the records from `from` on that compaction or retention has removed before this read.
-    fn count_lost_records(&self, mapped: &Mapped, from: i64, read: &Response) {
+    fn count_lost_records(&self, mapped: &MappedPartition, from: i64, read: &Response) {
         let backlog = self.catch_up.as_ref().and_then(|it| it.backlog_of(mapped.id));
         let backlog = backlog.map(|it| &it.indexed);
         let config = self.agent.gateway().topic_config(mapped.id.topic_id());
@@ -142,7 +149,7 @@ impl Session {
         let fanout = self.agent.fanout.clone();
         let mapped = mapping::find(fanout.remote.node(), partition);
         if mapped.is_none() {
-            // Nobody can tell any more how many waited.
+            // Count one, because nobody can tell any more how many messages waited.
             mapping::loss_of(fanout.remote.node(), partition).count();
         }
 
@@ -158,7 +165,7 @@ impl Session {
                 self.inbox.move_to(partition, from, true);
                 let room = self.agent.room(&mapped.rule.topic);
                 let response = AbortOnDrop::new(async move {
-                    // The result would be dropped, and the next read would begin at once.
+                    // While the log is in doubt, the result would be dropped and the next read would begin at once. So pause first.
                     if fanout.is_in_doubt(partition) {
                         sleep(RETRY_PAUSE).await;
                     }
@@ -180,7 +187,7 @@ impl Session {
     }
 
     /// Makes the matching messages of a read the current chunk.
-    fn take_read(&mut self, mapped: &Mapped, read: &Response) {
+    fn take_read(&mut self, mapped: &MappedPartition, read: &Response) {
         let mut filters = Trie::default();
         for (slot, filter) in self.filters() {
             filters.update(filter, |it| *it = Some(slot));
@@ -189,18 +196,21 @@ impl Session {
         let (chunk, found) = Chunk::select(&filters, mapped, read);
         let mut hits: Vec<_> = found
             .iter()
-            .flat_map(|(slot, places)| places.iter().map(|&place| Hit { place, slot: **slot }))
+            .flat_map(|(slot, indexes)| indexes.iter().map(|&place| Hit { place, slot: **slot }))
             .collect();
         hits.sort_unstable_by(|one, other| other.cmp(one));
 
         let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
         let online_from = backlog.map_or(0, |it| it.online_from);
         self.inbox.move_to(mapped.id, read.offset, true);
-        self.current = Some(Current { chunk: Arc::new(chunk), hits, online_from });
+        self.current = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from });
     }
 
     /// The next retained message that a subscription is owed, with its slot. `None` if nothing is owed.
-    pub(crate) fn poll_owed(&mut self, context: &mut Context<'_>) -> Poll<Option<(u64, Kept)>> {
+    pub(crate) fn poll_owed(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<(u64, RetainedMessage)>> {
         let Some(catch_up) = self.catch_up.as_deref_mut() else { return Poll::Ready(None) };
         while let Some(OwedRetained { slot, owed, barrier }) = catch_up.owed.front_mut() {
             let Some(subscription) = in_slot(&self.subscriptions, *slot) else {
@@ -255,7 +265,7 @@ impl Session {
         let epoch_checks = Vec::from_iter(
             self.catch_up.iter().flat_map(|it| &it.epoch_checks).map(|it| (it.partition, it.epoch)),
         );
-        // A task of its own, because a future that is not polled must not stand in line for room.
+        // A task of its own, because a future that is not polled must not wait in the queue for delivery memory.
         AbortOnDrop::new(async move {
             let remote = &agent.fanout.remote;
             let (partition, offset) = match source {
@@ -310,8 +320,8 @@ impl Session {
 
 impl MqttAgent {
     /// Whether the client may read a retained message. The permissions on the topic that the message came from count.
-    pub(crate) fn may_read_kept(&self, kept: &Kept) -> bool {
-        let Kept { partition, message, topic, .. } = kept;
+    pub(crate) fn may_read_kept(&self, kept: &RetainedMessage) -> bool {
+        let RetainedMessage { partition, message, topic, .. } = kept;
         // An earlier release let clients write below `$SYS`.
         if crate::special::is_system(&message.name) {
             return false;

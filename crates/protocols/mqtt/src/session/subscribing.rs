@@ -11,14 +11,15 @@ use gateway::{Kind, PartitionId, Result, incomplete};
 
 use super::directory::size_of;
 use super::{OwedRetained, PartitionBacklog, Session, SubscriptionSlot};
-use crate::driver::mapping::{self, Mapped};
+use crate::driver::mapping::{self, MappedPartition};
 use crate::driver::sharing::Subscriber;
 use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_FREE};
 use crate::machine::{
-    Backlog, Marks, Membership, Owed, Progress, Reply, Request, Resumed, Subscription, mark_of,
+    Backlog, Marks, Membership, PendingRetained, Progress, Reply, Request, Resumed, Subscription,
+    mark_of,
 };
 
-/// How long a client that comes back waits for the ends of its partitions. It can do without them.
+/// How long a reconnecting client waits for the end offsets of its partitions. It can do without them.
 const ENDS_WAIT: Duration = Duration::from_secs(1);
 
 /// When a subscription gets the retained messages.
@@ -94,13 +95,14 @@ impl Session {
         let ends = fanout.remote.barrier(&partitions).await?;
 
         for (mut subscription, retain_handling) in granted {
-            let known = self.place_of(&subscription);
-            let slot = known.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].slot);
+            let existing = self.place_of(&subscription);
+            let slot =
+                existing.map_or_else(|| fanout.next_slot(), |at| self.subscriptions[at].slot);
             if subscription.membership.is_none() {
                 let since = self.add_to_fanout(slot, &subscription.filter, &partitions, &ends);
                 let sends_retained = match retain_handling {
                     RetainHandling::Always => true,
-                    RetainHandling::IfNew => known.is_none(),
+                    RetainHandling::IfNew => existing.is_none(),
                     RetainHandling::Never => false,
                 };
                 if sends_retained {
@@ -108,7 +110,7 @@ impl Session {
                         slot,
                         &subscription.filter,
                         &since,
-                        known.is_none(),
+                        existing.is_none(),
                         usage.count,
                     );
                 }
@@ -118,7 +120,7 @@ impl Session {
             }
 
             self.begin_figures(slot, &subscription);
-            match known {
+            match existing {
                 Some(at) => self.replace_options(at, subscription),
                 None => {
                     self.add_subscription(slot, subscription);
@@ -169,7 +171,7 @@ impl Session {
     fn partitions_reached<'a>(
         &self,
         subscriptions: impl Iterator<Item = &'a Subscription> + Clone,
-    ) -> Vec<Mapped> {
+    ) -> Vec<MappedPartition> {
         let unshared = subscriptions.filter(|it| it.membership.is_none());
         mapping::all(self.remote().node(), |prefix| {
             unshared.clone().any(|it| names::reaches(&it.filter, prefix))
@@ -181,7 +183,7 @@ impl Session {
         &mut self,
         slot: u64,
         filter: &str,
-        partitions: &[Mapped],
+        partitions: &[MappedPartition],
         ends: &Marks,
     ) -> Marks {
         let mut reached = partitions.to_vec();
@@ -215,7 +217,7 @@ impl Session {
         let is_short = queue.len() < unsearched_max.max(SUBSCRIPTIONS_FREE);
 
         if is_new || is_short || queue.iter().all(|it| it.slot != slot) {
-            let owed = Owed { filter: filter.into(), after: String::new() };
+            let owed = PendingRetained { filter: filter.into(), after: String::new() };
             queue.push_back(OwedRetained { slot, owed, barrier: barrier.to_vec() });
         }
     }
@@ -300,8 +302,9 @@ impl Session {
         true
     }
 
-    /// Goes on with a stored session. All its partitions begin behind. Returns `None`, and changes nothing, if the shard
-    /// did not know one of them yet. The claim then has to be made again.
+    /// Resumes a stored session, and returns its progress. All its partitions begin behind.
+    ///
+    /// Returns `None`, and changes nothing, if the shard did not know one of them yet. The claim then has to be made again.
     pub(crate) async fn resume(&mut self, resumed: Resumed) -> Result<Option<Progress>> {
         let fanout = self.agent.fanout.clone();
         let Resumed { birth, subscriptions, mut progress, mut backlog, .. } = resumed;
@@ -366,7 +369,7 @@ impl Session {
     /// Empties `stored`, and finds the slot and the barrier for each subscription that is still owed retained messages.
     fn restore_owed(
         &self,
-        stored: &mut Vec<Owed>,
+        stored: &mut Vec<PendingRetained>,
         cursors: &BTreeMap<PartitionId, i64>,
     ) -> VecDeque<OwedRetained> {
         if stored.is_empty() {
@@ -374,7 +377,7 @@ impl Session {
         }
 
         let slots = BTreeMap::from_iter(self.filters().map(|(slot, filter)| (filter, slot)));
-        let restore = |owed: Owed| {
+        let restore = |owed: PendingRetained| {
             let slot = *slots.get(&*owed.filter)?;
             let since = &self.subscription(slot)?.since;
             // The partitions bring what is retained from these offsets on.

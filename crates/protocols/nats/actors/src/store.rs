@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use share::Holdings;
 
 use crate::limits::{ENTRY_BYTES, REPLY_KEPT_MS, TIMERS_PER_TICK_MAX};
-use crate::shares::{Owners, Shares};
+use crate::shares::{MemoryUsage, Owners};
 use crate::turn::{Effects, Id};
 
 /// The first byte of every value.
@@ -38,9 +38,9 @@ impl CallKey {
     }
 }
 
-/// What a durable actor keeps.
+/// What is stored for a durable actor.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Kept {
+pub(crate) struct StoredActor {
     pub state: Option<Bytes>,
     pub reminders: Vec<Reminder>,
 }
@@ -63,23 +63,23 @@ pub(crate) struct Reply {
 
 #[derive(Debug, Default)]
 pub(crate) struct Store {
-    pub states: HashMap<Id, Kept>,
+    pub states: HashMap<Id, StoredActor>,
     pub replies: HashMap<Arc<CallKey>, Reply>,
     expiries: Deadlines<i64, Arc<CallKey>>,
     /// By service, because a state has no user.
     pub state_bytes: Holdings,
-    pub reply_bytes: Shares,
+    pub reply_bytes: MemoryUsage,
     /// A record is of a later release, or damaged. Serving without it would lose a state.
     pub is_unreadable: bool,
 }
 
-impl Kept {
+impl StoredActor {
     pub(crate) fn size(&self, id: &Id) -> usize {
         let reminders = self
             .reminders
             .iter()
             .map(|it| size_of::<Reminder>() + it.name.len() + it.subject.len());
-        if *self == Kept::default() {
+        if *self == StoredActor::default() {
             0
         } else {
             ENTRY_BYTES
@@ -102,6 +102,7 @@ impl Reply {
 }
 
 impl Store {
+    /// Applies a record of the log. One that cannot be decoded marks the whole store as unreadable.
     pub(crate) fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         fn read<T: DeserializeOwned>(value: Option<&[u8]>) -> Option<Option<T>> {
             value.map_or(Some(None), |it| {
@@ -116,11 +117,11 @@ impl Store {
         self.is_unreadable |= applied.is_none();
     }
 
-    pub(crate) fn write_state(&mut self, id: &Id, kept: Kept, effects: &mut Effects) {
-        let kept = Some(kept).filter(|it| *it != Kept::default());
-        if self.states.get(id) != kept.as_ref() {
-            effects.records.push(record(&Key::State(id.clone()), kept.as_ref()));
-            self.set_state(id.clone(), kept);
+    pub(crate) fn write_state(&mut self, id: &Id, stored: StoredActor, effects: &mut Effects) {
+        let stored = Some(stored).filter(|it| *it != StoredActor::default());
+        if self.states.get(id) != stored.as_ref() {
+            effects.records.push(record(&Key::State(id.clone()), stored.as_ref()));
+            self.set_state(id.clone(), stored);
         }
     }
 
@@ -146,12 +147,12 @@ impl Store {
         }
     }
 
-    fn set_state(&mut self, id: Id, kept: Option<Kept>) {
+    fn set_state(&mut self, id: Id, stored: Option<StoredActor>) {
         let service = Some(id.service());
         self.state_bytes.remove(service, self.states.remove(&id).map_or(0, |it| it.size(&id)));
-        if let Some(kept) = kept {
-            self.state_bytes.add(service, kept.size(&id));
-            self.states.insert(id, kept);
+        if let Some(stored) = stored {
+            self.state_bytes.add(service, stored.size(&id));
+            self.states.insert(id, stored);
         }
     }
 

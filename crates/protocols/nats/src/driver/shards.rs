@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 #[derive(Debug)]
 pub struct Actors {
     node: Arc<Node>,
-    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
+    pub(crate) coordinator: Arc<Coordinator<HostedActors>>,
     queues: Mutex<Queues>,
 }
 
@@ -44,21 +44,21 @@ pub enum Job {
     Send(Vec<Effect>),
 }
 
-/// A shard with its next tick, and the place for its last effects.
+/// A shard as the coordinator runs it, with the time of its next tick, and the channel for its last effects when it ends.
 #[derive(Debug)]
-pub(crate) struct Hosted {
+pub(crate) struct HostedActors {
     pub shard: Shard,
     due: Option<Duration>,
-    farewells: mpsc::UnboundedSender<Vec<Effect>>,
+    last_effects: mpsc::UnboundedSender<Vec<Effect>>,
 }
 
 impl Actors {
     pub(crate) fn new(node: Arc<Node>) -> Actors {
         let (tasks, jobs) = mpsc::unbounded_channel();
-        let (farewells, last) = mpsc::unbounded_channel();
+        let (last_effects, last) = mpsc::unbounded_channel();
         let coordinator = Coordinator::new(
             node.env.clone(),
-            farewells,
+            last_effects,
             COMMIT_TIMEOUT,
             node.quorum.clone(),
             tasks,
@@ -124,7 +124,7 @@ impl Actors {
         }
     }
 
-    /// Passes on the jobs of all shards when they are due, each with its partition. For one task.
+    /// Calls `perform` with each job of all shards and its partition, once the job is due. Only one task may run this.
     pub async fn run(&self, perform: impl Fn(i32, Job)) {
         let mut queues = self.queues.lock().await;
         let mut waiting = FuturesUnordered::new();
@@ -133,12 +133,12 @@ impl Actors {
         loop {
             tokio::select! {
                 Some((number, effects)) = waiting.next() => perform(number, Job::Send(effects)),
-                // They have no call, so their partition does not matter.
+                // The last effects of a shard contain no call, so their partition does not matter.
                 Some(effects) = last.recv() => perform(0, Job::Send(effects)),
                 count = jobs.recv_many(&mut new, 1_024) => if count == 0 { return },
             }
 
-            // Jobs that come together wait together.
+            // The effects of one shard that arrive together wait for one commit.
             let mut together = BTreeMap::<_, (Offset, Vec<Effect>)>::new();
             for DueTask { shard, epoch, after, task } in new.drain(..) {
                 match task {
@@ -158,7 +158,9 @@ impl Actors {
         }
     }
 
-    /// Returns those effects that are still right once the records below an offset are committed, or lost.
+    /// Waits until the shard's records below `after` are committed, and returns the partition with the effects to send.
+    ///
+    /// If this node has lost the shard, that is only the replies, or nothing if the commit was not confirmed.
     async fn after_commit(
         &self,
         number: i32,
@@ -182,7 +184,11 @@ impl Actors {
     }
 
     /// The shard of a partition, if this node still leads it in that epoch.
-    fn shard_of(&self, number: i32, epoch: LeaderEpoch) -> Option<Arc<coordinator::Shard<Hosted>>> {
+    fn shard_of(
+        &self,
+        number: i32,
+        epoch: LeaderEpoch,
+    ) -> Option<Arc<coordinator::Shard<HostedActors>>> {
         self.coordinator.shard(number).filter(|it| it.epoch() == epoch)
     }
 
@@ -203,7 +209,7 @@ impl Actors {
     }
 }
 
-fn step(job: Option<Job>) -> Step<Hosted> {
+fn step(job: Option<Job>) -> Step<HostedActors> {
     Step {
         records: Vec::new(),
         transaction: None,
@@ -214,15 +220,15 @@ fn step(job: Option<Job>) -> Step<Hosted> {
 }
 
 /// The only request asks whether all is committed. Changes come through [`Actors::change`].
-impl Machine for Hosted {
+impl Machine for HostedActors {
     const TOPIC: &'static str = ACTORS_TOPIC;
     type Config = mpsc::UnboundedSender<Vec<Effect>>;
     type Request = ();
     type Reply = bool;
     type Task = Job;
 
-    fn create(farewells: Self::Config) -> Hosted {
-        Hosted { shard: Shard::default(), due: None, farewells }
+    fn create(last_effects: Self::Config) -> HostedActors {
+        HostedActors { shard: Shard::default(), due: None, last_effects }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
@@ -248,7 +254,7 @@ impl Machine for Hosted {
     }
 
     fn end(&mut self, _: Unavailable) -> Vec<(Token, bool)> {
-        let _ = self.farewells.send(self.shard.close());
+        let _ = self.last_effects.send(self.shard.close());
         Vec::new()
     }
 
