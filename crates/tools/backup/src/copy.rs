@@ -1,7 +1,7 @@
 //! Extends the copy of one partition.
 //!
-//! A copy is a stretch of the log without a gap. It begins again if the log has lost its end, or has deleted what follows it.
-//! It stores a manifest now and then, so the run after an interrupted one goes on from there.
+//! A copy is a contiguous range of the log. It restarts if the log was truncated, or has deleted the records that follow the copy. It
+//! stores a manifest at intervals, so the run after an interrupted one resumes from there.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Range;
@@ -13,24 +13,25 @@ use records::{LeaderEpoch, Offset, batches};
 use tokio::task::JoinHandle;
 
 use crate::error::{BackupError, malformed};
-use crate::index::Saved;
+use crate::index::SavedPartition;
 use crate::source::Source;
 
-/// Objects of one partition on their way to the bucket.
+/// The most uploads that one partition has in flight.
 const UPLOADS_AT_ONCE: usize = 3;
-/// The next run reads at most so many objects' records again.
+/// A manifest is stored after this many objects, which bounds what the run after an interruption has to read again.
 const OBJECTS_PER_MANIFEST: usize = 32;
-/// A copy that has to begin again more often would never end.
-const BEGINNINGS_MAX: usize = 100;
+/// The most restarts of one copy. A copy that needs more would never end.
+const RESTARTS_MAX: usize = 100;
 
 /// How far a copy goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Goal {
-    /// The present end. The copy is that of an earlier run, so it is checked first, and gives up what the log has deleted since.
+    /// Up to the log's current end. The copy comes from an earlier run, so it is checked first, and drops what the log has deleted
+    /// since.
     Renew,
-    /// The present end.
+    /// Up to the log's current end.
     CatchUp,
-    /// Exactly the end of these offsets, with all that the log had when it ended there.
+    /// Exactly up to `offsets.end`, with every record that the log had when it ended there.
     Moment {
         offsets: Range<i64>,
         /// The log of a mirror gets the gaps of its source.
@@ -38,31 +39,37 @@ pub(crate) enum Goal {
     },
 }
 
-pub(crate) struct Copy<'a> {
+/// Copies the batches of one partition from its leader to objects in the bucket.
+pub(crate) struct PartitionCopy<'a> {
     source: &'a Source<'a>,
     folder: Folder,
-    saved: Saved,
-    /// `None` while the stored one is still right.
+    saved: SavedPartition,
+    /// The manifest with its pending changes. `None` while the stored manifest is still current.
     manifest: Option<Manifest>,
     /// The names of objects that the bucket has already.
     stored: HashSet<String>,
-    /// The first offset and the end of earlier objects. New ones with the same bounds need no upload, or replace a lost one.
+    /// The end offset of each earlier object, by its first offset. A new object with the same bounds needs no upload, or replaces a
+    /// lost one.
     bounds: BTreeMap<i64, i64>,
     draft: Draft,
     uploads: VecDeque<JoinHandle<Result<(), BucketError>>>,
     objects: usize,
 }
 
-impl Drop for Copy<'_> {
+impl Drop for PartitionCopy<'_> {
     fn drop(&mut self) {
         self.uploads.iter().for_each(JoinHandle::abort);
     }
 }
 
-impl<'a> Copy<'a> {
-    pub(crate) fn new(source: &'a Source<'a>, folder: Folder, saved: Saved) -> Copy<'a> {
+impl<'a> PartitionCopy<'a> {
+    pub(crate) fn new(
+        source: &'a Source<'a>,
+        folder: Folder,
+        saved: SavedPartition,
+    ) -> PartitionCopy<'a> {
         let draft = Draft::at(Offset(saved.end));
-        Copy {
+        PartitionCopy {
             source,
             folder,
             saved,
@@ -75,16 +82,16 @@ impl<'a> Copy<'a> {
         }
     }
 
-    /// `None` if the topic is gone.
+    /// Copies batches until `goal` is reached, and returns the partition's entry for the backup. `None` if the topic was deleted.
     #[env::boxed]
-    pub(crate) async fn run(&mut self, goal: Goal) -> Result<Option<Saved>, BackupError> {
+    pub(crate) async fn run(&mut self, goal: Goal) -> Result<Option<SavedPartition>, BackupError> {
         let start_before = self.saved.start;
         if goal == Goal::Renew {
             self.review().await?;
         }
 
         let mut target = None;
-        let mut beginnings = 0;
+        let mut restarts = 0;
         loop {
             let from = self.end();
             let is_old = goal == Goal::Renew && target.is_none();
@@ -92,11 +99,12 @@ impl<'a> Copy<'a> {
                 return Ok(None);
             };
 
-            // A start goes back only in a recovery, which an empty copy has no batch to notice by.
+            // The log start offset moves back only in a recovery. An empty copy has no last batch to compare, so this is its only sign
+            // of one.
             let has_gone_back = self.saved.last.is_none() && answer.start < self.saved.start;
             if answer.has_diverged || from < answer.start || has_gone_back {
-                beginnings += 1;
-                if beginnings > BEGINNINGS_MAX
+                restarts += 1;
+                if restarts > RESTARTS_MAX
                     || matches!(&goal, Goal::Moment { offsets, .. } if answer.start > offsets.start)
                 {
                     return Err(malformed("its records are deleted faster than they are copied"));
@@ -133,7 +141,7 @@ impl<'a> Copy<'a> {
         self.draft.offsets().end.0
     }
 
-    /// Adds batches until the copy reaches `end`. Returns whether offsets are missing among them.
+    /// Appends the fetched batches until the copy reaches `end`. Returns whether offsets are missing among them.
     async fn take(&mut self, answer: &StoredBatches, end: i64) -> Result<bool, BackupError> {
         let mut has_gap = false;
         for batch in batches(&answer.batches) {
@@ -153,6 +161,7 @@ impl<'a> Copy<'a> {
         Ok(has_gap)
     }
 
+    /// Whether the draft should end here, so that its bounds line up with those of an object from an earlier run.
     fn is_at_earlier_bound(&self) -> bool {
         match self.bounds.get(&self.draft.offsets().start.0) {
             Some(end) => *end == self.end(),
@@ -160,8 +169,10 @@ impl<'a> Copy<'a> {
         }
     }
 
-    /// Finds out what the bucket has. A compacted log is read again, because the copy may lack tombstones, and has what the log
-    /// has dropped. So is a log whose copy has lost an object.
+    /// Lists the partition's objects in the bucket, and decides where the copy resumes.
+    ///
+    /// A compacted log is read again from its start, because the copy may lack tombstones, and still has records that the log has
+    /// dropped. So is a log whose copy has lost an object.
     async fn review(&mut self) -> Result<(), BackupError> {
         if self.saved.manifest.is_none() {
             // An empty partition costs no request to the bucket.
@@ -173,7 +184,9 @@ impl<'a> Copy<'a> {
         let mut newest_end = 0;
         for (entry, _) in self.folder.objects(0).await? {
             newest_end = newest_end.max(entry.end);
-            self.bounds.extend((!self.saved.is_compacted).then_some((entry.first, entry.end)));
+            if !self.saved.is_compacted {
+                self.bounds.insert(entry.first, entry.end);
+            }
             self.stored.insert(entry.name);
         }
         if self.saved.is_compacted {
@@ -181,9 +194,10 @@ impl<'a> Copy<'a> {
             return Ok(());
         }
 
-        let later = match newest_end > self.saved.end {
-            true => self.folder.manifest_after(self.saved.end.unsigned_abs()).await?,
-            false => None,
+        let later = if newest_end > self.saved.end {
+            self.folder.manifest_after(self.saved.end.unsigned_abs()).await?
+        } else {
+            None
         };
         for name in later.into_iter().chain(self.saved.manifest.clone()) {
             match self.continue_after(name).await {
@@ -196,7 +210,8 @@ impl<'a> Copy<'a> {
         Ok(())
     }
 
-    /// Takes a manifest for the copy so far, if the bucket has all its objects. The leader then compares the last batch.
+    /// Resumes the copy after the last object of the manifest `name`. Fails with `Missing` unless the bucket has all its objects. With
+    /// the next read, the leader checks that its log still has the copy's last batch.
     async fn continue_after(&mut self, name: String) -> Result<(), BucketError> {
         let manifest = self.folder.manifest(&name).await?;
         let entries = self.folder.entries(&manifest, self.saved.start).await?;
@@ -221,6 +236,7 @@ impl<'a> Copy<'a> {
         Ok(())
     }
 
+    /// Discards what was copied so far, and restarts the copy at the offset `start`.
     fn begin_at(&mut self, start: i64) {
         self.saved.start = start;
         self.saved.last = None;
@@ -228,6 +244,7 @@ impl<'a> Copy<'a> {
         self.draft = Draft::at(Offset(start));
     }
 
+    /// Returns the manifest for editing, without the objects below the copy's start offset. Loads the stored manifest on first use.
     async fn edited(&mut self) -> Result<&mut Manifest, BucketError> {
         let manifest = match (self.manifest.take(), &self.saved.manifest) {
             (Some(manifest), _) => manifest,
@@ -239,7 +256,7 @@ impl<'a> Copy<'a> {
         Ok(manifest)
     }
 
-    /// Makes an object of the draft, if that has any batch.
+    /// Turns the draft into an object and starts its upload, unless the draft is empty or the bucket has that object.
     async fn flush(&mut self) -> Result<(), BackupError> {
         let offsets = self.draft.offsets();
         if offsets.is_empty() {
@@ -264,8 +281,9 @@ impl<'a> Copy<'a> {
         Ok(())
     }
 
-    async fn wait_for_uploads(&mut self, left: usize) -> Result<(), BackupError> {
-        while self.uploads.len() > left
+    /// Waits for the oldest uploads, until at most `in_flight_max` remain.
+    async fn wait_for_uploads(&mut self, in_flight_max: usize) -> Result<(), BackupError> {
+        while self.uploads.len() > in_flight_max
             && let Some(upload) = self.uploads.pop_front()
         {
             upload.await.map_err(malformed)??;
@@ -281,7 +299,9 @@ impl<'a> Copy<'a> {
         Ok(())
     }
 
-    async fn finish(&mut self, start_before: i64) -> Result<Saved, BackupError> {
+    /// Uploads the last object, stores the manifest if it has changed, and returns the partition's entry for the backup. `start_before`
+    /// is the copy's start offset before this run.
+    async fn finish(&mut self, start_before: i64) -> Result<SavedPartition, BackupError> {
         self.flush().await?;
         self.saved.end = self.end();
         let start = self.saved.start;
@@ -298,6 +318,6 @@ impl<'a> Copy<'a> {
         let manifest = self.edited().await?;
         let bytes = folder.size_from(manifest, start).await?;
         let newest_ms = Some(manifest.max_timestamp()).filter(|it| *it >= 0);
-        Ok(Saved { bytes, newest_ms, ..self.saved.clone() })
+        Ok(SavedPartition { bytes, newest_ms, ..self.saved.clone() })
     }
 }

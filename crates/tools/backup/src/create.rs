@@ -4,8 +4,8 @@
 //! 2. From here on, the nodes neither trim nor compact. It copies what has come since.
 //! 3. It takes a [`Moment`], and copies exactly up to that.
 //!
-//! Steps 2 and 3 run again if records were deleted before they were copied, because their effects may lie after the moment.
-//! A partition that keeps failing holds up no other. The backup then has its last copy, and is incomplete.
+//! Steps 2 and 3 run again if records were deleted before they were copied, because their effects may lie after the moment. A partition
+//! that keeps failing does not block the others. The backup then has that partition's last good copy, and is incomplete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,9 +19,9 @@ use gateway::admin::AdminRequest;
 use metadata::{ConfigResource, Image, Level, TopicImage};
 use uuid::Uuid;
 
-use crate::copy::{Copy, Goal};
+use crate::copy::{Goal, PartitionCopy};
 use crate::error::{BackupError, malformed};
-use crate::index::{Backup, Key, RESTORING, Saved};
+use crate::index::{Backup, Key, RESTORING, SavedPartition};
 use crate::lock::{Lock, Purpose};
 use crate::moment::{Moment, is_durable};
 use crate::progress::Progress;
@@ -36,9 +36,10 @@ const SMALL_AT_ONCE: usize = 16;
 const ROUNDS_MAX: usize = 12;
 /// How often a run may lose its lock, and begin again with what it has stored.
 const ATTEMPTS_MAX: usize = 10;
-/// The limit of a round's first pause. It doubles, for a command that is far from its cluster.
+/// The time limit of the first pause of acknowledgements in step 3. It doubles with each attempt, to allow for a high latency to the
+/// cluster.
 const FIRST_PAUSE_MAX: Duration = Duration::from_millis(250);
-/// A partition may be without a leader for so long.
+/// How long to wait for a partition that has no leader.
 const LEADER_PATIENCE: Duration = Duration::from_secs(60);
 /// Kafka's default of `delete.retention.ms`.
 const TOMBSTONES_MS: i64 = 86_400_000;
@@ -60,24 +61,26 @@ impl std::fmt::Debug for Options {
     }
 }
 
-type Copies = BTreeMap<Key, Saved>;
+type Copies = BTreeMap<Key, SavedPartition>;
 
+/// One attempt to make a backup, under one lock.
 struct Run<'a> {
     source: &'a Source<'a>,
     bucket: &'a Bucket,
     options: &'a Options,
     began_ms: i64,
     identity: Uuid,
-    /// Those of the last backup, and those that this run has checked or made.
+    /// The copies that earlier backups have made.
     earlier: Copies,
+    /// The copies that this run has checked or made.
     copies: Copies,
     /// Why partitions have failed since the last pass began.
     failures: BTreeMap<Key, String>,
 }
 
-/// One partition in one pass.
+/// The work of copying one partition in one pass.
 struct Task {
-    saved: Saved,
+    saved: SavedPartition,
     goal: Goal,
     is_compacted: bool,
     /// Whether the deletion of its topic is a failure.
@@ -132,7 +135,8 @@ pub async fn create(
     Err(BucketError::Failed("the lock of this backup cannot be renewed".to_owned()).into())
 }
 
-/// Sets the metric of the last backup's age. A backup of some topics would hide that those of all fail.
+/// Reports a complete backup to the controller, for the metric of the last backup's age. A backup of only some topics is not reported,
+/// because it would hide that the backups of the whole cluster fail.
 async fn note_complete(source: &Source<'_>, backup: &Backup) {
     if backup.is_of_cluster() {
         // After a failure, the metric errs on the safe side.
@@ -155,7 +159,7 @@ async fn last_copies(
         };
 
         for saved in backup.partitions.into_iter().filter(|it| it.manifest.is_some()) {
-            copies.entry(saved.key()).or_insert(Saved { failure: None, ..saved });
+            copies.entry(saved.key()).or_insert(SavedPartition { failure: None, ..saved });
         }
         if backup.selection == *selection || backup.selection == Selection::default() {
             break;
@@ -165,6 +169,7 @@ async fn last_copies(
 }
 
 impl Run<'_> {
+    /// Runs the three steps of the module's header, and stores the backup.
     #[env::boxed]
     async fn make(&mut self) -> Result<Backup, BackupError> {
         let source = self.source;
@@ -188,7 +193,8 @@ impl Run<'_> {
         self.store(outcome?).await
     }
 
-    /// Steps 2 and 3.
+    /// Repeats steps 2 and 3 until all partitions are copied up to one moment, and returns that moment. Stops trying for partitions
+    /// that have failed in two consecutive passes, and after [`ROUNDS_MAX`] passes.
     async fn reach_moment(&mut self) -> Result<Moment, BackupError> {
         let mut failed_before = BTreeSet::from_iter(self.failures.keys().copied());
         let mut rounds = 0;
@@ -213,7 +219,7 @@ impl Run<'_> {
         }
     }
 
-    /// The chosen partitions.
+    /// The topic and the number of each selected partition.
     fn partitions<'i>(&self, image: &'i Image) -> Vec<(&'i TopicImage, i32)> {
         let chosen = image.topics().filter(|it| self.options.selection.has(&it.name));
         chosen
@@ -221,7 +227,8 @@ impl Run<'_> {
             .collect()
     }
 
-    fn last_copy(&self, topic: &TopicImage, partition: i32) -> Saved {
+    /// The newest copy of a partition: from this run, else from an earlier backup, else an empty one.
+    fn last_copy(&self, topic: &TopicImage, partition: i32) -> SavedPartition {
         let key = (topic.id.0, partition);
         self.copies
             .get(&key)
@@ -230,16 +237,18 @@ impl Run<'_> {
             .unwrap_or_else(|| empty(topic, partition))
     }
 
+    /// Copies each selected partition up to its current end, `at_once` of them at a time. Resets `failures` first.
     async fn catch_up(&mut self, image: &Image, at_once: usize) -> Result<(), BackupError> {
         let mut tasks = Vec::new();
         for (topic, number) in self.partitions(image) {
             let is_compacted = is_compacted(image, topic);
-            let kept_ms =
+            let tombstone_retention_ms =
                 setting(image, topic, "delete.retention.ms", "log.cleaner.delete.retention.ms")
                     .and_then(|it| it.parse().ok());
             // Tombstones and markers that came after the first pass may be gone by now.
             let is_stale = is_compacted
-                && self.source.now_ms() - self.began_ms >= kept_ms.unwrap_or(TOMBSTONES_MS);
+                && self.source.now_ms() - self.began_ms
+                    >= tombstone_retention_ms.unwrap_or(TOMBSTONES_MS);
 
             let mut saved = self.last_copy(topic, number);
             saved.is_compacted |= is_compacted;
@@ -256,7 +265,8 @@ impl Run<'_> {
         self.copy(tasks, at_once).await
     }
 
-    /// Tries a few times to get all ends.
+    /// Takes a moment, and retries with a longer pause while it lacks the end offset of a selected partition, or a topic has vanished.
+    /// At the longest pause, it returns the moment as it is.
     async fn take_moment(&self) -> Result<Moment, BackupError> {
         let mut time_max = FIRST_PAUSE_MAX;
         loop {
@@ -277,7 +287,8 @@ impl Run<'_> {
         }
     }
 
-    /// The partitions that have grown. New ones come first, because they are the likeliest to be deleted soon.
+    /// Returns a task for each partition whose copy ends before `moment`, and records a failure for those without a usable end offset.
+    /// New partitions come first, because they are the likeliest to be deleted soon.
     fn tasks_up_to(&mut self, moment: &Moment) -> Vec<Task> {
         let mut tasks = Vec::new();
         for (topic, number) in self.partitions(&moment.image) {
@@ -291,7 +302,7 @@ impl Run<'_> {
                         || (offsets.is_empty() && offsets.end > saved.end) =>
                 {
                     let saved = if offsets.is_empty() {
-                        Saved { end: offsets.end, ..saved }.emptied()
+                        SavedPartition { end: offsets.end, ..saved }.emptied()
                     } else {
                         saved
                     };
@@ -318,7 +329,8 @@ impl Run<'_> {
         tasks
     }
 
-    /// The ends of the moment may be those of other records in a log that has lost its end during the round.
+    /// Marks the partitions as failed whose logs a recovery may have truncated since the metadata `before`. In such a log, the moment's
+    /// end offset may belong to other records. Fails if the whole cluster was recovered.
     async fn note_recoveries(&mut self, before: &Image) -> Result<(), BackupError> {
         let image = self.source.image().await?;
         if image.identity().map(|it| it.id) != Some(self.identity) {
@@ -338,7 +350,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Fails only if the whole bucket or the whole cluster does.
+    /// Runs the tasks, `at_once` at a time, and records each outcome in `copies` or `failures`. Returns an error only if the whole
+    /// bucket or the whole cluster fails.
     async fn copy(&mut self, tasks: Vec<Task>, at_once: usize) -> Result<(), BackupError> {
         let Run { source, bucket, identity, .. } = *self;
         let copying = tasks.into_iter().map(|task: Task| async move {
@@ -347,11 +360,14 @@ impl Run<'_> {
                 bucket,
                 &format!("{identity}/{}/{}", task.saved.topic_id, task.saved.partition),
             );
-            let outcome = match Copy::new(source, folder, task.saved).run(task.goal).await {
+            let outcome = match PartitionCopy::new(source, folder, task.saved).run(task.goal).await
+            {
                 Ok(None) if task.must_exist => {
                     Err("it was deleted before it was copied".to_owned())
                 }
-                Ok(saved) => Ok(saved.map(|it| Saved { is_compacted: task.is_compacted, ..it })),
+                Ok(saved) => {
+                    Ok(saved.map(|it| SavedPartition { is_compacted: task.is_compacted, ..it }))
+                }
                 Err(error) => {
                     check_both_sides(source, bucket, identity).await?;
                     Err(error.to_string())
@@ -371,18 +387,20 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// A partition that is not chosen needs its end, because the positions of its groups must not lie beyond that.
-    async fn without_records(&self, saved: Saved, moment: &Moment) -> Saved {
+    /// Makes the entry of a partition that is not selected: no records, but its end offset. A restore needs that, because the committed
+    /// offsets of groups must not lie beyond the end of the log.
+    async fn without_records(&self, saved: SavedPartition, moment: &Moment) -> SavedPartition {
         let end = match moment.offsets.get(&saved.key()) {
             Some(offsets) => offsets.end,
             None => match self.source.read(&saved, i64::MAX, false).await {
                 Ok(bounds) => bounds.map_or(0, |it| it.end),
-                Err(error) => return Saved { failure: Some(error.to_string()), ..saved },
+                Err(error) => return SavedPartition { failure: Some(error.to_string()), ..saved },
             },
         };
-        Saved { end, ..saved }.emptied()
+        SavedPartition { end, ..saved }.emptied()
     }
 
+    /// Writes the backup's index object, with an entry for each partition and the metadata of `moment`.
     async fn store(&mut self, moment: Moment) -> Result<Backup, BackupError> {
         let mut partitions = Vec::new();
         for topic in moment.image.topics() {
@@ -392,7 +410,7 @@ impl Run<'_> {
                     self.failures.insert(key, RESTORING.to_owned());
                 }
                 partitions.push(match self.options.selection.has(&topic.name) {
-                    true => Saved {
+                    true => SavedPartition {
                         failure: self.failures.remove(&key),
                         ..self.last_copy(topic, number)
                     },
@@ -422,7 +440,8 @@ impl Run<'_> {
     }
 }
 
-/// Tells the failure of one partition from one that would make each of them wait in vain.
+/// Checks that the cluster answers and that the bucket accepts writes. This distinguishes the failure of one partition from an outage,
+/// in which each partition would wait for its own timeout.
 async fn check_both_sides(
     source: &Source<'_>,
     bucket: &Bucket,
@@ -438,13 +457,24 @@ fn is_compacted(image: &Image, topic: &TopicImage) -> bool {
         .is_some_and(|it| it.contains("compact"))
 }
 
-/// A topic's own value, or else the one that all nodes share.
-fn setting<'a>(image: &'a Image, topic: &TopicImage, own: &str, shared: &str) -> Option<&'a str> {
-    let own =
-        image.config(&ConfigResource::Topic(topic.name.to_string())).and_then(|it| it.get(own));
-    own.map(String::as_str).or_else(|| image.shared_setting(shared))
+/// The topic's value of `topic_key`, or else the cluster-wide value of `cluster_key`.
+fn setting<'a>(
+    image: &'a Image,
+    topic: &TopicImage,
+    topic_key: &str,
+    cluster_key: &str,
+) -> Option<&'a str> {
+    let of_topic = image
+        .config(&ConfigResource::Topic(topic.name.to_string()))
+        .and_then(|it| it.get(topic_key));
+    of_topic.map(String::as_str).or_else(|| image.shared_setting(cluster_key))
 }
 
-fn empty(topic: &TopicImage, partition: i32) -> Saved {
-    Saved { topic: topic.name.to_string(), topic_id: topic.id.0, partition, ..Saved::default() }
+fn empty(topic: &TopicImage, partition: i32) -> SavedPartition {
+    SavedPartition {
+        topic: topic.name.to_string(),
+        topic_id: topic.id.0,
+        partition,
+        ..SavedPartition::default()
+    }
 }

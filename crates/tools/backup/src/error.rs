@@ -20,7 +20,7 @@ pub enum BackupError {
         "the metadata has users, rules or other secrets, which need a password; set WALSER_BACKUP_PASSWORD"
     )]
     NoPassword,
-    /// The password does not open the metadata.
+    /// The password does not decrypt the metadata.
     #[error("WALSER_BACKUP_PASSWORD is not the password of this backup")]
     WrongPassword,
     /// There is a password, and the backup has none.
@@ -40,7 +40,7 @@ pub enum BackupError {
     /// The new log cannot be written.
     #[error("{0}")]
     Log(String),
-    /// One of these concerns a partition.
+    /// Another of these errors, with the partition that it concerns.
     #[error("{topic}-{partition}: {error}")]
     Of {
         /// The topic's name.

@@ -1,4 +1,4 @@
-//! The object that makes a backup: where each partition ends, and the metadata (docs/format/bucket.md).
+//! The index object of a backup: where each partition ends, and the cluster's metadata (docs/format/bucket.md).
 
 use archive::{Folder, seal};
 use base64::Engine;
@@ -26,13 +26,13 @@ pub struct Backup {
     pub id: String,
     /// The `cluster.id` of its cluster.
     pub cluster_id: String,
-    /// The identity of that cluster, which names the folder with the records.
+    /// The identity of that cluster, which is the bucket prefix of its records.
     pub identity: Uuid,
-    /// It has all that was acknowledged before this time, and that readers still needed.
+    /// When the backup began. It has all records that were acknowledged before this time, and that consumers still needed.
     pub began_ms: i64,
     /// All partitions end where they did at this time. Release 0.4.0 had no common moment.
     pub moment_ms: Option<i64>,
-    /// The topics whose records it has. It has the others empty.
+    /// The topics whose records the backup has. All other topics are saved empty.
     #[serde(default)]
     pub selection: Selection,
     /// Topics that were deleted around that moment, so that it may lack messages which have moved out of them.
@@ -41,7 +41,7 @@ pub struct Backup {
     /// The size of the objects that it has added to the bucket.
     pub new_bytes: u64,
     /// The partitions, by topic and number.
-    pub partitions: Vec<Saved>,
+    pub partitions: Vec<SavedPartition>,
     pub(crate) encryption: Option<Encryption>,
     /// The records of the metadata in postcard, perhaps encrypted, in base64.
     pub(crate) metadata: String,
@@ -49,7 +49,7 @@ pub struct Backup {
 
 /// One partition in a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Saved {
+pub struct SavedPartition {
     /// The topic's name.
     pub topic: String,
     /// Its id.
@@ -72,17 +72,17 @@ pub struct Saved {
     pub(crate) manifest: Option<String>,
 }
 
-/// The failure of a partition whose topic was being restored. Such a copy must not be taken for the topic.
+/// The failure of a partition whose topic was being restored. Such a partial copy must not be mistaken for the whole topic.
 pub(crate) const RESTORING: &str = "its restore is not finished";
 
 /// A topic id, and the number of a partition.
 pub(crate) type Key = (Uuid, i32);
 
-impl Saved {
-    /// What it lacks, if the backup could not copy all of it.
+impl SavedPartition {
+    /// A message about the missing records, if the backup could not copy the whole partition.
     #[must_use]
     pub fn lack(&self) -> Option<String> {
-        let Saved { topic, partition, end, .. } = self;
+        let SavedPartition { topic, partition, end, .. } = self;
         self.failure.as_ref().map(|cause| {
             format!("{topic}-{partition} lacks the records from offset {end} on: {cause}")
         })
@@ -90,8 +90,8 @@ impl Saved {
 
     /// A copy of this partition that keeps its end offset and has no records.
     #[must_use]
-    pub fn emptied(&self) -> Saved {
-        Saved {
+    pub fn emptied(&self) -> SavedPartition {
+        SavedPartition {
             start: self.end,
             bytes: 0,
             newest_ms: None,
@@ -117,15 +117,15 @@ pub(crate) fn name_of(id: &str) -> String {
 }
 
 impl Backup {
-    /// What it lacks. A complete backup lacks nothing.
+    /// A message for each incomplete partition and each vanished topic. Empty if the backup is complete.
     #[must_use]
     pub fn lacks(&self) -> Vec<String> {
         let vanished =
             self.vanished.iter().map(|it| format!("{it} was deleted before it was copied"));
-        self.partitions.iter().filter_map(Saved::lack).chain(vanished).collect()
+        self.partitions.iter().filter_map(SavedPartition::lack).chain(vanished).collect()
     }
 
-    /// It has all that was acknowledged before this time.
+    /// The time of the backup. It has all records that were acknowledged before then.
     #[must_use]
     pub fn time_ms(&self) -> i64 {
         self.moment_ms.unwrap_or(self.began_ms)
@@ -140,7 +140,7 @@ impl Backup {
             .map(|it| &*it.topic)
     }
 
-    /// Whether it stands for the whole cluster. It may exclude some topics, but not all.
+    /// Whether this counts as a backup of the whole cluster: it names no topics, and does not exclude all of them.
     #[must_use]
     pub fn is_of_cluster(&self) -> bool {
         let Selection { topics, excluded } = &self.selection;
@@ -164,7 +164,7 @@ impl Backup {
         Ok(ids)
     }
 
-    /// Reads one of them.
+    /// Reads the backup with this id from the bucket.
     #[env::boxed]
     pub async fn read(bucket: &Bucket, id: &str) -> Result<Backup, BackupError> {
         let name = name_of(id);
@@ -174,7 +174,7 @@ impl Backup {
         Ok(Backup { id: id.to_owned(), ..backup })
     }
 
-    /// Stores it, which gives it its id.
+    /// Writes the index object to the bucket, and sets `id` from the time and the object's checksum.
     pub(crate) async fn store(&mut self, bucket: &Bucket, now_ms: i64) -> Result<(), BackupError> {
         let (content, crc) = seal::seal(serde_json::to_vec(self).map_err(malformed)?, KIND);
         if content.len() as u64 > BYTES_MAX {
@@ -212,6 +212,7 @@ impl Backup {
         })
     }
 
+    /// Puts the metadata records into the backup, encrypted if there is a password. Fails if they have secrets and there is none.
     pub(crate) fn set_metadata(
         &mut self,
         env: &Env,

@@ -20,9 +20,9 @@ mod topics;
 
 pub use create::{Options, create};
 pub use error::BackupError;
-pub use index::{Backup, Saved};
+pub use index::{Backup, SavedPartition};
 pub use progress::Progress;
-pub use prune::{Keep, Pruned, prune};
+pub use prune::{BackupRetention, PruneReport, prune};
 pub use reader::OnLoss;
 pub use restore::{verify, write_log};
 pub use selection::Selection;

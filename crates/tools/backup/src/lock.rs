@@ -1,7 +1,8 @@
-//! Keeps backups and `prune` apart, without conditional writes. Each stores its own lock, and then looks for one of the other kind.
+//! Mutual exclusion between backups and `prune`, without conditional writes. Each stores its own lock, and then looks for a conflicting
+//! one.
 //!
-//! A lock is an empty object whose name has a time. Its owner stores newer ones, and stops its work well before others would take
-//! the last for dead. That margin covers clocks that differ, and requests that land late.
+//! A lock is an empty object whose name has a time. Its owner keeps storing newer ones, and stops its work well before others would
+//! consider the last one expired. That margin covers clock skew and requests that land late.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -19,8 +20,9 @@ use crate::progress::Progress;
 
 const FOLDER: &str = "locks";
 const RENEW_EVERY: Duration = Duration::from_secs(20);
-/// The age up to which its owner relies on a lock, and that from which others ignore it.
+/// The owner relies on its lock up to this age.
 const RELIABLE_MS: i64 = 120_000;
+/// Other processes ignore a lock from this age on.
 const DEAD_MS: i64 = 300_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,23 +44,28 @@ impl Purpose {
 }
 
 /// A lock in the bucket.
-pub(crate) struct Found {
+pub(crate) struct LockObject {
     pub(crate) name: String,
     pub(crate) purpose: Purpose,
     pub(crate) time_ms: i64,
 }
 
-impl Found {
-    pub(crate) async fn all(bucket: &Bucket) -> Result<Vec<Found>, BucketError> {
-        Ok(bucket.list(FOLDER, usize::MAX).await?.into_iter().filter_map(Found::parse).collect())
+impl LockObject {
+    pub(crate) async fn all(bucket: &Bucket) -> Result<Vec<LockObject>, BucketError> {
+        Ok(bucket
+            .list(FOLDER, usize::MAX)
+            .await?
+            .into_iter()
+            .filter_map(LockObject::parse)
+            .collect())
     }
 
-    fn parse(name: String) -> Option<Found> {
+    fn parse(name: String) -> Option<LockObject> {
         let purpose = [Purpose::Create, Purpose::Prune, Purpose::Resume]
             .into_iter()
             .find(|it| name.ends_with(it.ending()))?;
         let time_ms = name.rsplit('/').next()?.split('-').next()?.parse().ok()?;
-        Some(Found { name, purpose, time_ms })
+        Some(LockObject { name, purpose, time_ms })
     }
 
     pub(crate) fn is_alive(&self, now_ms: i64) -> bool {
@@ -77,7 +84,8 @@ pub(crate) struct Lock<'a> {
 }
 
 impl<'a> Lock<'a> {
-    /// Waits as long as the bucket's requests do. Backups do not wait for each other, and go before a waiting `prune`.
+    /// Acquires the lock, and waits for conflicting ones as long as the bucket retries its requests. Backups do not wait for each
+    /// other, and have priority over a waiting `prune`.
     pub(crate) async fn take(
         env: &'a Env,
         bucket: &Bucket,
@@ -96,11 +104,11 @@ impl<'a> Lock<'a> {
         loop {
             let time_ms = lock.store(bucket).await?;
             lock.renewed_ms.store(time_ms, Ordering::Relaxed);
-            let is_rival = |it: &Found| {
+            let is_rival = |it: &LockObject| {
                 let excludes = purpose == Purpose::Prune || it.purpose == Purpose::Prune;
                 excludes && it.is_alive(time_ms) && !lock.names.lock().contains(&it.name)
             };
-            let Some(rival) = Found::all(bucket).await?.into_iter().find(is_rival) else {
+            let Some(rival) = LockObject::all(bucket).await?.into_iter().find(is_rival) else {
                 return Ok(lock);
             };
 
@@ -120,12 +128,12 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Does the work, and renews the lock meanwhile. `None` if that has failed for too long.
+    /// Runs `work`, and renews the lock meanwhile. Cancels the work and returns `None` if renewals have failed for too long.
     pub(crate) async fn hold<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         let mut renewing = pin!(self.renew());
         poll_fn(|context| {
-            // Before each step, because the process may have been suspended.
+            // The age is checked before each poll, because the process may have been suspended.
             if self.env.clock.wall_ms() - self.renewed_ms.load(Ordering::Relaxed) > RELIABLE_MS {
                 return Poll::Ready(None);
             }
@@ -135,14 +143,15 @@ impl<'a> Lock<'a> {
         .await
     }
 
+    /// Stores a new lock object at intervals, and deletes this process's expired ones. Never returns.
     async fn renew(&self) {
         loop {
             env::clock::sleep(RENEW_EVERY).await;
             if let Ok(time_ms) = self.store(&self.bucket).await {
                 self.renewed_ms.store(time_ms, Ordering::Relaxed);
-                // A listing that runs now could miss both the new name and a deleted one, so only dead ones go.
+                // A concurrent listing could miss both the new object and a deleted one, so only expired objects are deleted.
                 let is_dead = |name: &mut String| {
-                    Found::parse(name.clone()).is_none_or(|it| !it.is_alive(time_ms))
+                    LockObject::parse(name.clone()).is_none_or(|it| !it.is_alive(time_ms))
                 };
                 let dead = Vec::from_iter(self.names.lock().extract_if(.., is_dead));
                 _ = self.bucket.delete(&dead).await;
@@ -150,7 +159,7 @@ impl<'a> Lock<'a> {
         }
     }
 
-    /// Returns the time in the new name.
+    /// Stores a new lock object, and returns the time in its name.
     async fn store(&self, bucket: &Bucket) -> Result<i64, BucketError> {
         let time_ms = self.env.clock.wall_ms();
         let name = self.name(self.purpose, time_ms);
@@ -162,13 +171,13 @@ impl<'a> Lock<'a> {
         format!("{FOLDER}/{time_ms}-{:016x}{}", self.env.random.next_u64(), purpose.ending())
     }
 
-    /// If this fails, as with credentials that may not delete, the lock ends by itself.
+    /// Deletes this process's lock objects. If that fails, as with credentials that may not delete, the lock expires by itself.
     pub(crate) async fn release(&self) {
         let names = self.names.lock().clone();
         _ = self.bucket.delete(&names).await;
     }
 
-    /// Releases the lock, but `prune` goes on sparing the objects that no backup lists yet.
+    /// Releases the lock, and leaves a `Resume` marker so that `prune` does not delete the objects that no backup lists yet.
     pub(crate) async fn release_unfinished(&self) {
         let name = self.name(Purpose::Resume, self.env.clock.wall_ms());
         if self.bucket.put(&name, Bytes::new()).await.is_ok() {

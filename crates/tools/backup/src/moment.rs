@@ -17,29 +17,31 @@ use metadata::{Image, NodeId, TopicId};
 
 use crate::error::BackupError;
 use crate::index::Key;
-use crate::source::{Source, is_passing};
+use crate::source::{Source, is_transient};
 
-/// A long list of partitions may take so long. Producers no longer wait then.
+/// How long a node may take to answer `Resume` with its list of partitions. Producers are no longer paused during this wait.
 const RESUMED_WITHIN: Duration = Duration::from_secs(5);
 
+/// The offsets of all partitions at one point in time.
 pub(crate) struct Moment {
     pub(crate) time_ms: i64,
-    /// The metadata just after it, which has all that the records need.
+    /// The metadata just after the moment. It covers everything that the records refer to.
     pub(crate) image: Arc<Image>,
     /// A partition is missing if its leader has changed, or has not answered in time.
     pub(crate) offsets: BTreeMap<Key, Range<i64>>,
-    /// The durable topics that had records, and that `image` has no more.
+    /// The durable topics that had records, and are missing from `image`.
     pub(crate) vanished: BTreeSet<String>,
 }
 
 impl Moment {
-    /// Acknowledgements wait for about one round trip to the nodes, and at most for `time_max`.
+    /// Pauses the acknowledgements of all nodes, and collects the offsets of their partitions. The pause lasts about one round trip to
+    /// the nodes, and at most `time_max`.
     pub(crate) async fn take(
         source: &Source<'_>,
         time_max: Duration,
     ) -> Result<Moment, BackupError> {
         let before = source.image().await?;
-        // The others must not wait for a node that hangs, or for a new connection.
+        // Only the nodes that answer now are paused, so that they do not wait for a node that hangs, or for a new connection.
         let nodes = source.hold_trims(true).await;
         let time_ms = source.now_ms();
         let reports = pause(source, nodes, time_max).await?;
@@ -52,11 +54,12 @@ impl Moment {
         Ok(moment)
     }
 
-    /// A partition is empty if its first leader has not heard of it yet.
+    /// Enters the partitions that were created since `before` as empty, if their first leader has sent a report. A partition that is
+    /// missing from that report had no records, because its leader had not heard of it yet.
     fn note_new_partitions(&mut self, before: &Image, reports: &Reports) {
         for topic in self.image.topics() {
-            let known = before.topic_by_id(topic.id).map_or(0, |it| it.partitions.len());
-            for (number, partition) in (0..).zip(&topic.partitions).skip(known) {
+            let count_before = before.topic_by_id(topic.id).map_or(0, |it| it.partitions.len());
+            for (number, partition) in (0..).zip(&topic.partitions).skip(count_before) {
                 if partition.leader_epoch.0 == 0
                     && partition.leader.is_some_and(|it| reports.contains_key(&it))
                 {
@@ -66,6 +69,8 @@ impl Moment {
         }
     }
 
+    /// Enters the offsets that the leaders have reported, except for partitions whose leader epoch has changed or whose end is unknown.
+    /// Adds durable topics that were deleted with records to `vanished`.
     fn note_reports(&mut self, before: &Image, reports: &Reports) {
         let mut unsure = Vec::new();
         for &Paused { led, start, end } in reports.values().flatten() {
@@ -98,7 +103,8 @@ pub(crate) fn is_durable(image: &Image, topic: TopicId) -> bool {
 
 type Reports = BTreeMap<NodeId, Vec<Paused>>;
 
-/// Returns the reports of the nodes that were all paused at the same time.
+/// Pauses all `nodes`, and then resumes them. Returns the reports of those that have confirmed both steps, and so were all paused at
+/// the same time.
 async fn pause(
     source: &Source<'_>,
     nodes: Vec<NodeId>,
@@ -123,7 +129,7 @@ async fn pause(
     for (node, answers) in nodes.into_iter().zip(paused.into_iter().zip(resumed)) {
         match answers {
             (Some(Ok(())), Some(Ok(report))) => drop(reports.insert(node, report)),
-            (Some(Err(error)), _) if !is_passing(&error) => return Err(error),
+            (Some(Err(error)), _) if !is_transient(&error) => return Err(error),
             _ => {}
         }
     }

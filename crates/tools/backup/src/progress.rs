@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
-/// The work writes it, and its caller looks now and then.
+/// The progress of a backup or a restore. The operation updates it, and its caller polls it.
 #[derive(Debug, Default)]
 pub struct Progress {
     bytes: AtomicU64,

@@ -1,7 +1,7 @@
 //! Deletes old backups, and then the objects that no other backup needs.
 //!
-//! In that order, an interruption leaves only unused objects, which the next run finds. It looks only into the folders that backups
-//! name, because a cluster's tiered topics may have the same prefix.
+//! In that order, an interruption leaves only unused objects, which the next run finds. It lists only the prefixes that backups name,
+//! because a cluster's tiered topics may be in the same bucket.
 
 mod keep;
 
@@ -11,10 +11,10 @@ use bucket::{Bucket, BucketError};
 use env::Env;
 use futures_util::StreamExt;
 
-pub use self::keep::Keep;
+pub use self::keep::BackupRetention;
 use crate::error::BackupError;
-use crate::index::{Backup, Saved, name_of};
-use crate::lock::{Found, Lock, Purpose};
+use crate::index::{Backup, SavedPartition, name_of};
+use crate::lock::{Lock, LockObject, Purpose};
 use crate::progress::Progress;
 
 /// Manifests that are read at the same time.
@@ -22,32 +22,33 @@ const READS_AT_ONCE: usize = 16;
 
 /// What `prune` has done, or would do.
 #[derive(Debug, Default)]
-pub struct Pruned {
+pub struct PruneReport {
     /// The id of each backup, and whether it stays.
     pub backups: BTreeMap<String, bool>,
-    /// The number of objects that go with the others.
+    /// The number of objects that are deleted with the removed backups.
     pub objects: usize,
     /// The manifests of kept backups that cannot be read. Their partitions keep all objects.
     pub problems: Vec<String>,
 }
 
-/// The objects of some backups.
+/// The objects that a set of backups refers to.
 #[derive(Default)]
-struct Needed {
+struct ReferencedObjects {
     names: HashSet<String>,
     /// The folders in which any object may be needed, each with the reason.
     unknown: BTreeMap<String, String>,
 }
 
-/// Waits for running backups, unless it `is_dry`.
+/// Deletes the backups that `keep` does not retain, and the objects that no remaining backup needs. Waits for running backups first.
+/// With `is_dry`, it only reports what it would delete.
 #[env::boxed]
 pub async fn prune(
     env: &Env,
     bucket: &Bucket,
-    keep: Keep,
+    keep: BackupRetention,
     is_dry: bool,
     progress: &Progress,
-) -> Result<Pruned, BackupError> {
+) -> Result<PruneReport, BackupError> {
     if is_dry || Backup::ids(bucket).await?.is_empty() {
         return run(env, bucket, keep, true).await;
     }
@@ -60,7 +61,13 @@ pub async fn prune(
     })?
 }
 
-async fn run(env: &Env, bucket: &Bucket, keep: Keep, is_dry: bool) -> Result<Pruned, BackupError> {
+/// Does the work of [`prune`]. Unless `is_dry`, the caller holds the lock.
+async fn run(
+    env: &Env,
+    bucket: &Bucket,
+    keep: BackupRetention,
+    is_dry: bool,
+) -> Result<PruneReport, BackupError> {
     let mut backups = Vec::new();
     for id in Backup::ids(bucket).await? {
         let backup = Backup::read(bucket, &id).await.map_err(|error| match error.is_loss() {
@@ -75,16 +82,18 @@ async fn run(env: &Env, bucket: &Bucket, keep: Keep, is_dry: bool) -> Result<Pru
     let (kept, removed): (Vec<_>, Vec<_>) =
         backups.iter().partition(|it| kept_ids.contains(&it.id));
 
-    // An interrupted run matters until a later one is complete. One of some topics counts only if there are no others.
+    // The objects of an interrupted run are retained until a later backup is complete. A backup of only some topics counts for that
+    // only if there is no complete one of the whole cluster.
     let complete = kept.iter().filter(|it| it.lacks().is_empty());
     let complete_ms =
         complete.max_by_key(|it| (it.is_of_cluster(), it.time_ms())).map(|it| it.time_ms());
-    let is_unfinished = |it: &Found| it.purpose != Purpose::Prune && Some(it.time_ms) > complete_ms;
+    let is_unfinished =
+        |it: &LockObject| it.purpose != Purpose::Prune && Some(it.time_ms) > complete_ms;
     let (unfinished, mut locks): (Vec<_>, Vec<_>) =
-        Found::all(bucket).await?.into_iter().partition(is_unfinished);
+        LockObject::all(bucket).await?.into_iter().partition(is_unfinished);
     locks.retain(|it| !it.is_alive(env.clock.wall_ms()));
 
-    let needed = Needed::by(bucket, &kept).await?;
+    let needed = ReferencedObjects::by(bucket, &kept).await?;
     let mut unused = Vec::new();
     for identity in BTreeSet::from_iter(backups.iter().map(|it| it.identity)) {
         unused.extend(bucket.list(&identity.to_string(), usize::MAX).await?);
@@ -95,7 +104,7 @@ async fn run(env: &Env, bucket: &Bucket, keep: Keep, is_dry: bool) -> Result<Pru
     // The command of release 0.4.0 takes no lock.
     let may_be_unlocked = backups.last().is_some_and(|it| it.moment_ms.is_none());
     if may_be_unlocked || !unfinished.is_empty() {
-        let freed = Needed::by(bucket, &removed).await?;
+        let freed = ReferencedObjects::by(bucket, &removed).await?;
         unused.retain(|name| freed.names.contains(name));
     }
 
@@ -104,15 +113,16 @@ async fn run(env: &Env, bucket: &Bucket, keep: Keep, is_dry: bool) -> Result<Pru
         bucket.delete(&unused).await?;
         bucket.delete(&Vec::from_iter(locks.into_iter().map(|it| it.name))).await?;
     }
-    Ok(Pruned {
+    Ok(PruneReport {
         backups: backups.iter().map(|it| (it.id.clone(), kept_ids.contains(&it.id))).collect(),
         objects: unused.len(),
         problems: needed.unknown.into_values().collect(),
     })
 }
 
-impl Needed {
-    async fn by(bucket: &Bucket, backups: &[&Backup]) -> Result<Needed, BucketError> {
+impl ReferencedObjects {
+    /// Reads the manifests of `backups`, and collects the names of all objects that they list.
+    async fn by(bucket: &Bucket, backups: &[&Backup]) -> Result<ReferencedObjects, BucketError> {
         let mut seen = HashSet::new();
         let mut reading = Vec::new();
         for saved in backups.iter().flat_map(|it| &it.partitions) {
@@ -123,7 +133,7 @@ impl Needed {
             }
         }
 
-        let mut needed = Needed::default();
+        let mut needed = ReferencedObjects::default();
         let mut read = futures_util::stream::iter(reading).buffer_unordered(READS_AT_ONCE);
         while let Some((manifest, outcome)) = read.next().await {
             match outcome {
@@ -139,10 +149,10 @@ impl Needed {
     }
 }
 
-/// The whole names of a partition's manifest, its pages and its objects.
+/// The full object names of the manifest `name`, of its pages, and of the record objects that it lists.
 async fn objects_of(
     bucket: &Bucket,
-    saved: &Saved,
+    saved: &SavedPartition,
     name: &str,
 ) -> Result<Vec<String>, BucketError> {
     let folder = saved.folder(bucket);

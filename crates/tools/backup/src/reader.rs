@@ -13,7 +13,7 @@ use records::{
 use tokio::task::JoinHandle;
 
 use crate::error::{BackupError, malformed};
-use crate::index::Saved;
+use crate::index::SavedPartition;
 use crate::progress::Progress;
 
 /// Objects of one partition that are downloaded at the same time.
@@ -32,7 +32,7 @@ pub enum OnLoss {
 }
 
 pub(crate) struct Reader<'a> {
-    saved: &'a Saved,
+    saved: &'a SavedPartition,
     folder: Folder,
     progress: &'a Progress,
     offsets: Range<i64>,
@@ -42,13 +42,17 @@ pub(crate) struct Reader<'a> {
     /// The producers with an open transaction, and the last batch. They are known only with [`OnLoss::Skip`].
     open: BTreeMap<ProducerId, ProducerEpoch>,
     last: Option<BatchHeader>,
-    /// What it has skipped.
+    /// A message for each range of offsets that was skipped.
     pub(crate) losses: Vec<String>,
 }
 
-/// The objects of a partition. The names in its folder stand in for a lost manifest.
+/// Lists the objects of a partition, and checks that they reach its end offset. If the manifest is lost, the list is rebuilt from the
+/// object names under the partition's prefix.
 #[env::boxed]
-pub(crate) async fn entries(bucket: &Bucket, saved: &Saved) -> Result<Vec<Entry>, BackupError> {
+pub(crate) async fn entries(
+    bucket: &Bucket,
+    saved: &SavedPartition,
+) -> Result<Vec<Entry>, BackupError> {
     let folder = saved.folder(bucket);
     let listing = async {
         let Some(name) = &saved.manifest else { return Ok(Vec::new()) };
@@ -73,9 +77,10 @@ pub(crate) async fn entries(bucket: &Bucket, saved: &Saved) -> Result<Vec<Entry>
 }
 
 impl<'a> Reader<'a> {
+    /// Prepares to read `offsets` of a saved partition. Objects outside that range count as progress at once.
     pub(crate) async fn open(
         bucket: &Bucket,
-        saved: &'a Saved,
+        saved: &'a SavedPartition,
         offsets: Range<i64>,
         on_loss: OnLoss,
         progress: &'a Progress,
@@ -104,11 +109,12 @@ impl<'a> Reader<'a> {
         };
         for entry in entries {
             // Only the earlier objects tell which transactions are open at a loss.
-            match (entry.end > offsets.start || on_loss == OnLoss::Skip)
-                && entry.first < offsets.end
-            {
-                true => reader.waiting.push_back(entry),
-                false => progress.add(entry.bytes),
+            let is_needed =
+                (entry.end > offsets.start || on_loss == OnLoss::Skip) && entry.first < offsets.end;
+            if is_needed {
+                reader.waiting.push_back(entry);
+            } else {
+                progress.add(entry.bytes);
             }
         }
         Ok(reader)
@@ -147,6 +153,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Updates the set of open transactions and the last batch header from the batches in `all`.
     fn note_transactions(&mut self, all: &[u8]) {
         for header in batches(all).flatten().map(|it| it.header) {
             match header.producer_id.filter(|_| header.attributes.is_transactional()) {
@@ -158,12 +165,13 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Returns the markers that stand in for lost offsets, or the error if it must not skip them.
+    /// Skips `offsets`, whose object is lost, and returns abort markers for the open transactions to put there. Ends the reading if the
+    /// markers do not fit into the gap. Returns `error` if skipping is not allowed, or if it is not about a lost object.
     fn skip(&mut self, offsets: Range<i64>, error: BackupError) -> Result<Bytes, BackupError> {
         if self.on_loss == OnLoss::Fail || !error.is_loss() {
             return Err(error);
         }
-        let Saved { topic, partition, .. } = self.saved;
+        let SavedPartition { topic, partition, .. } = self.saved;
         self.losses.push(format!(
             "{topic}-{partition} lacks the offsets {} to {}: {error}",
             offsets.start,
@@ -190,13 +198,13 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The batches that end after an offset.
+/// Drops the leading batches that lie wholly below `offset`, and returns the others.
 pub(crate) fn after(all: &Bytes, offset: Offset) -> Bytes {
     let known = batches(all).flatten().take_while(|it| it.header.next_offset() <= offset);
     all.slice(known.map(|it| it.bytes.len()).sum::<usize>()..)
 }
 
-/// Ends of transactions at consecutive offsets.
+/// Builds transaction markers at consecutive offsets.
 pub(crate) struct Markers {
     pub(crate) bytes: Vec<u8>,
     pub(crate) next: Offset,
@@ -205,6 +213,7 @@ pub(crate) struct Markers {
 }
 
 impl Markers {
+    /// Appends a commit or abort marker for a producer.
     pub(crate) fn push(
         &mut self,
         id: ProducerId,

@@ -7,7 +7,7 @@ use log::Log;
 use records::{LeaderEpoch, Offset, batches};
 
 use crate::error::{BackupError, malformed};
-use crate::index::Saved;
+use crate::index::SavedPartition;
 use crate::progress::Progress;
 use crate::reader::{OnLoss, Reader};
 
@@ -15,7 +15,7 @@ use crate::reader::{OnLoss, Reader};
 #[env::boxed]
 pub async fn verify(
     bucket: &Bucket,
-    saved: &Saved,
+    saved: &SavedPartition,
     progress: &Progress,
 ) -> Result<(), BackupError> {
     let checking = async {
@@ -48,11 +48,11 @@ pub async fn verify(
     checking.await.map_err(|error| error.of(&saved.topic, saved.partition))
 }
 
-/// Writes a partition into a log that is empty or has its beginning, and syncs that. Returns what it has skipped.
+/// Writes a saved partition into a log that is empty or partly restored, and syncs the log. Returns a message for each skipped range.
 #[env::boxed]
 pub async fn write_log(
     bucket: &Bucket,
-    saved: &Saved,
+    saved: &SavedPartition,
     log: &Arc<Log>,
     on_loss: OnLoss,
     progress: &Progress,

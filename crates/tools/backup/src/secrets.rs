@@ -19,7 +19,7 @@ const ROUNDS: u32 = 600_000;
 /// More would be a damaged or hostile number.
 const ROUNDS_MAX: u32 = 100_000_000;
 
-/// How the key follows from the password.
+/// The parameters that derive the key from the password.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Encryption {
     salt: Uuid,
@@ -30,17 +30,17 @@ pub(crate) struct Encryption {
 pub(crate) fn check(records: &[MetadataRecord], password: Option<&str>) -> Result<(), BackupError> {
     let is_secret = |record: &MetadataRecord| match record {
         MetadataRecord::Policy(_) | MetadataRecord::Catalog(_) => true,
-        // A listener's own settings have a prefix, and so no row.
+        // A listener's own settings have a prefix, so the table of settings cannot tell whether they are sensitive.
         MetadataRecord::SetConfig { key, .. } => {
             key.starts_with("listener.")
                 || lookup(Scope::Broker, key).is_some_and(|it| it.is_sensitive())
         }
         _ => false,
     };
-    match password.is_none() && records.iter().any(is_secret) {
-        true => Err(BackupError::NoPassword),
-        false => Ok(()),
+    if password.is_none() && records.iter().any(is_secret) {
+        return Err(BackupError::NoPassword);
     }
+    Ok(())
 }
 
 impl Encryption {

@@ -8,14 +8,14 @@ use crate::error::BackupError;
 /// Patterns of names, in which `*` stands for any text.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Selection {
-    /// Without any, it takes all topics.
+    /// The topics to include. Empty means all topics.
     pub topics: Vec<String>,
-    /// It takes none of these.
+    /// The topics to exclude.
     pub excluded: Vec<String>,
 }
 
 impl Selection {
-    /// Whether it takes a topic. It always takes the internal ones, which have the positions of all consumers.
+    /// Whether a topic is selected. Internal topics always are, because they have the committed offsets of all consumers.
     #[must_use]
     pub fn has(&self, topic: &str) -> bool {
         let is_named = self.topics.is_empty() || matches(&self.topics, topic);
@@ -33,7 +33,8 @@ impl Selection {
     }
 }
 
-/// Unlike in a mirror, `log.*` does not match `logins`, which a backup would leave out without a word.
+/// Whether one of the glob patterns matches `name`. They are never regular expressions, unlike in a mirror: `log.*` must not match
+/// `logins`, which a backup would then exclude silently.
 pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
     patterns.iter().any(|pattern| matches_glob(pattern, name))
 }
@@ -41,9 +42,10 @@ pub(crate) fn matches(patterns: &[String], name: &str) -> bool {
 impl std::fmt::Display for Selection {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let topics = if self.topics.is_empty() { "*".to_owned() } else { self.topics.join(",") };
-        match self.excluded.is_empty() {
-            true => f.write_str(&topics),
-            false => write!(f, "{topics} without {}", self.excluded.join(",")),
+        if self.excluded.is_empty() {
+            f.write_str(&topics)
+        } else {
+            write!(f, "{topics} without {}", self.excluded.join(","))
         }
     }
 }

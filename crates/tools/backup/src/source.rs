@@ -1,4 +1,4 @@
-//! Asks the running cluster, and waits out a failover.
+//! Sends the requests of a backup or a restore to the running cluster, and retries them during a failover.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 
 use crate::error::{BackupError, malformed};
-use crate::index::Saved;
+use crate::index::SavedPartition;
 use crate::progress::Progress;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(30);
-/// Several times within the time for which a node holds its trims.
+/// How often the suspension of trims is renewed: several times within the time for which a node honours one request.
 pub(crate) const HOLD_EVERY: Duration = Duration::from_secs(2);
-/// A shorter wait is not worth a word. After one request has waited in vain, the others of its kind wait only so long.
+/// A shorter wait is not reported. Once a request has used up its retry time, later requests of its kind retry only this long.
 const SHORT_WAIT: Duration = Duration::from_secs(1);
 
 /// The cluster, and the metadata that was read last.
@@ -63,14 +63,15 @@ impl<'a> Source<'a> {
         )
     }
 
-    /// Waits before the next attempt, or returns the error.
-    async fn outlast(
+    /// Backs off before the next attempt. Returns `error` if it is permanent, or if the retry time is used up. In the second case it
+    /// also cuts `patience`, the retry time of later requests, to [`SHORT_WAIT`].
+    async fn wait_before_retry(
         &self,
         error: BackupError,
         backoff: &mut Backoff<'_>,
         patience: &Mutex<Duration>,
     ) -> Result<(), BackupError> {
-        if !is_passing(&error) {
+        if !is_transient(&error) {
             return Err(error);
         }
         if patience.lock().saturating_sub(backoff.left()) > SHORT_WAIT {
@@ -84,7 +85,7 @@ impl<'a> Source<'a> {
         Err(error)
     }
 
-    /// The present metadata.
+    /// Fetches the current metadata from the controller, and caches it for finding leaders.
     #[env::boxed]
     pub(crate) async fn image(&self) -> Result<Arc<Image>, BackupError> {
         let records: Vec<MetadataRecord> =
@@ -94,6 +95,7 @@ impl<'a> Source<'a> {
         Ok(image)
     }
 
+    /// Sends a request to the controller, and retries transient failures.
     pub(crate) async fn at_controller<T: DeserializeOwned>(
         &self,
         request: Vec<u8>,
@@ -105,13 +107,15 @@ impl<'a> Source<'a> {
                 ask(&self.cluster.controller().await?, request.clone()).await
             };
             match asking.await {
-                Err(error) => self.outlast(error, &mut backoff, &self.controller_patience).await?,
+                Err(error) => {
+                    self.wait_before_retry(error, &mut backoff, &self.controller_patience).await?;
+                }
                 answer => return answer,
             }
         }
     }
 
-    /// `None` if the topic was deleted.
+    /// Sends a request to a partition's leader, and retries transient failures with fresh metadata. `None` if the topic was deleted.
     pub(crate) async fn at_leader<T: DeserializeOwned>(
         &self,
         topic: TopicId,
@@ -121,24 +125,26 @@ impl<'a> Source<'a> {
         let mut image = self.newest.lock().clone();
         let mut backoff = self.backoff(*self.leader_patience.lock());
         loop {
-            let Some(known) = image.topic_by_id(topic) else { return Ok(None) };
-            let leader = known.partition(partition).and_then(|it| it.leader);
+            let Some(topic_image) = image.topic_by_id(topic) else { return Ok(None) };
+            let leader = topic_image.partition(partition).and_then(|it| it.leader);
             let leader = leader.ok_or_else(|| {
                 BackupError::Refused(
                     Kind::Unavailable
-                        .because(format_args!("{}-{partition} has no leader", known.name)),
+                        .because(format_args!("{}-{partition} has no leader", topic_image.name)),
                 )
             });
 
             match async { self.at_node(leader?, request.clone()).await }.await {
-                Err(error) => self.outlast(error, &mut backoff, &self.leader_patience).await?,
+                Err(error) => {
+                    self.wait_before_retry(error, &mut backoff, &self.leader_patience).await?;
+                }
                 answer => return answer.map(Some),
             }
             image = self.image().await?;
         }
     }
 
-    /// One attempt.
+    /// Sends a request to one node, without retries.
     pub(crate) async fn at_node<T: DeserializeOwned>(
         &self,
         node: NodeId,
@@ -147,8 +153,8 @@ impl<'a> Source<'a> {
         ask(&self.cluster.node(node.0).await?, request).await
     }
 
-    /// Tells all nodes to refuse trims for some seconds, or to allow them again. Returns those that have answered. If another one
-    /// trims, the copy notices the gap.
+    /// Tells all nodes to refuse trims for some seconds, or to allow them again. Returns the nodes that have answered. If a node that
+    /// has not answered trims, the copy notices the gap.
     #[env::boxed]
     pub(crate) async fn hold_trims(&self, is_held: bool) -> Vec<NodeId> {
         let nodes =
@@ -162,11 +168,12 @@ impl<'a> Source<'a> {
         join_all(asking).await.into_iter().flatten().collect()
     }
 
-    /// The batches that follow a copy. `None` if the topic was deleted.
+    /// Fetches batches at the offset `from` from the partition's leader, which also checks that its log continues `copy`. `is_old` says
+    /// that an earlier run has made the copy. `None` if the topic was deleted.
     #[env::boxed]
     pub(crate) async fn read(
         &self,
-        copy: &Saved,
+        copy: &SavedPartition,
         from: i64,
         is_old: bool,
     ) -> Result<Option<StoredBatches>, BackupError> {
@@ -177,7 +184,7 @@ impl<'a> Source<'a> {
     }
 }
 
-pub(crate) fn is_passing(error: &BackupError) -> bool {
+pub(crate) fn is_transient(error: &BackupError) -> bool {
     match error {
         BackupError::Client(error) => error.is_retriable(),
         BackupError::Refused(error) => matches!(error.kind, Kind::Unavailable | Kind::NotFound),
@@ -185,6 +192,7 @@ pub(crate) fn is_passing(error: &BackupError) -> bool {
     }
 }
 
+/// Sends an admin request, and decodes the answer: postcard after a zero byte, and JSON otherwise.
 async fn ask<T: DeserializeOwned>(
     connection: &Connection,
     request: Vec<u8>,

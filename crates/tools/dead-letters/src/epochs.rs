@@ -7,13 +7,14 @@ use client::{Admin, ClientError, Cluster, Isolation, OffsetSpec};
 use crate::reader::Extent;
 
 pub(crate) struct Epochs {
+    /// The current leader epoch of each partition.
     current: BTreeMap<i32, i32>,
-    /// By partition and epoch.
+    /// The end offsets of earlier epochs that were looked up, by partition and epoch.
     ends: BTreeMap<(i32, i32), i64>,
 }
 
 impl Epochs {
-    /// Asks the leaders, so no letter in `held` has a later epoch.
+    /// Asks the leaders for their current epochs. So no dead letter in `held` has a later epoch.
     #[env::boxed]
     pub async fn now(cluster: &Cluster, held: &[Extent]) -> Result<Epochs, ClientError> {
         let wanted = Vec::from_iter(held.iter().map(|it| (it.0.clone(), OffsetSpec::Latest)));
@@ -26,7 +27,7 @@ impl Epochs {
         self.current.get(&partition).copied()
     }
 
-    /// Where an epoch ended. The largest offset if it has not, or is unknown.
+    /// The offset at which a leader epoch ended. `i64::MAX` if the epoch is the current one, or unknown.
     #[env::boxed]
     pub async fn end_of(
         &mut self,

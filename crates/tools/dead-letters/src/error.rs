@@ -3,13 +3,13 @@
 use client::{ClientError, TopicPartition};
 use records::Offset;
 
-/// Why letters could not be read or settled.
+/// Why dead letters could not be read or settled.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// A request failed.
     #[error(transparent)]
     Client(#[from] ClientError),
-    /// A partition gives nothing although it has records.
+    /// Fetches from a partition return nothing although it has records.
     #[error("cannot read {place} at offset {offset}; 'walser cluster status' may show why")]
     Stuck {
         /// The partition.

@@ -1,4 +1,4 @@
-//! Remembers which letters are settled, because a log cannot delete single records.
+//! Remembers which dead letters are settled (redriven or discarded), because a log cannot delete single records.
 //!
 //! The ledger is a compacted topic with one partition. A key is `TOPIC_ID PARTITION FIRST END` and names a
 //! range of offsets in a dead-letter topic. The value says what happened to them. A header has the leader epoch of their
@@ -17,7 +17,7 @@ use crate::epochs::Epochs;
 use crate::error::Error;
 use crate::reader::{Extent, Reader, extents};
 
-/// The name of the topic that remembers the settled letters.
+/// The name of the topic that records which dead letters were redriven or discarded.
 pub const LEDGER: &str = "walser-dlq-settled";
 
 const EPOCH_HEADER: &str = "leader-epoch";
@@ -27,6 +27,7 @@ const EPOCH_HEADER: &str = "leader-epoch";
 pub(crate) struct Ranges(BTreeMap<(i32, i64), i64>);
 
 impl Ranges {
+    /// Adds the offsets `first..end`, and merges them with the ranges that they overlap or touch.
     pub fn add(&mut self, partition: i32, mut first: i64, mut end: i64) {
         while let Some((from, to)) = self.before(partition, end).filter(|(_, to)| *to >= first) {
             self.0.remove(&(partition, from));
@@ -56,7 +57,7 @@ impl Ranges {
     }
 }
 
-/// The partition, the first offset and the end in a key.
+/// Parses `PARTITION FIRST END`, the part of a ledger key after the topic id.
 pub(crate) fn parse_range(text: &str) -> Option<(i32, i64, i64)> {
     let mut words = text.split(' ');
     Some((words.next()?.parse().ok()?, words.next()?.parse().ok()?, words.next()?.parse().ok()?))
@@ -68,12 +69,12 @@ pub(crate) struct Ledger {
     prefix: String,
     pub settled: Ranges,
     epochs: Epochs,
-    /// The keys of letters that retention has deleted, and whether each is still in the ledger.
+    /// The keys of dead letters that retention has deleted, and whether each key is still in the ledger.
     outdated: BTreeMap<Bytes, bool>,
 }
 
 impl Ledger {
-    /// `held` says which letters the topic still has.
+    /// Reads the ledger's entries about `topic`. `held` has the offsets that the topic's partitions still hold.
     #[env::boxed]
     pub async fn read(cluster: &Cluster, topic: &Topic, held: &[Extent]) -> Result<Ledger, Error> {
         let prefix = topic.id.map_or_else(|| topic.name.to_string(), |id| id.to_string()) + " ";
@@ -128,7 +129,7 @@ impl Ledger {
         }
     }
 
-    /// The records that settle these letters, and that remove outdated keys.
+    /// Builds the ledger records that mark `letters` as settled with `outcome`, and tombstones for the outdated keys.
     pub fn entries(&mut self, letters: &Ranges, outcome: &'static str) -> Vec<NewRecord> {
         let entry = |key: Bytes| NewRecord::new(LEDGER, outcome).with_key(key).to_partition(0);
         let outdated =

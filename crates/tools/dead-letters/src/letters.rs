@@ -1,4 +1,4 @@
-//! Reads letters, and finds the records that they are about.
+//! Reads dead letters, and finds the original records that they refer to.
 
 use client::{ClientError, Cluster, ConsumedRecord, Isolation, TopicPartition};
 use records::Offset;
@@ -7,15 +7,15 @@ use crate::error::Error;
 use crate::ledger::Ledger;
 use crate::reader::{Extent, Reader, extents, extents_in};
 
-/// The headers that the broker adds to a letter begin with this.
+/// The prefix of the headers that the broker adds to a dead letter.
 pub const PREFIX: &str = "__dlq.errors.";
 
-/// The partitions and offsets of a topic that its AMQP queue is done with.
+/// The partitions and offset ranges of a topic that its AMQP queue has consumed.
 pub type Consumed = Vec<(i32, std::ops::Range<i64>)>;
 
 /// A record of a dead-letter topic.
 pub struct DeadLetter {
-    /// The letter itself.
+    /// The record in the dead-letter topic.
     pub record: ConsumedRecord,
     /// The partition of the record that failed.
     pub source: TopicPartition,
@@ -23,18 +23,18 @@ pub struct DeadLetter {
     pub source_offset: Offset,
     /// The id of that record's topic, if the letter has no copy.
     pub source_id: Option<String>,
-    /// The group that gave it up.
+    /// The group that dead-lettered the record.
     pub group: Option<String>,
     /// How often it was delivered.
     pub deliveries: Option<u32>,
-    /// Why the group gave it up.
+    /// Why the group dead-lettered it.
     pub reason: Option<String>,
     /// Whether the letter was redriven or discarded, or has left its AMQP queue.
     pub is_settled: bool,
 }
 
 impl DeadLetter {
-    /// `None` if the record does not name its source.
+    /// Reads the headers of a record in a dead-letter topic. `None` if they do not name its source.
     fn parse(record: ConsumedRecord, ledger: &Ledger) -> Option<DeadLetter> {
         let text = |name: &str| {
             let header =
@@ -59,7 +59,7 @@ impl DeadLetter {
         self.record.key.is_some() || self.record.value.is_some()
     }
 
-    /// That copy.
+    /// The copy of the original record, without the headers that the broker has added. `None` if the dead letter has no copy.
     pub(crate) fn copy(&self) -> Option<ConsumedRecord> {
         let mut copy = self.has_copy().then(|| self.record.clone())?;
         copy.headers.retain(|header| !header.name.starts_with(PREFIX));
@@ -67,7 +67,7 @@ impl DeadLetter {
     }
 }
 
-/// The letters of one topic, up to the end that it had when it was opened.
+/// Reads the dead letters of one topic, up to the end that it had when it was opened.
 pub struct Letters {
     reader: Reader,
     pub(crate) ledger: Ledger,
@@ -92,14 +92,14 @@ impl Letters {
         Ok(Letters { reader, ledger })
     }
 
-    /// Counts letters as settled, because they have left their AMQP queue.
+    /// Counts the dead letters in `consumed` as settled, because they have left their AMQP queue.
     pub fn pass_over(&mut self, consumed: Consumed) {
         for (partition, offsets) in consumed.into_iter().filter(|it| !it.1.is_empty()) {
             self.ledger.settled.add(partition, offsets.start, offsets.end);
         }
     }
 
-    /// Reads one record. The inner `None` stands for a record that is no letter.
+    /// Reads the next record. Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
     pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>, Error> {
         Ok(self.reader.next().await?.map(|record| DeadLetter::parse(record, &self.ledger)))
     }
@@ -117,7 +117,7 @@ impl Letters {
     }
 }
 
-/// Finds the records that letters are about.
+/// Finds the original records that dead letters refer to.
 pub struct Originals {
     cluster: Cluster,
     isolation: Isolation,
@@ -125,7 +125,7 @@ pub struct Originals {
 }
 
 impl Originals {
-    /// Reads nothing yet.
+    /// Creates a finder that also sees uncommitted records. It reads nothing yet.
     #[must_use]
     pub fn new(cluster: &Cluster) -> Originals {
         Originals::isolated(Isolation::ReadUncommitted, cluster)
@@ -136,7 +136,7 @@ impl Originals {
         Originals { cluster: cluster.clone(), isolation, reader }
     }
 
-    /// The copy in the letter, or else the record in its source partition. `None` if that is deleted.
+    /// The original record of a dead letter: its copy, or else the record in the source partition. `None` if that is deleted.
     #[env::boxed]
     pub async fn of(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>, Error> {
         if letter.has_copy() {
@@ -149,6 +149,7 @@ impl Originals {
         })
     }
 
+    /// Whether the source topic was deleted and created again since the dead letter was written.
     async fn is_recreated(&self, letter: &DeadLetter) -> Result<bool, Error> {
         let Some(named) = &letter.source_id else { return Ok(false) };
         match self.cluster.topic(&letter.source.topic).await {
@@ -157,6 +158,7 @@ impl Originals {
         }
     }
 
+    /// Looks up the record at the source partition and offset that a dead letter names.
     pub(crate) async fn in_source(&mut self, letter: &DeadLetter) -> Result<Source, Error> {
         let DeadLetter { source, source_offset: offset, .. } = letter;
         if self.is_recreated(letter).await? {

@@ -1,8 +1,8 @@
-//! Decides whether a letter may go back to the source that it names.
+//! Decides whether a dead letter may be redriven to the source that it names.
 //!
-//! The headers of a letter prove nothing, because clients can write them. A redrive has the operator's rights, so it could put
-//! a record where its writer may not. A node tells what the settings and the rules say about a [`Claim`], and the record in the
-//! source does the rest.
+//! The headers of a dead letter prove nothing, because clients can write them. A redrive has the operator's permissions, so it could
+//! put a record where its writer may not. A node judges each [`Claim`] by the settings and the ACLs. The dead letter is then compared
+//! with the record in the source.
 
 use std::sync::Arc;
 
@@ -16,14 +16,14 @@ const AMQP_PROPERTIES: &str = "amqp.properties";
 /// With this header, a message that has expired would expire again at once.
 const AMQP_EXPIRES: &str = "amqp.expires";
 
-/// What a letter says about its origin.
+/// What a dead letter says about its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Claim {
     /// The dead-letter topic.
     pub topic: Arc<str>,
     /// The topic of the record that failed.
     pub source: Arc<str>,
-    /// The group that gave it up. The letters of an AMQP queue have none.
+    /// The group that dead-lettered the record. The dead letters of an AMQP queue have none.
     pub group: Option<String>,
     /// Without an offset, a RocketMQ consumer has sent the letter's content itself.
     pub has_offset: bool,
@@ -58,7 +58,8 @@ impl DeadLetter {
         }
     }
 
-    /// The record to send for a letter whose source is related to its topic. `None` if the letter may be forged.
+    /// Chooses the record to redrive, given what the `source` has at the dead letter's offset. The caller has checked that the source
+    /// sends its dead letters to this topic. `None` if the dead letter may be forged.
     pub(crate) fn proven(&self, source: Source, is_forgeable: bool) -> Option<ConsumedRecord> {
         match source {
             Source::NeverHad => None,
@@ -77,11 +78,13 @@ impl DeadLetter {
         }
     }
 
-    /// A publisher reaches a queue through an exchange, without a right on the queue that a node could find.
+    /// Whether an AMQP or STOMP publisher has set dead-letter headers itself, which makes this dead letter forgeable. A publisher
+    /// reaches a queue through an exchange, without a permission on the queue that a node could find.
     pub(crate) fn has_headers_of_publisher(&self) -> bool {
         let all = self.record.headers.iter().filter(|it| it.name == AMQP_PROPERTIES);
-        all.filter_map(|it| it.value.as_deref())
-            .any(|it| it.windows(PREFIX.len()).any(|it| it == PREFIX.as_bytes()))
+        all.filter_map(|it| it.value.as_deref()).any(|properties| {
+            properties.windows(PREFIX.len()).any(|window| window == PREFIX.as_bytes())
+        })
     }
 }
 

@@ -18,8 +18,8 @@ use crate::error::Error;
 /// How long one fetch may wait.
 const WAIT: Duration = Duration::from_millis(200);
 
-/// How long a partition may give nothing although it has records.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// How long fetches from a partition may return nothing although it has records.
+const STUCK_AFTER: Duration = Duration::from_secs(60);
 
 /// A partition and the offsets that it holds.
 pub type Extent = (TopicPartition, Range<Offset>);
@@ -31,6 +31,7 @@ pub(crate) async fn extents(
     extents_in(Isolation::ReadUncommitted, cluster, places).await
 }
 
+/// Asks for the start and end offset of each partition. `isolation` decides which end counts.
 pub(crate) async fn extents_in(
     isolation: Isolation,
     cluster: &Cluster,
@@ -68,13 +69,13 @@ impl Reader {
         Reader { consumer, unread: extents.into(), fetched: VecDeque::new() }
     }
 
-    /// Reads this next, and nothing else.
+    /// Discards what is unread, and reads only `extent` from now on.
     pub fn seek(&mut self, extent: Extent) {
         self.unread = [extent].into();
         self.fetched = VecDeque::new();
     }
 
-    /// A record that was fetched but not returned yet.
+    /// The record at this partition and offset, if it was fetched but not returned yet.
     pub fn fetched(&self, place: &TopicPartition, offset: Offset) -> Option<&ConsumedRecord> {
         let at = self.fetched.binary_search_by_key(&offset, |record| record.offset).ok()?;
         self.fetched.get(at).filter(|it| it.topic == place.topic && it.partition == place.partition)
@@ -96,9 +97,10 @@ impl Reader {
         unread.sum::<i64>().unsigned_abs() + self.fetched.len() as u64
     }
 
+    /// Returns the next record, or `None` after the last extent. Fails if a partition makes no progress for [`STUCK_AFTER`].
     #[env::boxed]
     pub async fn next(&mut self) -> Result<Option<ConsumedRecord>, Error> {
-        let mut deadline = Deadline::after(PATIENCE);
+        let mut deadline = Deadline::after(STUCK_AFTER);
         while self.fetched.is_empty() {
             let Some((place, range)) = self.unread.front_mut() else { break };
             if range.is_empty() {
@@ -114,7 +116,7 @@ impl Reader {
             match self.consumer.state(place).filter(|state| state.position > range.start) {
                 Some(state) => {
                     range.start = state.position;
-                    deadline = Deadline::after(PATIENCE);
+                    deadline = Deadline::after(STUCK_AFTER);
                 }
                 None if deadline.has_passed() => {
                     return Err(Error::Stuck { place: place.clone(), offset: range.start });

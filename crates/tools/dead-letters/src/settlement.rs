@@ -1,7 +1,7 @@
-//! Redrives or discards letters.
+//! Settles dead letters: redrives or discards them, and records that in the ledger.
 //!
-//! Invariant: the ledger gets a letter only after its record is acknowledged. So a failure can repeat a
-//! record, but never loses one.
+//! Invariant: a dead letter enters the ledger only after its redriven record is acknowledged. So a failure can repeat a record, but
+//! never loses one.
 
 use std::collections::{HashMap, HashSet};
 
@@ -17,12 +17,12 @@ use crate::ledger::{Ledger, Ranges};
 use crate::letters::{DeadLetter, Letters, Originals, Source, has_partition};
 use crate::origin::{Claim, Trust};
 
-/// How many sent records are remembered, to send one record for several letters about it.
+/// How many sent records are remembered, so that a record with several dead letters is sent only once.
 const REMEMBERED_MAX: usize = 500_000;
 /// How many verdicts on claims are remembered. A forger can make each letter claim something else.
 const CLAIMS_MAX: usize = 1_024;
 
-/// What happens to the letters.
+/// What happens to the dead letters.
 #[derive(Clone, Copy)]
 pub enum Action<'a> {
     /// Their records are sent again.
@@ -35,7 +35,7 @@ pub enum Action<'a> {
 }
 
 impl Action<'_> {
-    /// The word for a letter afterwards.
+    /// The state of a dead letter after this action, as the ledger records it.
     #[must_use]
     pub fn outcome(self) -> &'static str {
         match self {
@@ -45,24 +45,25 @@ impl Action<'_> {
     }
 }
 
-/// One run over some letters of a topic.
+/// One run that redrives or discards some dead letters of a topic.
 pub struct Settlement<'a> {
     dry_run: bool,
     action: Action<'a>,
     cluster: Cluster,
     originals: Originals,
-    /// For letters that may be forged. They must not bring back the record of an aborted transaction.
+    /// Finds the originals of dead letters that may be forged. It reads only committed records, so that a forgery cannot bring back the
+    /// record of an aborted transaction.
     committed: Originals,
     producer: Producer,
     sent: HashSet<(TopicPartition, Offset)>,
     trusts: HashMap<Claim, Trust>,
     /// Partition and offset of the letters that the ledger lacks, each with the record that was sent for it.
     unsaved: Vec<(i32, Offset, Option<Delivery>)>,
-    /// Letters that the ledger has.
+    /// The number of dead letters that this run has entered in the ledger.
     pub settled: u64,
-    /// Letters that stay open, because their record or their source partition is deleted.
+    /// The number that stay unsettled, because their record or their source partition is deleted.
     pub skipped: u64,
-    /// Letters that stay open, because they may not come from the source that they name.
+    /// The number that stay unsettled, because they may not come from the source that they name.
     pub doubted: u64,
 }
 
@@ -108,13 +109,13 @@ impl<'a> Settlement<'a> {
     #[env::boxed]
     pub async fn question(&self, letter: &DeadLetter) -> Result<Option<Claim>, Error> {
         let claim = letter.claim();
-        let is_open = matches!(self.action, Action::Redrive { to: None })
+        let needs_verdict = matches!(self.action, Action::Redrive { to: None })
             && !self.trusts.contains_key(&claim)
             && has_partition(&self.cluster, &letter.source).await?;
-        Ok(is_open.then_some(claim))
+        Ok(needs_verdict.then_some(claim))
     }
 
-    /// Takes the answer to a [`Settlement::question`].
+    /// Caches a node's verdict on a claim from [`Settlement::question`].
     pub fn learn(&mut self, claim: Claim, trust: Trust) {
         if self.trusts.len() >= CLAIMS_MAX {
             self.trusts.clear();
@@ -122,7 +123,8 @@ impl<'a> Settlement<'a> {
         self.trusts.insert(claim, trust);
     }
 
-    /// The record to send for a letter. Otherwise it counts why there is none.
+    /// Finds the record to redrive for a dead letter. If there is none, it counts the dead letter as `skipped` or `doubted`.
+    /// `is_for_source` says that the record goes back to its source, which requires a trusted claim.
     async fn record_of(
         &mut self,
         letter: &DeadLetter,
@@ -133,7 +135,7 @@ impl<'a> Settlement<'a> {
             return Ok(None);
         }
 
-        // A caller who names the target decides for itself.
+        // A caller who names the target topic needs no proof of the source.
         let trust = if is_for_source {
             self.trusts.get(&letter.claim()).copied()
         } else {
@@ -145,20 +147,23 @@ impl<'a> Settlement<'a> {
                 let is_forgeable = is_forgeable || letter.has_headers_of_publisher();
                 let originals =
                     if is_forgeable { &mut self.committed } else { &mut self.originals };
-                let source = match may_compare || !letter.has_copy() {
-                    true => originals.in_source(letter).await?,
-                    false => Source::Unknown,
+                let source = if may_compare || !letter.has_copy() {
+                    originals.in_source(letter).await?
+                } else {
+                    Source::Unknown
                 };
                 (letter.proven(source, is_forgeable), is_forgeable || letter.has_copy())
             }
             Some(Trust::Open) => (self.originals.of(letter).await?, false),
         };
-        *if is_doubted { &mut self.doubted } else { &mut self.skipped } +=
-            u64::from(record.is_none());
+
+        let counter = if is_doubted { &mut self.doubted } else { &mut self.skipped };
+        *counter += u64::from(record.is_none());
         Ok(record)
     }
 
-    /// Sends the record of a letter. [`Settlement::save`] settles the letter.
+    /// Queues a dead letter for the next [`Settlement::save`]. In a redrive, it first sends the original record, unless this run has
+    /// sent it.
     #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<(), Error> {
         let source = (letter.source.clone(), letter.source_offset);
@@ -186,8 +191,10 @@ impl<'a> Settlement<'a> {
             if self.sent.len() >= REMEMBERED_MAX {
                 self.sent.clear();
             }
-            // The letters of RocketMQ's ordered consumers all have the offset -1.
-            self.sent.extend(Some(source).filter(|it| it.1 >= Offset::ZERO));
+            // The dead letters of RocketMQ's ordered consumers all have the offset -1.
+            if letter.source_offset >= Offset::ZERO {
+                self.sent.insert(source);
+            }
         }
 
         self.unsaved.push((letter.record.partition, letter.record.offset, delivery));
@@ -203,7 +210,7 @@ impl<'a> Settlement<'a> {
         for (partition, offset, delivery) in std::mem::take(&mut self.unsaved) {
             let sent = match delivery {
                 Some(delivery) => delivery.wait().await.map(drop),
-                // The letter may repeat one whose record has failed.
+                // This dead letter may share its record with an earlier one whose delivery has failed.
                 None => outcome.clone(),
             };
             if sent.is_ok() {

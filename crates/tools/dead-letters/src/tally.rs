@@ -1,4 +1,4 @@
-//! Counts the settled letters of all topics without reading a letter.
+//! Counts the settled dead letters of all topics from the ledger alone.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -25,7 +25,7 @@ impl Tally {
         self.next < end
     }
 
-    /// Reads the new entries, given what the ledger holds. What was read stays if this fails or is cancelled.
+    /// Reads the ledger's new entries. `held` has the ledger's start and end offset. What was read stays if this fails or is cancelled.
     #[env::boxed]
     pub async fn catch_up(&mut self, cluster: &Cluster, held: Range<Offset>) -> Result<(), Error> {
         let unread = (TopicPartition::new(LEDGER, 0), self.next.max(held.start)..held.end);

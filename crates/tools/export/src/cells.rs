@@ -1,10 +1,10 @@
-//! Cells as text, and in a wider type than their schema gave them.
+//! Converts cells to text, and to a wider type than their schema gave them.
 
 use jiff::SignedDuration;
 use jiff::civil::DateTime;
 use schemas::{Cell, ColumnType};
 
-/// The cell for a column of type `to`, which is wider than `from`.
+/// Converts a cell of the type `from` to the wider type `to`.
 pub(crate) fn widened(cell: Cell, from: ColumnType, to: ColumnType) -> Cell {
     match (cell, to) {
         (Cell::Null, _) => Cell::Null,
@@ -17,12 +17,12 @@ pub(crate) fn widened(cell: Cell, from: ColumnType, to: ColumnType) -> Cell {
     }
 }
 
-/// Whether a wider column lacks digits of the cell.
+/// Whether widening the cell to `to` loses digits, as for a long above 2^53 in a double.
 pub(crate) fn is_rounded(cell: &Cell, to: ColumnType) -> bool {
     matches!((cell, to), (Cell::Long(it), ColumnType::Double) if it.unsigned_abs() > 1 << 53)
 }
 
-/// Dates and times are in ISO 8601, unless they are beyond the year 9999.
+/// Formats a cell as text. Dates and times are in ISO 8601, or plain numbers if they are beyond the year 9999.
 pub(crate) fn text(cell: &Cell, kind: ColumnType) -> String {
     // The library's timestamps end before the last day of 9999.
     let after = |since| DateTime::constant(1970, 1, 1, 0, 0, 0, 0).checked_add(since).ok();
@@ -53,12 +53,13 @@ pub(crate) fn text(cell: &Cell, kind: ColumnType) -> String {
     }
 }
 
-/// A number in two's complement, big-endian.
+/// Reads the unscaled value of a decimal, which is big-endian two's complement.
 pub(crate) fn unscaled(bytes: &[u8]) -> i128 {
     let sign = -i128::from(bytes.first().is_some_and(|it| *it >= 0x80));
     bytes.iter().fold(sign, |sum, byte| sum << 8 | i128::from(*byte))
 }
 
+/// Formats an unscaled decimal with `scale` digits after the point.
 fn decimal(bytes: &[u8], scale: usize) -> String {
     let number = unscaled(bytes);
     let mut text = format!("{:01$}", number.unsigned_abs(), scale + 1);

@@ -33,10 +33,10 @@ pub(crate) struct Layout {
     pub(crate) columns: Vec<Column>,
 }
 
-/// Where the cells of one table go.
+/// The columns of the layout that the cells of one schema's table go to.
 #[derive(Debug)]
 pub(crate) struct Placement {
-    /// Layouts from this generation on can hold them.
+    /// Layouts from this generation on can hold the cells.
     pub(crate) generation: u32,
     pub(crate) indexes: Vec<usize>,
 }
@@ -49,7 +49,8 @@ pub(crate) struct Union {
 }
 
 impl Union {
-    /// Makes room for columns whose names are final. `None` if they are too many.
+    /// Adds `columns` to the layout, or widens the existing columns with their names, and returns where each one is. The names must
+    /// already be free of collisions. `None` if the layout would get too many columns.
     pub(crate) fn place(&mut self, columns: Vec<Column>) -> Option<Placement> {
         let new = columns.iter().filter(|it| !self.known.contains_key(&it.name.to_lowercase()));
         if self.known.len() + new.count() > COLUMNS_MAX {
@@ -82,6 +83,7 @@ impl Union {
     }
 }
 
+/// The narrowest type that can hold values of both types.
 fn wider(one: ColumnType, other: ColumnType) -> ColumnType {
     use ColumnType::{Bytes, Double, Float, Int, Long, Text};
     match (one, other) {

@@ -8,11 +8,11 @@ use uuid::Uuid;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Cursor {
     pub(crate) next: i64,
-    /// The leader epoch of the offset before `next`, or a later one. It shows whether the log was cut and has grown again.
+    /// The leader epoch of the offset before `next`, or a later one. It shows whether the log was truncated and has grown again.
     pub(crate) epoch: Option<i32>,
-    /// The offset and the checksum of the last exported record. They show the same within one epoch.
+    /// The offset and the checksum of the last exported record. They reveal a truncation within one epoch.
     pub(crate) last: Option<(i64, u32)>,
-    /// No record below `next` had a later timestamp. One that has shows a cut, also where `last` is gone.
+    /// No record below `next` had a later timestamp. Finding one there reveals a truncation, even if the `last` record is gone.
     pub(crate) newest_ms: i64,
     /// Nil if the broker has no topic ids.
     pub(crate) topic: Uuid,
@@ -30,12 +30,13 @@ impl Cursor {
         Cursor { next, epoch: None, last: None, newest_ms, topic }
     }
 
-    /// `EPOCH_NEWEST`, or `EPOCH_NEWEST_OFFSET_CHECKSUM`.
+    /// The fields that detect a truncation, as text: `EPOCH_NEWEST`, or `EPOCH_NEWEST_OFFSET_CHECKSUM`.
     pub(crate) fn check(&self) -> String {
         let last = self.last.map(|(offset, sum)| format!("_{offset}_{sum:08x}"));
         format!("{}_{}{}", self.epoch.unwrap_or(-1), self.newest_ms, last.unwrap_or_default())
     }
 
+    /// Parses the three parts of a cursor's text. The middle one has the form of [`Cursor::check`].
     pub(crate) fn parse(next: &str, check: &str, topic: &str) -> Option<Cursor> {
         let (epoch, newest, last) = match check.split('_').collect::<Vec<_>>()[..] {
             [epoch, newest] => (epoch, newest, None),

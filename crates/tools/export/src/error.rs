@@ -50,6 +50,7 @@ pub enum ExportError {
     Stuck { place: TopicPartition, next: i64 },
 }
 
+/// The advice after a truncation: which files to move out of `dir` before the next run.
 fn moving(names: &[String], dir: &Path) -> String {
     let which = match names {
         [] => return "No file has records beyond the cut, so run the command again".to_owned(),
@@ -85,7 +86,7 @@ impl ExportError {
     }
 }
 
-/// Names the path of a failed operation.
+/// Returns a function that wraps an I/O error with the path of the failed operation.
 pub(crate) fn at(path: &Path) -> impl FnOnce(io::Error) -> ExportError {
     move |source| ExportError::Disk { path: path.to_owned(), source }
 }

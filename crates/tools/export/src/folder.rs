@@ -1,4 +1,4 @@
-//! The folder of one topic: the names of its files, and where each partition continues.
+//! The output directory of one topic: the names of its files, and where each partition continues.
 //!
 //! | name in `topic=T/partition=P` | holds |
 //! |---|---|
@@ -29,9 +29,9 @@ const OPEN_FILE: &str = ".open.tmp";
 /// A file with records: its first offset, its path, and the cursor if its name has that.
 type File = (i64, PathBuf, Option<Cursor>);
 
-/// What a partition's folder holds.
+/// What [`Folder::recover`] has found in a partition's directory.
 #[derive(Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredPartition {
     pub(crate) cursor: Option<Cursor>,
     /// The first offset and the path of the valid bookmark.
     pub(crate) bookmark: Option<(i64, PathBuf)>,
@@ -50,6 +50,7 @@ pub(crate) struct Folder {
 }
 
 impl Folder {
+    /// Locks the topic's output directory against other exports. With a bucket, it also creates an empty file for each existing object.
     pub(crate) fn lock(disk: &Arc<dyn Disk>, options: &Options) -> Result<Folder, ExportError> {
         let to = std::path::absolute(&options.to).map_err(at(&options.to))?;
         let name = escaped(&options.topic);
@@ -65,7 +66,7 @@ impl Folder {
         for folder in to.ancestors() {
             match disk.sync_dir(folder) {
                 Err(error) if folder == to => return Err(at(folder)(error)),
-                // A folder above may be unreadable or read-only. Then we have not created anything in it.
+                // An ancestor may be unreadable or read-only. Then we have not created anything in it.
                 _ => {}
             }
         }
@@ -88,7 +89,8 @@ impl Folder {
         }
     }
 
-    /// Records the start of all partitions in one step, so that a second run never chooses another.
+    /// Creates the topic's directory with a bookmark at the start of each partition. That is one atomic step, so a second run never
+    /// chooses other start offsets.
     pub(crate) fn begin(&self, starts: &[Cursor]) -> Result<(), ExportError> {
         let disk = &self.disk;
         let sync_parent = || self.dir.parent().map_or(Ok(()), |it| disk.sync_dir(it));
@@ -130,7 +132,7 @@ impl Folder {
     }
 
     /// Finds where a partition continues, makes that durable, and removes what a crash has left.
-    pub(crate) fn recover(&self, partition: usize) -> Result<Found, ExportError> {
+    pub(crate) fn recover(&self, partition: usize) -> Result<RecoveredPartition, ExportError> {
         let dir = self.of(partition);
         self.disk.create_dir_all(&dir).map_err(at(&dir))?;
         for folder in [&self.dir, &dir] {
@@ -154,7 +156,8 @@ impl Folder {
 
         let read = |(_, path, named): File| self.end_of(&path, named);
         let (cursor, columns) = self.remove_doubles(&files)?.map(read).transpose()?.unzip();
-        let mut found = Found { cursor, bookmark: None, columns: columns.unwrap_or_default() };
+        let mut found =
+            RecoveredPartition { cursor, bookmark: None, columns: columns.unwrap_or_default() };
         let end = found.cursor.map(|it| it.next);
         bookmarks.sort_by_key(|((_, cursor), _)| std::cmp::Reverse(cursor.next));
 
@@ -170,15 +173,15 @@ impl Folder {
         Ok(found)
     }
 
-    /// Of the files with one first offset, keeps the longest that ends before the next file. A write of an earlier run can land in
-    /// a bucket after another has taken its place. Returns the last file.
+    /// Of the files with the same first offset, keeps the longest that ends before the next file, and removes the others. Duplicates
+    /// exist because an upload of an earlier run can land in a bucket after a later run has replaced it. Returns the last file.
     fn remove_doubles(&self, files: &[File]) -> Result<Option<File>, ExportError> {
         let mut last = None;
         let mut following = i64::MAX;
-        for same in files.chunk_by(|one, other| one.0 == other.0).rev() {
+        for duplicates in files.chunk_by(|one, other| one.0 == other.0).rev() {
             let end = |it: &&File| it.2.map(|it| it.next).filter(|it| *it <= following);
-            let Some(kept) = same.iter().max_by_key(end) else { continue };
-            for (_, path, _) in same.iter().filter(|it| it.1 != kept.1) {
+            let Some(kept) = duplicates.iter().max_by_key(end) else { continue };
+            for (_, path, _) in duplicates.iter().filter(|it| it.1 != kept.1) {
                 self.remove(path).map_err(at(path))?;
             }
             last = last.or_else(|| Some(kept.clone()));
@@ -187,7 +190,8 @@ impl Folder {
         Ok(last)
     }
 
-    /// The names that reach beyond a cut at `cursor`. It leaves a bookmark, in case no other name stays.
+    /// Returns the names of the files and bookmarks that reach beyond `cursor`, where the log was truncated. The operator has to move
+    /// them away. It leaves a bookmark, in case no other name remains.
     pub(crate) fn mark_cut(
         &self,
         partition: usize,
@@ -221,7 +225,8 @@ impl Folder {
         Ok(beyond)
     }
 
-    /// The cursor of a file, from its name or its footer, and the typed columns in that.
+    /// Returns the cursor of a data file, and its typed columns. `named` is the cursor in the file's name. Without one, both come from
+    /// the Parquet footer.
     fn end_of(
         &self,
         path: &Path,
@@ -241,7 +246,7 @@ impl Folder {
         })
     }
 
-    /// Gives the open file, which must be durable, its name.
+    /// Renames a partition's open file to its final name, and uploads it if there is a bucket. The file must be durable.
     pub(crate) fn publish(&self, partition: usize, first: i64, cursor: &Cursor) -> io::Result<()> {
         let dir = self.of(partition);
         let path = dir.join(match self.format {
@@ -275,10 +280,10 @@ impl Folder {
     }
 }
 
-/// What a name says. Each begins with a first offset.
+/// A parsed file name. The number is the first offset.
 enum Name {
     Bookmark(i64, Cursor),
-    /// With the extension.
+    /// A file with records, its extension, and the cursor if the name has one.
     Data(i64, &'static str, Option<Cursor>),
 }
 
@@ -302,16 +307,19 @@ fn bookmark_name(first: i64, cursor: &Cursor) -> String {
     format!("_{first:020}.{cursor}.empty")
 }
 
+/// Parses an offset of exactly 20 digits, as file names have it.
 fn offset(text: &str) -> Option<i64> {
     text.parse().ok().filter(|it| text.len() == 20 && *it >= 0)
 }
 
-/// Escapes as Hive does. Kafka's names need none, but the broker is not trusted with our paths.
+/// Percent-encodes a topic's name for a path, as Hive does. Kafka's names need no escapes, but the broker is not trusted with our
+/// paths.
 fn escaped(topic: &str) -> String {
     topic.bytes().fold(String::new(), |mut name, byte| {
-        match byte.is_ascii_alphanumeric() || b"._-".contains(&byte) {
-            true => name.push(char::from(byte)),
-            false => _ = write!(name, "%{byte:02X}"),
+        if byte.is_ascii_alphanumeric() || b"._-".contains(&byte) {
+            name.push(char::from(byte));
+        } else {
+            _ = write!(name, "%{byte:02X}");
         }
         name
     })

@@ -1,4 +1,5 @@
-//! The threads that compress, write and publish. A partition always takes the same lane, so its jobs stay in order.
+//! The writer threads, called lanes, that compress, write and publish. A partition always uses the same lane, so its jobs stay in
+//! order.
 //!
 //! A lane stops at its first error and removes its open files, so nothing appears after a file that failed. A file has
 //! a handle only during a job, because partitions can outnumber handles.
@@ -33,21 +34,22 @@ pub(crate) enum Job {
 }
 
 /// The count and the size of complete files.
-type Written = (u64, u64);
+type FileTotals = (u64, u64);
+/// A partition, its next jobs, and the permit for their memory.
 type Message = (usize, Vec<Job>, OwnedSemaphorePermit);
 
 pub(crate) struct Lanes {
     queues: Vec<mpsc::Sender<Message>>,
-    threads: Vec<JoinHandle<Result<Written, ExportError>>>,
-    /// Bytes. A lane that stops closes it.
+    threads: Vec<JoinHandle<Result<FileTotals, ExportError>>>,
+    /// Limits the queued bytes. A lane that stops closes this semaphore.
     room: Arc<Semaphore>,
     folder: Arc<Folder>,
-    yielding: Arc<Yielding>,
+    yielding: Arc<DiskThrottle>,
 }
 
-/// How the lanes leave the disk to a broker.
+/// Makes the lanes write one at a time and in small steps, so that a broker on the same disk does not have to wait.
 #[derive(Default)]
-struct Yielding {
+struct DiskThrottle {
     is_on: AtomicBool,
     /// Held by the lane that writes a step.
     turn: tokio::sync::Mutex<()>,
@@ -96,6 +98,7 @@ impl Lanes {
         if self.room.is_closed() { Err(self.failure()) } else { Ok(()) }
     }
 
+    /// Joins all lanes after one has stopped, and returns its error.
     fn failure(&mut self) -> ExportError {
         self.join().err().unwrap_or_else(|| self.stopped())
     }
@@ -104,8 +107,8 @@ impl Lanes {
         at(&self.folder.dir)(io::Error::other("a thread that writes has stopped"))
     }
 
-    /// Waits for all jobs.
-    pub(crate) fn join(&mut self) -> Result<Written, ExportError> {
+    /// Waits until all lanes have finished their jobs. Returns the number and the total size of the published files.
+    pub(crate) fn join(&mut self) -> Result<FileTotals, ExportError> {
         self.queues.clear();
         let ended: Vec<_> = self.threads.drain(..).map(JoinHandle::join).collect();
         ended.into_iter().try_fold((0, 0), |sum, ended| {
@@ -125,9 +128,9 @@ impl Drop for Lanes {
 struct Lane {
     folder: Arc<Folder>,
     room: Arc<Semaphore>,
-    yielding: Arc<Yielding>,
+    yielding: Arc<DiskThrottle>,
     open: HashMap<usize, OpenFile>,
-    written: Written,
+    written: FileTotals,
 }
 
 #[derive(Default)]
@@ -136,24 +139,29 @@ struct OpenFile {
     encoder: Option<Encoder>,
 }
 
-struct Appender<'a>(&'a dyn File, &'a mut u64, &'a Yielding);
+/// Appends to a file, and syncs it and evicts it from the page cache at intervals.
+struct Appender<'a> {
+    file: &'a dyn File,
+    len: &'a mut u64,
+    yielding: &'a DiskThrottle,
+}
 
 impl Write for Appender<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let yields = self.2.is_on.load(Ordering::Relaxed);
+        let yields = self.yielding.is_on.load(Ordering::Relaxed);
         let step = if yields { YIELDING_SYNC_BYTES } else { SYNC_BYTES };
         let bytes = &bytes[..bytes.len().min(usize::try_from(step).unwrap_or(usize::MAX))];
-        let _turn = yields.then(|| self.2.turn.blocking_lock());
-        self.0.write_all_at(&[IoSlice::new(bytes)], *self.1)?;
+        let _turn = yields.then(|| self.yielding.turn.blocking_lock());
+        self.file.write_all_at(&[IoSlice::new(bytes)], *self.len)?;
 
-        let before = *self.1;
-        *self.1 += bytes.len() as u64;
-        let has_passed = |step| before / step != *self.1 / step;
+        let before = *self.len;
+        *self.len += bytes.len() as u64;
+        let has_passed = |step| before / step != *self.len / step;
         if has_passed(step) {
-            self.0.sync_data()?;
+            self.file.sync_data()?;
         }
         if has_passed(EVICT_BYTES) {
-            self.0.evict();
+            self.file.evict();
         }
         Ok(bytes.len())
     }
@@ -164,7 +172,7 @@ impl Write for Appender<'_> {
 }
 
 impl Lane {
-    fn run(mut self, messages: &mpsc::Receiver<Message>) -> Result<Written, ExportError> {
+    fn run(mut self, messages: &mpsc::Receiver<Message>) -> Result<FileTotals, ExportError> {
         for (partition, jobs, _room) in messages {
             for job in jobs {
                 self.work(partition, job).map_err(at(&self.folder.of(partition)))?;
@@ -181,7 +189,8 @@ impl Lane {
                 let open = self.open.entry(partition).or_default();
                 let mode = if open.len == 0 { OpenMode::CreateNew } else { OpenMode::Write };
                 let file = disk.open(&path, mode)?;
-                let mut out = Appender(&*file, &mut open.len, &self.yielding);
+                let mut out =
+                    Appender { file: &*file, len: &mut open.len, yielding: &self.yielding };
                 if let (Format::Parquet(compression), None) = (format, &open.encoder) {
                     open.encoder = Some(Encoder::new(&layout, *compression, &mut out)?);
                 }
@@ -198,8 +207,9 @@ impl Lane {
                 let open = self.open.entry(partition).or_default();
                 let file = disk.open(&path, OpenMode::Write)?;
                 if let Some(encoder) = open.encoder.take() {
-                    encoder
-                        .finish(&cursor, &mut Appender(&*file, &mut open.len, &self.yielding))?;
+                    let mut out =
+                        Appender { file: &*file, len: &mut open.len, yielding: &self.yielding };
+                    encoder.finish(&cursor, &mut out)?;
                 }
                 file.sync_data()?;
                 self.folder.publish(partition, first, &cursor)?;
@@ -218,7 +228,7 @@ impl Drop for Lane {
     fn drop(&mut self) {
         self.room.close();
         for partition in self.open.keys() {
-            // It may hold the last room there is. The next run removes a file that stays.
+            // The open file may take up the last free space of the disk. If the removal fails, the next run removes it.
             let _ = self.folder.disk.remove_file(&self.folder.open_file(*partition));
         }
     }
@@ -239,8 +249,10 @@ mod tests {
             disk.create_dir_all("/lake".as_ref()).unwrap();
             let file = disk.open(path, OpenMode::CreateNew).unwrap();
             ["/", "/lake"].iter().for_each(|it| disk.sync_dir(it.as_ref()).unwrap());
-            let yielding = Yielding { is_on: yields.into(), ..Yielding::default() };
-            Appender(&*file, &mut 0, &yielding).write_all(&vec![7; 600 << 10]).unwrap();
+            let yielding = DiskThrottle { is_on: yields.into(), ..DiskThrottle::default() };
+            Appender { file: &*file, len: &mut 0, yielding: &yielding }
+                .write_all(&vec![7; 600 << 10])
+                .unwrap();
             disk.crash(CrashLoss::Everything);
             assert_eq!(disk.open(path, OpenMode::Read).unwrap().len().unwrap(), durable);
         }

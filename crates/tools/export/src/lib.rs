@@ -45,7 +45,7 @@ pub async fn run(
         () = stop => Ok(true),
     };
 
-    // After a cut, the open files can hold records that the log has lost.
+    // After a truncation, the open files can hold records that the log has lost.
     if let Err(error @ ExportError::Cut { .. }) = read {
         return Err(error);
     }

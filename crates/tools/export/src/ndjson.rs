@@ -16,7 +16,7 @@ static BASE64: std::sync::LazyLock<engine::Simd> =
 #[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
 static BASE64: engine::GeneralPurpose = general_purpose::STANDARD;
 
-/// In pages, because a single buffer would be copied each time it grows.
+/// NDJSON lines in memory. They are split into pages, because a single buffer would be copied each time it grows.
 #[derive(Default)]
 pub(crate) struct Lines {
     pub(crate) pages: Vec<Vec<u8>>,
@@ -36,6 +36,7 @@ impl Lines {
     }
 }
 
+/// Appends a row as one line of JSON.
 fn line(out: &mut Vec<u8>, layout: &Layout, row: &Row<'_>) {
     field(out, b"{\"record_offset\":", &row.offset);
     field(out, b",\"timestamp\":", &row.timestamp);
@@ -70,6 +71,7 @@ fn field(out: &mut Vec<u8>, before: &[u8], value: &impl Serialize) {
     let _ = serde_json::to_writer(out, value);
 }
 
+/// Appends a field as a string if its bytes are UTF-8, and as `NAME_base64` otherwise. `name` lacks its closing quote.
 fn bytes(out: &mut Vec<u8>, name: &[u8], bytes: Option<&[u8]>) {
     out.extend_from_slice(name);
     match bytes.map(str::from_utf8).transpose() {
@@ -88,6 +90,7 @@ fn base64(out: &mut Vec<u8>, before: &[u8], bytes: &[u8]) {
     out.push(b'"');
 }
 
+/// Appends a colon and the cell as a JSON value.
 fn typed(out: &mut Vec<u8>, cell: &Cell, kind: ColumnType) {
     match (cell, kind) {
         (Cell::Null, _) => out.extend_from_slice(b":null"),

@@ -46,7 +46,7 @@ pub struct Options {
     pub topic: String,
     /// The folder that gets `topic=NAME`.
     pub to: PathBuf,
-    /// Takes the complete files. The folder then has to be new, and serves only this run.
+    /// The bucket that receives the complete files. The directory `to` then has to be new, and serves only this run.
     pub bucket: Option<bucket::Bucket>,
     /// The format.
     pub format: Format,
@@ -70,7 +70,7 @@ pub struct Options {
 
 /// Where schemas come from.
 pub trait Schemas {
-    /// `None` if no schema has this mark.
+    /// Looks up the schema that a record's mark (its schema id or GUID) names. `None` if there is none.
     fn schema(
         &self,
         mark: Mark,

@@ -33,7 +33,7 @@ const KEYS: [&str; 3] = ["walser.next_offset", "walser.check", "walser.topic_id"
 
 /// What the footer says about a column of a row group.
 #[derive(Default)]
-struct Piece {
+struct ColumnChunkInfo {
     position: i64,
     stored_bytes: i64,
     plain_bytes: i64,
@@ -46,7 +46,7 @@ pub(crate) struct Encoder {
     schema: SchemaDescPtr,
     compression: Compression,
     position: i64,
-    groups: Vec<(u32, Vec<Piece>)>,
+    groups: Vec<(u32, Vec<ColumnChunkInfo>)>,
 }
 
 impl Encoder {
@@ -60,6 +60,7 @@ impl Encoder {
         Ok(Encoder { schema, compression, position: 4, groups: Vec::new() })
     }
 
+    /// Compresses and writes the pages of one row group, and remembers its column chunks for the footer.
     pub(crate) fn write(
         &mut self,
         group: Group,
@@ -70,8 +71,11 @@ impl Encoder {
         let leaves = group.fixed.into_iter().chain(group.typed);
         for (mut leaf, column) in leaves.zip(self.schema.columns()) {
             leaf.pad(group.rows);
-            let mut piece =
-                Piece { position: self.position, range: leaf.range, ..Piece::default() };
+            let mut piece = ColumnChunkInfo {
+                position: self.position,
+                range: leaf.range,
+                ..ColumnChunkInfo::default()
+            };
             for page in leaf.full.into_iter().chain([leaf.page]) {
                 let count = page.count;
                 let plain = page.into_bytes(column);
@@ -108,6 +112,7 @@ impl Encoder {
         out.write_all(&footer)
     }
 
+    /// Builds the footer: the row groups, and the cursor as key-value pairs.
     fn metadata(&self, cursor: &Cursor) -> Result<ParquetMetaData, ParquetError> {
         let compression = match self.compression {
             Compression::None => basic::Compression::UNCOMPRESSED,
@@ -161,7 +166,7 @@ fn compressed(compression: Compression, plain: Bytes) -> io::Result<Bytes> {
     })
 }
 
-/// Keeps the kind of an I/O error, which tells a full disk.
+/// Extracts the I/O error from a Parquet error. That preserves its kind, by which a full disk is recognised.
 fn unwrapped(error: ParquetError) -> io::Error {
     match error {
         ParquetError::External(cause) => {
@@ -171,7 +176,8 @@ fn unwrapped(error: ParquetError) -> io::Error {
     }
 }
 
-/// The cursor and the typed columns. Fails with `InvalidData` or `UnexpectedEof` if no export has written the file.
+/// Reads the cursor and the typed columns from a file's footer. Fails with `InvalidData` or `UnexpectedEof` if no export has written
+/// the file.
 pub(crate) fn footer_of(file: &dyn File) -> io::Result<(Cursor, Vec<schemas::Column>)> {
     let invalid = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason);
     let end = file.len()?.saturating_sub(8);

@@ -1,8 +1,8 @@
 //! Fetches from all leaders, with one request in flight for each, and feeds the sink.
 //!
-//! It never moves a cursor over records unasked: an offset that the log no longer has is an error. Before it fetches
-//! from a leader in a new epoch, it asks whether that leader still has what was read. On each new connection,
-//! [`cuts`] also looks at the records, because a restored node can stay in its epoch.
+//! It never skips records silently: an offset that the log no longer has is an error. Before it fetches from a leader in a new epoch,
+//! it asks whether that leader still has what was read. On each new connection, [`cuts`] also compares the records, because a restored
+//! node can stay in its epoch.
 
 mod cuts;
 mod requests;
@@ -30,19 +30,22 @@ use crate::limits::{
 use crate::options::{Options, Progress, Schemas};
 use crate::sink::Sink;
 
+/// The fetch state of one partition.
 #[derive(Clone, Default)]
 struct State {
     /// The leader epoch in which the cursor was found valid.
     checked: Option<i32>,
+    /// Whether a request for this partition is in flight.
     is_asked: bool,
     /// Whether the log is known to reach the cursor.
     is_reached: bool,
-    /// Whether the log was found to be the one that was read, and whether the request under way is to show that.
+    /// Whether the log was verified to be the one that was read before.
     is_compared: bool,
+    /// Whether the request in flight serves that verification.
     is_comparing: bool,
     /// The node that it was last asked at, unless that connection has failed since.
     node: Option<i32>,
-    /// The turn in which it last gave records. A response fills up in the order of its request.
+    /// The value of `turn` when it last returned records. Requests list the lowest first, because a response fills up in that order.
     served: u64,
 }
 
@@ -57,7 +60,7 @@ pub(crate) struct Reader {
     states: Vec<State>,
     asking: JoinSet<Reply>,
     busy_nodes: HashSet<i32>,
-    /// Each is used until it fails, so that no restart of a node goes unnoticed.
+    /// One connection for each node. Each is used until it fails, so that no restart of a node goes unnoticed.
     connections: HashMap<i32, Connection>,
     /// `--rate` allows the next request at this time.
     paused_until: Duration,
@@ -72,12 +75,14 @@ fn batches_in(data: &PartitionData) -> bytes::Bytes {
     data.records.as_ref().and_then(wire::Records::to_bytes).unwrap_or_default()
 }
 
-/// A time after the last record gives the largest number.
+/// The listed offset, or `i64::MAX` if there is none, as for a time after the last record.
 fn offset_of(listed: &ListedOffset) -> i64 {
     listed.offset.map_or(i64::MAX, |it| it.0)
 }
 
 impl Reader {
+    /// Locks the output directory, and finds where each partition starts and, without `follows`, ends. A first run records its start
+    /// offsets.
     pub(crate) async fn open(cluster: &Cluster, options: &Options) -> Result<Reader, ExportError> {
         let topic = cluster.topic(&options.topic).await?;
         let id = topic.id.unwrap_or_default();
@@ -156,18 +161,22 @@ impl Reader {
         self.paused_until.saturating_sub(self.cluster.env().clock.monotonic())
     }
 
-    /// Pauses as `--rate` and the node demand.
+    /// Records the pauses that `--rate` and the node demand after a fetch of `bytes`. Throttles the disk writes while any node asks for
+    /// pauses.
     fn note_fetched(&mut self, node: i32, bytes: usize, pause: Duration) {
         let now = self.cluster.env().clock.monotonic();
         if let Some(rate) = self.options.rate {
             self.paused_until = now + Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64);
         }
-        // A node may have nothing more to give.
+        // A node's request for a pause expires, because that node may have no more records and so never answer again.
         self.pausing_nodes.retain(|it, end| *it != node && now < *end + PAUSE_COUNTS_FOR);
-        self.pausing_nodes.extend((!pause.is_zero()).then_some((node, now + pause)));
+        if !pause.is_zero() {
+            self.pausing_nodes.insert(node, now + pause);
+        }
         self.sink.set_yielding(!self.pausing_nodes.is_empty());
     }
 
+    /// Whether a partition is exported up to its end, and its log is verified to be the one that was read.
     fn is_done(&self, partition: usize) -> bool {
         let part = &self.sink.parts[partition];
         let state = &self.states[partition];
@@ -176,16 +185,18 @@ impl Reader {
         part.cursor.next >= part.end && state.is_reached && is_valid && is_compared
     }
 
+    /// Fetches until all partitions are done, and retries transient failures. Without `follows`, fails after [`STUCK_AFTER`] without
+    /// progress.
     pub(crate) async fn run(
         &mut self,
         schemas: &impl Schemas,
         report: &mut dyn FnMut(&Progress),
     ) -> Result<(), ExportError> {
-        let mut patience = Deadline::after(STUCK_AFTER);
-        let mut quiet = Deadline::after(WAIT);
+        let mut stuck_deadline = Deadline::after(STUCK_AFTER);
+        let mut next_warning = Deadline::after(WAIT);
         let mut failure = None::<ExportError>;
         while let Some(partition) = (0..self.states.len()).find(|it| !self.is_done(*it)) {
-            if !self.options.follows && patience.has_passed() {
+            if !self.options.follows && stuck_deadline.has_passed() {
                 let next = self.sink.parts[partition].cursor.next;
                 return Err(
                     failure.unwrap_or(ExportError::Stuck { place: self.place(partition), next })
@@ -198,9 +209,9 @@ impl Reader {
             failure = failure.filter(|_| !has_moved);
             match stepped {
                 Err(error) if error.is_retriable() => {
-                    if quiet.has_passed() {
+                    if next_warning.has_passed() {
                         tracing::warn!(%error, "reading failed, trying again");
-                        quiet = Deadline::after(METADATA_EVERY);
+                        next_warning = Deadline::after(METADATA_EVERY);
                     }
                     self.refresh = Deadline::after(Duration::ZERO);
                     failure = Some(error);
@@ -210,24 +221,26 @@ impl Reader {
             }
 
             self.sink.save(self.options.file_age).await?;
-            // After that, because it may wait for a slow bucket.
+            // The deadline is renewed after the save, because that may wait for a slow bucket.
             if has_moved {
-                patience = Deadline::after(STUCK_AFTER);
+                stuck_deadline = Deadline::after(STUCK_AFTER);
             }
             report(&self.sink.progress);
         }
         Ok(())
     }
 
+    /// Refreshes the metadata if that is due, sends requests to the idle leaders, and handles at most one answer. During a pause, it
+    /// only sleeps.
     async fn step(&mut self, schemas: &impl Schemas) -> Result<(), ExportError> {
         if self.refresh.has_passed() {
             self.read_metadata().await?;
         }
 
-        // Unlike that of `--rate`, a node's pause does not renew the patience of the run.
-        let asked_until = self.pausing_nodes.values().max().copied().unwrap_or_default();
-        let asked = asked_until.saturating_sub(self.cluster.env().clock.monotonic());
-        let pause = self.pause().max(asked);
+        // Unlike a pause for `--rate`, a pause that a node demands does not count as progress of the run.
+        let throttled_until = self.pausing_nodes.values().max().copied().unwrap_or_default();
+        let throttle = throttled_until.saturating_sub(self.cluster.env().clock.monotonic());
+        let pause = self.pause().max(throttle);
         if !pause.is_zero() {
             sleep(pause.min(WAIT)).await;
             return Ok(());
@@ -247,7 +260,7 @@ impl Reader {
 
         self.busy_nodes.remove(&node);
         asked.keys().for_each(|it| self.states[*it].is_asked = false);
-        let known = |number: i32| asked.get_key_value(&usize::try_from(number).ok()?);
+        let asked_partition = |number: i32| asked.get_key_value(&usize::try_from(number).ok()?);
 
         // One partition that fails must not hold up the others.
         let mut result = Ok(());
@@ -270,7 +283,9 @@ impl Reader {
             }
             Answer::Epochs(ends) => {
                 for end in ends {
-                    let Some((&partition, &epoch)) = known(end.partition) else { continue };
+                    let Some((&partition, &epoch)) = asked_partition(end.partition) else {
+                        continue;
+                    };
                     let answered =
                         check("OffsetForLeaderEpoch", &self.place(partition), end.error_code);
                     if answered.is_ok() {
@@ -291,7 +306,9 @@ impl Reader {
                 let bytes: usize = all.iter().map(|it| batches_in(it).len()).sum();
                 self.note_fetched(node, bytes, pause);
                 for data in all {
-                    let Some((&partition, &epoch)) = known(data.partition_index) else { continue };
+                    let Some((&partition, &epoch)) = asked_partition(data.partition_index) else {
+                        continue;
+                    };
                     self.states[partition].checked = Some(epoch);
                     let taken = self.take(partition, &data, bytes == 0, schemas).await;
                     let is_registry = matches!(taken, Err(ExportError::Registry(_)));
@@ -305,6 +322,8 @@ impl Reader {
         result
     }
 
+    /// Refreshes the topic's leaders, and adds new partitions if the export follows. Fails if the topic was recreated, or stays
+    /// unknown.
     async fn read_metadata(&mut self) -> Result<(), ExportError> {
         self.cluster.uncache_topic(&self.topic.name);
         let topic = match self.cluster.topic(&self.topic.name).await {
@@ -322,14 +341,15 @@ impl Reader {
             self.states.resize(self.sink.parts.len(), State::default());
         }
 
-        let is_led = topic.partitions.iter().all(|it| it.leader.is_some());
-        self.refresh = Deadline::after(if is_led { METADATA_EVERY } else { WAIT });
+        let all_have_leaders = topic.partitions.iter().all(|it| it.leader.is_some());
+        self.refresh = Deadline::after(if all_have_leaders { METADATA_EVERY } else { WAIT });
         self.topic = topic;
         self.unknown_until = None;
         Ok(())
     }
 
-    /// Sends a request to each leader that has none.
+    /// Sends a request to each leader that has none in flight: an epoch check if one of its partitions needs that, and a fetch
+    /// otherwise.
     fn ask(&mut self) {
         let mut by_node: BTreeMap<i32, Vec<(usize, i32, i32)>> = BTreeMap::new();
         for (index, partition) in self.topic.partitions.iter().take(self.states.len()).enumerate() {
@@ -341,15 +361,15 @@ impl Reader {
                 by_node.entry(node).or_default().push((index, partition.id, epoch));
             }
         }
-        for (node, mut led) in by_node {
-            led.sort_by_key(|it| self.states[it.0].served);
+        for (node, mut partitions) in by_node {
+            partitions.sort_by_key(|it| self.states[it.0].served);
             let mut checks = Vec::new();
             let mut fetches = Vec::new();
-            for &(index, partition, current_leader_epoch) in &led {
+            for &(index, partition, current_leader_epoch) in &partitions {
                 let cursor = self.sink.parts[index].cursor;
                 let state = &mut self.states[index];
                 state.is_compared &= state.node.replace(node) == Some(node);
-                let again = cursor.last.filter(|_| !state.is_compared).map(|it| it.0);
+                let last_exported = cursor.last.filter(|_| !state.is_compared).map(|it| it.0);
                 state.is_comparing = !state.is_compared;
 
                 match cursor.epoch {
@@ -365,7 +385,7 @@ impl Reader {
                     _ => fetches.push(FetchPartition {
                         partition,
                         current_leader_epoch,
-                        fetch_offset: again.unwrap_or(cursor.next),
+                        fetch_offset: last_exported.unwrap_or(cursor.next),
                         partition_max_bytes: FETCH_PARTITION_BYTES,
                         ..FetchPartition::default()
                     }),
@@ -380,30 +400,29 @@ impl Reader {
                 follows: self.options.follows,
                 yields: self.pausing_nodes.contains_key(&node),
             };
-            let compares = led.iter().any(|it| self.states[it.0].is_comparing);
+            let compares = partitions.iter().any(|it| self.states[it.0].is_comparing);
             let wait = if compares { Duration::ZERO } else { WAIT };
-            let known = self.connections.remove(&node);
+            let open_connection = self.connections.remove(&node);
             self.asking.spawn(async move {
                 let answer = async {
-                    let connection = match known {
+                    let connection = match open_connection {
                         Some(connection) => connection,
                         None => cluster.node(node).await?,
                     };
-                    let answer = match checks.is_empty() {
-                        true => {
-                            requests::fetch(&cluster, &connection, &topic, fetches, mode, wait)
-                                .await
-                        }
-                        false => requests::epochs(&connection, &topic, checks).await,
+                    let answer = if checks.is_empty() {
+                        requests::fetch(&cluster, &connection, &topic, fetches, mode, wait).await
+                    } else {
+                        requests::epochs(&connection, &topic, checks).await
                     };
                     Ok((connection, answer?))
                 };
                 let answer = answer.await;
-                (node, led.iter().map(|it| (it.0, it.2)).collect(), answer)
+                (node, partitions.iter().map(|it| (it.0, it.2)).collect(), answer)
             });
         }
     }
 
+    /// Handles one partition of a fetch response: verifies the log if that is due, and passes the batches to the sink.
     async fn take(
         &mut self,
         partition: usize,
@@ -441,6 +460,8 @@ impl Reader {
         Ok(())
     }
 
+    /// Handles an offset that is out of range. A cursor beyond the log's end is a truncation. A cursor below its start is an error,
+    /// unless `skips_missing` allows the gap.
     async fn out_of_range(&mut self, partition: usize) -> Result<(), ExportError> {
         let find = async |spec| {
             let found = self.offsets(partition..partition + 1, spec, Isolation::ReadUncommitted);

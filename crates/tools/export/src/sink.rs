@@ -15,7 +15,7 @@ use records::{Batch, Record};
 use uuid::Uuid;
 use wire::messages::fetch::AbortedTransaction;
 
-use self::decoder::{Decoded, Decoder};
+use self::decoder::{DecodedRecord, Decoder};
 use crate::chunk::Chunk;
 use crate::columns::Layout;
 use crate::cursor::Cursor;
@@ -32,12 +32,14 @@ use crate::row::Row;
 /// The end of the year 9999. DuckDB fails on a whole column for one time that it cannot hold.
 const TIMESTAMP_MAX: i64 = 253_402_300_799_999;
 
-pub(crate) struct Part {
+/// The cursor and the open file of one partition.
+pub(crate) struct PartitionOutput {
     pub(crate) cursor: Cursor,
     /// Where this run ends.
     pub(crate) end: i64,
-    /// The next offset on disk, and since when the cursor is beyond it.
+    /// The next offset according to the files on disk.
     saved: i64,
+    /// Since when the cursor is beyond `saved`.
     moved: Option<Duration>,
     bookmark: Option<(i64, PathBuf)>,
     file: Option<OpenFile>,
@@ -51,14 +53,14 @@ struct OpenFile {
     pieces: usize,
 }
 
-impl Part {
+impl PartitionOutput {
     fn buffered(&self) -> usize {
         self.file.as_ref().and_then(|it| it.chunk.as_ref()).map_or(0, Chunk::bytes)
     }
 }
 
 pub(crate) struct Sink {
-    pub(crate) parts: Vec<Part>,
+    pub(crate) parts: Vec<PartitionOutput>,
     pub(crate) progress: Progress,
     pub(crate) folder: Arc<Folder>,
     options: Options,
@@ -88,7 +90,7 @@ impl Sink {
         self.lanes.set_yielding(yields);
     }
 
-    /// Adds partitions up to `count`. One without files was created after the first run, so it starts at 0.
+    /// Adds partitions up to `count`, and recovers their cursors. One without files was created after the first run, so it starts at 0.
     pub(crate) fn grow(&mut self, count: usize, topic: Uuid) -> Result<(), ExportError> {
         for partition in self.parts.len()..count {
             let found = self.folder.recover(partition)?;
@@ -99,7 +101,7 @@ impl Sink {
 
             // Types keep widening from run to run. Otherwise a reader would have to unite them, and fails at some.
             self.decoder.union.place(found.columns);
-            self.parts.push(Part {
+            self.parts.push(PartitionOutput {
                 cursor: Cursor { topic, ..cursor },
                 end: i64::MAX,
                 saved: cursor.next,
@@ -111,7 +113,7 @@ impl Sink {
         Ok(())
     }
 
-    /// Takes the batches that were fetched for a partition.
+    /// Writes the committed records of the fetched batches to a partition's open file, and advances its cursor.
     pub(crate) async fn take(
         &mut self,
         partition: usize,
@@ -125,7 +127,7 @@ impl Sink {
         for batch in records::batches(bytes).tolerating_partial_tail() {
             let batch = batch.map_err(|error| self.damaged(partition, &error))?;
             batch.check_crc().map_err(|error| self.damaged(partition, &error))?;
-            let Part { cursor, end, .. } = self.parts[partition];
+            let PartitionOutput { cursor, end, .. } = self.parts[partition];
             if batch.header.base_offset.0 >= end {
                 // Compaction can leave a gap around the end.
                 self.advance(partition, end, epoch_of(&batch));
@@ -142,7 +144,7 @@ impl Sink {
         Ok(())
     }
 
-    /// Notes that records up to this time may be below the cursor.
+    /// Raises the cursor's `newest_ms`: records with timestamps up to `time_ms` may now be below the cursor.
     pub(crate) fn witness(&mut self, partition: usize, time_ms: i64) {
         let newest = &mut self.parts[partition].cursor.newest_ms;
         *newest = time_ms.max(*newest);
@@ -169,7 +171,8 @@ impl Sink {
         Ok(found.filter(|_| !batch.header.attributes.is_control()).map(|it| checksum(&batch, &it)))
     }
 
-    /// Drops the open files, which can hold records that the log has lost. Returns the names that reach beyond the cut.
+    /// Drops the open files, which can hold records that the log has lost. Returns the names of the files that reach beyond the
+    /// truncation at `offset`.
     pub(crate) fn mark_cut(
         &mut self,
         partition: usize,
@@ -180,6 +183,8 @@ impl Sink {
         self.folder.mark_cut(partition, Cursor::at(offset, newest_ms, topic))
     }
 
+    /// Decodes and buffers the records of one batch that lie between the cursor and the partition's end. Flushes full chunks, and
+    /// starts a new file when a schema needs other columns.
     async fn take_batch(
         &mut self,
         partition: usize,
@@ -198,7 +203,7 @@ impl Sink {
                 continue;
             }
 
-            let mut decoded = Decoded::default();
+            let mut decoded = DecodedRecord::default();
             let marks = if self.options.is_raw { [None, None] } else { decoder::marks(&record) };
             if marks.iter().any(Option::is_some) {
                 self.decoder.prepare(&marks, schemas, now).await?;
@@ -228,14 +233,15 @@ impl Sink {
         Ok(())
     }
 
-    /// Returns whether the chunk is full, and whether the file is.
+    /// Appends a record to the partition's chunk, and opens a file if there is none. Returns whether the chunk is full, and whether the
+    /// file is.
     fn push(
         &mut self,
         partition: usize,
         offset: i64,
         timestamp: i64,
         record: &Record<'_>,
-        mut decoded: Decoded,
+        mut decoded: DecodedRecord,
     ) -> (bool, bool) {
         let part = &mut self.parts[partition];
         let before = part.buffered();
@@ -317,11 +323,11 @@ impl Sink {
         Ok(())
     }
 
-    /// Saves the partitions that have waited for `age`, or are at their end.
+    /// Completes the file or the bookmark of each partition that has had unsaved progress for `age`, or has reached its end.
     pub(crate) async fn save(&mut self, age: Duration) -> Result<(), ExportError> {
         let now = self.clock.monotonic();
         for partition in 0..self.parts.len() {
-            let Part { moved, cursor, end, .. } = self.parts[partition];
+            let PartitionOutput { moved, cursor, end, .. } = self.parts[partition];
             if moved.is_some_and(|since| now.saturating_sub(since) >= age || cursor.next >= end) {
                 self.flush(partition, true).await?;
             }

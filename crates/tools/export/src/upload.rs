@@ -20,7 +20,7 @@ pub(crate) struct Upload {
     disk: Arc<dyn Disk>,
     /// The folder that stands for the bucket's prefix.
     root: PathBuf,
-    /// Its own, because the export's threads wait for it.
+    /// A separate runtime, because the export's threads block while they wait for its requests.
     runtime: Option<Runtime>,
 }
 
@@ -54,7 +54,8 @@ impl Upload {
         answered.recv().map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
-    /// Makes an empty file for each object of a topic.
+    /// Creates an empty local file for each object of the topic's directory `dir`. If the bucket has only bookmarks and no `_begun`,
+    /// deletes them.
     pub(crate) fn fill(&self, dir: &Path) -> io::Result<()> {
         let names = self.ask(dir, async |bucket, name| bucket.list(&name, usize::MAX).await)?;
         if names.iter().all(|it| it.ends_with(".empty")) {
@@ -82,7 +83,7 @@ impl Upload {
         self.ask(path, async |bucket, name| bucket.put(&name, Vec::new().into()).await)
     }
 
-    /// Stores the first bookmarks of a topic, as one step for the next run.
+    /// Stores the first bookmarks of a topic, and then `_begun`, so that the next run uses all of them or none.
     pub(crate) fn begin(
         &self,
         dir: &Path,
@@ -103,7 +104,7 @@ impl Upload {
         self.disk.open(file, OpenMode::Write)?.set_len(0)
     }
 
-    /// Calls `read` while a file has the content of its object.
+    /// Downloads the object for `path` into its empty local file, calls `read`, and empties the file again.
     pub(crate) fn with_content<T>(
         &self,
         path: &Path,

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::index::Backup;
 
-/// How many backups stay. Each period keeps its newest, and begins in UTC.
+/// How many backups to retain. Each period retains its newest backup. Periods are in UTC.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Keep {
+pub struct BackupRetention {
     /// The newest ones. At least one stays.
     pub last: usize,
     /// Days.
@@ -17,8 +17,9 @@ pub struct Keep {
     pub monthly: usize,
 }
 
-impl Keep {
-    /// The ids that stay, given all backups with the oldest first. Each cluster and each selection of topics counts by itself.
+impl BackupRetention {
+    /// Returns the ids to retain, given all backups with the oldest first. The counts apply separately to each cluster and each
+    /// selection of topics.
     pub(super) fn choose(self, backups: &[Backup]) -> BTreeSet<String> {
         let mut series = BTreeMap::<_, Vec<&Backup>>::new();
         for backup in backups.iter().rev() {
@@ -33,7 +34,8 @@ impl Keep {
         for (&(identity, selection, is_complete), newest_first) in &series {
             let mut chosen = self.of_series(newest_first);
             if !is_complete && let Some(complete) = series.get(&(identity, selection, true)) {
-                // It may be the only backup of its day, so it goes only when it is older than all complete ones that stay.
+                // An incomplete backup may be the only one of its day, so it is deleted only when it is older than all retained
+                // complete ones.
                 let oldest = self.of_series(complete).pop_first();
                 chosen.retain(|id| Some(id) > oldest.as_ref());
             }
@@ -42,6 +44,7 @@ impl Keep {
         kept
     }
 
+    /// The ids to retain of one series: the last few backups, and the newest of each recent day, week and month.
     fn of_series(self, newest_first: &[&Backup]) -> BTreeSet<String> {
         let mut kept =
             BTreeSet::from_iter(newest_first.iter().take(self.last.max(1)).map(|it| it.id.clone()));
@@ -66,7 +69,7 @@ mod tests {
 
     /// Each word is a day and an hour in January 2027, whose 4th is a Monday. `!` marks an incomplete backup, and `*` one of some topics.
     #[track_caller]
-    fn check(keep: Keep, all: &str, expected: &str) {
+    fn check(keep: BackupRetention, all: &str, expected: &str) {
         let backup = |word: &str| {
             let time: jiff::Timestamp =
                 format!("2027-01-{}:00Z", word.trim_end_matches(['!', '*'])).parse().unwrap();
@@ -86,15 +89,23 @@ mod tests {
     #[test]
     fn each_period_keeps_its_newest_backup() {
         let all = "02T01 03T01 04T01 05T01 20T01 20T23";
-        check(Keep::default(), all, "20T23");
-        check(Keep { last: 2, monthly: 5, ..Keep::default() }, all, "20T01 20T23");
-        check(Keep { daily: 3, ..Keep::default() }, all, "04T01 05T01 20T23");
-        check(Keep { weekly: 3, ..Keep::default() }, all, "03T01 05T01 20T23");
+        check(BackupRetention::default(), all, "20T23");
+        check(
+            BackupRetention { last: 2, monthly: 5, ..BackupRetention::default() },
+            all,
+            "20T01 20T23",
+        );
+        check(BackupRetention { daily: 3, ..BackupRetention::default() }, all, "04T01 05T01 20T23");
+        check(
+            BackupRetention { weekly: 3, ..BackupRetention::default() },
+            all,
+            "03T01 05T01 20T23",
+        );
     }
 
     #[test]
     fn a_lesser_backup_displaces_no_other() {
-        let keep = Keep { daily: 1, ..Keep::default() };
+        let keep = BackupRetention { daily: 1, ..BackupRetention::default() };
         check(keep, "01T01 02T01! 03T01! 04T01*", "01T01 03T01! 04T01*");
         check(keep, "01T01! 02T01", "02T01");
     }

@@ -9,7 +9,7 @@ use super::*;
 
 /// Stores a partition with an object for each text, and a batch for each letter: `r` is a record, and `t` one of a transaction.
 /// `c` commits that, and `a` aborts it. The timestamps are the offsets.
-pub(crate) async fn store(objects: &[&str]) -> (Bucket, Saved) {
+pub(crate) async fn store(objects: &[&str]) -> (Bucket, SavedPartition) {
     let bucket = Bucket::open(&Sim::new(1).env(), &BucketConfig::at("file:///backups")).unwrap();
     let folder = Folder::new(&bucket, "cluster/topic/0");
     let mut manifest = Manifest::default();
@@ -27,7 +27,7 @@ pub(crate) async fn store(objects: &[&str]) -> (Bucket, Saved) {
 
     let bytes = manifest.objects.iter().map(|it| it.bytes).sum();
     let manifest = folder.put_manifest(&mut manifest, 0).await.ok();
-    (bucket, Saved { end: end.0, bytes, manifest, ..Saved::default() })
+    (bucket, SavedPartition { end: end.0, bytes, manifest, ..SavedPartition::default() })
 }
 
 fn batch(letter: char, offset: Offset) -> Vec<u8> {
@@ -49,7 +49,7 @@ fn batch(letter: char, offset: Offset) -> Vec<u8> {
 /// The letters from an offset on, with a space for each offset before or between them.
 async fn read(
     bucket: &Bucket,
-    saved: &Saved,
+    saved: &SavedPartition,
     from: i64,
     on_loss: OnLoss,
 ) -> Result<String, BackupError> {
@@ -92,6 +92,6 @@ async fn the_names_replace_a_lost_manifest_only_if_they_have_its_size() {
     bucket.delete(saved.manifest.as_slice()).await.unwrap();
     assert_eq!(read(&bucket, &saved, 0, OnLoss::Fail).await.unwrap(), "rrtc");
 
-    let other = Saved { bytes: saved.bytes + 1, ..saved };
+    let other = SavedPartition { bytes: saved.bytes + 1, ..saved };
     assert!(read(&bucket, &other, 0, OnLoss::Fail).await.unwrap_err().is_loss());
 }

@@ -22,14 +22,14 @@ const PARTITIONS_AT_ONCE: usize = 4;
 /// A request takes no further batch at this size. A larger one would hold up the leader's other clients.
 const APPEND_BYTES: usize = 1 << 20;
 
-/// What has become of one partition.
-struct Filled {
+/// The end offset of a restored partition, and a message for each range that was skipped.
+struct FilledPartition {
     end: i64,
     losses: Vec<String>,
 }
 
 impl Plan<'_> {
-    /// Adds what it has skipped to the `lacks`. After an error, a plan with the same options goes on.
+    /// Carries out the restore, and adds what it has skipped to `lacks`. After an error, a plan with the same options resumes it.
     #[env::boxed]
     pub async fn run(&mut self) -> Result<(), BackupError> {
         let stage = self.source.image().await?.mirror(&self.mirror).map(|it| it.stage);
@@ -37,12 +37,12 @@ impl Plan<'_> {
             self.lacks.push("the interrupted run may have skipped more; 'walser backup verify' names the lost objects".to_owned());
         }
         if !matches!(stage, Some(Stage::Opening | Stage::Promoted)) {
-            self.take(Step::Begin(self.command.clone())).await?;
+            self.send_step(Step::Begin(self.command.clone())).await?;
             self.create_topics().await?;
             let ends = self.fill_all().await?;
             self.set_positions(&ends).await?;
             self.lift_settings().await?;
-            self.take(Step::Open).await?;
+            self.send_step(Step::Open).await?;
         }
 
         let image = self
@@ -52,17 +52,18 @@ impl Plan<'_> {
             )
             .await?;
         self.check_ends(&image);
-        self.take(Step::End).await
+        self.send_step(Step::End).await
     }
 
     fn request(&self, step: Step) -> Vec<u8> {
         RestoreRequest { mirror: self.mirror.clone(), step }.encode()
     }
 
-    async fn take(&self, step: Step) -> Result<(), BackupError> {
+    async fn send_step(&self, step: Step) -> Result<(), BackupError> {
         self.source.at_controller(self.request(step)).await
     }
 
+    /// Polls the metadata until `is_reached` holds, and returns it. After the timeout, fails with the message `otherwise`.
     async fn wait_for(
         &self,
         is_reached: &(dyn Fn(&Image) -> bool + Sync),
@@ -80,10 +81,10 @@ impl Plan<'_> {
         }
     }
 
-    /// Leaves out the topics that the cluster refuses.
+    /// Creates the planned topics. One that the cluster refuses as invalid is dropped from the plan, and named in `lacks`.
     async fn create_topics(&mut self) -> Result<(), BackupError> {
         for topic in std::mem::take(&mut self.topics) {
-            match self.take(Step::Create(topic.new.clone())).await {
+            match self.send_step(Step::Create(topic.new.clone())).await {
                 Ok(()) => self.topics.push(topic),
                 Err(BackupError::Refused(error)) if error.kind == gateway::Kind::Invalid => {
                     self.lacks.push(format!("{}: {}", topic.name(), error.message));
@@ -94,7 +95,8 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// Returns the end of each partition. A topic with a damaged object is deleted again, so that the others can open.
+    /// Restores the records of all partitions, and returns the end offset of each. A topic with a damaged object is deleted again, so
+    /// that the others can open.
     async fn fill_all(&mut self) -> Result<HashMap<TopicPartition, i64>, BackupError> {
         let has_all = |image: &Image| self.topics.iter().all(|it| image.topic(it.name()).is_some());
         let image = self.wait_for(&has_all, "a topic was deleted meanwhile").await?;
@@ -131,7 +133,7 @@ impl Plan<'_> {
         for topic in damaged.iter().filter_map(|name| image.topic(name)) {
             // If `prune` has deleted the backup meanwhile, the restored part is all that is left.
             Backup::read(self.bucket, &self.backup).await?;
-            self.take(Step::Discard(topic.id)).await?;
+            self.send_step(Step::Discard(topic.id)).await?;
         }
         self.topics.retain(|it| !damaged.contains(it.name()));
         self.lacks.extend(lacks);
@@ -139,12 +141,13 @@ impl Plan<'_> {
         Ok(ends)
     }
 
+    /// Appends the saved batches that one partition does not have yet, and then the new batches of its `cut`.
     #[env::boxed]
     async fn fill(
         &self,
         topic: TopicId,
         planned: &PlannedPartition,
-    ) -> Result<Filled, BackupError> {
+    ) -> Result<FilledPartition, BackupError> {
         let PlannedPartition { saved, cut, .. } = planned;
         let mut end = self.append(topic, saved.partition, 0, &[]).await?;
 
@@ -166,10 +169,10 @@ impl Plan<'_> {
         if end >= cut.stored_end {
             end = self.append(topic, saved.partition, end, &cut.tail).await?;
         }
-        Ok(Filled { end, losses: reader.losses })
+        Ok(FilledPartition { end, losses: reader.losses })
     }
 
-    /// Returns the acknowledged end of the log.
+    /// Appends batches at the leader, whose log must already reach the offset `from`. Returns the acknowledged log end offset.
     async fn append(
         &self,
         topic: TopicId,
@@ -183,7 +186,8 @@ impl Plan<'_> {
         end.ok_or_else(|| malformed("the topic was deleted meanwhile"))
     }
 
-    /// An interrupted run may have created the topics when their records were younger.
+    /// Applies the relaxed retention and compaction settings of the plan to the topics. An interrupted run may have created the topics
+    /// without them, when their records were younger.
     async fn lift_settings(&self) -> Result<(), BackupError> {
         let admin = Admin::new(self.source.cluster);
         for topic in self.topics.iter().filter(|it| !it.lifted.is_empty()) {
@@ -195,6 +199,7 @@ impl Plan<'_> {
         Ok(())
     }
 
+    /// Restores the committed offsets of the groups, capped at `ends`. Skips the partitions that were not restored.
     async fn set_positions(&self, ends: &HashMap<TopicPartition, i64>) -> Result<(), BackupError> {
         let admin = Admin::new(self.source.cluster);
         for (group, offsets) in &self.groups {
@@ -220,7 +225,8 @@ impl Plan<'_> {
         Ok(())
     }
 
-    /// A person may have promoted the mirror early, or a recovery may have lost records.
+    /// Adds to `lacks` each partition that was opened before its planned end offset. An operator may have promoted the mirror early, or
+    /// a recovery may have lost records.
     fn check_ends(&mut self, image: &Image) {
         for topic in &self.topics {
             for planned in &topic.partitions {
@@ -242,7 +248,7 @@ impl Plan<'_> {
     }
 }
 
-/// The size of the first batches that fill a request.
+/// The size in bytes of the leading batches that go into one append request.
 fn request_len(all: &[u8]) -> usize {
     let mut len = 0;
     for batch in batches(all).flatten() {

@@ -48,9 +48,9 @@ pub(super) struct NewTopic {
     pub(super) replication_factor: Option<i16>,
     /// The first offset and the last leader epoch of each partition.
     pub(super) partitions: Vec<(i64, i32)>,
-    /// The topics that its records come from, whose denials apply to it.
+    /// The topics that its records come from. Their denying ACLs apply to the new topic too.
     pub(super) sources: BTreeSet<String>,
-    /// The topic of the queue that a person copies it to. That needs the same denials.
+    /// The topic of the AMQP queue that an operator will copy the records to. It needs the same denying ACLs.
     pub(super) queue_topic: Option<String>,
 }
 
@@ -73,6 +73,7 @@ impl AdminRequest for RestoreRequest {
 }
 
 impl RestoreRequest {
+    /// Carries out one step of a restore. Only `Append` returns a value: the acknowledged log end offset.
     #[env::boxed]
     async fn answer(self, agent: &Agent) -> Result<Option<i64>> {
         agent.require_for_cluster(Action::Alter)?;
@@ -135,6 +136,7 @@ async fn change(replicas: &Replicas, mirror: &str, change: MirrorChange) -> Resu
     replicas.node.note(operation).await?.map_err(|refusal| Kind::Conflict.because(refusal))
 }
 
+/// Creates a topic as part of the restore's mirror, after extending the denying ACLs of its source topics to it.
 async fn create(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()> {
     let NewTopic { name, configs, replication_factor, partitions, sources, queue_topic } = topic;
     Kind::Invalid
@@ -159,6 +161,8 @@ async fn create(replicas: &Replicas, mirror: &str, topic: NewTopic) -> Result<()
     change(replicas, mirror, MirrorChange::Adopt(Box::new(adoption))).await
 }
 
+/// Appends those of the request's batches that the log lacks, with their offsets. Waits for the in-sync replicas, and returns the log
+/// end offset.
 async fn append(replicas: &Replicas, mirror: &str, request: Append) -> Result<Offset> {
     let partition = replicas.topic(TopicRef::Id(request.topic))?.partition(request.partition)?;
     let epoch = partition.leader_epoch();

@@ -10,16 +10,16 @@ use metadata::{ConfigResource, Image, TopicImage};
 use records::{LeaderEpoch, Offset, Timestamp};
 
 use super::node::NewTopic;
-use super::positions::{Coordinated, Group};
+use super::positions::{CoordinatorState, Group};
 use super::until::Cut;
 use crate::error::{BackupError, malformed};
-use crate::index::{Backup, Saved};
+use crate::index::{Backup, SavedPartition};
 use crate::progress::Progress;
 use crate::reader::{Markers, OnLoss, entries};
 use crate::selection::{Selection, matches};
 use crate::source::Source;
 
-/// Consumers get at least so long for the oldest restored record.
+/// Retention must leave consumers at least this long to read the oldest restored record.
 const RETAINED_MS_MIN: u64 = 86_400_000;
 /// These name the nodes of the topic's old replicas.
 const SETTINGS_OF_MOVES: [&str; 2] =
@@ -34,7 +34,7 @@ pub struct TopicOptions {
     pub new_name: Option<String>,
     /// Each partition ends before its first record with a later timestamp.
     pub until_ms: Option<i64>,
-    /// Patterns of the groups that get no positions.
+    /// Patterns of the groups whose committed offsets are not restored.
     pub excluded_groups: Vec<String>,
     /// What becomes of a topic that the backup does not have whole.
     pub on_loss: OnLoss,
@@ -76,7 +76,7 @@ pub struct PlannedTopic {
 #[derive(Debug)]
 pub struct PlannedPartition {
     /// What the backup has.
-    pub saved: Saved,
+    pub saved: SavedPartition,
     pub(super) cut: Cut,
     /// The time from which retention counts the age of its first batch.
     oldest_ms: Option<i64>,
@@ -89,11 +89,13 @@ impl PlannedTopic {
         &self.new.name
     }
 
+    /// Overrides a setting of the new topic with `value`, and remembers its `earlier` value for the report.
     fn lift(&mut self, setting: &'static str, earlier: u64, value: i64) {
         self.lifted.insert(setting, earlier);
         self.new.configs.insert(setting.to_owned(), value.to_string());
     }
 
+    /// Disables `retention.bytes` or `retention.ms` if it would delete restored records at once, or within a day.
     fn spare_old_records(&mut self, now_ms: i64) {
         if !self.log.cleanup.delete {
             return;
@@ -114,7 +116,8 @@ impl PlannedTopic {
         }
     }
 
-    /// A batch has the time at which its tombstones may go, and that may have passed since the backup.
+    /// Suspends the compaction of a compacted topic. Each batch carries the time after which its tombstones may be removed, and that
+    /// time may have passed since the backup.
     fn spare_tombstones(&mut self) {
         if self.log.cleanup.compact {
             self.lift("min.compaction.lag.ms", self.log.min_compaction_lag_ms, i64::MAX);
@@ -134,6 +137,7 @@ impl PlannedPartition {
 }
 
 impl TopicOptions {
+    /// The command line options that select these records from the backup `id`.
     fn command(&self, id: &str) -> String {
         let Selection { topics, excluded } = &self.selection;
         let words = [
@@ -150,7 +154,8 @@ impl TopicOptions {
 }
 
 impl<'a> Plan<'a> {
-    /// `saved` is the metadata of the backup. A topic that cannot be restored holds up no other, and is among the `lacks`.
+    /// Plans the restore of the selected topics. `saved` is the metadata of the backup. A topic that cannot be restored does not block
+    /// the others, and is named in `lacks`.
     pub async fn make(
         cluster: &'a Cluster,
         bucket: &'a Bucket,
@@ -194,31 +199,33 @@ impl<'a> Plan<'a> {
         plan.check_whole(&present)?;
 
         if !plan.topics.is_empty() {
-            let coordinated = Coordinated::read(bucket, backup, saved).await?;
+            let coordinator_state = CoordinatorState::read(bucket, backup, saved).await?;
             if let Some(lack) =
-                coordinated.lacks.first().filter(|_| options.on_loss == OnLoss::Fail)
+                coordinator_state.lacks.first().filter(|_| options.on_loss == OnLoss::Fail)
             {
                 return Err(BackupError::Conflict(format!(
                     "{lack}; positions of groups or outcomes of transactions are unknown, and --incomplete restores without them"
                 )));
             }
-            plan.add_commits(&coordinated)?;
-            plan.add_groups(coordinated).await?;
+            plan.add_commits(&coordinator_state)?;
+            plan.add_groups(coordinator_state).await?;
         }
         Ok(plan)
     }
 
-    /// The options with which the command goes on after an interruption.
+    /// The command line options that resume this restore after an interruption.
     #[must_use]
     pub fn command(&self) -> &str {
         &self.command
     }
 
-    /// The ids of the groups that get their positions back.
+    /// The ids of the groups whose committed offsets are restored.
     pub fn groups(&self) -> impl Iterator<Item = &str> {
         self.groups.keys().map(|it| &*it.id)
     }
 
+    /// Plans the partitions, the settings and the ACL sources of one topic. `saved` is the backup's metadata, and `present` the
+    /// cluster's. A `Conflict` says why this topic cannot be restored.
     #[env::boxed]
     async fn plan_topic(
         &mut self,
@@ -293,6 +300,7 @@ impl<'a> Plan<'a> {
         Ok(planned)
     }
 
+    /// Warns if the backup ends before `--until`, or if no record of the topic would be restored.
     fn warn_of_gaps(
         &mut self,
         topic: &TopicImage,
@@ -310,6 +318,7 @@ impl<'a> Plan<'a> {
         }
     }
 
+    /// Fails if a topic with this name exists, unless an interrupted run of this restore has created it.
     fn check_free(&self, name: &str, present: &Image) -> Result<(), BackupError> {
         let Some(topic) = present.topic(name) else { return Ok(()) };
         let owner = topic.mirror.as_ref().map_or("", |it| &it.mirror);
@@ -325,7 +334,12 @@ impl<'a> Plan<'a> {
         }
     }
 
-    async fn plan_partition(&mut self, saved: &Saved) -> Result<PlannedPartition, BackupError> {
+    /// Plans one partition, and applies `on_loss` if the backup lacks some of its records. Refuses `--until` inside a compacted
+    /// partition.
+    async fn plan_partition(
+        &mut self,
+        saved: &SavedPartition,
+    ) -> Result<PlannedPartition, BackupError> {
         let on_loss = self.options.on_loss;
         let refuse = |lack| {
             BackupError::Conflict(format!(
@@ -338,7 +352,7 @@ impl<'a> Plan<'a> {
         }
 
         let planned = match self
-            .look_at(saved)
+            .inspect_objects(saved)
             .await
             .map_err(|error| error.of(&saved.topic, saved.partition))
         {
@@ -364,7 +378,12 @@ impl<'a> Plan<'a> {
         Ok(planned)
     }
 
-    async fn look_at(&self, saved: &Saved) -> Result<PlannedPartition, BackupError> {
+    /// Reads a partition's list of objects, to find where its restore ends and how old its first batch is. With [`OnLoss::Fail`], also
+    /// checks that all objects exist.
+    async fn inspect_objects(
+        &self,
+        saved: &SavedPartition,
+    ) -> Result<PlannedPartition, BackupError> {
         let entries = entries(self.bucket, saved).await?;
         if self.options.on_loss == OnLoss::Fail && !entries.is_empty() {
             let folder = saved.folder(self.bucket);
@@ -390,7 +409,7 @@ impl<'a> Plan<'a> {
     /// The timestamp of the first batch, which may get a segment of its own.
     async fn oldest_ms(
         &self,
-        saved: &Saved,
+        saved: &SavedPartition,
         entries: &[archive::Entry],
     ) -> Result<Option<i64>, BackupError> {
         let Some(first) = entries.first() else { return Ok(None) };
@@ -405,7 +424,8 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Refuses to tear a transaction, or to open a topic that an earlier run has filled only in part.
+    /// Fails if the plan omits a topic that an earlier run has begun to fill, because the promotion would open it incomplete. Also
+    /// fails if `--until` could split a transaction that spans partitions.
     fn check_whole(&self, present: &Image) -> Result<(), BackupError> {
         if present
             .topics_of_mirror(&self.mirror)
@@ -424,8 +444,9 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Adds the markers that the coordinators would have written next. The promotion aborts all other open transactions.
-    fn add_commits(&mut self, coordinated: &Coordinated) -> Result<(), BackupError> {
+    /// Adds the commit markers that the transaction coordinators would have written next. The promotion aborts all other open
+    /// transactions.
+    fn add_commits(&mut self, coordinated: &CoordinatorState) -> Result<(), BackupError> {
         for PlannedPartition { saved, cut, .. } in
             self.topics.iter_mut().flat_map(|it| &mut it.partitions)
         {
@@ -452,7 +473,9 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    async fn add_groups(&mut self, coordinated: Coordinated) -> Result<(), BackupError> {
+    /// Adds the committed offsets of the backup's groups to the plan, clamped to the restored ranges. A group with active members is an
+    /// error, unless the topic gets a new name: then the group is skipped with a warning.
+    async fn add_groups(&mut self, coordinated: CoordinatorState) -> Result<(), BackupError> {
         self.lacks.extend(coordinated.lacks);
         for (group, mut positions) in coordinated.groups {
             if matches(&self.options.excluded_groups, &group.id) {

@@ -1,4 +1,4 @@
-//! Replays the internal topics of a backup, for the positions of groups and for the commits that were under way.
+//! Replays the internal topics of a backup, to find the committed offsets of groups and the transactions that were being committed.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -12,7 +12,7 @@ use records::{BatchHeader, EndTxnMarker, Offset, ProducerId, Record, batches};
 use uuid::Uuid;
 
 use crate::error::{BackupError, malformed};
-use crate::index::{Backup, Key, Saved};
+use crate::index::{Backup, Key, SavedPartition};
 use crate::progress::Progress;
 use crate::reader::{OnLoss, Reader, UNPACKED_BYTES_MAX};
 
@@ -30,7 +30,7 @@ pub(super) struct Position {
 
 /// What the coordinators knew at the moment of a backup.
 #[derive(Debug, Default)]
-pub(super) struct Coordinated {
+pub(super) struct CoordinatorState {
     pub(super) groups: BTreeMap<Group, BTreeMap<Key, Position>>,
     /// The producers whose commit was decided, and may lack its marker in a partition.
     pub(super) commits: BTreeMap<Key, Vec<Producer>>,
@@ -39,38 +39,40 @@ pub(super) struct Coordinated {
 }
 
 /// Offsets of one transaction, by group and partition.
-type Pending = BTreeMap<(Group, Key), Position>;
+type PendingOffsets = BTreeMap<(Group, Key), Position>;
 
-impl Coordinated {
+impl CoordinatorState {
     #[env::boxed]
     pub(super) async fn read(
         bucket: &Bucket,
         backup: &Backup,
         image: &Image,
-    ) -> Result<Coordinated, BackupError> {
-        let of =
+    ) -> Result<CoordinatorState, BackupError> {
+        let partitions_of =
             |topic: &str| Vec::from_iter(backup.partitions.iter().filter(|it| it.topic == topic));
-        let mut found = Coordinated::default();
+        let mut state = CoordinatorState::default();
 
         // Without a common moment, a marker could commit a later transaction.
         if backup.moment_ms.is_some() {
-            for saved in of(TRANSACTION_STATE_TOPIC) {
-                found.read_commits(bucket, saved, image).await?;
+            for saved in partitions_of(TRANSACTION_STATE_TOPIC) {
+                state.read_commits(bucket, saved, image).await?;
             }
         }
-        for saved in of(OFFSETS_TOPIC) {
-            found.read_offsets(bucket, saved, image).await?;
+        for saved in partitions_of(OFFSETS_TOPIC) {
+            state.read_offsets(bucket, saved, image).await?;
         }
-        for saved in of(SHARE_STATE_TOPIC) {
-            found.read_shares(bucket, saved).await?;
+        for saved in partitions_of(SHARE_STATE_TOPIC) {
+            state.read_shares(bucket, saved).await?;
         }
-        Ok(found)
+        Ok(state)
     }
 
+    /// Replays a partition of the transaction state topic, and collects the transactions whose commit was decided but not completed.
+    /// Collects none if the partition is incomplete.
     async fn read_commits(
         &mut self,
         bucket: &Bucket,
-        saved: &Saved,
+        saved: &SavedPartition,
         image: &Image,
     ) -> Result<(), BackupError> {
         let mut states = BTreeMap::new();
@@ -95,13 +97,14 @@ impl Coordinated {
         Ok(())
     }
 
+    /// Replays a partition of the offsets topic into `groups`. Transactional offsets count only if their transaction was committed.
     async fn read_offsets(
         &mut self,
         bucket: &Bucket,
-        saved: &Saved,
+        saved: &SavedPartition,
         image: &Image,
     ) -> Result<(), BackupError> {
-        let mut pending = HashMap::<ProducerId, Pending>::new();
+        let mut pending = HashMap::<ProducerId, PendingOffsets>::new();
         let lacks = replay(bucket, saved, &mut |header, record| {
             let producer = header.producer_id.filter(|_| header.attributes.is_transactional());
             if header.attributes.is_control() {
@@ -118,7 +121,7 @@ impl Coordinated {
                     .or_default()
                     .extend(position.map(|it| ((group, key), it)));
             }
-            // The later record counts, whenever a transaction ends.
+            // A plain commit overrides the pending offsets of earlier transactions, whenever those end.
             pending.values_mut().for_each(|it| drop(it.remove(&(group.clone(), key))));
             let positions = self.groups.entry(group).or_default();
             positions.remove(&key);
@@ -135,13 +138,18 @@ impl Coordinated {
         Ok(())
     }
 
-    fn commit(&mut self, offsets: Option<Pending>) {
+    fn commit(&mut self, offsets: Option<PendingOffsets>) {
         for ((group, key), position) in offsets.into_iter().flatten() {
             self.groups.entry(group).or_default().insert(key, position);
         }
     }
 
-    async fn read_shares(&mut self, bucket: &Bucket, saved: &Saved) -> Result<(), BackupError> {
+    /// Replays a partition of the share state topic, and adds the start offsets of the share groups to `groups`.
+    async fn read_shares(
+        &mut self,
+        bucket: &Bucket,
+        saved: &SavedPartition,
+    ) -> Result<(), BackupError> {
         let mut shard = StateShard::default();
         let lacks = replay(bucket, saved, &mut |_, record| {
             shard.replay(record.key.unwrap_or_default(), record.value);
@@ -164,7 +172,8 @@ impl Coordinated {
     }
 }
 
-/// `None` if the record is about no partition of the image. A tombstone has no position.
+/// Decodes a record of the offsets topic into its group, its partition and the committed offset, which a tombstone lacks. `None` if the
+/// record is about no partition of `image`.
 fn decode_position(record: &Record<'_>, image: &Image) -> Option<(Group, Key, Option<Position>)> {
     let GroupKey::Offset(key) = decode_key(record.key?).ok()? else { return None };
     let topic = image.topic(&key.topic)?.id.0;
@@ -176,11 +185,11 @@ fn decode_position(record: &Record<'_>, image: &Image) -> Option<(Group, Key, Op
     Some((Group { id: key.group, is_share: false }, (topic, key.partition), position))
 }
 
-/// Shows each record of a partition. Returns what the partition lacks.
+/// Calls `visit` for each record of a saved partition. Returns a message for each range of records that is missing.
 async fn replay(
     bucket: &Bucket,
-    saved: &Saved,
-    see: &mut (dyn FnMut(&BatchHeader, &Record<'_>) + Send),
+    saved: &SavedPartition,
+    visit: &mut (dyn FnMut(&BatchHeader, &Record<'_>) + Send),
 ) -> Result<Vec<String>, BackupError> {
     let progress = Progress::default();
     let mut reader =
@@ -188,7 +197,7 @@ async fn replay(
     while let Some(all) = reader.next().await? {
         for batch in batches(&all).flatten() {
             let section = batch.uncompressed_records(UNPACKED_BYTES_MAX).map_err(malformed)?;
-            batch.records(&section).flatten().for_each(|record| see(&batch.header, &record));
+            batch.records(&section).flatten().for_each(|record| visit(&batch.header, &record));
         }
     }
     Ok(reader.losses.into_iter().chain(saved.lack()).collect())

@@ -5,17 +5,18 @@ use bucket::Bucket;
 use records::{Batch, BatchBuilder, batches};
 
 use crate::error::{BackupError, malformed};
-use crate::index::Saved;
+use crate::index::SavedPartition;
 use crate::progress::Progress;
 use crate::reader::{OnLoss, Reader, UNPACKED_BYTES_MAX};
 
 /// Which records of a partition are restored.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Cut {
-    /// The stored batches up to this offset.
+    /// The backup's batches are restored unchanged up to this offset.
     pub(super) stored_end: i64,
-    /// New batches that follow them, and their end.
+    /// New batches that follow the stored ones: the early part of a split batch, and commit markers.
     pub(super) tail: Vec<u8>,
+    /// The offset after `tail`.
     pub(super) end: i64,
     /// Whether it leaves out a record or a marker of a transaction.
     pub(super) drops_transactions: bool,
@@ -26,9 +27,10 @@ impl Cut {
         Cut { stored_end: end, end, ..Cut::default() }
     }
 
+    /// Finds the cut before the first record with a timestamp after `time_ms`. `entries` are the partition's objects.
     pub(super) async fn at_time(
         bucket: &Bucket,
-        saved: &Saved,
+        saved: &SavedPartition,
         entries: &[Entry],
         time_ms: i64,
         on_loss: OnLoss,
@@ -59,7 +61,8 @@ impl Cut {
         Ok(cut)
     }
 
-    /// Makes a new batch of the early records of an ordinary one.
+    /// Splits the batch at the cut: its leading records up to `time_ms` become `tail`. A batch with any attribute besides its
+    /// compression, such as a transactional one, is not split.
     fn take_beginning(&mut self, batch: &Batch<'_>, time_ms: i64) -> Result<(), BackupError> {
         let header = &batch.header;
         if header.attributes.with_codec(records::Codec::None).bits() != 0 {

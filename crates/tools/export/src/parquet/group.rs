@@ -17,6 +17,7 @@ pub(crate) const FIXED_LEAVES: usize = 7;
 /// Enough for the levels of a page with few nulls.
 const HEAD_BYTES: usize = 64;
 
+/// Repetition or definition levels, run-length encoded. `level` and `run` are the value and the length of the open run.
 #[derive(Default)]
 struct Levels {
     runs: Vec<u8>,
@@ -33,6 +34,7 @@ impl Levels {
         self.run += count;
     }
 
+    /// Encodes the open run, unless it is empty: its length as a varint header, and then its level.
     fn end_run(&mut self) {
         let mut header = u64::from(std::mem::take(&mut self.run)) << 1;
         if header > 0 {
@@ -58,13 +60,13 @@ pub(super) struct Page {
     values: Vec<u8>,
     /// The bytes before the first value. Levels that fit there spare a copy of the values.
     head: usize,
-    /// With the nulls.
+    /// The number of values, including nulls.
     pub(super) count: u32,
     booleans: u32,
 }
 
 impl Page {
-    /// The levels that the column has, and the values.
+    /// Encodes the page: the kinds of levels that `column` has, followed by the values.
     pub(super) fn into_bytes(mut self, column: &ColumnDescriptor) -> Bytes {
         let mut levels = Vec::new();
         if column.max_rep_level() > 0 {
@@ -83,6 +85,7 @@ impl Page {
     }
 }
 
+/// The pages of one leaf column in a row group.
 #[derive(Default)]
 pub(super) struct Leaf {
     pub(super) full: Vec<Page>,
@@ -93,6 +96,7 @@ pub(super) struct Leaf {
 }
 
 impl Leaf {
+    /// Appends nulls until the column has `rows` rows.
     pub(super) fn pad(&mut self, rows: u32) {
         if self.rows < rows {
             let nulls = rows - self.rows;
@@ -103,7 +107,7 @@ impl Leaf {
         }
     }
 
-    /// Pages end only between rows.
+    /// Starts the row `row`, and a new page if `len` more bytes would overfill the current one. Pages end only between rows.
     fn begin(&mut self, row: u32, len: usize) {
         self.pad(row);
         self.rows += 1;
@@ -116,7 +120,7 @@ impl Leaf {
         }
     }
 
-    /// Returns about how many bytes the value takes, as do the methods below.
+    /// Appends a value of fixed width. Returns about how many bytes it takes, as do the methods below.
     fn fixed<const N: usize>(&mut self, row: u32, value: [u8; N]) -> usize {
         self.begin(row, N);
         self.page.definitions.push(1, 1);
@@ -150,6 +154,7 @@ impl Leaf {
         self.entry(1, value)
     }
 
+    /// Appends a definition level and, unless it is null, a byte array to the current row.
     fn entry(&mut self, definition: u8, value: Option<&[u8]>) -> usize {
         self.page.definitions.push(definition, 1);
         self.page.count += 1;
@@ -200,7 +205,7 @@ impl Group {
                 Cell::Null => 0,
                 Cell::Boolean(it) => leaf.boolean(at, *it),
                 Cell::Int(it) => leaf.fixed(at, it.to_le_bytes()),
-                // The range would have the wrong order.
+                // Unsigned values get no statistics, because `long` would compare them as signed.
                 Cell::Long(it) if *kind == ColumnType::UnsignedLong => {
                     leaf.fixed(at, it.to_le_bytes())
                 }

@@ -9,6 +9,7 @@ use schemas::{Column, ColumnType};
 
 use crate::columns::Layout;
 
+/// Builds the Parquet schema of a file: the fixed columns, followed by those of `layout`.
 pub(super) fn of(layout: &Layout) -> Result<SchemaDescPtr> {
     let optional = |name, kind| leaf(name, kind, Repetition::OPTIONAL);
     let group = |name, repetition, logical, fields| {
@@ -36,7 +37,7 @@ pub(super) fn of(layout: &Layout) -> Result<SchemaDescPtr> {
     Ok(Arc::new(SchemaDescriptor::new(Arc::new(root))))
 }
 
-/// The columns that a layout has given to a file.
+/// Recovers the typed columns of a layout from the schema of a file.
 pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
     use ColumnType::{
         Boolean, Bytes, Date, Decimal, Double, Float, Int, Long, Text, TimestampMicros,

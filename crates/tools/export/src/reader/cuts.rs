@@ -1,4 +1,4 @@
-//! Finds a log that was cut and has grown again, as after a restore from a backup.
+//! Detects a log that was truncated ("cut") and has grown again, as after a restore from a backup.
 //!
 //! There are two signs: the last exported record has changed, or a record below the cursor is later than all that were
 //! read. Compaction can take the first. The second needs producers that give their records the current time.
@@ -16,14 +16,14 @@ use crate::error::ExportError;
 use crate::limits::HIDDEN_MAX;
 
 impl Reader {
-    /// For each partition, a time that none of its records is after.
+    /// For each partition, an upper bound of its records' timestamps: the largest one, or the current time if that is later.
     pub(super) async fn newest_ms(&self) -> Result<Vec<i64>, ClientError> {
         let places = (0..self.states.len()).map(|it| (self.place(it), OffsetSpec::MaxTimestamp));
         let admin = Admin::new(&self.cluster);
         let places = Vec::from_iter(places);
         let listed = match admin.list_offsets(Isolation::ReadUncommitted, &places).await {
             Err(error) if error.is_retriable() => return Err(error),
-            // Kafka knows this question since 3.0.
+            // Kafka supports this query only since 3.0.
             listed => listed.unwrap_or_default(),
         };
         let now = self.cluster.env().clock.wall_ms();
@@ -52,7 +52,8 @@ impl Reader {
         Ok(())
     }
 
-    /// The first record below the cursor that is too late to have been read.
+    /// Finds the first record below the cursor whose timestamp is later than all that were read. Such a record was written after a
+    /// truncation.
     async fn first_unseen(&self, partition: usize) -> Result<Option<i64>, ExportError> {
         let Cursor { next, mut newest_ms, .. } = self.sink.parts[partition].cursor;
         for _ in 0..HIDDEN_MAX {
@@ -70,7 +71,8 @@ impl Reader {
         Ok(None)
     }
 
-    /// A look-up by time also finds the originals of delayed records, which no reader gets.
+    /// Whether consumers never get the record at `offset`. A look-up by time also finds the originals of delayed records, which are
+    /// hidden.
     async fn is_hidden(&self, partition: usize, offset: i64) -> Result<bool, ExportError> {
         let place = self.place(partition);
         let Some(leader) = self.topic.partitions.get(partition).and_then(|it| it.leader) else {
@@ -104,7 +106,7 @@ impl Reader {
         Ok(!is_open && self.sink.checksum_at(partition, &batches_in(data), offset)?.is_none())
     }
 
-    /// The error for a cut at this offset or before.
+    /// Builds the error for a log that was truncated at `offset` or before, and marks the truncation in the output directory.
     pub(super) async fn cut(&mut self, partition: usize, offset: i64) -> ExportError {
         // A new topic with the same name looks like a log that was cut.
         if let Err(error @ ExportError::OtherTopic(_)) = self.read_metadata().await {

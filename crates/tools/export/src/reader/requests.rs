@@ -13,7 +13,7 @@ use crate::limits::{FETCH_BYTES, FETCH_BYTES_MIN, WAIT};
 
 /// The last version of Fetch that names its topics.
 const FETCH_BY_NAME: i16 = 12;
-/// A follower of a live topic would otherwise cost the broker a fetch for each produce.
+/// The `min_bytes` of an export that follows a live topic. It would otherwise cost the broker a fetch for each produce.
 const FOLLOW_BYTES_MIN: i32 = 256 << 10;
 
 pub(super) enum Answer {
@@ -24,6 +24,7 @@ pub(super) enum Answer {
     Records(Vec<PartitionData>, Duration),
 }
 
+/// Turns an error code in a response of `api` into an error about `subject`.
 pub(super) fn check(
     api: &'static str,
     subject: &dyn ToString,
@@ -34,6 +35,7 @@ pub(super) fn check(
     ErrorCode::from_wire(code).ok().map_err(refused)
 }
 
+/// Asks a leader where the leader epochs of the cursors have ended.
 pub(super) async fn epochs(
     connection: &Connection,
     topic: &Topic,
@@ -56,7 +58,8 @@ pub(super) struct FetchMode {
     pub(super) yields: bool,
 }
 
-/// Without a `wait`, an empty answer means that there are no records, and not that they are on their way from a bucket.
+/// Fetches committed records. With a zero `wait`, an empty answer means that there are no records, and not that they are still being
+/// loaded from tiered storage.
 pub(super) async fn fetch(
     cluster: &Cluster,
     connection: &Connection,
@@ -69,11 +72,12 @@ pub(super) async fn fetch(
     // By id, a fetch cannot reach a new topic with the same name.
     let version = if topic.id.is_some() { newest } else { newest.min(FETCH_BY_NAME) };
     let topic_id = topic.id.unwrap_or_default();
-    let share = if mode.yields { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
+    let bytes_per_node =
+        if mode.yields { 0 } else { FETCH_BYTES / cluster.info().brokers.len().max(1) };
     let request = FetchRequest {
         max_wait_ms: i32::try_from(wait.as_millis()).unwrap_or(i32::MAX),
         min_bytes: if mode.follows { FOLLOW_BYTES_MIN } else { 1 },
-        max_bytes: i32::try_from(share.max(FETCH_BYTES_MIN)).unwrap_or(i32::MAX),
+        max_bytes: i32::try_from(bytes_per_node.max(FETCH_BYTES_MIN)).unwrap_or(i32::MAX),
         isolation_level: 1,
         topics: vec![FetchTopic { topic: (&*topic.name).into(), topic_id, partitions }],
         ..FetchRequest::default()

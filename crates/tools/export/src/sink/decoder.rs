@@ -23,6 +23,7 @@ const MILLIS_MAX: u64 = 9_000_000_000_000_000;
 /// The marks of a key and a value, with their payloads.
 pub(super) type Marks<'a> = [Option<(Mark, Cow<'a, [u8]>)>; 2];
 
+/// Finds the schema id or GUID of a record's key and of its value, each in a header or at the start of the bytes.
 pub(super) fn marks<'a>(record: &Record<'a>) -> Marks<'a> {
     [(Side::Key, record.key), (Side::Value, record.value)].map(|(side, bytes)| {
         let bytes = bytes?;
@@ -33,7 +34,7 @@ pub(super) fn marks<'a>(record: &Record<'a>) -> Marks<'a> {
 
 /// What decoding adds to a row.
 #[derive(Default)]
-pub(super) struct Decoded {
+pub(super) struct DecodedRecord {
     /// With the index of the column and the cell's type.
     pub(super) cells: Vec<(usize, ColumnType, Cell)>,
     /// The oldest layout that can hold the cells.
@@ -43,7 +44,7 @@ pub(super) struct Decoded {
     pub(super) replaces_value: bool,
 }
 
-impl Decoded {
+impl DecodedRecord {
     /// Gives each cell the type of its column.
     pub(super) fn widen(&mut self, layout: &Layout) {
         for (index, kind, cell) in &mut self.cells {
@@ -74,18 +75,18 @@ impl Table {
     }
 }
 
-struct Known {
+struct CachedSchema {
     schema: Arc<Schema>,
-    /// Whether its mark can be no accident. A plain number may begin with the id of any schema, and fit it.
+    /// Whether the mark surely names this schema. A plain number may by accident begin with the id of a schema, and fit it.
     is_meant: bool,
-    /// `None` for a table whose columns find no room.
+    /// By the number of the schema's table. `None` for a table that would exceed the limit of columns.
     tables: HashMap<usize, Option<Table>>,
 }
 
 #[derive(Default)]
 pub(super) struct Decoder {
     pub(super) union: Union,
-    known: HashMap<Mark, Known>,
+    known: HashMap<Mark, CachedSchema>,
     /// Until when each mark counts as unknown.
     misses: HashMap<Mark, Duration>,
     /// The last marks that were not looked up.
@@ -94,7 +95,8 @@ pub(super) struct Decoder {
 }
 
 impl Decoder {
-    /// Finds the schemas that [`Decoder::decode`] needs.
+    /// Looks up and caches the schemas that [`Decoder::decode`] needs. After many misses, an unlikely id is looked up only when it
+    /// repeats.
     pub(super) async fn prepare(
         &mut self,
         marks: &Marks<'_>,
@@ -128,7 +130,10 @@ impl Decoder {
                             Mark::Id(id) => schemas.is_of_topic(id).await,
                             Mark::Guid(_) => true,
                         };
-                        self.known.insert(mark, Known { schema, is_meant, tables: HashMap::new() });
+                        self.known.insert(
+                            mark,
+                            CachedSchema { schema, is_meant, tables: HashMap::new() },
+                        );
                     }
                     None => _ = self.misses.insert(mark, now + MISS_LASTS),
                 },
@@ -137,15 +142,22 @@ impl Decoder {
         Ok(())
     }
 
-    pub(super) fn decode(&mut self, [key, value]: &Marks<'_>) -> Decoded {
-        let mut decoded = Decoded::default();
+    /// Decodes a record's key and value into cells. If both fail, the error is that of the value.
+    pub(super) fn decode(&mut self, [key, value]: &Marks<'_>) -> DecodedRecord {
+        let mut decoded = DecodedRecord::default();
         let key = key.as_ref().and_then(|(mark, it)| self.key(*mark, it, &mut decoded).err());
         let value = value.as_ref().and_then(|(mark, it)| self.value(*mark, it, &mut decoded).err());
         decoded.error = value.or(key);
         decoded
     }
 
-    fn key(&mut self, mark: Mark, payload: &[u8], decoded: &mut Decoded) -> Result<(), String> {
+    /// Adds the key to `decoded` as the cell `key_json`. A key with an unknown schema is no error.
+    fn key(
+        &mut self,
+        mark: Mark,
+        payload: &[u8],
+        decoded: &mut DecodedRecord,
+    ) -> Result<(), String> {
         // Keys that are numbers begin with zeros too, and a key always keeps its bytes.
         let Some(known) = self.known.get(&mark) else { return Ok(()) };
         let json = (known.schema.decode_to_text(payload))
@@ -159,8 +171,14 @@ impl Decoder {
         Ok(())
     }
 
-    fn value(&mut self, mark: Mark, payload: &[u8], decoded: &mut Decoded) -> Result<(), String> {
-        let Some(Known { schema, is_meant, tables }) = self.known.get_mut(&mark) else {
+    /// Adds the value's fields and its schema id to `decoded`. The error is the text for the column `decode_error`.
+    fn value(
+        &mut self,
+        mark: Mark,
+        payload: &[u8],
+        decoded: &mut DecodedRecord,
+    ) -> Result<(), String> {
+        let Some(CachedSchema { schema, is_meant, tables }) = self.known.get_mut(&mark) else {
             return Err(match self.misses.get(&mark) {
                 None => format!("{mark} is unlikely to name a schema"),
                 Some(_) => format!("no schema {mark} was found"),
