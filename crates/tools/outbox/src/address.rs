@@ -17,7 +17,7 @@ use crate::error::OutboxError;
 
 const DEFAULT_PORT: &str = "5432";
 
-/// The variables that fill the gaps of a URL.
+/// The environment variables that supply the settings that a URL lacks.
 const VARIABLES: [(&str, &str); 7] = [
     ("channel_binding", "PGCHANNELBINDING"),
     ("dbname", "PGDATABASE"),
@@ -34,7 +34,7 @@ pub struct Address {
     pub(crate) config: Config,
     /// Each as `HOST:PORT`. The first one that can write is used.
     pub(crate) servers: Vec<String>,
-    /// `None` for a connection in the clear.
+    /// `None` for a connection without TLS.
     pub(crate) tls: Option<TlsSettings>,
     /// The schema of the program's tables, if the URL names one.
     pub schema: Option<String>,
@@ -108,7 +108,8 @@ fn config(settings: &Settings) -> Result<Config, OutboxError> {
     Ok(config)
 }
 
-/// JDBC's `currentSchema` is a search path, in which a name without quotes has lower case.
+/// The database schema from the option `schema`, or else from JDBC's `currentSchema`. That is a search path, in which unquoted names
+/// are folded to lower case.
 fn schema(settings: &Settings) -> Option<String> {
     let of_path = settings
         .get("currentSchema")
@@ -162,7 +163,8 @@ fn is_loopback(host: &str) -> bool {
     host.eq_ignore_ascii_case("localhost") || host.parse().is_ok_and(|it: IpAddr| it.is_loopback())
 }
 
-/// Unlike libpq, every mode with TLS checks the certificate, and none falls back to the clear.
+/// The TLS settings for `sslmode`, or `None` for plaintext. Unlike in libpq, every mode with TLS checks the certificate, and none falls
+/// back to plaintext.
 fn tls(settings: &Settings, is_local: bool) -> Result<Option<TlsSettings>, OutboxError> {
     let get = |name| settings.get(name).map(String::as_str);
     let authority = get("sslrootcert");

@@ -21,10 +21,10 @@ use crate::error::OutboxError;
 use crate::limits::DATABASE_WAIT;
 use crate::schema::{QUEUE, RelayTables, Table};
 
-/// The first version that can end a silent session.
+/// The first version of PostgreSQL that can end an idle session.
 const VERSION_MIN: i32 = 14;
 
-/// Otherwise a function that any user has made could replace a built-in one.
+/// A fixed search path. Otherwise a function that any user has created could replace a built-in one.
 pub(crate) const SEARCH_PATH: &str = "search_path = pg_catalog, pg_temp";
 
 /// How often a relay compares its session with that of a second connection, and how long it waits for that connection.
@@ -39,7 +39,7 @@ pub struct Database {
 }
 
 impl Database {
-    /// Tries all servers at once, and takes the first that can write.
+    /// Connects to all servers of the address at once, and returns the first connection that can write.
     #[env::boxed]
     pub async fn connect(
         env: &Env,
@@ -76,7 +76,7 @@ impl Database {
         let found =
             in_time(self.client.query(sql, &[outbox, &queue_name, schema, own_schema])).await?;
 
-        // Another role may have made a table with that name in the other place, and even the outbox while that was dropped.
+        // Another role may have created a table with that name in the other schema, and even the outbox while that was dropped.
         let has_same_owner = |row: &Row| row.try_get(1).unwrap_or(false);
         let chosen = match &found[..] {
             [] => return Err(OutboxError::NotSetUp(format!("{outbox} has no queue"))),
@@ -106,7 +106,7 @@ impl Database {
         env: &Env,
         address: &Address,
     ) -> Result<(), OutboxError> {
-        let own = in_time(self.session()).await?;
+        let session = in_time(self.session()).await?;
         // A role or a pool may allow only one connection.
         let connecting =
             env::clock::timeout(PROBE_WAIT, Database::connect(env, address, &self.table));
@@ -114,10 +114,10 @@ impl Database {
 
         for _ in 0..PROBES {
             let is_shared = match &other {
-                Some(other) => in_time(other.session()).await? == own,
+                Some(other) => in_time(other.session()).await? == session,
                 None => false,
             };
-            if is_shared || in_time(self.session()).await? != own {
+            if is_shared || in_time(self.session()).await? != session {
                 return Err(OutboxError::Invalid("the URL leads to a pooler in transaction mode, and the relay needs a session of its own; \
                      connect it to PostgreSQL directly, or through a pool in session mode".to_owned()));
             }
@@ -125,13 +125,14 @@ impl Database {
         Ok(())
     }
 
-    /// Names the server's process behind this connection.
+    /// Returns an identifier of the server process behind this connection.
     async fn session(&self) -> Result<String, OutboxError> {
         let sql = "SELECT concat(pg_backend_pid(), ' ', pg_postmaster_start_time())";
         self.transaction(async { Ok(self.client.query_typed_one(sql, &[]).await?.try_get(0)?) })
             .await
     }
 
+    /// Connects to one server, and checks its version, its encoding and that it is not read-only.
     async fn at(
         env: &Env,
         address: &Address,
@@ -176,7 +177,7 @@ impl Drop for Database {
     }
 }
 
-/// Gives up on a server that does not answer.
+/// Runs a database request, and fails with `Unreachable` if it takes longer than [`DATABASE_WAIT`].
 pub(crate) async fn in_time<T, E: Into<OutboxError>>(
     work: impl Future<Output = Result<T, E>>,
 ) -> Result<T, OutboxError> {

@@ -16,7 +16,7 @@ pub enum OutboxError {
     /// No connection could be opened, or it broke.
     #[error("cannot reach PostgreSQL: {0}")]
     Unreachable(String),
-    /// PostgreSQL refuses the login or a right.
+    /// PostgreSQL refuses the credentials, or the role lacks a privilege.
     #[error("PostgreSQL does not allow it: {0}")]
     Denied(String),
     /// The tables of the relay are missing.
@@ -37,7 +37,7 @@ pub enum OutboxError {
 }
 
 impl OutboxError {
-    /// Whether it may pass without a person's help.
+    /// Whether a later attempt can succeed without an operator's help.
     pub(crate) fn is_retriable(&self) -> bool {
         match self {
             OutboxError::Unreachable(_) | OutboxError::Overtaken => true,
@@ -55,7 +55,7 @@ impl OutboxError {
 
 impl From<tokio_postgres::Error> for OutboxError {
     fn from(error: tokio_postgres::Error) -> OutboxError {
-        let Some(said) = error.as_db_error() else {
+        let Some(db_error) = error.as_db_error() else {
             let cause = error.source();
             let text = cause.map_or_else(|| error.to_string(), |it| format!("{error}: {it}"));
             let broken = cause.and_then(|it| it.downcast_ref::<io::Error>());
@@ -75,8 +75,8 @@ impl From<tokio_postgres::Error> for OutboxError {
             };
         };
 
-        let text = said.message().to_owned();
-        let code = said.code();
+        let text = db_error.message().to_owned();
+        let code = db_error.code();
         match code.code().get(..2) {
             _ if *code == SqlState::INSUFFICIENT_PRIVILEGE => OutboxError::Denied(text),
             _ if *code == SqlState::UNDEFINED_TABLE => OutboxError::NotSetUp(text),

@@ -34,7 +34,7 @@ pub(crate) fn add(counter: &Cell<usize>, count: usize) {
     counter.set(counter.get().wrapping_add(count));
 }
 
-/// Ends at once if the relay has no address for its metrics.
+/// Serves `/metrics` over HTTP. Returns at once if the relay has no address for its metrics.
 pub(crate) async fn serve(
     env: &Env,
     options: &Options,
@@ -73,17 +73,16 @@ pub(crate) async fn serve(
     }
 }
 
+/// Formats the metrics for Prometheus. Those of the queue are left out without a `status`.
 fn text(counters: &Counters, status: Option<Status>) -> String {
     let line = |name: &str, help: &str, value: &dyn std::fmt::Display| {
-        let (name, kind) = (
-            format!("walser_outbox_{name}"),
-            if name.ends_with("_total") { "counter" } else { "gauge" },
-        );
+        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        let name = format!("walser_outbox_{name}");
         format!("# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n")
     };
 
     let Counters { is_active, published, refused, database_errors, broker_errors } = counters;
-    let own = [
+    let of_relay = [
         line(
             "active",
             "1 if this relay works, and 0 if it stands by or has failed.",
@@ -113,5 +112,5 @@ fn text(counters: &Counters, status: Option<Status>) -> String {
             line("blocked_rows", "Rows that wait behind a refused row of their key.", &it.blocked),
         ]
     });
-    own.into_iter().chain(of_queue.into_iter().flatten()).collect()
+    of_relay.into_iter().chain(of_queue.into_iter().flatten()).collect()
 }

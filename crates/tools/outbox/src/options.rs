@@ -15,7 +15,7 @@ pub struct Options {
     pub address: Address,
     /// The outbox.
     pub table: Table,
-    /// The machine that reaches the broker, with TLS if that needs it.
+    /// The environment for connections to the broker, with TLS if that needs it.
     pub broker_env: Env,
     /// Brokers, as `HOST:PORT` with commas between.
     pub bootstrap: String,
@@ -23,7 +23,7 @@ pub struct Options {
     pub client: ClientOptions,
     /// What the names of all topics begin with.
     pub topic_prefix: String,
-    /// The pause after a look at an empty queue.
+    /// The pause after a poll that has found the queue empty.
     pub poll: Duration,
     /// Where to serve the metrics.
     pub metrics: Option<SocketAddr>,

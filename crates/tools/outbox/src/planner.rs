@@ -14,12 +14,12 @@ use uuid::Uuid;
 
 use crate::limits::{ROUND_BYTES_MAX, ROUND_ROWS_MAX, ROW_BYTES_MAX};
 
-/// The end of the reason of a row that a retry could store twice.
+/// The suffix of the error of a row that may be stored already, so that a retry could duplicate it.
 pub(crate) const DOUBT: &str = "an earlier attempt may have stored it";
-/// The end of the reason of a row that needs no person, because only its topic is at fault.
+/// The suffix of the error of a row that the relay retries by itself, because only its topic is at fault.
 pub(crate) const RETRIED: &str = "the relay tries again by itself";
-/// The end of the reason of a row whose topic is at fault but exists, so that the row cannot have a wrong name.
-/// Such a row counts as waiting.
+/// The suffix of the error of a row whose topic exists but refuses records, so that the row cannot have a wrong topic name. Such a row
+/// counts as waiting, and not as refused.
 pub(crate) const WAITS: &str = "the row waits, and the relay tries again by itself";
 /// So many consecutive rows without a key share a partition.
 const KEYLESS_RUN: i64 = 100;
@@ -28,10 +28,10 @@ const KEYLESS_RUN: i64 = 100;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Row {
     pub number: i64,
-    /// Since 1970.
+    /// When the row was created, as the time since 1970.
     pub created: Duration,
     pub id: Option<String>,
-    /// Without the prefix.
+    /// The topic's name without the relay's prefix.
     pub topic: String,
     pub key: Option<Vec<u8>>,
     pub kind: Option<String>,
@@ -52,9 +52,9 @@ pub(crate) struct Batch {
     pub producer: i64,
     pub epoch: i16,
     pub sequence: i32,
-    /// Their numbers, in order.
+    /// The numbers of its rows, in order.
     pub rows: Vec<i64>,
-    /// When the newest of them was created. A queue that is made anew gives their numbers to other rows.
+    /// When the newest of its rows was created. This tells them from the rows that get the same numbers in a recreated queue.
     pub newest: Duration,
 }
 
@@ -64,9 +64,9 @@ pub(crate) enum Outcome {
     Stored,
     /// The broker does not know its producer or its topic any more.
     Outdated,
-    /// The reason holds for all its rows.
+    /// The broker has refused the whole batch, for a reason that applies to every row.
     AllRefused(String),
-    /// The broker blames the rows at these indexes, or does not say which.
+    /// The broker has refused some rows. `blamed` has their indexes in the batch, and is empty if it does not say which.
     Refused {
         reason: String,
         blamed: Vec<(usize, String)>,
@@ -77,7 +77,7 @@ pub(crate) enum Outcome {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Verdicts {
     pub stored: Vec<i64>,
-    /// A refused row has its reason. A row that only follows one has none.
+    /// The rows to hold, by number. A refused row has its reason. A row that only follows a refused one of its key has none.
     pub held: Vec<(i64, Option<String>)>,
     /// The batches without a clear answer. They stay in the database's list.
     pub open: Vec<Batch>,
@@ -86,12 +86,12 @@ pub(crate) struct Verdicts {
 }
 
 /// A topic, or why it cannot be used.
-pub(crate) type Lookup = Result<Arc<Topic>, String>;
-type Place = (Arc<str>, i32);
+pub(crate) type TopicLookup = Result<Arc<Topic>, String>;
+type PartitionKey = (Arc<str>, i32);
 
-/// The search for the rows that have made a batch fail.
+/// The search for the rows that have made a batch fail, by halving the batch size of its partition.
 #[derive(Clone, Copy)]
-struct Search {
+struct Bisection {
     rows_max: usize,
     /// The last row of that batch. Beyond it, batches grow again.
     until: i64,
@@ -101,12 +101,12 @@ struct Search {
 #[derive(Default)]
 pub(crate) struct Planner {
     producer: Option<(ProducerId, ProducerEpoch)>,
-    sequences: HashMap<(Place, Option<Uuid>), i32>,
-    searches: HashMap<Place, Search>,
+    sequences: HashMap<(PartitionKey, Option<Uuid>), i32>,
+    searches: HashMap<PartitionKey, Bisection>,
 }
 
 impl Batch {
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> PartitionKey {
         (self.topic.clone(), self.partition)
     }
 
@@ -126,12 +126,13 @@ impl Planner {
         self.producer
     }
 
-    /// The batches of a round, and the rows that are held without asking the broker. `topics` has those of all `rows`.
+    /// Groups `rows` into the batches of a round. Also returns the rows that are held without asking the broker. `topics` must have the
+    /// topic of every row.
     pub(crate) fn plan(
         &mut self,
         producer: (ProducerId, ProducerEpoch),
         rows: &[Row],
-        topics: &HashMap<&str, Lookup>,
+        topics: &HashMap<&str, TopicLookup>,
     ) -> (Vec<Batch>, Verdicts) {
         if self.producer.replace(producer) != Some(producer) {
             self.sequences.clear();
@@ -139,7 +140,7 @@ impl Planner {
 
         let mut verdicts = Verdicts::default();
         let mut held_keys = HashSet::new();
-        let mut batches = BTreeMap::<Place, (Batch, i64)>::new();
+        let mut batches = BTreeMap::<PartitionKey, (Batch, i64)>::new();
         for row in rows {
             let key = row.key.as_deref().map(|key| (&*row.topic, key));
             let topic = match &topics[&*row.topic] {
@@ -187,7 +188,8 @@ impl Planner {
         (batches.into_values().map(|it| it.0).collect(), verdicts)
     }
 
-    /// Takes the outcome of a batch. It `was_repeated` if an earlier attempt had no clear answer.
+    /// Turns the outcome of a batch into `verdicts` for its rows, and updates the producer's state. `was_repeated` says that an earlier
+    /// attempt had no clear answer.
     pub(crate) fn learn(
         &mut self,
         batch: &Batch,
@@ -197,7 +199,8 @@ impl Planner {
     ) {
         let place = batch.place();
         let last = batch.rows.last().copied().unwrap_or(0);
-        // That attempt may still arrive, and the broker would then take the next batch for a copy of it.
+        // The earlier attempt may still arrive, and the broker would then take the next batch for its duplicate. So use a new producer
+        // id.
         if was_repeated && !matches!(outcome, Outcome::Stored) {
             self.producer = None;
         }
@@ -221,9 +224,11 @@ impl Planner {
                     |(index, reason): (usize, _)| Some((*batch.rows.get(index)?, Some(reason)));
                 verdicts.held.extend(blamed.into_iter().filter_map(row));
                 if verdicts.held.len() == before {
-                    verdicts.held.extend((batch.rows.len() == 1).then_some((last, Some(reason))));
+                    if batch.rows.len() == 1 {
+                        verdicts.held.push((last, Some(reason)));
+                    }
                     let rows_max = batch.rows.len().div_ceil(2);
-                    self.searches.insert(place, Search { rows_max, until: last });
+                    self.searches.insert(place, Bisection { rows_max, until: last });
                 }
             }
         }

@@ -1,7 +1,7 @@
-//! The statements of a relay that works.
+//! The SQL statements of the active relay.
 //!
-//! Each change is one statement, which takes effect only if the version in the round's table is the one that this relay has
-//! left there. So safety does not rest on the lock, which only keeps relays from disturbing each other.
+//! Each change is one statement, which takes effect only if the version in the round table is the one that this relay has left there.
+//! So safety does not depend on the lock, which only keeps relays from disturbing each other.
 
 use std::collections::HashMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -24,7 +24,7 @@ pub(crate) const LOCK_CLASS: i32 = 0x5741_4c53;
 pub(crate) struct Queue<'a> {
     database: &'a Database,
     tables: &'a RelayTables,
-    /// What [`row_of`] reads, but for the last column.
+    /// The columns that [`row_of`] reads, except for the last one.
     columns: String,
     version: i64,
     read: Statement,
@@ -33,7 +33,7 @@ pub(crate) struct Queue<'a> {
 }
 
 impl Database {
-    /// Sets the session up for a relay. Fails if the relay lacks a table or a right.
+    /// Sets the session up for a relay. Fails if a table is missing, or the relay lacks a privilege.
     pub(crate) async fn prepare_relay(&self) -> Result<RelayTables, OutboxError> {
         let tables = self.transaction(self.relay_tables()).await?;
         let RelayTables { queue, round } = &tables;
@@ -63,7 +63,7 @@ impl Database {
         Ok(tables)
     }
 
-    /// Whether this session has got the lock of the relay that works. It keeps that to its end.
+    /// Tries to take the advisory lock of the active relay, and returns whether it has succeeded. The session holds it until it ends.
     pub(crate) async fn try_lock(&self, tables: &RelayTables) -> Result<bool, OutboxError> {
         let sql = "SELECT pg_try_advisory_lock($1, $2::text::regclass::oid::int)";
         let row = in_time(self.client.query_one(sql, &[&LOCK_CLASS, &tables.round])).await?;
@@ -74,7 +74,7 @@ impl Database {
 const SIZE: &str =
     "coalesce(octet_length(payload), 0)::bigint + octet_length(concat(id, id, key, type))";
 
-/// A queue of release 0.4 has no column for binary keys.
+/// The SQL list of the columns to select for a row. It allows for a queue of release 0.4, which has no column for binary keys.
 async fn columns(database: &Database, queue: &str) -> Result<String, OutboxError> {
     let sql =
         "SELECT FROM pg_attribute WHERE attrelid = $1::text::regclass AND attname = 'binary_key'";
@@ -86,7 +86,8 @@ async fn columns(database: &Database, queue: &str) -> Result<String, OutboxError
     ))
 }
 
-/// Selects the waiting rows whose numbers are in an array. With `= ANY`, a queue that was empty at its last analysis is read whole.
+/// The SQL condition for the waiting rows whose numbers are in the parameter `array`. It avoids `= ANY`, with which PostgreSQL scans
+/// the whole queue if that was empty at its last analysis.
 fn among(array: &str) -> String {
     let all = format!("FROM unnest({array}::bigint[]) n");
     format!(
@@ -108,7 +109,7 @@ fn row_of(row: &tokio_postgres::Row) -> Result<Row, tokio_postgres::Error> {
     })
 }
 
-fn listed(batches: &[Batch]) -> Result<String, OutboxError> {
+fn batches_to_json(batches: &[Batch]) -> Result<String, OutboxError> {
     serde_json::to_string(batches).map_err(|error| OutboxError::Invalid(error.to_string()))
 }
 
@@ -124,7 +125,7 @@ impl<'a> Queue<'a> {
         let taken = in_time(client.query_opt(&taking, &[])).await?;
         let taken = taken.ok_or_else(|| OutboxError::NotSetUp(format!("{round} is empty")))?;
 
-        // After the takeover, so that an `init` which adds a column later overtakes this relay.
+        // The columns are read after the takeover, so that an `init` which adds a column later fences this relay.
         let columns = columns(database, queue).await?;
         let read = format!(
             "SELECT {columns}, (
@@ -173,7 +174,8 @@ impl<'a> Queue<'a> {
         ))
     }
 
-    /// The oldest rows that are committed and not held, in order. No position is kept, so a late commit is never passed.
+    /// Reads the oldest rows that are committed and not held, in order, except those of the topics `other_than`. There is no cursor, so
+    /// a row that commits late is never skipped.
     pub(crate) async fn read(&self, other_than: &[&str]) -> Result<Vec<Row>, OutboxError> {
         let rows = in_time(self.database.client.query(&self.read, &[&other_than])).await?;
         Ok(rows.iter().map(row_of).collect::<Result<_, _>>()?)
@@ -193,7 +195,7 @@ impl<'a> Queue<'a> {
         Ok(rows.iter().map(row_of).collect::<Result<_, _>>()?)
     }
 
-    /// The oldest row of some topics that is held only because of its topic.
+    /// For a random sample of topics, the number of the oldest row that is held only because of its topic.
     pub(crate) async fn oldest_retried(&self) -> Result<HashMap<String, i64>, OutboxError> {
         let sql = format!(
             "SELECT topic, min(number) FROM {} WHERE is_held AND error LIKE '%{RETRIED}' AND topic IS NOT NULL
@@ -204,7 +206,7 @@ impl<'a> Queue<'a> {
         rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
     }
 
-    /// Gives such rows back to the rounds. Each keeps its error, so that storing it releases the other rows of its topic.
+    /// Releases the held rows with these numbers. Each keeps its error, so that storing it releases the other rows of its topic.
     pub(crate) async fn retry(&mut self, numbers: &[i64]) -> Result<(), OutboxError> {
         let RelayTables { queue, round } = self.tables;
         let sql = format!(
@@ -221,13 +223,13 @@ impl<'a> Queue<'a> {
 
     /// Stores the batches of a round durably. Only then may they be sent.
     pub(crate) async fn begin(&mut self, batches: &[Batch]) -> Result<(), OutboxError> {
-        let text = listed(batches)?;
+        let text = batches_to_json(batches)?;
         let changed =
             in_time(self.database.client.execute(&self.begin, &[&self.version, &text])).await?;
         self.advance(changed)
     }
 
-    /// Ends a round: deletes the stored rows, and sets the held ones aside.
+    /// Ends a round: deletes the rows that the broker has stored, marks the held ones, and keeps the batches without a clear answer.
     pub(crate) async fn end(&mut self, verdicts: &Verdicts) -> Result<(), OutboxError> {
         let (held, reasons): (Vec<i64>, Vec<Option<String>>) = verdicts
             .held
@@ -235,7 +237,7 @@ impl<'a> Queue<'a> {
             .map(|(row, reason)| (*row, reason.as_ref().map(|it| it.replace('\0', ""))))
             .unzip();
         let client = &self.database.client;
-        let open = listed(&verdicts.open)?;
+        let open = batches_to_json(&verdicts.open)?;
         let changed = in_time(
             client.execute(&self.end, &[&self.version, &verdicts.stored, &held, &reasons, &open]),
         )
@@ -243,6 +245,7 @@ impl<'a> Queue<'a> {
         self.advance(changed)
     }
 
+    /// Follows the version in the round table after a statement. If that has changed no row, another program has fenced this relay.
     fn advance(&mut self, changed: u64) -> Result<(), OutboxError> {
         self.version += 1;
         if changed == 1 { Ok(()) } else { Err(OutboxError::Overtaken) }

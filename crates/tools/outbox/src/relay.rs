@@ -1,4 +1,4 @@
-//! Runs the relay: connects, waits for its turn, and plays rounds.
+//! Runs the relay: connects, waits for the lock of the active relay, and publishes in rounds.
 //!
 //! A round has three steps: it stores its batches in the database, sends them, and deletes their rows. The relay treats every
 //! failure as a crash and drops its connections. The next relay that works sends the stored batches again.
@@ -29,13 +29,13 @@ struct Relay<'a> {
     options: &'a Options,
     counters: Counters,
     is_stopping: Cell<bool>,
-    /// The database and the broker have both accepted it once. From then on it never gives up.
+    /// Whether the database and the broker have both accepted the relay once. From then on it retries every error.
     has_started: Cell<bool>,
     /// The failures since the last round that went well.
     failures: Cell<u32>,
 }
 
-/// Runs until `stop` is ready. Fails only at the start, and only for a reason that a person has to remove.
+/// Runs the relay until `stop` resolves. Fails only at the start, and only with an error that an operator has to fix.
 #[env::boxed(?Send)]
 pub async fn run(
     env: &Env,
@@ -63,8 +63,9 @@ pub async fn run(
 }
 
 impl Relay<'_> {
+    /// Runs one session after the other, with a growing pause after failures. Fails only on a permanent error before the first start.
     async fn persist(&self) -> Result<(), OutboxError> {
-        let mut last = String::new();
+        let mut last_error = String::new();
         while !self.is_stopping.get() {
             let outcome = Box::pin(self.session()).await;
             self.counters.is_active.set(false);
@@ -73,29 +74,25 @@ impl Relay<'_> {
                 return Err(error);
             }
 
-            let is_broker = matches!(error, OutboxError::Broker(_));
-            add(
-                if is_broker {
-                    &self.counters.broker_errors
-                } else {
-                    &self.counters.database_errors
-                },
-                1,
-            );
+            let errors = match error {
+                OutboxError::Broker(_) => &self.counters.broker_errors,
+                _ => &self.counters.database_errors,
+            };
+            add(errors, 1);
 
-            let earlier = self.failures.replace(self.failures.get().saturating_add(1));
+            let earlier_failures = self.failures.replace(self.failures.get().saturating_add(1));
             let text = error.to_string();
-            if earlier == 0 || text != last {
+            if earlier_failures == 0 || text != last_error {
                 tracing::warn!(error = text, "the relay cannot publish, and tries again");
             }
 
-            last = text;
-            sleep(env::doubled(PAUSES.0, PAUSES.1, earlier)).await;
+            last_error = text;
+            sleep(env::doubled(PAUSES.0, PAUSES.1, earlier_failures)).await;
         }
         Ok(())
     }
 
-    /// Lasts as long as its connection to the database.
+    /// Connects to the database and the broker, stands by until it has the lock, and then publishes until it stops or fails.
     async fn session(&self) -> Result<(), OutboxError> {
         let Options { address, table, broker_env, bootstrap, client, .. } = self.options;
         let database = Database::connect(self.env, address, table).await?;
@@ -130,6 +127,7 @@ impl Relay<'_> {
         }
     }
 
+    /// Takes over the queue, resends the batches that the previous relay may have sent, and then publishes round after round.
     async fn work(
         &self,
         database: &Database,
@@ -138,7 +136,7 @@ impl Relay<'_> {
     ) -> Result<(), OutboxError> {
         let (queue, mut inherited) = Queue::take_over(database, tables).await?;
         let sender = Sender::new(cluster, &self.options.topic_prefix);
-        let mut rounds = Rounds {
+        let mut rounds = Publisher {
             queue,
             sender,
             planner: Planner::default(),
@@ -149,11 +147,11 @@ impl Relay<'_> {
 
         if !inherited.is_empty() {
             let rows = rounds.queue.rows_of(&inherited).await?;
-            // A person may have deleted some.
+            // An operator may have deleted some of the rows.
             inherited.retain_mut(|batch| {
-                batch
-                    .rows
-                    .retain(|it| find(&rows, *it).is_some_and(|it| it.created <= batch.newest));
+                batch.rows.retain(|number| {
+                    find(&rows, *number).is_some_and(|row| row.created <= batch.newest)
+                });
                 !batch.rows.is_empty()
             });
             rounds.finish(inherited, &rows, true, Verdicts::default()).await?;
@@ -190,19 +188,19 @@ impl Relay<'_> {
     }
 }
 
-/// What a relay has while it works.
-struct Rounds<'a> {
+/// The state of the active relay between its rounds.
+struct Publisher<'a> {
     queue: Queue<'a>,
     sender: Sender<'a>,
     planner: Planner,
     counters: &'a Counters,
     /// When to try the rows again that wait for their topics. `None` if there are none.
     retries_at: Option<Deadline>,
-    /// The last reason of such rows in the log.
+    /// The reason of such rows that was logged last.
     last_wait: String,
 }
 
-impl Rounds<'_> {
+impl Publisher<'_> {
     /// Tries one row of each topic that was missing or has refused all rows, if that is due.
     async fn retry_topics(&mut self) -> Result<(), OutboxError> {
         if !self.retries_at.is_some_and(Deadline::has_passed) {
@@ -226,7 +224,8 @@ impl Rounds<'_> {
         Ok(())
     }
 
-    /// Sends the batches of a round side by side, and stores what has become of their rows.
+    /// Sends the batches of a round concurrently, and records in the queue what has become of their rows. `is_repeated` says that an
+    /// earlier relay may have sent them.
     async fn finish(
         &mut self,
         batches: Vec<Batch>,

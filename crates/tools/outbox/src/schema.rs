@@ -5,7 +5,7 @@ use records::murmur2::murmur2;
 use crate::error::OutboxError;
 use crate::limits::NAME_BYTES_MAX;
 
-/// What the names of the relay's objects add to that of the outbox.
+/// The suffixes that turn the outbox's name into the names of the relay's objects.
 pub(crate) const QUEUE: &str = "_walser";
 pub(crate) const ROUND: &str = "_walser_round";
 pub(crate) const ADD_FUNCTION: &str = "_walser_add";
@@ -44,19 +44,19 @@ pub(crate) fn check_name(name: &str, bytes_max: usize) -> Result<(), OutboxError
     Ok(())
 }
 
-/// A name in SQL.
+/// Quotes an SQL identifier.
 pub(crate) fn quoted(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
 }
 
-/// A text in SQL, whatever `standard_conforming_strings` says.
+/// Quotes an SQL string literal, so that it is right with any value of `standard_conforming_strings`.
 pub(crate) fn literal(text: &str) -> String {
     let prefix = if text.contains('\\') { "E" } else { "" };
     format!("{prefix}'{}'", text.replace('\\', "\\\\").replace('\'', "''"))
 }
 
 impl Table {
-    /// Names keep their case.
+    /// Checks the names of an outbox and its schema, and derives the name of the relay's schema. Names are case-sensitive.
     pub fn new(schema: &str, table: &str) -> Result<Table, OutboxError> {
         if table.contains('.') {
             return Err(OutboxError::Invalid(

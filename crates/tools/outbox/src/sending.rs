@@ -11,9 +11,9 @@ use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use wire::{ApiKey, ErrorCode};
 
 use crate::limits::{BROKER_WAIT, MISSING_TOPICS_MAX, NEW_TOPIC_WAIT, PAUSES, TOPIC_BYTES_MAX};
-use crate::planner::{Batch, DOUBT, Lookup, Outcome, RETRIED, Row, WAITS};
+use crate::planner::{Batch, DOUBT, Outcome, RETRIED, Row, TopicLookup, WAITS};
 
-/// The broker, for one relay that works.
+/// Looks up topics and sends batches for the active relay.
 pub(crate) struct Sender<'a> {
     cluster: &'a Cluster,
     topic_prefix: &'a str,
@@ -21,7 +21,7 @@ pub(crate) struct Sender<'a> {
     missing: HashSet<String>,
 }
 
-/// Whether an answer about one topic is final. Asking again for ever would hold up all other topics.
+/// Whether the broker has permanently refused a request about one topic. Retrying that for ever would block all other topics.
 fn is_refusal(error: &ClientError) -> bool {
     let ClientError::Broker { api, code, .. } = error else { return false };
     [ApiKey::Metadata.name(), ApiKey::Produce.name()].contains(api)
@@ -36,7 +36,8 @@ fn refuses_records(error: &ClientError) -> bool {
     )
 }
 
-/// The reason for all rows of a topic. Only a name that no topic can have is their own error.
+/// The error text for all rows of a refused topic. Its suffix says whether the relay retries: always, unless the topic's name is
+/// invalid.
 fn reason_of_topic(error: &ClientError) -> String {
     match error.code() {
         Some(ErrorCode::InvalidTopicException) => error.to_string(),
@@ -58,7 +59,7 @@ impl<'a> Sender<'a> {
     pub(crate) async fn topics<'n>(
         &mut self,
         names: HashSet<&'n str>,
-    ) -> Result<HashMap<&'n str, Lookup>, ClientError> {
+    ) -> Result<HashMap<&'n str, TopicLookup>, ClientError> {
         let found = join_all(names.iter().map(|it| self.topic(it))).await;
         let topics: HashMap<_, _> =
             names.iter().copied().zip(found.into_iter().collect::<Result<Vec<_>, _>>()?).collect();
@@ -70,7 +71,9 @@ impl<'a> Sender<'a> {
         Ok(topics)
     }
 
-    async fn topic(&self, suffix: &str) -> Result<Lookup, ClientError> {
+    /// Looks up the topic `PREFIX + suffix`, and creates it unless that has failed before. The inner error is the reason to hold its
+    /// rows.
+    async fn topic(&self, suffix: &str) -> Result<TopicLookup, ClientError> {
         let name = format!("{}{suffix}", self.topic_prefix);
         let found = match name.len() {
             _ if suffix.is_empty() => return Ok(Err("the row names no topic".to_owned())),
@@ -86,7 +89,8 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Also returns whether an earlier attempt had no clear answer. The batch of another relay `is_repeated` from the start.
+    /// Sends a batch, retries transient failures, and classifies the result. Also returns whether an earlier attempt had no clear
+    /// answer. `is_repeated` is true from the start for a batch that was inherited from another relay.
     pub(crate) async fn send(
         &self,
         batch: &Batch,
@@ -136,7 +140,8 @@ impl<'a> Sender<'a> {
         Ok((outcome, is_repeated))
     }
 
-    /// A broker checks rights and records before it looks for a duplicate, and its rules may have changed.
+    /// Whether an earlier attempt may have stored a batch that is now refused. The refusal does not rule that out: a broker checks
+    /// permissions and records before it looks for a duplicate, and its ACLs or settings may have changed.
     async fn may_be_stored(
         &self,
         batch: &Batch,
@@ -150,7 +155,7 @@ impl<'a> Sender<'a> {
     }
 }
 
-/// `rows` are in order, and include those of the batch.
+/// Builds the record batch for `batch`. `rows` are sorted by number, and include those of the batch.
 fn encode(batch: &Batch, rows: &[Row], now: Timestamp) -> Result<Bytes, ClientError> {
     let mut builder = BatchBuilder::new(Codec::None).producer(
         ProducerId(batch.producer),

@@ -39,7 +39,7 @@ pub struct Setup {
 
 /// An outbox that is set up.
 #[derive(Clone, Debug)]
-pub struct Installed {
+pub struct InstalledOutbox {
     /// The quoted name of the table with the rows that are not published yet.
     pub queue: String,
     /// What a person should know.
@@ -106,14 +106,15 @@ impl Table {
 impl Database {
     /// Runs [`Table::sql`].
     #[env::boxed]
-    pub async fn set_up(&self, setup: &Setup) -> Result<Installed, OutboxError> {
+    pub async fn set_up(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
         let sql =
             format!("BEGIN ISOLATION LEVEL READ COMMITTED;\n{}COMMIT", self.table.sql(setup)?);
         self.client.batch_execute(&sql).await?;
         self.transaction(self.inspect(setup)).await
     }
 
-    async fn inspect(&self, setup: &Setup) -> Result<Installed, OutboxError> {
+    /// Collects warnings about an outbox that was just set up.
+    async fn inspect(&self, setup: &Setup) -> Result<InstalledOutbox, OutboxError> {
         let Table { outbox, own_schema, .. } = &self.table;
         let queue = self.relay_tables().await?.queue;
         let sql = format!(
@@ -150,6 +151,6 @@ impl Database {
                 quoted(own_schema)
             ));
         }
-        Ok(Installed { queue, notes })
+        Ok(InstalledOutbox { queue, notes })
     }
 }

@@ -10,7 +10,7 @@ use crate::schema::RelayTables;
 /// The state of an outbox.
 #[derive(Clone, Copy, Debug)]
 pub struct Status {
-    /// Whether a relay works.
+    /// Whether a relay is active.
     pub has_relay: bool,
     /// Whether new rows reach the queue.
     pub has_trigger: bool,
@@ -18,13 +18,13 @@ pub struct Status {
     pub waiting: i64,
     /// The age of the oldest of them, or 0.
     pub lag_seconds: f64,
-    /// The rows that are set aside with a reason.
+    /// The rows that are held with an error.
     pub refused: i64,
     /// The rows that wait behind a refused row of their key.
     pub blocked: i64,
 }
 
-/// A row that is set aside, or waits for its topic.
+/// A row that is held with an error: it was refused, or waits for its topic.
 #[derive(Clone, Debug)]
 pub struct Refused {
     /// Its number in the queue.
@@ -103,14 +103,16 @@ impl Database {
         .await
     }
 
-    /// Makes the relay drop what it has read, in which rows of some keys count as held. Returns the queue.
+    /// Fences the active relay, so that it drops the rows that it has read, in which some keys still count as held. Returns the name of
+    /// the queue table.
     async fn overtake_relay(&self) -> Result<String, OutboxError> {
         let RelayTables { queue, round } = self.relay_tables().await?;
         self.client.batch_execute(&format!("UPDATE {round} SET version = version + 1")).await?;
         Ok(queue)
     }
 
-    /// Gives the held rows back to the relay, and returns their number. Those that may be stored stay, unless it `takes_doubted`.
+    /// Releases the held rows for another attempt, and returns their number. Rows that the broker may have stored already stay held,
+    /// unless `takes_doubted` is set.
     #[env::boxed]
     pub async fn retry(&self, takes_doubted: bool) -> Result<u64, OutboxError> {
         self.transaction(async {

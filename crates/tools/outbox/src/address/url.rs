@@ -49,11 +49,11 @@ const IGNORED: &[&str] = &[
 /// The settings by their names in [`OPTIONS`]. `host` has all hosts with commas between, each perhaps with its port.
 pub(super) type Settings = BTreeMap<&'static str, String>;
 
-/// No error quotes a value.
+/// Parses a database URL into settings. No error quotes a value, because that may be a password.
 pub(super) fn read(pasted: &str) -> Result<Settings, String> {
     let rest = without_scheme(pasted).ok_or("give a URL such as postgres://USER@HOST/DATABASE")?;
-    let (place, query) = rest.split_once('?').unwrap_or((rest, ""));
-    let (login, place) = place.rsplit_once('@').unwrap_or(("", place));
+    let (location, query) = rest.split_once('?').unwrap_or((rest, ""));
+    let (login, location) = location.rsplit_once('@').unwrap_or(("", location));
     let options = Vec::from_iter(query.split('&').filter(|option| !option.is_empty()));
 
     let may_have_at = |option: &str| option.starts_with("user=") || option.starts_with("password=");
@@ -64,7 +64,7 @@ pub(super) fn read(pasted: &str) -> Result<Settings, String> {
     }
 
     let (user, password) = login.split_once(':').unwrap_or((login, ""));
-    let (hosts, database) = place.split_once('/').unwrap_or((place, ""));
+    let (hosts, database) = location.split_once('/').unwrap_or((location, ""));
     let parts = [("user", user), ("password", password), ("host", hosts), ("dbname", database)];
     let mut settings = Settings::from_iter(parts.map(|(name, value)| (name, decoded(value))));
 
@@ -78,7 +78,8 @@ pub(super) fn read(pasted: &str) -> Result<Settings, String> {
     Ok(settings)
 }
 
-/// Also removes what stands around a URL in a file of variables, or in a command.
+/// Returns what follows `SCHEME://`, or `None` if the scheme is not PostgreSQL's. Also strips the quotes and the `NAME=` around a URL
+/// that was pasted from a file of variables or a command.
 fn without_scheme(pasted: &str) -> Option<&str> {
     let (before, rest) = pasted.trim().trim_end_matches(['"', '\'']).split_once("://")?;
     let scheme = before.rsplit([' ', '=', '"', '\'', ':']).next()?;
@@ -91,6 +92,7 @@ fn decoded(text: &str) -> String {
     percent_decode_str(text).decode_utf8_lossy().into_owned()
 }
 
+/// Maps the `name=value` options of a URL's query to settings. With `is_secret`, errors do not name an unknown option.
 fn read_options(options: &[&str], is_secret: bool) -> Result<Settings, String> {
     let mut settings = Settings::new();
     for option in options {
@@ -98,14 +100,16 @@ fn read_options(options: &[&str], is_secret: bool) -> Result<Settings, String> {
         // SQLAlchemy and JDBC write a space as a plus, and libpq keeps a plus.
         let has_pluses = name == "options" && value.starts_with("-c+");
         let value = decoded(&if has_pluses { value.replace('+', " ") } else { value.to_owned() });
-        let known = OPTIONS.iter().find(|(own, aliases)| *own == name || aliases.contains(&name));
+        let known = OPTIONS
+            .iter()
+            .find(|(canonical, aliases)| *canonical == name || aliases.contains(&name));
 
         match (known, name) {
             (Some(("host", _)), _) => {
                 let hosts = settings.entry("host").or_default();
                 *hosts = if hosts.is_empty() { value } else { format!("{hosts},{value}") };
             }
-            (Some((own, _)), _) => _ = settings.insert(own, value),
+            (Some((canonical, _)), _) => _ = settings.insert(canonical, value),
             // JDBC has true and false, and asyncpg a mode. `sslmode` wins over both.
             (None, "ssl") => match value.as_str() {
                 "false" => {}

@@ -4,7 +4,7 @@ use client::Partition;
 
 use super::*;
 
-fn topics(partitions: i32) -> HashMap<&'static str, Lookup> {
+fn topics(partitions: i32) -> HashMap<&'static str, TopicLookup> {
     let partition = |id| Partition {
         id,
         leader: None,
