@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::driver::client::RegistryClient;
 use gateway::Agent;
 
-/// An [`Agent`] with these operations too.
+/// An [`Agent`] that can also call the schema registry.
 #[derive(Clone)]
 pub struct RegistryAgent {
     agent: Agent,
@@ -22,7 +22,7 @@ impl Deref for RegistryAgent {
 }
 
 impl RegistryAgent {
-    /// [`crate::attach`] has to come first.
+    /// Wraps an agent. [`crate::attach`] must have been called for its gateway.
     #[must_use]
     pub fn new(agent: Agent) -> RegistryAgent {
         RegistryAgent { client: agent.gateway().part(), agent }

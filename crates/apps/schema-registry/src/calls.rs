@@ -13,7 +13,7 @@ use registry::{
 };
 use serde_json::{Value, json};
 
-use crate::driver::client as way;
+use crate::driver::client as leader;
 use crate::driver::client::refusal;
 
 /// How often a registration compares its schema, while others keep changing the subject.
@@ -55,7 +55,7 @@ impl RegistryAgent {
         let change = change.map(|(name, subject)| {
             (name, format!("{:.512}", subject.map_or("the registry", |it| it)))
         });
-        let _place = match call {
+        let _permit = match call {
             Call::Register { .. } | Call::LookUp { .. } | Call::Check { .. } => {
                 self.client.submissions.acquire().await.ok()
             }
@@ -72,6 +72,7 @@ impl RegistryAgent {
         outcome
     }
 
+    /// Checks the caller's permissions for a call, and turns it into requests to the registry's leader.
     async fn carry_out(&self, call: Call) -> Result<Value, Refusal> {
         use Action::{AlterConfigs, Delete, Describe, DescribeConfigs, Read};
         let request = match call {
@@ -134,10 +135,10 @@ impl RegistryAgent {
             Call::Bundle { mark } => return Ok(json!(self.bundle(mark, true, NODE_WAIT).await?.0)),
             Call::Uses { id, shown } => {
                 let (_, uses) = self.bundle(Mark::Id(id), false, NODE_WAIT).await?;
-                let seen = uses
-                    .into_iter()
-                    .filter(|it| shown.has(it.1) && self.may_subject(Describe, &it.0.subject));
-                return Ok(json!(Vec::from_iter(seen.map(|it| it.0))));
+                let visible = uses.into_iter().filter(|(version, is_deleted)| {
+                    shown.has(*is_deleted) && self.may_subject(Describe, &version.subject)
+                });
+                return Ok(json!(Vec::from_iter(visible.map(|(version, _)| version))));
             }
             Call::Reserve { id } => {
                 self.require_import()?;
@@ -185,9 +186,10 @@ impl RegistryAgent {
     }
 
     pub(crate) async fn ask(&self, request: &Request) -> Result<Reply, Refusal> {
-        Box::pin(way::ask(&self.client, request, NODE_WAIT)).await
+        Box::pin(leader::ask(&self.client, request, NODE_WAIT)).await
     }
 
+    /// Creates the registry's topic if it is missing. Fails if the cluster is not upgraded, or an ordinary topic has that name.
     async fn ensure_registry(&self) -> Result<(), Refusal> {
         Code::NO_LEADER.unless(
             self.gateway().image().is_upgraded(),
@@ -201,6 +203,8 @@ impl RegistryAgent {
         )
     }
 
+    /// Parses a schema, checks its compatibility with the versions that the leader names, and registers it. Repeats the check if the
+    /// subject has changed meanwhile.
     async fn register_schema(
         &self,
         subject: String,
@@ -253,7 +257,8 @@ impl RegistryAgent {
         }
     }
 
-    /// The caller has to be allowed to read one subject that has the schema, and those of all imports.
+    /// Fetches a schema, and the versions that have it with whether each is soft-deleted. The caller must be allowed to read one
+    /// subject that has the schema, and the subjects of all imports.
     pub(crate) async fn bundle(
         &self,
         mark: Mark,
@@ -262,7 +267,7 @@ impl RegistryAgent {
     ) -> Result<(Bundle, Vec<(Use, bool)>), Refusal> {
         let request = Request::Schema { mark, with_imports };
         let Reply::Schema { bundle, uses, subjects } =
-            Box::pin(way::ask(&self.client, &request, within)).await?
+            Box::pin(leader::ask(&self.client, &request, within)).await?
         else {
             return Err(unexpected());
         };

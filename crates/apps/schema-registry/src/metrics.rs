@@ -1,8 +1,8 @@
 //! The metrics of the schema registry.
 
-use crate::driver::shard::Hosted;
+use crate::driver::shard::RegistryMachine;
 use monitor::metrics::{Metric, Samples, Scrape, gauge};
-use registry::Figures;
+use registry::RegistrySize;
 
 /// The rows for the table of metrics.
 #[rustfmt::skip]
@@ -13,8 +13,8 @@ pub static METRICS: &[Metric] = &[
 ];
 
 /// Only the registry's leader has a sample.
-fn figure(scrape: &Scrape, out: &mut Samples<'_>, which: fn(Figures) -> usize) {
-    scrape.look(|it: &Hosted| {
+fn figure(scrape: &Scrape, out: &mut Samples<'_>, which: fn(RegistrySize) -> usize) {
+    scrape.look(|it: &RegistryMachine| {
         let value = which(it.registry.figures());
         if value > 0 {
             out.one(value);

@@ -15,10 +15,10 @@ use schemas::{Budget, Schema};
 use serde_json::{Value, json};
 
 use crate::calls::unexpected;
-use crate::driver::client as way;
+use crate::driver::client as leader;
 use crate::limits::REGISTRY_WAIT;
 
-type Drafted = (Box<Draft>, Arc<Schema>);
+type ParsedDraft = (Box<Draft>, Arc<Schema>);
 
 /// The messages of one verdict.
 const MESSAGES_MAX: usize = 40;
@@ -27,7 +27,7 @@ const METADATA_DEPTH_MAX: usize = 8;
 
 /// A stored schema, ready for payloads.
 #[derive(Debug)]
-pub struct Parsed {
+pub struct ParsedSchema {
     /// Its id.
     pub id: i32,
     /// The schema.
@@ -37,9 +37,9 @@ pub struct Parsed {
 }
 
 impl RegistryAgent {
-    /// The schema of a record, if there is one. The caller needs the same rights as for a call.
-    pub async fn schema_of(&self, mark: Mark) -> Result<Option<Parsed>, Refusal> {
-        if !way::exists(&self.client) {
+    /// Fetches and parses the schema that a record names. `None` if there is none. The caller needs the same permissions as for a call.
+    pub async fn schema_of(&self, mark: Mark) -> Result<Option<ParsedSchema>, Refusal> {
+        if !leader::exists(&self.client) {
             return Ok(None);
         }
         match self.bundle(mark, true, REGISTRY_WAIT).await {
@@ -49,33 +49,34 @@ impl RegistryAgent {
         }
     }
 
-    /// A live version, to write records with.
-    pub async fn schema_in(&self, subject: String, which: Which) -> Result<Parsed, Refusal> {
+    /// Fetches and parses a live version of a subject, to write records with.
+    pub async fn schema_in(&self, subject: String, which: Which) -> Result<ParsedSchema, Refusal> {
         let id = self.version(subject, which, Shown::Live).await?.definition.id;
         self.schema_of(Mark::Id(id))
             .await?
             .ok_or_else(|| Code::NO_SCHEMA.because("The schema was deleted."))
     }
 
+    /// Runs `work` on a blocking thread, once the limit on parsers allows it.
     async fn work<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T, Refusal> + Send + 'static,
     ) -> Result<T, Refusal> {
-        let place = self.client.parsers.clone().acquire_owned().await;
+        let permit = self.client.parsers.clone().acquire_owned().await;
         let done = env::blocking(move || {
-            let _place = place;
+            let _permit = permit;
             work()
         });
         done.await.map_err(|it| Code::FAILED.because(it))?
     }
 
-    /// Parses what a client has sent.
+    /// Resolves the references of a submitted schema, checks that the caller may read them, and parses it into a draft.
     pub(crate) async fn draft(
         &self,
         subject: &str,
         mut submission: Submission,
         normalize: bool,
-    ) -> Result<Drafted, Refusal> {
+    ) -> Result<ParsedDraft, Refusal> {
         let references = std::mem::take(&mut submission.references);
         Code::TOO_LARGE.unless(
             references.len() <= IMPORTS_MAX && submission.schema.len() <= TEXT_BYTES_MAX,
@@ -130,11 +131,11 @@ fn invalid(cause: impl std::fmt::Display) -> Refusal {
     Code::BAD_SCHEMA.because(format_args!("Invalid schema: {cause}."))
 }
 
-fn parse_stored(Bundle { definition, imports }: &Bundle) -> Result<Parsed, Refusal> {
+fn parse_stored(Bundle { definition, imports }: &Bundle) -> Result<ParsedSchema, Refusal> {
     let schema =
         Schema::parse(definition.schema_type, &definition.schema, imports).map_err(invalid)?;
     let bytes = definition.schema.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
-    Ok(Parsed { id: definition.id, schema, bytes })
+    Ok(ParsedSchema { id: definition.id, schema, bytes })
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -153,12 +154,13 @@ fn depth(value: &Value) -> usize {
     }
 }
 
-/// Also returns the draft with the declared order of fields, if normalizing has changed that.
+/// Validates and parses a submission, and computes its digests. Also returns the draft with the declared order of fields, if
+/// normalizing has changed that.
 fn parse_submitted(
     submission: Submission,
     Resolved { references, referred, imports, imported, normalizes, .. }: Resolved,
     normalize: bool,
-) -> Result<(Drafted, Option<Box<Draft>>), Refusal> {
+) -> Result<(ParsedDraft, Option<Box<Draft>>), Refusal> {
     let format = if submission.schema_type.is_empty() {
         Format::Avro
     } else {
@@ -190,9 +192,9 @@ fn parse_submitted(
         Vec::from_iter(references.iter().map(|it| (&it.name, &it.subject, it.version)));
     sorted.sort();
 
-    let around = json!([format.name(), sorted, imported, metadata]);
-    let digest = digest_of(&around, &schema.identity());
-    let declared = (format == Format::Protobuf).then(|| digest_of(&around, &submitted.identity()));
+    let context = json!([format.name(), sorted, imported, metadata]);
+    let digest = digest_of(&context, &schema.identity());
+    let declared = (format == Format::Protobuf).then(|| digest_of(&context, &submitted.identity()));
     let written_out = schema.written_out().filter(|_| !references.is_empty());
     let written_out =
         written_out.map(|it| digest_of(&json!([format.name(), [], {}, metadata]), &it));
@@ -223,11 +225,14 @@ fn parse_submitted(
     Ok(((draft, Arc::new(schema)), unsorted))
 }
 
-fn digest_of(around: &Value, identity: &[u8]) -> Digest {
-    let sum = digest(&SHA256, &[around.to_string().as_bytes(), b"\0", identity].concat());
+/// The SHA-256 of a schema's `identity` and its `context`: format, references and metadata.
+fn digest_of(context: &Value, identity: &[u8]) -> Digest {
+    let sum = digest(&SHA256, &[context.to_string().as_bytes(), b"\0", identity].concat());
     std::array::from_fn(|index| sum.as_ref()[index])
 }
 
+/// Compares a new schema with the earlier versions, in the directions that the level demands. Returns a message for each
+/// incompatibility.
 fn breaks(
     new: &Schema,
     Earlier { stamp: Stamp { level, .. }, versions }: &Earlier,
@@ -236,7 +241,7 @@ fn breaks(
     let mut budget = Budget::default();
     for (number, bundle) in versions.iter().filter(|_| level.is_backward() || level.is_forward()) {
         let old = parse_stored(bundle)?.schema;
-        let ways = [
+        let directions = [
             (
                 level.is_backward(),
                 new,
@@ -251,7 +256,7 @@ fn breaks(
             ),
         ];
 
-        for (_, reader, writer, who) in ways.into_iter().filter(|it| it.0) {
+        for (_, reader, writer, who) in directions.into_iter().filter(|it| it.0) {
             let found = reader.breaks(writer, &mut budget).map_err(|it| {
                 Code::TOO_LARGE.because(format_args!(
                     "The schema cannot be checked: {it}. Set the level NONE to register it."

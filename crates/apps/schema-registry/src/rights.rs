@@ -1,7 +1,7 @@
 //! The permissions on subjects.
 //!
-//! The rules about `@schema:SUBJECT` decide. Where none applies, the rights on a topic count for its two usual subjects:
-//! consumers and producers read them, and producers register.
+//! The ACLs on `@schema:SUBJECT` decide. Where none applies, the permissions on a topic count for its two usual subjects: consumers and
+//! producers read them, and producers register.
 
 use crate::agent::RegistryAgent;
 use broker::access::{Action, Resource, SCHEMAS};
@@ -12,6 +12,7 @@ use registry::{Code, Refusal};
 use crate::driver::client::refusal;
 
 impl RegistryAgent {
+    /// Whether the caller may do `action` on a subject, by the subject's ACLs or else by those of its topic.
     pub(crate) fn may_subject(&self, action: Action, subject: &str) -> bool {
         let name = format!("{SCHEMAS}{subject}");
         let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
@@ -30,11 +31,11 @@ impl RegistryAgent {
         let of_subject =
             || guard.explain(caller.principal(), caller.address(), action, Resource::topic(&name));
         match (of_subject(), topic) {
-            // `allow.everyone.if.no.acl.found` must not open the subjects of a topic that has rules.
+            // `allow.everyone.if.no.acl.found` must not open the subjects of a topic that has ACLs.
             (Decision::NoRule | Decision::Uncovered, Some(topic)) if !on_topic.is_empty() => {
                 on_topic.iter().any(|it| self.may(*it, topic))
             }
-            // Neither must a rule for all topics, if another one denies this topic.
+            // An ACL for all topics must not open them either, if another ACL denies this topic.
             (Decision::Rule(rule), Some(topic)) if rule.allows && !rule.name.starts_with('@') => {
                 on_topic.iter().chain([&action]).any(|it| self.may(*it, topic))
             }
@@ -43,7 +44,7 @@ impl RegistryAgent {
         }
     }
 
-    /// A refusal goes to the audit log.
+    /// Fails unless the subject's name is valid and the caller may do `action` on it. A denial goes to the audit log.
     pub(crate) fn require_subject(&self, action: Action, subject: &str) -> Result<(), Refusal> {
         let is_usable = (1..=SUBJECT_BYTES_MAX).contains(&subject.len())
             && !subject.contains(char::is_control)
@@ -75,7 +76,8 @@ impl RegistryAgent {
         subjects.iter().try_for_each(|it| self.require_subject(Action::Read, it))
     }
 
-    /// For a level or a mode. Those of the whole registry are no secret: clients ask for them before they register.
+    /// Checks the permission to read or change a compatibility level or a mode. Anyone may read those of the whole registry, because
+    /// clients ask for them before they register.
     pub(crate) fn require_for_settings(
         &self,
         action: Action,
@@ -88,7 +90,8 @@ impl RegistryAgent {
         }
     }
 
-    /// Ids belong to all subjects: one import with the highest id would leave none for the others.
+    /// Checks the permission to import, which is one on the cluster. Ids belong to all subjects: one import with the highest id would
+    /// leave none for the others.
     pub(crate) fn require_import(&self) -> Result<(), Refusal> {
         self.require(Action::AlterConfigs, Resource::CLUSTER).map_err(refusal)
     }

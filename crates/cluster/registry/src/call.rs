@@ -8,7 +8,7 @@ use crate::mark::Mark;
 use crate::refusal::{Code, Refusal};
 use crate::views::{Config, Mode, Submission};
 
-/// A version of a subject.
+/// Selects a version of a subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Which {
     /// The one with the highest number.
@@ -32,7 +32,7 @@ impl FromStr for Which {
     }
 }
 
-/// Which versions count.
+/// Filters versions by whether they are soft-deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Shown {
     /// Those that are not deleted.
@@ -81,7 +81,7 @@ pub enum Call {
     Bundle { mark: Mark },
     /// Gives the [`crate::Use`]s of a schema.
     Uses { id: i32, shown: Shown },
-    /// Keeps all ids up to this one for imports. Gives it back in a list. The REST API does not have this call.
+    /// Reserves all ids up to this one for imports. Returns the id in a list. The REST API does not have this call.
     Reserve { id: i32 },
     /// Gives the numbers of the deleted versions.
     DeleteSubject { subject: String, permanent: bool },
@@ -95,7 +95,7 @@ pub enum Call {
     DeleteConfig { subject: Option<String> },
     /// Gives a [`crate::ModeView`].
     Mode { subject: Option<String>, default_to_global: bool },
-    /// Gives the new [`crate::ModeView`]. Without `force`, only what has no live version can begin an import.
+    /// Gives the new [`crate::ModeView`]. Without `force`, only a subject or registry without live versions can enter the mode IMPORT.
     SetMode { subject: Option<String>, mode: Mode, force: bool },
     /// Gives the [`crate::ModeView`] that was removed.
     DeleteMode { subject: Option<String> },

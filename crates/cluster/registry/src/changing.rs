@@ -6,7 +6,7 @@ use uuid::Uuid;
 
 use crate::call::{Shown, Which};
 use crate::limits::{SUBJECT_SCHEMAS_BYTES_MAX, SUBJECT_VERSIONS_MAX};
-use crate::reading::{Found, no_subject, stamp};
+use crate::reading::{NumberedEntry, no_subject, stamp};
 use crate::refusal::{Code, Refusal};
 use crate::request::{Draft, Reply, Stamp};
 use crate::state::Registry;
@@ -14,6 +14,10 @@ use crate::stored::{Body, Entry, Key, Schema, Settings, Value};
 use crate::views::{Level, Mode};
 
 impl Registry {
+    /// Adds `draft` as a new version of `subject`, or returns the version that has it already.
+    ///
+    /// `checked` names the versions that the caller has compared the draft with. If the subject's level needs other ones, this writes
+    /// nothing and replies with the versions to compare.
     pub(crate) fn register(
         &mut self,
         now_ms: i64,
@@ -22,18 +26,19 @@ impl Registry {
         checked: Option<&Stamp>,
     ) -> Result<Reply, Refusal> {
         let is_import = self.mode_in_force(Some(subject)) == Mode::Import;
-        if let Some(known) = self.known(subject, &draft, is_import)? {
-            return self.version(subject, known).map(Reply::Version);
+        if let Some(existing) = self.existing_version(subject, &draft, is_import)? {
+            return self.version(subject, existing).map(Reply::Version);
         }
 
         self.require_writable(Some(subject))?;
-        let (id, number) = match is_import {
-            true => self.imported_place(subject, &draft)?,
-            false => self.next_place(subject, &draft)?,
+        let (id, number) = if is_import {
+            self.imported_id_and_number(subject, &draft)?
+        } else {
+            self.next_id_and_number(subject, &draft)?
         };
         let (level, earlier) = self.to_compare(subject);
-        let is_free = is_import || level == Level::None || earlier.is_empty();
-        if !is_free && checked != Some(&stamp(level, &earlier)) {
+        let needs_no_check = is_import || level == Level::None || earlier.is_empty();
+        if !needs_no_check && checked != Some(&stamp(level, &earlier)) {
             return self.earlier(subject, None);
         }
 
@@ -44,7 +49,7 @@ impl Registry {
                 self.referable(subject),
             );
             Code::BAD_SCHEMA.unless(
-                found.is_ok_and(|it| it.1.id == *id),
+                found.is_ok_and(|(_, entry)| entry.id == *id),
                 format_args!(
                     "Invalid schema: its reference '{}' has just been deleted.",
                     reference.name
@@ -53,8 +58,9 @@ impl Registry {
         }
 
         self.require_room_for_version()?;
-        let sizes =
-            self.versions(subject, Shown::All).map(|it| self.body(it.1.id).map_or(0, Body::bytes));
+        let sizes = self
+            .versions(subject, Shown::All)
+            .map(|(_, entry)| self.body(entry.id).map_or(0, Body::bytes));
         let (count, bytes) = sizes.fold((0, 0), |(count, bytes), size| (count + 1, bytes + size));
         Code::TOO_LARGE.unless(
             count < SUBJECT_VERSIONS_MAX && bytes < SUBJECT_SCHEMAS_BYTES_MAX,
@@ -90,26 +96,35 @@ impl Registry {
         if self.mode_in_force(Some(subject)) == Mode::Import { Shown::All } else { Shown::Live }
     }
 
-    /// The version that already is what the caller asks for.
-    fn known(
+    /// Finds the version of `subject` that already matches `draft`, so that nothing has to be registered. Outside an import, fails if
+    /// the subject has the schema under another id than the caller's.
+    fn existing_version(
         &self,
         subject: &str,
         draft: &Draft,
         is_import: bool,
-    ) -> Result<Option<Found>, Refusal> {
-        let wanted = draft.definition.id;
+    ) -> Result<Option<NumberedEntry>, Refusal> {
+        let requested_id = draft.definition.id;
         if let (true, Some(number)) = (is_import, draft.version) {
-            let is_same = |it: &Entry| {
-                it.id == wanted
-                    && self.schemas.get(&wanted).is_some_and(|it| it.digest == draft.digest)
+            let is_same = |entry: &Entry| {
+                entry.id == requested_id
+                    && self
+                        .schemas
+                        .get(&requested_id)
+                        .is_some_and(|schema| schema.digest == draft.digest)
             };
             return Ok(self.entry(subject, number).filter(is_same).map(|it| (number, it)));
         }
         match self.with_digest(subject, &draft.digest, Shown::Live) {
-            Some((_, entry)) if wanted != 0 && wanted != entry.id && is_import => Ok(None),
-            Some((_, entry)) if wanted != 0 && wanted != entry.id => Err(Code::OTHER_ID.because(
-                format_args!("The subject has this schema with the id {}, not {wanted}.", entry.id),
-            )),
+            Some((_, entry)) if requested_id != 0 && requested_id != entry.id && is_import => {
+                Ok(None)
+            }
+            Some((_, entry)) if requested_id != 0 && requested_id != entry.id => {
+                Err(Code::OTHER_ID.because(format_args!(
+                    "The subject has this schema with the id {}, not {requested_id}.",
+                    entry.id
+                )))
+            }
             found => Ok(found),
         }
     }
@@ -120,8 +135,8 @@ impl Registry {
             .ok_or_else(|| Code::TOO_LARGE.because("The subject has no version number left."))
     }
 
-    /// The id and the number of an ordinary new version.
-    fn next_place(&self, subject: &str, draft: &Draft) -> Result<(i32, i32), Refusal> {
+    /// Chooses the schema id and the version number of a new version outside an import. A schema that the registry knows keeps its id.
+    fn next_id_and_number(&self, subject: &str, draft: &Draft) -> Result<(i32, i32), Refusal> {
         Code::NOT_PERMITTED.unless(
             draft.definition.id == 0,
             format_args!(
@@ -141,7 +156,8 @@ impl Registry {
         Ok((id.ok_or_else(|| Code::TOO_LARGE.because("The registry has no id left."))?, number))
     }
 
-    fn imported_place(&self, subject: &str, draft: &Draft) -> Result<(i32, i32), Refusal> {
+    /// Checks the schema id and the version number that an import asks for, and returns them. Neither may belong to another schema.
+    fn imported_id_and_number(&self, subject: &str, draft: &Draft) -> Result<(i32, i32), Refusal> {
         let id = draft.definition.id;
         Code::NOT_PERMITTED.unless(
             id > 0,
@@ -162,16 +178,20 @@ impl Registry {
         Ok((id, number))
     }
 
+    /// Builds the stored form of a draft. Its GUID is the one that the id had before, else the caller's, else derived from the digest.
+    /// Fails if another schema has or had that GUID.
     fn to_store(
         &self,
         id: i32,
         Draft { definition, digest, written_out, referred, .. }: Draft,
     ) -> Result<Schema, Refusal> {
-        let own = Uuid::from_bytes(digest.first_chunk().copied().unwrap_or_default());
-        let guid = self.schemas.get(&id).map(|it| it.guid).or(definition.guid).unwrap_or(own);
-        let mut holders = self.by_guid.range((guid, 0)..=(guid, i32::MAX));
+        let derived = Uuid::from_bytes(digest.first_chunk().copied().unwrap_or_default());
+        let guid = self.schemas.get(&id).map(|it| it.guid).or(definition.guid).unwrap_or(derived);
+        let mut owners = self.by_guid.range((guid, 0)..=(guid, i32::MAX));
         Code::NOT_PERMITTED.unless(
-            holders.all(|it| self.schemas.get(&it.1).is_some_and(|it| it.digest == digest)),
+            owners.all(|(_, owner)| {
+                self.schemas.get(owner).is_some_and(|schema| schema.digest == digest)
+            }),
             format_args!("Another schema has or had the GUID {guid}."),
         )?;
 
@@ -195,7 +215,7 @@ impl Registry {
         }
 
         let live = Vec::from_iter(self.versions(subject, Shown::Live));
-        let doomed = match (permanent, live.is_empty()) {
+        let targets = match (permanent, live.is_empty()) {
             (false, false) => live,
             (true, true) => self.versions(subject, Shown::All).collect(),
             (false, true) => {
@@ -209,7 +229,7 @@ impl Registry {
                 )));
             }
         };
-        self.delete(subject, &doomed, permanent)
+        self.delete(subject, &targets, permanent)
     }
 
     pub(crate) fn delete_version(
@@ -230,15 +250,17 @@ impl Registry {
         self.delete(subject, &[found], permanent)
     }
 
+    /// Deletes the versions `targets`, softly or permanently. Fails if a schema that stays refers to one of them. Drops the text of a
+    /// schema that no version has any more, and the subject's settings with its last live version.
     fn delete(
         &mut self,
         subject: &str,
-        doomed: &[Found],
+        targets: &[NumberedEntry],
         permanent: bool,
     ) -> Result<Reply, Refusal> {
         self.require_writable(Some(subject))?;
-        let numbers = BTreeSet::from_iter(doomed.iter().map(|it| it.0));
-        // A soft-deleted schema is still read by its id, so it keeps its references from going for good.
+        let numbers = BTreeSet::from_iter(targets.iter().map(|it| it.0));
+        // A soft-deleted schema can still be read by its id, so the versions that it refers to cannot be deleted permanently.
         let stays = |id: &i32| {
             self.uses_of(*id).any(|(it, is_deleted)| {
                 (permanent || !is_deleted)
@@ -254,9 +276,10 @@ impl Registry {
             }
         }
 
-        for (number, entry) in doomed {
-            let rest = (!permanent).then_some(Value::Version(Entry { is_deleted: true, ..*entry }));
-            self.write(Key::Version(subject.to_owned(), *number), rest);
+        for (number, entry) in targets {
+            let value =
+                (!permanent).then_some(Value::Version(Entry { is_deleted: true, ..*entry }));
+            self.write(Key::Version(subject.to_owned(), *number), value);
             let is_unused = self.uses_of(entry.id).next().is_none();
             if let Some(&Schema { digest, guid, .. }) =
                 self.schemas.get(&entry.id).filter(|_| is_unused)
@@ -268,7 +291,7 @@ impl Registry {
             }
         }
 
-        // An import goes on after a version that it has deleted.
+        // An import continues after a version that it has deleted, so the subject keeps its mode.
         let is_ended = self.versions(subject, Shown::Live).next().is_none();
         if !permanent && is_ended && self.mode_in_force(Some(subject)) != Mode::Import {
             self.put(Some(subject.to_owned()), Settings::default());

@@ -24,7 +24,7 @@ pub use call::{Call, Page, Shown, Which};
 pub use mark::{Mark, Side};
 pub use refusal::{Code, Refusal};
 pub use request::{Digest, Draft, Earlier, Reply, Request, Resolved, Stamp};
-pub use state::{Figures, Record, Registry};
+pub use state::{Record, Registry, RegistrySize};
 pub use views::{
     Bundle, Config, Definition, Format, Import, Level, Mode, ModeView, Reference, Submission, Use,
     Verdict, Version,

@@ -40,7 +40,7 @@ impl Side {
     }
 }
 
-/// Names one schema of a registry.
+/// The id or GUID by which a record names its schema, in Confluent's wire format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Mark {
     /// Byte 0 and four bytes, big-endian.

@@ -13,7 +13,7 @@ use crate::stored::{Body, Entry};
 use crate::views::{Bundle, Definition, Import, Level, Reference, Use, Version};
 
 /// A version's number, and what is stored about it.
-pub(crate) type Found = (i32, Entry);
+pub(crate) type NumberedEntry = (i32, Entry);
 
 impl Shown {
     /// Whether a version counts.
@@ -31,9 +31,9 @@ fn no_schema(mark: Mark) -> Refusal {
     Code::NO_SCHEMA.because(format_args!("Schema {mark} not found."))
 }
 
-/// The imports of a schema while they are gathered.
+/// The schemas that some references lead to, while they are collected.
 #[derive(Default)]
-struct Gathered {
+struct ImportSet {
     imports: Vec<Import>,
     subjects: BTreeSet<String>,
     seen: BTreeMap<String, i32>,
@@ -41,14 +41,15 @@ struct Gathered {
 }
 
 impl Registry {
-    /// The oldest first.
+    /// The versions of a subject that `shown` admits, the oldest first.
     pub(crate) fn versions(
         &self,
         subject: &str,
         shown: Shown,
-    ) -> impl DoubleEndedIterator<Item = Found> {
+    ) -> impl DoubleEndedIterator<Item = NumberedEntry> {
         let all = self.subjects.get(subject).into_iter().flatten();
-        all.filter(move |it| shown.has(it.1.is_deleted)).map(|(number, entry)| (*number, *entry))
+        all.filter(move |(_, entry)| shown.has(entry.is_deleted))
+            .map(|(number, entry)| (*number, *entry))
     }
 
     pub(crate) fn entry(&self, subject: &str, version: i32) -> Option<Entry> {
@@ -62,7 +63,12 @@ impl Registry {
         if exists { Ok(numbers) } else { Err(no_subject(subject)) }
     }
 
-    pub(crate) fn find(&self, subject: &str, which: Which, shown: Shown) -> Result<Found, Refusal> {
+    pub(crate) fn find(
+        &self,
+        subject: &str,
+        which: Which,
+        shown: Shown,
+    ) -> Result<NumberedEntry, Refusal> {
         let latest =
             self.versions(subject, shown).next_back().ok_or_else(|| no_subject(subject))?;
         let Which::Number(number) = which else { return Ok(latest) };
@@ -72,17 +78,20 @@ impl Registry {
             .ok_or_else(|| Code::NO_VERSION.because(format_args!("Version {number} not found.")))
     }
 
-    /// The newest version with this schema. Failing that, the newest that is this schema once its references are written out.
+    /// Finds the newest version of `subject` whose schema has this digest. Failing that, the newest whose schema has it once its
+    /// references are inlined.
     pub(crate) fn with_digest(
         &self,
         subject: &str,
         digest: &Digest,
         shown: Shown,
-    ) -> Option<Found> {
-        let is_same =
-            |it: &Found| self.schemas.get(&it.1.id).is_some_and(|it| it.digest == *digest);
-        let is_alike =
-            |it: &Found| self.body(it.1.id).is_ok_and(|it| it.written_out == Some(*digest));
+    ) -> Option<NumberedEntry> {
+        let is_same = |(_, entry): &NumberedEntry| {
+            self.schemas.get(&entry.id).is_some_and(|schema| schema.digest == *digest)
+        };
+        let is_alike = |(_, entry): &NumberedEntry| {
+            self.body(entry.id).is_ok_and(|body| body.written_out == Some(*digest))
+        };
         let versions = || self.versions(subject, shown);
         versions().rfind(is_same).or_else(|| versions().rfind(is_alike))
     }
@@ -99,6 +108,7 @@ impl Registry {
         self.version(subject, found).map(Reply::Version)
     }
 
+    /// Replies with the newest version of `subject` whose metadata has all `properties`.
     pub(crate) fn with_metadata(
         &self,
         subject: &str,
@@ -110,8 +120,8 @@ impl Registry {
             let metadata: serde_json::Value = serde_json::from_str(metadata).unwrap_or_default();
             properties.iter().all(|(key, value)| metadata["properties"][key] == *value)
         };
-        let found = self.versions(subject, shown).rfind(|it| {
-            self.body(it.1.id).is_ok_and(|it| it.metadata.as_deref().is_some_and(has_all))
+        let found = self.versions(subject, shown).rfind(|(_, entry)| {
+            self.body(entry.id).is_ok_and(|body| body.metadata.as_deref().is_some_and(has_all))
         });
         let found =
             found.ok_or_else(|| Code::NO_SCHEMA.because("No version has this metadata."))?;
@@ -139,7 +149,7 @@ impl Registry {
     pub(crate) fn version(
         &self,
         subject: &str,
-        (version, entry): Found,
+        (version, entry): NumberedEntry,
     ) -> Result<Version, Refusal> {
         Ok(Version {
             subject: subject.to_owned(),
@@ -162,25 +172,28 @@ impl Registry {
         )
     }
 
+    /// Lists the versions of all subjects with this prefix, without their schemas.
     pub(crate) fn listing(&self, prefix: &str, shown: Shown, latest_only: bool) -> Reply {
         let mut uses = Vec::new();
         for subject in self.with_prefix(prefix) {
             let mut versions = self.versions(subject, shown);
-            let place = |(version, _)| Use { subject: subject.clone(), version };
-            match latest_only {
-                true => uses.extend(versions.next_back().map(place)),
-                false => uses.extend(versions.map(place)),
+            let to_use = |(version, _)| Use { subject: subject.clone(), version };
+            if latest_only {
+                uses.extend(versions.next_back().map(to_use));
+            } else {
+                uses.extend(versions.map(to_use));
             }
         }
         Reply::Uses(uses)
     }
 
+    /// Replies with those of the given versions that still exist, with their schemas. Fails if the answer would be too large.
     pub(crate) fn several(&self, uses: &[Use]) -> Result<Reply, Refusal> {
         let mut versions = Vec::new();
         let mut bytes = 0;
         for Use { subject, version } in uses {
             let Some(entry) = self.entry(subject, *version) else { continue };
-            // Damage may have taken the schema.
+            // The schema's record may have been lost to damage in the log.
             let Ok(body) = self.body(entry.id) else { continue };
             bytes += body.bytes();
             Code::TOO_LARGE.unless(
@@ -194,7 +207,7 @@ impl Registry {
         Ok(Reply::Versions(versions))
     }
 
-    /// The versions that have a schema, and whether each is soft-deleted.
+    /// The versions that have the schema `id`, and whether each is soft-deleted.
     pub(crate) fn uses_of(&self, id: i32) -> impl Iterator<Item = (&Use, bool)> {
         let from = self.uses.range((id, Use { subject: String::new(), version: 0 })..);
         from.take_while(move |it| it.0 == id).map(|(_, it)| {
@@ -204,16 +217,19 @@ impl Registry {
 
     /// The ids of the schemas that refer to a version.
     pub(crate) fn referrers_of(&self, subject: &str, version: i32) -> impl Iterator<Item = i32> {
-        let place = Use { subject: subject.to_owned(), version };
-        self.referrers.range((place.clone(), 0)..=(place, i32::MAX)).map(|it| it.1)
+        let target = Use { subject: subject.to_owned(), version };
+        self.referrers.range((target.clone(), 0)..=(target, i32::MAX)).map(|it| it.1)
     }
 
     pub(crate) fn live_referrers(&self, subject: &str, which: Which) -> Result<Reply, Refusal> {
         let (version, _) = self.find(subject, which, Shown::All)?;
         let ids = self.referrers_of(subject, version);
-        Ok(Reply::Numbers(ids.filter(|id| self.uses_of(*id).any(|it| !it.1)).collect()))
+        Ok(Reply::Numbers(
+            ids.filter(|id| self.uses_of(*id).any(|(_, is_deleted)| !is_deleted)).collect(),
+        ))
     }
 
+    /// Replies with the ids and GUIDs of a subject's live versions.
     pub(crate) fn marks(&self, subject: &str) -> Reply {
         let marks = self.versions(subject, Shown::Live).flat_map(|(_, Entry { id, .. })| {
             self.schemas.get(&id).map(|it| Mark::Guid(it.guid)).into_iter().chain([Mark::Id(id)])
@@ -221,6 +237,7 @@ impl Registry {
         Reply::Marks(marks.collect())
     }
 
+    /// Replies with the schema that an id or GUID names, with the versions that have it, and optionally with its imports.
     pub(crate) fn schema(&self, mark: Mark, with_imports: bool) -> Result<Reply, Refusal> {
         let id = match mark {
             Mark::Id(id) => id,
@@ -231,7 +248,7 @@ impl Registry {
         };
 
         let references = if with_imports { &self.body(id)?.references[..] } else { &[] };
-        let Gathered { imports, subjects, .. } = self.gather(references)?;
+        let ImportSet { imports, subjects, .. } = self.gather(references)?;
         Ok(Reply::Schema {
             bundle: Bundle { definition: self.definition(id)?, imports },
             uses: self.uses_of(id).map(|(it, is_deleted)| (it.clone(), is_deleted)).collect(),
@@ -239,6 +256,8 @@ impl Registry {
         })
     }
 
+    /// Resolves the references of a schema that is submitted to `subject`: pins each to a version and an id, and collects all schemas
+    /// that they lead to.
     pub(crate) fn resolve(
         &self,
         subject: &str,
@@ -261,7 +280,7 @@ impl Registry {
         };
 
         let found = references.into_iter().map(with_id).collect::<Result<Vec<_>, Refusal>>()?;
-        let Gathered { imports, subjects, seen: imported, .. } = self.gather(&found)?;
+        let ImportSet { imports, subjects, seen: imported, .. } = self.gather(&found)?;
         let (references, referred) = found.into_iter().unzip();
         Ok(Reply::Resolved(Resolved {
             references,
@@ -273,16 +292,17 @@ impl Registry {
         }))
     }
 
-    fn gather(&self, references: &[(Reference, i32)]) -> Result<Gathered, Refusal> {
-        let mut gathered = Gathered::default();
+    fn gather(&self, references: &[(Reference, i32)]) -> Result<ImportSet, Refusal> {
+        let mut gathered = ImportSet::default();
         self.gather_into(references, &mut gathered).map(|()| gathered)
     }
 
-    /// The limit on imports also bounds the recursion. As in Confluent's registry, the first schema of a name wins.
+    /// Adds the schemas that `references` lead to, each after its own imports. The limit on imports also bounds the recursion. As in
+    /// Confluent's registry, the first schema of a name wins.
     fn gather_into(
         &self,
         references: &[(Reference, i32)],
-        all: &mut Gathered,
+        all: &mut ImportSet,
     ) -> Result<(), Refusal> {
         for (reference, id) in references {
             if all.seen.contains_key(&reference.name) {
@@ -305,19 +325,23 @@ impl Registry {
         Ok(())
     }
 
-    /// The level of a subject, and the versions that it compares a new one with, the newest first.
-    pub(crate) fn to_compare(&self, subject: &str) -> (Level, Vec<Found>) {
+    /// Returns the compatibility level of a subject, and the versions that a new one must be compared with, the newest first.
+    pub(crate) fn to_compare(&self, subject: &str) -> (Level, Vec<NumberedEntry>) {
         let level = self.level(subject);
         let count = match level {
             Level::None => 0,
             _ if level.is_transitive() => usize::MAX,
             _ => 1,
         };
-        let intact =
-            self.versions(subject, Shown::Live).rev().filter(|it| self.body(it.1.id).is_ok());
+        let intact = self
+            .versions(subject, Shown::Live)
+            .rev()
+            .filter(|(_, entry)| self.body(entry.id).is_ok());
         (level, intact.take(count).collect())
     }
 
+    /// Replies with the versions to compare a new schema with, and their imports: the version `against`, or else those that the
+    /// subject's compatibility level demands.
     pub(crate) fn earlier(&self, subject: &str, against: Option<Which>) -> Result<Reply, Refusal> {
         let (level, mut versions) = self.to_compare(subject);
         match against {
@@ -351,6 +375,6 @@ impl Registry {
     }
 }
 
-pub(crate) fn stamp(level: Level, versions: &[Found]) -> Stamp {
+pub(crate) fn stamp(level: Level, versions: &[NumberedEntry]) -> Stamp {
     Stamp { level, ids: versions.iter().map(|it| it.1.id).collect() }
 }

@@ -1,4 +1,4 @@
-//! What the node that takes a call asks the registry's leader. The rights of the caller are checked around it.
+//! The requests that the node which takes a call sends to the registry's leader. That node checks the caller's permissions.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,7 +16,7 @@ pub struct Draft {
     pub definition: Definition,
     /// Its digest, which covers `referred`.
     pub digest: Digest,
-    /// The digest of the same schema with its references written out.
+    /// The digest of the same schema with its references inlined.
     pub written_out: Option<Digest>,
     /// The id behind each of its references.
     pub referred: Vec<i32>,
@@ -24,7 +24,8 @@ pub struct Draft {
     pub version: Option<i32>,
 }
 
-/// What a schema was compared with. It holds across a change of leader, because an id never changes its meaning.
+/// Identifies the versions that a schema was compared with. It stays valid across a change of leader, because an id never changes its
+/// meaning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
     /// The level.
@@ -36,7 +37,7 @@ pub struct Stamp {
 /// The versions to compare a schema with.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Earlier {
-    /// What they are.
+    /// Identifies these versions, for the next attempt to register.
     pub stamp: Stamp,
     /// Each with its number, the newest first.
     pub versions: Vec<(i32, Bundle)>,
@@ -49,11 +50,11 @@ pub struct Resolved {
     pub references: Vec<Reference>,
     /// The id behind each.
     pub referred: Vec<i32>,
-    /// All schemas that they lead to.
+    /// All schemas that the references lead to.
     pub imports: Vec<Import>,
     /// The id behind each of their names. The first schema of a name wins, so this depends on the order of the references.
     pub imported: std::collections::BTreeMap<String, i32>,
-    /// The subjects of these.
+    /// The subjects of the imports.
     pub subjects: Vec<String>,
     /// Whether the subject normalizes every schema.
     pub normalizes: bool,

@@ -1,4 +1,5 @@
-//! The limits of the whole registry. A subject has no owner, so all subjects that one rule allows have one share.
+//! The limits of the whole registry. A subject has no owner, so the per-user limit applies to a *scope*: all subjects that one ACL
+//! allows.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::{Included, Unbounded};
@@ -9,6 +10,7 @@ use crate::state::{ENTRY_BYTES, Registry};
 use crate::stored::{Body, Entry};
 
 impl Registry {
+    /// Fails if the registry, or the scope of the current request, has no room for another version.
     pub(crate) fn require_room_for_version(&self) -> Result<(), Refusal> {
         Code::TOO_LARGE.unless(
             self.uses.len() < VERSIONS_MAX,
@@ -21,6 +23,7 @@ impl Registry {
         self.require_room()
     }
 
+    /// Fails if the registry, or the scope of the current request, has reached its limit of bytes.
     pub(crate) fn require_room(&self) -> Result<(), Refusal> {
         Code::TOO_LARGE.unless(
             self.bytes < STATE_BYTES_MAX,
@@ -42,10 +45,11 @@ impl Registry {
         })
     }
 
+    /// The memory of the versions, schemas and settings in the scope of the current request.
     fn bytes_in_scope(&self) -> usize {
         let Some(prefix) = &self.scope else { return 0 };
-        let versions = self.versions_in_scope().map(|it| 2 * it.0.len());
-        let ids = BTreeSet::from_iter(self.versions_in_scope().map(|it| it.1.id));
+        let versions = self.versions_in_scope().map(|(subject, _)| 2 * subject.len());
+        let ids = BTreeSet::from_iter(self.versions_in_scope().map(|(_, entry)| entry.id));
         let schemas = ids.into_iter().map(|id| self.body(id).map_or(0, Body::bytes));
         let settings = self.settings.keys().flatten().filter(|it| it.starts_with(prefix));
         versions.chain(schemas).chain(settings.map(String::len)).map(|it| ENTRY_BYTES + it).sum()

@@ -1,4 +1,4 @@
-//! Levels and modes. A subject without its own has those of the registry.
+//! Compatibility levels and modes. A subject without its own inherits those of the registry.
 
 use crate::call::Shown;
 use crate::refusal::{Code, Refusal};
@@ -8,28 +8,31 @@ use crate::stored::{Key, Settings, Value};
 use crate::views::{Config, Level, Mode};
 
 impl Registry {
-    fn own(&self, subject: Option<&str>) -> Settings {
+    /// The settings that a subject has itself, without inherited ones. `None` is the whole registry.
+    fn own_settings(&self, subject: Option<&str>) -> Settings {
         self.settings.get(&subject.map(str::to_owned)).copied().unwrap_or_default()
     }
 
+    /// Stores the settings of a subject or of the registry, if they have changed. Empty settings become a tombstone.
     pub(crate) fn put(&mut self, subject: Option<String>, settings: Settings) {
-        if self.own(subject.as_deref()) != settings {
+        if self.own_settings(subject.as_deref()) != settings {
             let value = (settings != Settings::default()).then_some(Value::Settings(settings));
             self.write(Key::Settings(subject), value);
         }
     }
 
     pub(crate) fn level(&self, subject: &str) -> Level {
-        self.own(Some(subject)).level.or(self.own(None).level).unwrap_or_default()
+        self.own_settings(Some(subject)).level.or(self.own_settings(None).level).unwrap_or_default()
     }
 
+    /// The configuration of a subject or of the registry. Without `default_to_global`, fails for a subject that has none of its own.
     pub(crate) fn config(
         &self,
         subject: Option<&str>,
         default_to_global: bool,
     ) -> Result<Config, Refusal> {
-        let own = self.own(subject);
-        let global = self.own(None);
+        let own = self.own_settings(subject);
+        let global = self.own_settings(None);
         let Some(subject) = subject.filter(|_| !default_to_global) else {
             return Ok(Config {
                 compatibility_level: Some(own.level.or(global.level).unwrap_or_default()),
@@ -53,7 +56,7 @@ impl Registry {
     ) -> Result<Reply, Refusal> {
         self.require_writable(subject.as_deref())?;
         self.require_room()?;
-        let old = self.own(subject.as_deref());
+        let old = self.own_settings(subject.as_deref());
         let level = config.compatibility_level.or(old.level);
         let normalize = config.normalize.or(old.normalize);
         self.put(subject, Settings { level, normalize, ..old });
@@ -64,15 +67,16 @@ impl Registry {
         let old =
             self.config(subject.as_deref(), false).map_err(|it| Code::NO_SUBJECT.because(it))?;
         self.require_writable(subject.as_deref())?;
-        let mode = self.own(subject.as_deref()).mode;
+        let mode = self.own_settings(subject.as_deref()).mode;
         self.put(subject, Settings { mode, ..Settings::default() });
         Ok(Reply::Config(old))
     }
 
+    /// The mode that applies to a subject: its own, else the registry's. The registry's `READONLY_OVERRIDE` wins over both.
     pub(crate) fn mode_in_force(&self, subject: Option<&str>) -> Mode {
-        match self.own(None).mode.unwrap_or_default() {
+        match self.own_settings(None).mode.unwrap_or_default() {
             Mode::ReadOnlyOverride => Mode::ReadOnlyOverride,
-            global => self.own(subject).mode.unwrap_or(global),
+            global => self.own_settings(subject).mode.unwrap_or(global),
         }
     }
 
@@ -91,7 +95,7 @@ impl Registry {
     ) -> Result<Mode, Refusal> {
         match subject.filter(|_| !default_to_global) {
             None => Ok(self.mode_in_force(subject)),
-            Some(name) => self.own(subject).mode.ok_or_else(|| {
+            Some(name) => self.own_settings(subject).mode.ok_or_else(|| {
                 Code::NO_MODE.because(format_args!(
                     "Subject '{name}' does not have subject-level mode configured."
                 ))
@@ -123,7 +127,7 @@ impl Registry {
             self.require_room()?;
         }
 
-        let old = self.own(subject.as_deref());
+        let old = self.own_settings(subject.as_deref());
         self.put(subject, Settings { mode: Some(mode), ..old });
         Ok(Reply::Mode(mode))
     }
@@ -131,7 +135,7 @@ impl Registry {
     pub(crate) fn delete_mode(&mut self, subject: Option<String>) -> Result<Reply, Refusal> {
         let mode =
             self.mode(subject.as_deref(), false).map_err(|it| Code::NO_SUBJECT.because(it))?;
-        let old = self.own(subject.as_deref());
+        let old = self.own_settings(subject.as_deref());
         self.put(subject, Settings { mode: None, ..old });
         Ok(Reply::Mode(mode))
     }

@@ -29,27 +29,27 @@ pub struct Registry {
     pub(crate) by_guid: BTreeSet<(Uuid, i32)>,
     pub(crate) uses: BTreeSet<(i32, Use)>,
     pub(crate) referrers: BTreeSet<(Use, i32)>,
-    /// No id above this has been given out.
+    /// The highest id that has been assigned or reserved.
     pub(crate) id_max: i32,
     pub(crate) bytes: usize,
-    /// During a request: the prefix of the subjects that have one share with its own.
+    /// During a request: the prefix of the subjects that count towards the same per-user limit as the request's subject.
     pub(crate) scope: Option<String>,
     written: Vec<Record>,
 }
 
 /// The size of a registry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct RegistrySize {
     /// Subjects, with the soft-deleted ones.
     pub subjects: usize,
     /// Their versions.
     pub versions: usize,
-    /// The memory.
+    /// The memory in bytes.
     pub bytes: usize,
 }
 
-impl AddAssign for Figures {
-    fn add_assign(&mut self, other: Figures) {
+impl AddAssign for RegistrySize {
+    fn add_assign(&mut self, other: RegistrySize) {
         self.subjects += other.subjects;
         self.versions += other.versions;
         self.bytes += other.bytes;
@@ -66,19 +66,20 @@ impl Registry {
         value.map(postcard::from_bytes).transpose().is_ok_and(|value| self.apply(key, value))
     }
 
-    /// Ends the replay. Each damaged record may have given out an id.
+    /// Ends the replay. Skips one id for each damaged record, because each may have assigned one.
     pub fn begin(&mut self, damaged_records: i64) {
         self.id_max = self.id_max.saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
     }
 
-    /// An unclean election in this leader epoch has given up the end of the replayed log. Moves past the ids that it may
-    /// have had. The epoch counts, because the skip of an earlier recovery may be lost too. The next request has the record.
+    /// Skips the ids that may have been assigned in the part of the log that an unclean election in the leader epoch `epoch` has
+    /// discarded. The skip grows with the epoch, because the skip of an earlier recovery may be lost too. The next request returns the
+    /// record of the skip.
     pub fn recovered(&mut self, epoch: i32) {
         let base = self.id_max.max(epoch.saturating_mul(IDS_SKIPPED).min(SKIPPED_TO_MAX));
         self.write(Key::Reserved, Some(Value::Reserved(base.saturating_add(IDS_SKIPPED))));
     }
 
-    /// Answers a request. The answer may leave once its records and all earlier ones are committed.
+    /// Answers a request, and returns the records to store. The answer may be sent once these and all earlier records are committed.
     pub fn take(&mut self, now_ms: i64, request: Request) -> (Result<Reply, Refusal>, Vec<Record>) {
         let reply = match request {
             Request::Register { subject, draft, checked } => {
@@ -126,7 +127,8 @@ impl Registry {
         (reply, std::mem::take(&mut self.written))
     }
 
-    /// Like [`Registry::take`], within a share. `scope_of` finds the prefix of the subjects that have one share with a subject.
+    /// Like [`Registry::take`], with the per-user limits. `scope_of` returns the prefix of the subjects that count towards the same
+    /// limit as a given subject.
     pub fn take_in_scope(
         &mut self,
         now_ms: i64,
@@ -146,16 +148,18 @@ impl Registry {
 
     /// Its size.
     #[must_use]
-    pub fn figures(&self) -> Figures {
-        Figures { subjects: self.subjects.len(), versions: self.uses.len(), bytes: self.bytes }
+    pub fn figures(&self) -> RegistrySize {
+        RegistrySize { subjects: self.subjects.len(), versions: self.uses.len(), bytes: self.bytes }
     }
 
+    /// Applies a change, and queues its record for the current request.
     pub(crate) fn write(&mut self, key: Key, value: Option<Value>) {
         let encoded = value.as_ref().map(|it| postcard::to_stdvec(it).unwrap_or_default());
         self.written.push((postcard::to_stdvec(&key).unwrap_or_default(), encoded));
         assert!(self.apply(key, value), "a record's value has the kind of its key");
     }
 
+    /// Applies one record to the maps. Returns `false` if the value does not belong to that kind of key.
     fn apply(&mut self, key: Key, value: Option<Value>) -> bool {
         match (key, value) {
             (Key::Schema(id), Some(Value::Schema(schema))) => self.put_schema(id, schema),
@@ -175,6 +179,7 @@ impl Registry {
         true
     }
 
+    /// Stores or replaces the schema `id`, and updates the indexes and the byte count.
     fn put_schema(&mut self, id: i32, schema: Schema) {
         let bytes = |it: &Schema| ENTRY_BYTES + it.body.as_ref().map_or(0, |it| it.bytes());
         let edges = |it: &Schema| {
@@ -202,22 +207,23 @@ impl Registry {
         self.schemas.insert(id, schema);
     }
 
-    fn put_version(&mut self, place: Use, entry: Option<Entry>) {
-        let bytes = ENTRY_BYTES + 2 * place.subject.len();
-        let versions = self.subjects.entry(place.subject.clone()).or_default();
-        if let Some(old) = versions.remove(&place.version) {
+    /// Stores a version, or removes it for `None`, and updates the indexes and the byte count. A subject goes with its last version.
+    fn put_version(&mut self, key: Use, entry: Option<Entry>) {
+        let bytes = ENTRY_BYTES + 2 * key.subject.len();
+        let versions = self.subjects.entry(key.subject.clone()).or_default();
+        if let Some(old) = versions.remove(&key.version) {
             self.bytes -= bytes;
-            self.uses.remove(&(old.id, place.clone()));
+            self.uses.remove(&(old.id, key.clone()));
         }
 
         match entry {
             Some(entry) => {
                 self.bytes += bytes;
-                versions.insert(place.version, entry);
+                versions.insert(key.version, entry);
                 self.id_max = self.id_max.max(entry.id);
-                self.uses.insert((entry.id, place));
+                self.uses.insert((entry.id, key));
             }
-            None if versions.is_empty() => drop(self.subjects.remove(&place.subject)),
+            None if versions.is_empty() => drop(self.subjects.remove(&key.subject)),
             None => {}
         }
     }

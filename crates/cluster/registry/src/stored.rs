@@ -31,7 +31,7 @@ pub(crate) enum Value {
 pub(crate) struct Schema {
     pub digest: Digest,
     pub guid: Uuid,
-    /// `None` once its last version is deleted for good.
+    /// `None` once its last version is deleted permanently.
     pub body: Option<Body>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Body {
     pub references: Vec<(Reference, i32)>,
     /// JSON.
     pub metadata: Option<String>,
-    /// The digest of the same schema with its references written out.
+    /// The digest of the same schema with its references inlined.
     pub written_out: Option<Digest>,
 }
 

@@ -178,7 +178,7 @@ pub struct Definition {
     pub schema: String,
 }
 
-/// A schema's place in a subject.
+/// A version of a subject, with its schema.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Version {
     /// The subject.

@@ -16,7 +16,7 @@ use crate::server::Server;
 /// The texts of all versions are in memory.
 const TEXT_BYTES_MAX: usize = 1 << 30;
 
-/// Reads all subjects but some. Also returns the highest id, with those of the skipped subjects.
+/// Reads all subjects except those in `skip`. Also returns the highest schema id, including the ids of the skipped subjects.
 pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), Failure> {
     let subjects: Vec<String> =
         source.get(Call::Subjects { prefix: String::new(), shown: Shown::All }).await?;
@@ -58,7 +58,7 @@ pub async fn read(source: &Server, skip: &[String]) -> Result<(Contents, i32), F
     Ok((contents, last_id))
 }
 
-/// Adds the settings that Walser lacks to `uncopied`.
+/// Reads the settings of a subject, or of the registry for `None`. Adds those that Walser does not support to `uncopied`.
 async fn config_of(
     source: &Server,
     subject: Option<&str>,
@@ -76,7 +76,8 @@ async fn config_of(
         .map_err(|error| Failure::failed(format!("the source has an unknown setting: {error}")))
 }
 
-/// Adds each subject to `importing` before it changes its mode.
+/// Applies the steps of `plan` to the target. Each subject is put into the mode IMPORT first, and is added to `importing` before that,
+/// so that [`restore`] can undo it after a failure.
 pub async fn carry_out(
     plan: &Plan<'_>,
     target: &Server,
@@ -95,7 +96,7 @@ pub async fn carry_out(
         if let Step::Delete(it) = step {
             ready.remove(it.subject.as_str());
         }
-        take(step, target).await.map_err(|mut failure| {
+        apply_step(step, target).await.map_err(|mut failure| {
             failure.lines.insert(0, format!("cannot {step}"));
             failure
         })?;
@@ -103,24 +104,25 @@ pub async fn carry_out(
     Ok(())
 }
 
-async fn take(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
+/// Applies one step to the target. Fails if the target gives a registered version another number or id.
+async fn apply_step(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
     let call = match step {
-        Step::Register(Version { subject, version, definition: it, .. }) => {
+        Step::Register(Version { subject, version, definition, .. }) => {
             let submission = Submission {
-                schema: it.schema.clone(),
-                schema_type: it.schema_type.to_string(),
-                references: it.references.clone(),
-                metadata: it.metadata.clone(),
+                schema: definition.schema.clone(),
+                schema_type: definition.schema_type.to_string(),
+                references: definition.references.clone(),
+                metadata: definition.metadata.clone(),
                 rule_set: None,
-                id: Some(it.id),
+                id: Some(definition.id),
                 version: Some(*version),
-                guid: it.guid.map(|it| it.to_string()),
+                guid: definition.guid.map(|it| it.to_string()),
             };
 
             let call = Call::Register { subject: subject.clone(), submission, normalize: false };
             let made: Version = target.get(call).await?;
             return match (made.version, made.definition.id) {
-                same if same == (*version, it.id) => Ok(()),
+                same if same == (*version, definition.id) => Ok(()),
                 (version, id) => Err(Failure::failed(format!(
                     "the target has it as version {version}, with id {id}"
                 ))),
@@ -138,7 +140,7 @@ async fn take(step: &Step<'_>, target: &Server) -> Result<(), Failure> {
     target.get::<Value>(call).await.map(drop)
 }
 
-/// Gives these subjects their modes back.
+/// Takes the subjects in `importing` out of the mode IMPORT, and gives them the modes that they had before.
 pub async fn restore(
     plan: &Plan<'_>,
     target: &Server,

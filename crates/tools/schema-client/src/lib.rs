@@ -8,6 +8,6 @@ mod node;
 mod rest;
 mod server;
 
-pub use failure::{Failure, Meaning};
+pub use failure::{Failure, RegistryFailureKind};
 pub use rest::{Answer, variable};
 pub use server::Server;

@@ -1,7 +1,7 @@
-//! Takes calls to any registry with Confluent's REST API.
+//! Sends calls to any registry with Confluent's REST API.
 //!
-//! A login goes only to the server that its URL names: no redirect is followed, and the broker's login is never used.
-//! No message shows a password.
+//! Credentials go only to the server that their URL names: no redirect is followed, and the broker's credentials are never used. No
+//! message shows a password.
 
 mod routes;
 /// What a registry says to a call.
@@ -29,7 +29,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use self::routes::Request;
-use crate::failure::{Failure, Meaning};
+use crate::failure::{Failure, RegistryFailureKind};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(10);
 const ANSWER_WITHIN: Duration = Duration::from_secs(60);
@@ -40,7 +40,7 @@ const FULL_PAGE: usize = 1_000;
 const LISTED_MAX: usize = 1_000_000;
 const MEDIA_TYPE: &str = "application/vnd.schemaregistry.v1+json";
 
-/// The variable from which the command line takes the `PASSWORD` or the `TOKEN` for an option.
+/// The name of the environment variable with the secret for an option, such as `WALSER_FROM_PASSWORD`. `end` is `PASSWORD` or `TOKEN`.
 #[must_use]
 pub fn variable(option: &str, end: &str) -> String {
     format!("WALSER_{}_{end}", option.trim_start_matches('-').to_uppercase())
@@ -67,9 +67,10 @@ impl Rest {
         let env = if base.starts_with("https:") {
             dial_with_tls(env, &access.tls).map_err(|error| Failure::usage(error.to_string()))?
         } else if access.tls.trust.is_some() || access.tls.keys.is_some() {
-            let files = match option.starts_with('-') {
-                true => format!("{option}-ca and {option}-cert"),
-                false => "the registry's certificates".to_owned(),
+            let files = if option.starts_with('-') {
+                format!("{option}-ca and {option}-cert")
+            } else {
+                "the registry's certificates".to_owned()
             };
             return Err(Failure::usage(format!("{files} need a URL that begins with https://")));
         } else {
@@ -79,7 +80,7 @@ impl Rest {
         Ok(Rest { env, option, base, authorization, idle: Mutex::default() })
     }
 
-    /// The answer has the form that a Walser node gives it.
+    /// Sends a call, and converts the answer to the form that a Walser node gives it.
     pub(crate) async fn send(&self, call: &Call) -> Result<Answer<Value>, Failure> {
         let request = Request::of(call);
         let answer = match self.exchange(&request).await? {
@@ -107,7 +108,8 @@ impl Rest {
         }
     }
 
-    /// Some servers cut the list, and others ignore the prefix or the offset.
+    /// Collects all pages of a list, given its first `page`. Some servers truncate the list, and others ignore the prefix or the
+    /// offset, so it stops when a page is short or adds nothing.
     async fn all_pages<T: Ord + DeserializeOwned>(
         &self,
         request: &Request,
@@ -115,7 +117,7 @@ impl Rest {
     ) -> Result<Answer<BTreeSet<T>>, Failure> {
         let mut all = BTreeSet::new();
         loop {
-            let more: Vec<T> = serde_json::from_value(page).map_err(|_| self.is_other())?;
+            let more: Vec<T> = serde_json::from_value(page).map_err(|_| self.not_a_registry())?;
             let before = all.len();
             let is_full = more.len() >= FULL_PAGE;
             all.extend(more);
@@ -137,6 +139,7 @@ impl Rest {
         }
     }
 
+    /// Sends one request with a timeout, and parses the JSON of the answer or of the refusal.
     async fn exchange(&self, request: &Request) -> Result<Answer<Value>, Failure> {
         let url: Uri = format!("{}{}", self.base, request.target)
             .parse()
@@ -149,18 +152,19 @@ impl Rest {
                 cause = source;
             }
             let line = format!("the registry at {} does not answer: {cause}", self.base);
-            Failure::new(Meaning::Unreachable, line)
+            Failure::new(RegistryFailureKind::Unreachable, line)
         })?;
 
         match status {
             StatusCode::NO_CONTENT => Ok(Ok(Value::Null)),
             _ if status.is_success() => {
-                serde_json::from_slice(&body).map(Ok).map_err(|_| self.is_other())
+                serde_json::from_slice(&body).map(Ok).map_err(|_| self.not_a_registry())
             }
             _ => Ok(Err(self.refusal(status, &body))),
         }
     }
 
+    /// Does one HTTP exchange, on the idle connection if there is one. Returns the status and the body.
     async fn transfer(
         &self,
         request: &Request,
@@ -194,6 +198,7 @@ impl Rest {
         }
     }
 
+    /// Turns an error response into a refusal, with advice for missing credentials and for a wrong URL.
     fn refusal(&self, status: StatusCode, body: &[u8]) -> Refusal {
         let base = &self.base;
         let option = self.option;
@@ -215,7 +220,7 @@ impl Rest {
         }
     }
 
-    fn is_other(&self) -> Failure {
+    fn not_a_registry(&self) -> Failure {
         Failure::failed(format!(
             "{} does not answer like a schema registry; Walser's URL ends in /registry",
             self.base
@@ -223,7 +228,7 @@ impl Rest {
     }
 }
 
-/// The base of all requests, and the `USER:PASSWORD` that the URL had.
+/// Splits a registry's URL into the base of all requests and its `USER:PASSWORD`. `None` if the URL is invalid.
 fn split(url: &str) -> Option<(String, Option<String>)> {
     let url = url.trim().trim_matches(['"', '\'']);
     let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));

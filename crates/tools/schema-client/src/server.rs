@@ -20,7 +20,7 @@ use crate::failure::{Failure, is_missing};
 use crate::node::Nodes;
 use crate::rest::{Answer, Rest};
 
-/// How long a read is repeated once the registry has answered before. A new leader takes less.
+/// How long a repeatable call is retried. The election of a new leader takes less.
 const RETRIES_FOR: Duration = Duration::from_secs(30);
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// The schemas that one schema may use, directly or not.
@@ -28,32 +28,33 @@ const IMPORTS_MAX: usize = 1_000;
 
 /// A registry.
 pub struct Server {
-    way: Way,
-    /// Takes the calls if the broker has no registry. Its error counts only then.
+    transport: Transport,
+    /// Receives the calls if the broker has no registry. An error in its configuration is reported only then.
     fallback: Option<Result<Box<Rest>, Failure>>,
     has_answered: AtomicBool,
     is_absent: AtomicBool,
 }
 
-enum Way {
+enum Transport {
     Nodes(Box<Nodes>),
     Rest(Box<Rest>),
 }
 
 impl Server {
-    /// That of a cluster. The first call uses `connect`.
+    /// A client of the registry inside a cluster. The first call uses `connect`.
     pub fn of_cluster<F>(connect: impl Fn() -> F + Send + Sync + 'static) -> Server
     where
         F: Future<Output = Result<Cluster, Failure>> + Send + 'static,
     {
-        Server::over(Way::Nodes(Box::new(Nodes::new(Box::new(move || Box::pin(connect()))))))
+        Server::over(Transport::Nodes(Box::new(Nodes::new(Box::new(move || Box::pin(connect()))))))
     }
 
-    /// One with the REST API. It checks the address, and does not connect yet.
+    /// A client of a registry with the REST API. It checks the address, and does not connect yet.
     ///
-    /// `option` has given the URL, such as `--from`. Messages make the names of other options and of variables from it.
+    /// `option` is the command line option that gave the URL, such as `--from`. Messages derive the names of related options and
+    /// variables from it.
     pub fn at(env: &Env, option: &'static str, access: &RegistryAccess) -> Result<Server, Failure> {
-        Ok(Server::over(Way::Rest(Box::new(Rest::new(env, option, access)?))))
+        Ok(Server::over(Transport::Rest(Box::new(Rest::new(env, option, access)?))))
     }
 
     /// Sends the calls to a registry with the REST API if the broker has none.
@@ -68,8 +69,8 @@ impl Server {
         Server { fallback: Some(rest.map(Box::new)), ..self }
     }
 
-    fn over(way: Way) -> Server {
-        Server { way, fallback: None, has_answered: false.into(), is_absent: false.into() }
+    fn over(transport: Transport) -> Server {
+        Server { transport, fallback: None, has_answered: false.into(), is_absent: false.into() }
     }
 
     /// Whether the last call has shown that the broker has no registry.
@@ -80,7 +81,7 @@ impl Server {
     /// Whether this is the registry of a Walser cluster, as far as the calls have shown.
     pub fn is_own(&self) -> bool {
         let uses_fallback = self.fallback.is_some() && self.is_absent.load(Ordering::Relaxed);
-        matches!(self.way, Way::Nodes(_)) && !uses_fallback
+        matches!(self.transport, Transport::Nodes(_)) && !uses_fallback
     }
 
     /// Makes a call that has to succeed. `T` is the type that the call names.
@@ -96,19 +97,19 @@ impl Server {
         }
     }
 
-    /// Makes a call, and returns the registry's refusal as an answer. Retries a repeatable call after a passing failure.
+    /// Makes a call, and returns the registry's refusal as an answer. Retries a repeatable call after a transient failure.
     pub async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<Answer<T>, Failure> {
         let deadline = Deadline::after(RETRIES_FOR);
         let answer = loop {
             let answer = Box::pin(self.send(&call)).await;
-            let may_pass = match &answer {
+            let is_transient = match &answer {
                 Ok(Ok(_)) => false,
                 Ok(Err(refusal)) => matches!(refusal.error_code.0, 429 | 502..=504 | 50002..=50004),
                 Err(failure) => {
                     failure.is_unreachable() && self.has_answered.load(Ordering::Relaxed)
                 }
             };
-            if !may_pass || !is_repeatable(&call) || deadline.has_passed() {
+            if !is_transient || !is_repeatable(&call) || deadline.has_passed() {
                 break answer?;
             }
             sleep(RETRY_AFTER).await;
@@ -123,10 +124,11 @@ impl Server {
         }
     }
 
+    /// Sends a call once, to the fallback if the broker turns out to have no registry.
     async fn send(&self, call: &Call) -> Result<Answer<Value>, Failure> {
-        let answer = match &self.way {
-            Way::Rest(rest) => return rest.send(call).await,
-            Way::Nodes(nodes) => nodes.send(call).await,
+        let answer = match &self.transport {
+            Transport::Rest(rest) => return rest.send(call).await,
+            Transport::Nodes(nodes) => nodes.send(call).await,
         };
         self.is_absent.store(matches!(answer, Ok(None)), Ordering::Relaxed);
         match (answer?, &self.fallback) {
@@ -139,7 +141,7 @@ impl Server {
         }
     }
 
-    /// A schema with all that it uses.
+    /// Fetches a schema with all the schemas that it refers to. `None` if the registry has no schema with this id or GUID.
     pub async fn bundle(&self, mark: Mark) -> Result<Option<Bundle>, Failure> {
         // Only a node has that call, and the first call may go to the fallback.
         if self.is_own() && self.fallback.is_none() {
@@ -152,9 +154,9 @@ impl Server {
         Ok(Some(Bundle { definition, imports }))
     }
 
-    /// Follows references.
+    /// Fetches all schemas that `references` lead to, each after those that it uses itself.
     pub async fn imports(&self, references: &[Reference]) -> Result<Vec<Import>, Failure> {
-        let mut walk = Walk::new(references);
+        let mut walk = ImportWalk::new(references);
         while let Some(reference) = walk.next() {
             let which = match reference.version {
                 -1 => Which::Latest,
@@ -206,7 +208,7 @@ impl std::fmt::Debug for Server {
 }
 
 /// Orders the schemas that one schema uses: each comes once, after those that it uses itself.
-pub(crate) struct Walk {
+pub(crate) struct ImportWalk {
     steps: Vec<Step>,
     seen: BTreeSet<String>,
     bytes: usize,
@@ -218,32 +220,43 @@ enum Step {
     Keep(Import),
 }
 
-impl Walk {
-    pub(crate) fn new(references: &[Reference]) -> Walk {
+impl ImportWalk {
+    pub(crate) fn new(references: &[Reference]) -> ImportWalk {
         let steps = references.iter().rev().cloned().map(Step::Fetch).collect();
-        Walk { steps, seen: BTreeSet::new(), bytes: 0, imports: Vec::new() }
+        ImportWalk { steps, seen: BTreeSet::new(), bytes: 0, imports: Vec::new() }
     }
 
-    /// The reference whose schema [`Walk::found`] needs next.
+    /// The reference whose schema [`ImportWalk::found`] needs next.
     pub(crate) fn next(&mut self) -> Option<Reference> {
         loop {
             match self.steps.pop()? {
                 Step::Keep(import) => self.imports.push(import),
-                Step::Fetch(it) if self.seen.insert(it.name.clone()) => return Some(it),
+                Step::Fetch(reference) if self.seen.insert(reference.name.clone()) => {
+                    return Some(reference);
+                }
                 Step::Fetch(_) => {}
             }
         }
     }
 
-    pub(crate) fn found(&mut self, reference: Reference, it: &Definition) -> Result<(), String> {
-        self.bytes += it.schema.len();
-        if self.bytes > BUNDLE_BYTES_MAX || self.seen.len().max(it.references.len()) > IMPORTS_MAX {
+    /// Supplies the schema of the reference that [`ImportWalk::next`] has returned, and queues its own references. Fails at the limits on
+    /// imports.
+    pub(crate) fn found(
+        &mut self,
+        reference: Reference,
+        definition: &Definition,
+    ) -> Result<(), String> {
+        self.bytes += definition.schema.len();
+        if self.bytes > BUNDLE_BYTES_MAX
+            || self.seen.len().max(definition.references.len()) > IMPORTS_MAX
+        {
             return Err(format!(
                 "a schema uses more than {IMPORTS_MAX} others, or more than {BUNDLE_BYTES_MAX} bytes of them"
             ));
         }
-        self.steps.push(Step::Keep(Import { name: reference.name, text: it.schema.clone() }));
-        self.steps.extend(it.references.iter().rev().cloned().map(Step::Fetch));
+        self.steps
+            .push(Step::Keep(Import { name: reference.name, text: definition.schema.clone() }));
+        self.steps.extend(definition.references.iter().rev().cloned().map(Step::Fetch));
         Ok(())
     }
 }

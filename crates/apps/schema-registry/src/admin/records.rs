@@ -1,4 +1,4 @@
-//! Reads and writes the keys and values of HTTP's records by their schemas, with the rights of the caller.
+//! Decodes and encodes the keys and values of the HTTP API's records by their schemas, with the caller's permissions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use registry::{Mark, Refusal, Side, Which};
 use tokio::runtime::Handle;
 
 use crate::agent::RegistryAgent;
-use crate::parsing::Parsed;
+use crate::parsing::ParsedSchema;
 
-/// A stream asks again after this time, so it notices a lost permission and a registry that is back.
-const TRUST: Duration = Duration::from_secs(10);
+/// How long schemas are cached. A stream then asks again, so it notices a lost permission and a registry that is back.
+const CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// The schemas of one search or stream.
 pub(crate) struct Schemas {
     agent: RegistryAgent,
     runtime: Handle,
-    known: Mutex<Known>,
+    cache: Mutex<SchemaCache>,
 }
 
 #[derive(Default)]
-struct Known {
-    schemas: HashMap<Mark, Option<Arc<Parsed>>>,
+struct SchemaCache {
+    schemas: HashMap<Mark, Option<Arc<ParsedSchema>>>,
     bytes: usize,
     until: Duration,
     /// The registry has not answered, so further records do not wait for it.
@@ -42,20 +42,22 @@ impl Schemas {
         Schemas {
             agent: RegistryAgent::new(agent.clone()),
             runtime: Handle::current(),
-            known: Mutex::default(),
+            cache: Mutex::default(),
         }
     }
 
-    fn schema(&self, mark: Mark) -> Option<Arc<Parsed>> {
+    /// Returns the schema for an id or GUID, from the cache or else from the registry. `None` if it is unknown, denied or unavailable.
+    /// Blocks the calling thread.
+    fn schema(&self, mark: Mark) -> Option<Arc<ParsedSchema>> {
         let now = self.agent.gateway().env().clock.monotonic();
         {
-            let mut known = self.known.lock();
-            if now >= known.until || known.bytes > SCHEMAS_BYTES_MAX {
-                *known = Known { until: now + TRUST, ..Known::default() };
+            let mut cache = self.cache.lock();
+            if now >= cache.until || cache.bytes > SCHEMAS_BYTES_MAX {
+                *cache = SchemaCache { until: now + CACHE_TTL, ..SchemaCache::default() };
             }
-            match known.schemas.get(&mark) {
+            match cache.schemas.get(&mark) {
                 Some(found) => return found.clone(),
-                None if known.is_away => return None,
+                None if cache.is_away => return None,
                 None => {}
             }
         }
@@ -64,12 +66,12 @@ impl Schemas {
         let agent = self.agent.clone();
         self.runtime.spawn(async move { drop(sender.send(agent.schema_of(mark).await)) });
         let answer = answer.blocking_recv().ok()?;
-        let mut known = self.known.lock();
-        known.is_away = answer.as_ref().is_err_and(|it| it.error_code.status() >= 500);
+        let mut cache = self.cache.lock();
+        cache.is_away = answer.as_ref().is_err_and(|it| it.error_code.status() >= 500);
 
         let found = answer.ok().flatten().map(Arc::new);
-        known.bytes += 64 + found.as_ref().map_or(0, |it| it.bytes);
-        known.schemas.insert(mark, found.clone());
+        cache.bytes += 64 + found.as_ref().map_or(0, |it| it.bytes);
+        cache.schemas.insert(mark, found.clone());
         found
     }
 }
@@ -91,7 +93,8 @@ impl Decoder for Schemas {
     }
 }
 
-/// Null stays null.
+/// Encodes the JSON keys and values of `drafts` with the chosen schemas, and puts the schema id before each. A null key or value stays
+/// null.
 pub(super) async fn encode(
     call: &Call,
     mut drafts: Vec<Draft>,

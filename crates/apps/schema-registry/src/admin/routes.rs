@@ -1,4 +1,4 @@
-//! Confluent's REST API of the schema registry. Each route becomes one call of the gateway, which checks the rights.
+//! Confluent's REST API of the schema registry. Each route becomes one call of the gateway, which checks the permissions.
 //!
 //! Clients differ, so unknown parameters and the media type of a body are ignored.
 
@@ -20,7 +20,9 @@ use http::call::Call;
 use http::error::Error;
 use http::exchange::query;
 use http::response::{json, set};
-use registry::{Call as Asked, Code, Config, Format, Mark, Page, Refusal, Shown, Submission};
+use registry::{
+    Call as RegistryCall, Code, Config, Format, Mark, Page, Refusal, Shown, Submission,
+};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
@@ -29,13 +31,13 @@ const BAD_REQUEST: Code = Code(400);
 
 type Result<T> = std::result::Result<T, Refusal>;
 
-/// What a request asks for, or else its answer.
-type Reading = fn(&Request<'_>) -> Result<Step>;
+/// Turns a request into a call of the registry, or directly into its answer.
+type RouteParser = fn(&Request<'_>) -> Result<Step>;
 
 #[expect(clippy::large_enum_variant, reason = "a request has one")]
 enum Step {
-    /// A call, and what becomes of its answer.
-    Ask(Asked, fn(&Request<'_>, Value) -> Value),
+    /// A call, and the function that converts its answer into the response.
+    Ask(RegistryCall, fn(&Request<'_>, Value) -> Value),
     Answer(Value),
 }
 
@@ -45,46 +47,46 @@ struct Request<'a> {
     body: Bytes,
 }
 
-fn ask(asked: Asked) -> Result<Step> {
+fn ask(asked: RegistryCall) -> Result<Step> {
     Ok(Step::Ask(asked, |_, answer| answer))
 }
 
 /// The routes below `/registry`.
 #[rustfmt::skip]
-const ROUTES: &[(&str, Reading)] = &[
+const ROUTES: &[(&str, RouteParser)] = &[
     ("GET ", |_| Ok(Step::Answer(json!({})))),
     ("GET /contexts", |_| Ok(Step::Answer(json!(["."])))),
     ("GET /schemas/types", |_| Ok(Step::Answer(json!(Format::ALL)))),
-    ("GET /schemas", |it| ask(Asked::All { prefix: it.prefix(), shown: it.shown(), latest_only: it.flag("latestOnly"), page: it.page() })),
-    ("GET /schemas/ids/{id}", |it| ask(Asked::Schema { mark: Mark::Id(it.id()?) })),
-    ("GET /schemas/ids/{id}/schema", |it| Ok(Step::Ask(Asked::Schema { mark: Mark::Id(it.id()?) }, bare))),
-    ("GET /schemas/ids/{id}/versions", |it| Ok(Step::Ask(Asked::Uses { id: it.id()?, shown: it.shown() }, paged))),
-    ("GET /schemas/ids/{id}/subjects", |it| Ok(Step::Ask(Asked::Uses { id: it.id()?, shown: it.shown() }, subjects))),
-    ("GET /schemas/guids/{id}", |it| ask(Asked::Schema { mark: Mark::Guid(it.id()?) })),
-    ("GET /subjects", |it| Ok(Step::Ask(Asked::Subjects { prefix: it.prefix(), shown: it.shown() }, paged))),
-    ("POST /subjects/{subject}", |it| ask(Asked::LookUp { subject: it.subject(), submission: it.submission()?, normalize: it.flag("normalize"), shown: it.shown() })),
-    ("DELETE /subjects/{subject}", |it| ask(Asked::DeleteSubject { subject: it.subject(), permanent: it.flag("permanent") })),
-    ("GET /subjects/{subject}/metadata", |it| ask(Asked::WithMetadata { subject: it.subject(), properties: it.properties(), shown: it.shown() })),
-    ("GET /subjects/{subject}/versions", |it| Ok(Step::Ask(Asked::Versions { subject: it.subject(), shown: it.shown() }, paged))),
-    ("POST /subjects/{subject}/versions", |it| ask(Asked::Register { subject: it.subject(), submission: it.submission()?, normalize: it.flag("normalize") })),
+    ("GET /schemas", |it| ask(RegistryCall::All { prefix: it.prefix(), shown: it.shown(), latest_only: it.flag("latestOnly"), page: it.page() })),
+    ("GET /schemas/ids/{id}", |it| ask(RegistryCall::Schema { mark: Mark::Id(it.id()?) })),
+    ("GET /schemas/ids/{id}/schema", |it| Ok(Step::Ask(RegistryCall::Schema { mark: Mark::Id(it.id()?) }, bare))),
+    ("GET /schemas/ids/{id}/versions", |it| Ok(Step::Ask(RegistryCall::Uses { id: it.id()?, shown: it.shown() }, paged))),
+    ("GET /schemas/ids/{id}/subjects", |it| Ok(Step::Ask(RegistryCall::Uses { id: it.id()?, shown: it.shown() }, subjects))),
+    ("GET /schemas/guids/{id}", |it| ask(RegistryCall::Schema { mark: Mark::Guid(it.id()?) })),
+    ("GET /subjects", |it| Ok(Step::Ask(RegistryCall::Subjects { prefix: it.prefix(), shown: it.shown() }, paged))),
+    ("POST /subjects/{subject}", |it| ask(RegistryCall::LookUp { subject: it.subject(), submission: it.submission()?, normalize: it.flag("normalize"), shown: it.shown() })),
+    ("DELETE /subjects/{subject}", |it| ask(RegistryCall::DeleteSubject { subject: it.subject(), permanent: it.flag("permanent") })),
+    ("GET /subjects/{subject}/metadata", |it| ask(RegistryCall::WithMetadata { subject: it.subject(), properties: it.properties(), shown: it.shown() })),
+    ("GET /subjects/{subject}/versions", |it| Ok(Step::Ask(RegistryCall::Versions { subject: it.subject(), shown: it.shown() }, paged))),
+    ("POST /subjects/{subject}/versions", |it| ask(RegistryCall::Register { subject: it.subject(), submission: it.submission()?, normalize: it.flag("normalize") })),
     ("GET /subjects/{subject}/versions/{version}", |it| ask(it.version()?)),
-    ("DELETE /subjects/{subject}/versions/{version}", |it| ask(Asked::DeleteVersion { subject: it.subject(), which: it.call.name("version").parse()?, permanent: it.flag("permanent") })),
+    ("DELETE /subjects/{subject}/versions/{version}", |it| ask(RegistryCall::DeleteVersion { subject: it.subject(), which: it.call.name("version").parse()?, permanent: it.flag("permanent") })),
     ("GET /subjects/{subject}/versions/{version}/schema", |it| Ok(Step::Ask(it.version()?, bare))),
-    ("GET /subjects/{subject}/versions/{version}/referencedby", |it| Ok(Step::Ask(Asked::Referrers { subject: it.subject(), which: it.call.name("version").parse()? }, paged))),
+    ("GET /subjects/{subject}/versions/{version}/referencedby", |it| Ok(Step::Ask(RegistryCall::Referrers { subject: it.subject(), which: it.call.name("version").parse()? }, paged))),
     ("POST /compatibility/subjects/{subject}/versions", check),
     ("POST /compatibility/subjects/{subject}/versions/{version}", check),
     ("GET /config", config),
     ("GET /config/{subject}", config),
     ("PUT /config", set_config),
     ("PUT /config/{subject}", set_config),
-    ("DELETE /config", |_| ask(Asked::DeleteConfig { subject: None })),
-    ("DELETE /config/{subject}", |it| ask(Asked::DeleteConfig { subject: it.owner() })),
+    ("DELETE /config", |_| ask(RegistryCall::DeleteConfig { subject: None })),
+    ("DELETE /config/{subject}", |it| ask(RegistryCall::DeleteConfig { subject: it.owner() })),
     ("GET /mode", mode),
     ("GET /mode/{subject}", mode),
     ("PUT /mode", set_mode),
     ("PUT /mode/{subject}", set_mode),
-    ("DELETE /mode", |_| ask(Asked::DeleteMode { subject: None })),
-    ("DELETE /mode/{subject}", |it| ask(Asked::DeleteMode { subject: it.owner() })),
+    ("DELETE /mode", |_| ask(RegistryCall::DeleteMode { subject: None })),
+    ("DELETE /mode/{subject}", |it| ask(RegistryCall::DeleteMode { subject: it.owner() })),
 ];
 
 fn check(request: &Request<'_>) -> Result<Step> {
@@ -95,29 +97,33 @@ fn check(request: &Request<'_>) -> Result<Step> {
     let subject = request.subject();
     let submission = request.submission()?;
     let normalize = request.flag("normalize");
-    Ok(Step::Ask(Asked::Check { subject, submission, normalize, against }, |request, verdict| {
-        if request.flag("verbose") {
-            verdict
-        } else {
-            json!({ "is_compatible": verdict["is_compatible"] })
-        }
-    }))
+    Ok(Step::Ask(
+        RegistryCall::Check { subject, submission, normalize, against },
+        |request, verdict| {
+            if request.flag("verbose") {
+                verdict
+            } else {
+                json!({ "is_compatible": verdict["is_compatible"] })
+            }
+        },
+    ))
 }
 
 fn config(request: &Request<'_>) -> Result<Step> {
-    ask(Asked::Config {
+    ask(RegistryCall::Config {
         subject: request.owner(),
         default_to_global: request.flag("defaultToGlobal"),
     })
 }
 
 fn mode(request: &Request<'_>) -> Result<Step> {
-    ask(Asked::Mode {
+    ask(RegistryCall::Mode {
         subject: request.owner(),
         default_to_global: request.flag("defaultToGlobal"),
     })
 }
 
+/// Parses the body of `PUT /config`. Unsupported fields are an error, unless they are null, false or empty.
 fn set_config(request: &Request<'_>) -> Result<Step> {
     let mut config = Config::default();
     for (name, value) in request.json::<Map<String, Value>>()? {
@@ -138,7 +144,7 @@ fn set_config(request: &Request<'_>) -> Result<Step> {
 
     Code::BAD_LEVEL
         .unless(config != Config::default(), "The body has neither compatibility nor normalize.")?;
-    Ok(Step::Ask(Asked::SetConfig { subject: request.owner(), config }, |_, config| {
+    Ok(Step::Ask(RegistryCall::SetConfig { subject: request.owner(), config }, |_, config| {
         let fields = config.as_object().into_iter().flatten();
         fields.map(|(name, value)| (name.trim_end_matches("Level"), value.clone())).collect()
     }))
@@ -146,10 +152,10 @@ fn set_config(request: &Request<'_>) -> Result<Step> {
 
 fn set_mode(request: &Request<'_>) -> Result<Step> {
     let mode = request.json::<Value>()?["mode"].as_str().unwrap_or_default().parse()?;
-    ask(Asked::SetMode { subject: request.owner(), mode, force: request.flag("force") })
+    ask(RegistryCall::SetMode { subject: request.owner(), mode, force: request.flag("force") })
 }
 
-/// The text alone. [`handle`] sends a string without quotes.
+/// Reduces an answer to the schema's text. [`handle`] sends a string without quotes.
 fn bare(_: &Request<'_>, schema: Value) -> Value {
     schema.get("schema").cloned().unwrap_or(schema)
 }
@@ -192,13 +198,13 @@ impl Request<'_> {
         }
     }
 
-    /// A limit of -1 is none.
+    /// The parameters `offset` and `limit`. A limit of -1 means no limit.
     fn page(&self) -> Page {
         let limit = self.parameter("limit").parse().ok().filter(|it| *it > 0);
         Page { offset: self.parameter("offset").parse().unwrap_or(0), limit }
     }
 
-    /// `:*:` stands for all contexts.
+    /// The parameter `subjectPrefix`, without `:*:`, which stands for all contexts.
     fn prefix(&self) -> String {
         let prefix = self.parameter("subjectPrefix");
         in_default_context(prefix.strip_prefix(":*:").unwrap_or(prefix))
@@ -218,8 +224,8 @@ impl Request<'_> {
         id.parse().map_err(|_| Code::NO_SCHEMA.because(format_args!("Schema {id:.60} not found.")))
     }
 
-    fn version(&self) -> Result<Asked> {
-        Ok(Asked::Version {
+    fn version(&self) -> Result<RegistryCall> {
+        Ok(RegistryCall::Version {
             subject: self.subject(),
             which: self.call.name("version").parse()?,
             shown: self.shown(),
@@ -244,6 +250,8 @@ impl Request<'_> {
             .map_err(|it| Code::BAD_SCHEMA.because(format_args!("The body is invalid: {it}.")))
     }
 
+    /// Parses the request with `reading`, makes its call, and converts the answer. With `format=serialized`, a Protobuf schema is
+    /// returned as its descriptor.
     async fn answer(&self, reading: Reading) -> Result<Value> {
         let (asked, finish) = match reading(self)? {
             Step::Answer(answer) => return Ok(answer),
@@ -264,7 +272,7 @@ impl Request<'_> {
     }
 }
 
-/// `:.:` is the only context.
+/// Strips the prefix `:.:` of the default context, which is the only one.
 fn in_default_context(subject: &str) -> String {
     subject.strip_prefix(":.:").unwrap_or(subject).to_owned()
 }

@@ -1,4 +1,4 @@
-//! The way to the registry's leader.
+//! Sends requests to the registry's leader.
 
 use super::shard::Schemas;
 use gateway::rpc::{self, Effect, Rpc};
@@ -18,10 +18,10 @@ pub(crate) struct RegistryClient {
     pub remote: Arc<Remote>,
     /// The registry, if this node leads it.
     pub schemas: Schemas,
-    /// The threads that parse and compare schemas.
+    /// Limits the threads that parse and compare schemas.
     #[cfg(feature = "schemas")]
     pub parsers: Arc<tokio::sync::Semaphore>,
-    /// The calls that hold references and earlier versions.
+    /// Limits the calls that hold references and earlier versions in memory.
     #[cfg(feature = "schemas")]
     pub submissions: tokio::sync::Semaphore,
 }
@@ -43,7 +43,7 @@ impl Rpc for Ask {
     const ID: &'static [u8] = &[23];
     type Reply = Json;
 
-    /// A node that was given up must not repeat a change, which could undo a later one.
+    /// A node that the cluster has excluded must not repeat a change, which could undo a later one.
     fn effect(&self) -> Effect {
         if self.may_write { Effect::Write(None) } else { Effect::Other }
     }
@@ -86,7 +86,8 @@ pub(crate) fn exists(client: &RegistryClient) -> bool {
     client.remote.node().image().topic(SCHEMAS_TOPIC).is_some_and(|it| it.internal)
 }
 
-/// Asks through a change of leader. Before its topic exists, the registry is empty, and takes no change.
+/// Sends a request to the registry's leader, and retries during a change of leader. Before its topic exists, the registry answers reads
+/// as an empty one, and refuses changes.
 pub(crate) async fn ask(
     client: &RegistryClient,
     request: &Request,

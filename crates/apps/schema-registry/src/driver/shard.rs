@@ -19,7 +19,7 @@ use broker::coordinator::{Coordinator, Machine, Step, Unavailable};
 
 /// How long a reply waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The room that a step wants on the disk: the largest schema fits.
+/// The free disk space that a step needs. The largest schema fits into it.
 const STEP_BYTES: u64 = 2 << 20;
 
 /// The registry's answer, or why there is none.
@@ -28,11 +28,11 @@ pub type Answer = Result<Result<Reply, Refusal>, &'static str>;
 /// The registry, on the node that leads it.
 #[derive(Debug)]
 pub struct Schemas {
-    pub(crate) coordinator: Arc<Coordinator<Hosted>>,
+    pub(crate) coordinator: Arc<Coordinator<RegistryMachine>>,
 }
 
 #[derive(Debug)]
-pub(crate) struct Hosted {
+pub(crate) struct RegistryMachine {
     replicas: Arc<Replicas>,
     pub registry: Registry,
     unreadable: usize,
@@ -56,7 +56,7 @@ impl Schemas {
         // A producer that registers a known schema must start while the registry takes no records.
         if let Request::Register { subject, draft, .. } = &request
             && draft.definition.id == 0
-            && !Hosted::has_room(shard.partition(), None)
+            && !RegistryMachine::has_room(shard.partition(), None)
         {
             let subject = subject.clone();
             let digest = draft.digest;
@@ -79,7 +79,7 @@ fn reason(why: Unavailable) -> &'static str {
     }
 }
 
-/// The prefix of the subjects that have one share with this one. The rules about topics count for their subjects.
+/// The prefix of the subjects that count towards the same per-user limit as `subject`. The ACLs of topics count for their subjects.
 fn scope_of(acls: &Acls, subject: &str) -> Option<String> {
     let name = format!("{SCHEMAS}{subject}");
     let of_subject =
@@ -88,11 +88,11 @@ fn scope_of(acls: &Acls, subject: &str) -> Option<String> {
     of_subject.max(topic.and_then(|it| acls.scope(Resource::topic(it)))).map(str::to_owned)
 }
 
-fn step(records: Vec<CoordinatorRecord>, replies: Vec<(Token, Answer)>) -> Step<Hosted> {
+fn step(records: Vec<CoordinatorRecord>, replies: Vec<(Token, Answer)>) -> Step<RegistryMachine> {
     Step { records, transaction: None, replies, barrier: true, tasks: Vec::new() }
 }
 
-impl Machine for Hosted {
+impl Machine for RegistryMachine {
     const TOPIC: &'static str = SCHEMAS_TOPIC;
     const MAY_BE_ORDINARY: bool = true;
     type Config = Arc<Replicas>;
@@ -100,8 +100,8 @@ impl Machine for Hosted {
     type Reply = Answer;
     type Task = ();
 
-    fn create(replicas: Arc<Replicas>) -> Hosted {
-        Hosted { replicas, registry: Registry::default(), unreadable: 0, damaged: 0 }
+    fn create(replicas: Arc<Replicas>) -> RegistryMachine {
+        RegistryMachine { replicas, registry: Registry::default(), unreadable: 0, damaged: 0 }
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {

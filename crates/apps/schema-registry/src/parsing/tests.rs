@@ -13,7 +13,7 @@ fn order(fields: &[&str]) -> Submission {
     Submission { schema, ..Submission::default() }
 }
 
-fn parse(submission: Submission) -> Result<Drafted, Refusal> {
+fn parse(submission: Submission) -> Result<ParsedDraft, Refusal> {
     let resolved = Resolved {
         references: Vec::new(),
         referred: Vec::new(),

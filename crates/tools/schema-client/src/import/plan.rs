@@ -8,7 +8,7 @@ use schemas::Schema;
 use serde_json::Value;
 
 use crate::failure::Failure;
-use crate::server::{Server, Walk};
+use crate::server::{ImportWalk, Server};
 
 /// A subject and the number of a version.
 type Key = (String, i32);
@@ -16,7 +16,7 @@ type Key = (String, i32);
 /// What the source has.
 #[derive(Debug, Default)]
 pub struct Contents {
-    /// Settings that Walser lacks, each with whose it is.
+    /// The settings that Walser does not support, each as its owner (a subject, or the registry) and its name.
     pub(super) uncopied: Vec<(String, String)>,
     pub(super) config: Config,
     /// One for each subject.
@@ -32,7 +32,7 @@ pub enum Step<'a> {
     Register(&'a Version),
     /// Soft-deletes one.
     Delete(&'a Version),
-    /// Of a subject, or of the registry.
+    /// Changes the settings of a subject, or of the registry.
     Configure(Option<&'a str>, Config),
 }
 
@@ -43,7 +43,7 @@ pub struct Plan<'a> {
     pub steps: Vec<Step<'a>>,
     /// Any of these stops the import.
     pub problems: Vec<String>,
-    /// The subjects that have those.
+    /// The subjects that have such problems.
     pub refused: BTreeSet<String>,
     /// What is lost or stays different.
     pub notes: Vec<String>,
@@ -54,7 +54,7 @@ pub struct Plan<'a> {
 }
 
 impl<'a> Plan<'a> {
-    /// With `drops_rules`, a version is copied without its rule set.
+    /// Plans the steps that copy `source` into `target`. With `drops_rules`, rule sets are left out. Without it, they stop the import.
     pub async fn make(
         source: &'a Contents,
         target: &Server,
@@ -88,32 +88,34 @@ impl<'a> Plan<'a> {
 
         let references = source.versions.values().flat_map(|it| &it.definition.references);
         let used = BTreeSet::from_iter(references.map(|it| (it.subject.as_str(), it.version)));
-        let mut last = Vec::new();
-        for it in plan.ordered(source) {
-            let Some(numbers) = present.get(it.subject.as_str()) else { continue };
-            let is_deleted = numbers.get(&it.version).copied();
-            if let Some(problem) = conflict(source, target, it, is_deleted.is_some()).await? {
-                plan.refuse(&it.subject, format!("{}: {problem}", name(it)));
+        let mut deferred_deletions = Vec::new();
+        for version in plan.ordered(source) {
+            let Some(numbers) = present.get(version.subject.as_str()) else { continue };
+            let is_deleted = numbers.get(&version.version).copied();
+            if let Some(problem) = conflict(source, target, version, is_deleted.is_some()).await? {
+                plan.refuse(&version.subject, format!("{}: {problem}", name(version)));
             }
             if is_deleted.is_none() {
-                plan.steps.push(Step::Register(it));
-                plan.see_rules(it, drops_rules);
+                plan.steps.push(Step::Register(version));
+                plan.report_rule_set(version, drops_rules);
             }
 
-            match (it.deleted, is_deleted == Some(true)) {
+            match (version.deleted, is_deleted == Some(true)) {
                 // A version has to be live while others begin to refer to it.
-                (true, false) if used.contains(&(&it.subject, it.version)) => last.push(it),
-                (true, false) => plan.steps.push(Step::Delete(it)),
+                (true, false) if used.contains(&(&version.subject, version.version)) => {
+                    deferred_deletions.push(version);
+                }
+                (true, false) => plan.steps.push(Step::Delete(version)),
                 (false, true) => {
-                    plan.notes.push(format!("{} stays deleted in the target", name(it)));
+                    plan.notes.push(format!("{} stays deleted in the target", name(version)));
                 }
                 _ => {}
             }
         }
 
-        plan.steps.extend(last.into_iter().rev().map(Step::Delete));
+        plan.steps.extend(deferred_deletions.into_iter().rev().map(Step::Delete));
         plan.configure(source, target).await?;
-        // A kill would lose that mode.
+        // A read-only subject is refused, because it would lose that mode if the import were killed.
         let changed = BTreeSet::from_iter(plan.steps.iter().filter_map(Step::subject));
         for subject in changed {
             if plan.modes.get(subject) == Some(&Mode::ReadOnly) {
@@ -128,41 +130,49 @@ impl<'a> Plan<'a> {
         self.problems.push(problem);
     }
 
-    fn see_rules(&mut self, it: &Version, drops_rules: bool) {
-        let lists =
-            it.definition.rule_set.iter().filter_map(Value::as_object).flat_map(|it| it.values());
-        match lists.filter_map(Value::as_array).any(|rules| !rules.is_empty()) {
-            true if drops_rules => self.notes.push(format!("{} loses its rule set", name(it))),
-            true => self
-                .problems
-                .push(format!("{} has a rule set; --without-rules copies it without", name(it))),
-            false => {}
+    /// Reports a version's rule set, if it has one: as a note with `drops_rules`, and otherwise as a problem.
+    fn report_rule_set(&mut self, version: &Version, drops_rules: bool) {
+        let lists = version
+            .definition
+            .rule_set
+            .iter()
+            .filter_map(Value::as_object)
+            .flat_map(|it| it.values());
+        let has_rules = lists.filter_map(Value::as_array).any(|rules| !rules.is_empty());
+        if has_rules && drops_rules {
+            self.notes.push(format!("{} loses its rule set", name(version)));
+        } else if has_rules {
+            self.problems.push(format!(
+                "{} has a rule set; --without-rules copies it without",
+                name(version)
+            ));
         }
     }
 
-    /// Each version comes after the earlier ones of its subject, and after those that it refers to.
+    /// Sorts the versions so that each comes after the earlier ones of its subject, and after those that it refers to. Refuses a
+    /// version whose reference is missing or cyclic.
     fn ordered(&mut self, source: &'a Contents) -> Vec<&'a Version> {
         let mut ordered = Vec::new();
         let mut seen = BTreeSet::new();
         let mut done = BTreeSet::new();
         let mut stack = Vec::from_iter(source.versions.iter().rev().map(|it| (it, false)));
-        while let Some(((key, it), is_ready)) = stack.pop() {
+        while let Some(((key, version), is_ready)) = stack.pop() {
             let mut used =
-                it.definition.references.iter().map(|it| (it.subject.clone(), it.version));
+                version.definition.references.iter().map(|it| (it.subject.clone(), it.version));
             if is_ready {
                 match used.find(|it| !done.contains(it)) {
                     Some((subject, number)) => self.refuse(
-                        &it.subject,
+                        &version.subject,
                         format!(
                             "{} refers to {subject}:{number}, which cannot be copied before it",
-                            name(it)
+                            name(version)
                         ),
                     ),
-                    None => ordered.push(it),
+                    None => ordered.push(version),
                 }
                 done.insert(key.clone());
             } else if seen.insert(key) {
-                stack.push(((key, it), true));
+                stack.push(((key, version), true));
                 let earlier = source
                     .versions
                     .range(..key.clone())
@@ -175,13 +185,15 @@ impl<'a> Plan<'a> {
         ordered
     }
 
-    /// The registry's settings change only if no other subject depends on them. Else the copied subjects get them.
+    /// Adds the steps that copy the settings. The target's global settings change only if it has no other subjects, which would inherit
+    /// them. Otherwise each copied subject gets the source's global settings as its own.
     async fn configure(&mut self, source: &'a Contents, target: &Server) -> Result<(), Failure> {
         let subjects: Vec<String> =
             target.get(Call::Subjects { prefix: String::new(), shown: Shown::Live }).await?;
-        let theirs = target.own_config(None).await?;
-        let theirs = Config { normalize: theirs.normalize.or(Some(false)), ..theirs };
-        let mut inherited = changes(source.config, theirs);
+        let target_config = target.own_config(None).await?;
+        let target_config =
+            Config { normalize: target_config.normalize.or(Some(false)), ..target_config };
+        let mut inherited = changes(source.config, target_config);
         if inherited != Config::default()
             && subjects.iter().all(|it| source.configs.contains_key(it))
         {
@@ -199,9 +211,10 @@ impl<'a> Plan<'a> {
 
             // A deletion can take the subject's settings with it.
             let deletes = |it: &Step<'_>| matches!(it, Step::Delete(it) if it.subject == *subject);
-            let change = match self.steps.iter().any(deletes) {
-                true => wanted,
-                false => changes(wanted, target.own_config(Some(subject)).await?),
+            let change = if self.steps.iter().any(deletes) {
+                wanted
+            } else {
+                changes(wanted, target.own_config(Some(subject)).await?)
             };
             if change != Config::default() {
                 self.steps.push(Step::Configure(Some(subject), change));
@@ -211,6 +224,7 @@ impl<'a> Plan<'a> {
     }
 }
 
+/// The fields of `wanted` that differ from `present`.
 fn changes(wanted: Config, present: Config) -> Config {
     Config {
         compatibility_level: wanted
@@ -220,16 +234,17 @@ fn changes(wanted: Config, present: Config) -> Config {
     }
 }
 
-/// Why the target cannot have this version as the source has it.
+/// Returns why the target cannot have this version with the source's id and schema, or `None` if it can. `is_present` says that the
+/// target's subject has a version with this number.
 async fn conflict(
     source: &Contents,
     target: &Server,
-    it: &Version,
+    version: &Version,
     is_present: bool,
 ) -> Result<Option<String>, Failure> {
-    let ours = &it.definition;
+    let ours = &version.definition;
     if is_present {
-        let id = target.version(&it.subject, it.version).await?.definition.id;
+        let id = target.version(&version.subject, version.version).await?.definition.id;
         if id != ours.id {
             return Ok(Some(format!("it has id {}, and in the target id {id}", ours.id)));
         }
@@ -237,7 +252,7 @@ async fn conflict(
 
     let parsed = parse(source, ours);
     if let Some(Bundle { definition: theirs, imports }) = target.bundle(Mark::Id(ours.id)).await? {
-        let is_same = || {
+        let has_same_identity = || {
             let theirs = Schema::parse(theirs.schema_type, &theirs.schema, &imports);
             theirs.ok().zip(parsed.ok()).is_some_and(|(a, b)| a.identity() == b.identity())
         };
@@ -245,7 +260,7 @@ async fn conflict(
         let is_same = theirs.schema_type == ours.schema_type
             && uses(&theirs) == uses(ours)
             && filled(theirs.metadata.as_ref()) == filled(ours.metadata.as_ref())
-            && (theirs.schema == ours.schema || is_same());
+            && (theirs.schema == ours.schema || has_same_identity());
         return Ok(
             (!is_same).then(|| format!("the target has given id {} to another schema", ours.id))
         );
@@ -263,7 +278,7 @@ async fn conflict(
     Ok(parsed.err().filter(|_| target.is_own()))
 }
 
-/// Registries differ in whether they show metadata that is empty.
+/// Returns the metadata unless it is empty at every depth. Registries differ in whether they show empty metadata.
 pub(super) fn filled(metadata: Option<&Value>) -> Option<&Value> {
     metadata.filter(|it| match it {
         Value::Object(fields) => fields.values().any(|it| filled(Some(it)).is_some()),
@@ -272,14 +287,15 @@ pub(super) fn filled(metadata: Option<&Value>) -> Option<&Value> {
     })
 }
 
-fn parse(source: &Contents, it: &Definition) -> Result<Schema, String> {
-    let mut walk = Walk::new(&it.references);
+/// Parses a schema of the source, with the schemas that it refers to.
+fn parse(source: &Contents, definition: &Definition) -> Result<Schema, String> {
+    let mut walk = ImportWalk::new(&definition.references);
     while let Some(reference) = walk.next() {
         let used = source.versions.get(&(reference.subject.clone(), reference.version));
         let used = used.ok_or_else(|| format!("it needs the subject {}", reference.subject))?;
         walk.found(reference, &used.definition)?;
     }
-    Schema::parse(it.schema_type, &it.schema, &walk.imports)
+    Schema::parse(definition.schema_type, &definition.schema, &walk.imports)
         .map_err(|why| format!("it is invalid: {why}"))
 }
 

@@ -18,14 +18,18 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// The API has no bundles. For one, this asks for its first schema.
+    /// Builds the HTTP request for a call. The API has no bundles, so for `Call::Bundle` this asks only for the root schema.
     pub(super) fn of(call: &Call) -> Request {
         let bare = |method, target| Request { method, target, body: None };
         let get = |target| bare(Method::GET, target);
         let delete = |target| bare(Method::DELETE, target);
-        let put = |target, body| Request { method: Method::PUT, target, body: Some(set(body)) };
+        let put = |target, body| Request {
+            method: Method::PUT,
+            target,
+            body: Some(without_unset_fields(body)),
+        };
         let post = |target, submission: &Submission, normalize: &bool| {
-            let body = Some(set(json!(submission)));
+            let body = Some(without_unset_fields(json!(submission)));
             Request { method: Method::POST, target, body }.flag("normalize", *normalize)
         };
 
@@ -49,14 +53,14 @@ impl Request {
                 post(format!("/compatibility{path}"), submission, normalize).flag("verbose", true)
             }
             Call::Subjects { prefix, shown } => {
-                get("/subjects".to_owned()).beginning(prefix).showing(*shown)
+                get("/subjects".to_owned()).with_prefix(prefix).showing(*shown)
             }
             Call::Versions { subject, shown } => get(versions(subject)).showing(*shown),
             Call::Version { subject, which, shown } => {
                 get(version(subject, *which)).showing(*shown)
             }
             Call::All { prefix, shown, latest_only, page } => {
-                let request = get("/schemas".to_owned()).beginning(prefix).showing(*shown);
+                let request = get("/schemas".to_owned()).with_prefix(prefix).showing(*shown);
                 let request = request.flag("latestOnly", *latest_only).with("offset", page.offset);
                 page.limit.into_iter().fold(request, |it, limit| it.with("limit", limit))
             }
@@ -109,7 +113,7 @@ impl Request {
         self.flag("deleted", shown != Shown::Live).flag("deletedOnly", shown == Shown::Deleted)
     }
 
-    fn beginning(self, prefix: &str) -> Request {
+    fn with_prefix(self, prefix: &str) -> Request {
         match prefix {
             "" => self,
             _ => self.with("subjectPrefix", utf8_percent_encode(prefix, ESCAPED)),
@@ -136,14 +140,14 @@ fn version(subject: &String, which: Which) -> String {
 }
 
 /// Leaves out the fields that are not set, because some servers refuse those that they do not know.
-fn set(mut body: Value) -> Value {
+fn without_unset_fields(mut body: Value) -> Value {
     if let Some(fields) = body.as_object_mut() {
         fields.retain(|_, it| !it.is_null() && *it != "" && *it != json!([]));
     }
     body
 }
 
-/// Gives an answer the form of the type that its call names.
+/// Converts a server's answer to the JSON of the type that `call` returns.
 pub(super) fn tidy(call: &Call, mut answer: Value) -> Value {
     match call {
         Call::Config { .. } | Call::SetConfig { .. } | Call::DeleteConfig { .. } => {
