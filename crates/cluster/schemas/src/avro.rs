@@ -22,7 +22,7 @@ use registry::Import;
 use serde_json::Value;
 
 use self::schema::Schema;
-use crate::digits::Rounded;
+use crate::digits::RoundedNumbers;
 use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 use crate::size;
 use crate::table::{Cell, Column};
@@ -41,6 +41,7 @@ impl Schema {
         Ok(schema)
     }
 
+    /// Parses the imports and then `text`, without the checks of [`Schema::parse`].
     fn read(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         let mut parser = parse::Parser::default();
         for import in imports {
@@ -91,7 +92,11 @@ impl Schema {
         decoder.finish().map(|()| value)
     }
 
-    pub(crate) fn encode(&self, value: &Value, rounded: &Rounded<'_>) -> Result<Vec<u8>, Misfit> {
+    pub(crate) fn encode(
+        &self,
+        value: &Value,
+        rounded: &RoundedNumbers<'_>,
+    ) -> Result<Vec<u8>, Misfit> {
         encode::encode(self, value, rounded)
     }
 
@@ -105,6 +110,7 @@ impl Schema {
         decoder.finish().map(|()| cells)
     }
 
+    /// Whether the row's cells represent the whole payload. They do not for a null in a top-level union with a record.
     pub(crate) fn row_is_whole(&self, payload: &[u8]) -> bool {
         let is_null = |it: &types::Type| matches!(it.kind, types::Kind::Null);
         !matches!(self.types.kind(self.root), types::Kind::Union(_))

@@ -16,11 +16,11 @@ impl Float for f64 {}
 
 /// The rounded numbers of one text, by the bits of their doubles. `None` if several numbers have become the same double.
 #[derive(Default)]
-pub(crate) struct Rounded<'a>(HashMap<u64, Option<&'a str>>);
+pub(crate) struct RoundedNumbers<'a>(HashMap<u64, Option<&'a str>>);
 
-impl<'a> Rounded<'a> {
-    /// `json` has to be valid.
-    pub(crate) fn of(json: &'a str) -> Rounded<'a> {
+impl<'a> RoundedNumbers<'a> {
+    /// Finds the numbers in `json` that a double cannot hold exactly. `json` has to be valid.
+    pub(crate) fn of(json: &'a str) -> RoundedNumbers<'a> {
         // A double holds any 15 digits.
         let long = doubles(json).filter(|(text, _)| text.len() > 15 || text.contains(['e', 'E']));
         let rounded = long.filter(|(text, it)| !shows(*it, text));
@@ -32,14 +32,14 @@ impl<'a> Rounded<'a> {
                 }
             }
         }
-        Rounded(all)
+        RoundedNumbers(all)
     }
 
     pub(crate) fn has(&self, number: &Number) -> bool {
         self.entry(number).is_some()
     }
 
-    /// The number with all its digits, unless those cannot be told.
+    /// The text of a number with all its digits. `None` if several numbers of the document have become the same double.
     pub(crate) fn text_of(&self, number: &Number) -> Option<String> {
         self.entry(number).map_or_else(|| Some(number.to_string()), |it| it.map(str::to_owned))
     }
@@ -50,7 +50,7 @@ impl<'a> Rounded<'a> {
         nearest(&self.text_of(number).or_else(|| is_fraction().then(|| number.to_string()))?)
     }
 
-    /// Whether this type shows all digits of the number again.
+    /// Whether the number still prints with all its digits after a conversion to `T`.
     pub(crate) fn survives<T: Float>(&self, number: &Number) -> bool {
         self.text_of(number).is_some_and(|text| text.parse().is_ok_and(|it: T| shows(it, &text)))
     }
@@ -60,8 +60,8 @@ impl<'a> Rounded<'a> {
     }
 }
 
-/// The nearest float, if the number is a fraction or has an exponent. `None` if that is infinite, if it is 0 for another
-/// number, or if it changes an integer.
+/// Parses a number into the nearest float. `None` if that is infinite, if it is 0 for a number that is not, or if it changes a number
+/// that is written as an integer.
 pub(crate) fn nearest<T: Float>(text: &str) -> Option<T> {
     let near: T = text.parse().ok()?;
     let wide: f64 = near.into();
@@ -80,7 +80,7 @@ pub(crate) fn shows(float: impl Float, text: &str) -> bool {
     significant(text) == significant(&format!("{float:e}"))
 }
 
-/// Whether a parsed value prints a number in another way than its text does.
+/// Whether parsing and printing `json` would spell one of its numbers differently.
 pub(crate) fn is_respelled(json: &str) -> bool {
     doubles(json).any(|(text, it)| Number::from_f64(it).is_none_or(|it| it.to_string() != text))
 }
@@ -111,7 +111,7 @@ pub(crate) fn is_leap_second(time: &str) -> bool {
     clock.bytes().filter(|it| *it != b':').take_while(u8::is_ascii_digit).skip(4).eq(*b"60")
 }
 
-/// The numbers that parse to a double.
+/// The numbers in a JSON text that parse to a double and not to an integer, each with its text.
 fn doubles(json: &str) -> impl Iterator<Item = (&str, f64)> {
     let mut is_quoted = false;
     let mut is_escaped = false;

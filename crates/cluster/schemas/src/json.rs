@@ -29,13 +29,13 @@ use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 use crate::size;
 use crate::table::{Cell, Column};
 use crate::values;
-use nodes::{At, Id, Nodes};
+use nodes::{Id, NodeRef, Nodes};
 
 #[derive(Debug)]
 pub(crate) struct Schema {
     nodes: Nodes,
     root: Id,
-    /// The dynamic anchors that share a name. With them, the target of a reference depends on the way to it.
+    /// The dynamic anchors that share a name. With them, the target of a reference depends on the path that leads to it.
     overrides: Vec<Id>,
     document: Value,
     table: rows::Table,
@@ -74,10 +74,10 @@ impl Schema {
         }
 
         let mut is_same = self.overrides.len() == writer.overrides.len();
-        for (&own, &other) in
+        for (&of_reader, &of_writer) in
             self.overrides.iter().zip(&writer.overrides).chain([(&self.root, &writer.root)])
         {
-            is_same &= same::is_same(self.nodes.at(own), writer.nodes.at(other), budget)?;
+            is_same &= same::is_same(self.nodes.at(of_reader), writer.nodes.at(of_writer), budget)?;
         }
 
         Ok(Vec::from_iter((!is_same).then(|| {
@@ -121,7 +121,7 @@ impl Schema {
         self.table.row(self.decode(payload)?, text)
     }
 
-    fn top(&self) -> At<'_> {
+    fn top(&self) -> NodeRef<'_> {
         self.nodes.at(self.root)
     }
 }

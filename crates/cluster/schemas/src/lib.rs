@@ -18,17 +18,17 @@ use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
 
 use self::avro::schema;
-use self::digits::{Rounded, is_respelled, repeats_a_name};
+use self::digits::{RoundedNumbers, is_respelled, repeats_a_name};
 
 pub use outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 pub use table::{Cell, Column, ColumnType};
 
 /// A parsed schema, with all that it uses.
 #[derive(Debug)]
-pub struct Schema(Parsed);
+pub struct Schema(AnySchema);
 
 #[derive(Debug)]
-enum Parsed {
+enum AnySchema {
     Avro(schema::Schema),
     Protobuf(crate::protobuf::schema::Schema),
     Json(json::Schema),
@@ -37,24 +37,24 @@ enum Parsed {
 macro_rules! each {
     ($schema:expr, $it:ident => $body:expr) => {
         match &$schema.0 {
-            Parsed::Avro($it) => $body,
-            Parsed::Protobuf($it) => $body,
-            Parsed::Json($it) => $body,
+            AnySchema::Avro($it) => $body,
+            AnySchema::Protobuf($it) => $body,
+            AnySchema::Json($it) => $body,
         }
     };
 }
 
 impl Schema {
-    /// Each import comes after those that it uses itself.
+    /// Parses a schema of any format. Each of `imports` must come after those that it uses itself.
     pub fn parse(format: Format, text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         size::check_size(text, imports)?;
         let text = text.trim_start_matches('\u{feff}');
         Ok(Schema(match format {
-            Format::Avro => Parsed::Avro(schema::Schema::parse(text, imports)?),
+            Format::Avro => AnySchema::Avro(schema::Schema::parse(text, imports)?),
             Format::Protobuf => {
-                Parsed::Protobuf(crate::protobuf::schema::Schema::parse(text, imports)?)
+                AnySchema::Protobuf(crate::protobuf::schema::Schema::parse(text, imports)?)
             }
-            Format::Json => Parsed::Json(json::Schema::parse(text, imports)?),
+            Format::Json => AnySchema::Json(json::Schema::parse(text, imports)?),
         }))
     }
 
@@ -62,9 +62,9 @@ impl Schema {
     #[must_use]
     pub fn format(&self) -> Format {
         match self.0 {
-            Parsed::Avro(_) => Format::Avro,
-            Parsed::Protobuf(_) => Format::Protobuf,
-            Parsed::Json(_) => Format::Json,
+            AnySchema::Avro(_) => Format::Avro,
+            AnySchema::Protobuf(_) => Format::Protobuf,
+            AnySchema::Json(_) => Format::Json,
         }
     }
 
@@ -90,7 +90,7 @@ impl Schema {
     #[must_use]
     pub fn written_out(&self) -> Option<Vec<u8>> {
         match &self.0 {
-            Parsed::Avro(it) => it.written_out(),
+            AnySchema::Avro(it) => it.written_out(),
             _ => None,
         }
     }
@@ -99,7 +99,7 @@ impl Schema {
     #[must_use]
     pub fn serialized(&self) -> Option<String> {
         match &self.0 {
-            Parsed::Protobuf(it) => Some(it.serialized()),
+            AnySchema::Protobuf(it) => Some(it.serialized()),
             _ => None,
         }
     }
@@ -107,9 +107,11 @@ impl Schema {
     /// Why this schema cannot read all that `writer` writes. Empty if it can.
     pub fn breaks(&self, writer: &Schema, budget: &mut Budget) -> Result<Vec<Break>, TooMuchWork> {
         match (&self.0, &writer.0) {
-            (Parsed::Avro(reader), Parsed::Avro(writer)) => reader.breaks(writer, budget),
-            (Parsed::Protobuf(reader), Parsed::Protobuf(writer)) => reader.breaks(writer, budget),
-            (Parsed::Json(reader), Parsed::Json(writer)) => reader.breaks(writer, budget),
+            (AnySchema::Avro(reader), AnySchema::Avro(writer)) => reader.breaks(writer, budget),
+            (AnySchema::Protobuf(reader), AnySchema::Protobuf(writer)) => {
+                reader.breaks(writer, budget)
+            }
+            (AnySchema::Json(reader), AnySchema::Json(writer)) => reader.breaks(writer, budget),
             _ => Ok(vec![Break {
                 rule: "SCHEMA_TYPE_CHANGED",
                 path: String::new(),
@@ -131,8 +133,8 @@ impl Schema {
     /// A payload as JSON text. It keeps the numbers of a JSON document as they are written, and a name that occurs twice.
     pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, Misfit> {
         let value = self.decode(payload)?;
-        let own = str::from_utf8(payload).ok().filter(|_| matches!(self.0, Parsed::Json(_)));
-        match own.filter(|it| is_respelled(it) || repeats_a_name(&value, it)) {
+        let json = str::from_utf8(payload).ok().filter(|_| matches!(self.0, AnySchema::Json(_)));
+        match json.filter(|it| is_respelled(it) || repeats_a_name(&value, it)) {
             Some(it) => {
                 RawValue::from_string(forms::json::compact(it.trim_start_matches('\u{feff}')))
             }
@@ -158,10 +160,12 @@ impl Schema {
             return Err(Misfit::at("", "an object has the same name twice"));
         }
         match (&self.0, message) {
-            (Parsed::Protobuf(it), _) => it.encode(value, message, &Rounded::of(text)),
-            (Parsed::Avro(it), None) => it.encode(value, &Rounded::of(text)),
-            (Parsed::Json(it), None) if !is_respelled(text) => it.encode(value),
-            (Parsed::Json(it), None) => it.encode(value).map(|_| forms::json::compact(text).into()),
+            (AnySchema::Protobuf(it), _) => it.encode(value, message, &RoundedNumbers::of(text)),
+            (AnySchema::Avro(it), None) => it.encode(value, &RoundedNumbers::of(text)),
+            (AnySchema::Json(it), None) if !is_respelled(text) => it.encode(value),
+            (AnySchema::Json(it), None) => {
+                it.encode(value).map(|_| forms::json::compact(text).into())
+            }
             _ => Err(Misfit::at("", "only a Protobuf schema has messages to choose from")),
         }
     }
@@ -169,7 +173,7 @@ impl Schema {
     /// The number of the payload's table. A Protobuf schema has one for each message, and other schemas only number 0.
     pub fn table_of(&self, payload: &[u8]) -> Result<usize, Misfit> {
         match &self.0 {
-            Parsed::Protobuf(it) => it.table_of(payload),
+            AnySchema::Protobuf(it) => it.table_of(payload),
             _ => Ok(0),
         }
     }
@@ -178,9 +182,9 @@ impl Schema {
     #[must_use]
     pub fn columns(&self, table: usize) -> Vec<Column> {
         match &self.0 {
-            Parsed::Avro(it) => it.columns(),
-            Parsed::Protobuf(it) => it.columns(table),
-            Parsed::Json(it) => it.columns(),
+            AnySchema::Avro(it) => it.columns(),
+            AnySchema::Protobuf(it) => it.columns(table),
+            AnySchema::Json(it) => it.columns(),
         }
     }
 
@@ -190,9 +194,9 @@ impl Schema {
     #[must_use]
     pub fn row_is_whole(&self, payload: &[u8]) -> bool {
         match &self.0 {
-            Parsed::Avro(it) => it.row_is_whole(payload),
-            Parsed::Protobuf(it) => it.row_is_whole(payload),
-            Parsed::Json(_) => false,
+            AnySchema::Avro(it) => it.row_is_whole(payload),
+            AnySchema::Protobuf(it) => it.row_is_whole(payload),
+            AnySchema::Json(_) => false,
         }
     }
 

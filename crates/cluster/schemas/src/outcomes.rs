@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::limits::STEPS_MAX;
 use crate::values::{joined, short, shown};
 
-/// Why a text is no schema. A clause in lower case that names the place.
+/// Why a text is not a valid schema, as a clause in lower case that names the location.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Invalid(pub String);

@@ -30,7 +30,7 @@ use self::link::Source;
 use self::messages::Messages;
 use self::print::Order;
 use self::schema::Schema;
-use crate::digits::Rounded;
+use crate::digits::RoundedNumbers;
 use crate::limits::TEXT_BYTES_MAX;
 use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 use crate::table::{Cell, Column};
@@ -93,7 +93,7 @@ impl Schema {
         &self,
         value: &Value,
         message: Option<&str>,
-        rounded: &Rounded<'_>,
+        rounded: &RoundedNumbers<'_>,
     ) -> Result<Vec<u8>, Misfit> {
         let (message, mut payload) = self.messages.choose(message)?;
         payload.extend(encode::Encoder::new(rounded).message(message, value, 0)?);

@@ -5,7 +5,7 @@ use registry::Import;
 use crate::limits::{BUNDLE_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::outcomes::Invalid;
 
-/// The stored text can be longer than the submitted one, and it must parse again.
+/// Checks the size of a schema's stored text. That can be longer than the submitted one, and it must parse again.
 pub(crate) fn check_stored(text: &str) -> Result<(), Invalid> {
     check_size(text, &[])
 }
@@ -27,7 +27,7 @@ pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), Invalid> 
     Ok(())
 }
 
-/// Full names can make the output far longer than the input.
+/// Checks the length of a printed schema. Full names can make it far longer than the input.
 pub(crate) fn check_length(bytes: usize) -> Result<(), Invalid> {
     if bytes > BUNDLE_BYTES_MAX {
         return Err(Invalid(format!(

@@ -11,7 +11,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Value, String> {
     serde_json::from_slice(bytes).map_err(|error| format!("it is not JSON: {error}"))
 }
 
-/// Counts before the parser allocates anything.
+/// Checks the depth and the number of values of a JSON text, before the parser allocates anything.
 fn check_bounds(bytes: &[u8]) -> Result<(), String> {
     let mut depth = 0_usize;
     let mut values = 0_usize;

@@ -36,10 +36,11 @@ struct Comparison<'a> {
     budget: &'a mut Budget,
     /// A pair in progress has no faults yet.
     seen: HashMap<Pair, Vec<Fault<'a>>>,
-    /// Java gives up on such a field, even within a branch that it only tries.
+    /// The first field whose name and aliases match several of the writer's. Java fails on it, even within a branch that it only tries.
     ambiguous: Option<Break>,
 }
 
+/// Lists why `reader` cannot read what `writer` writes. Empty if they are compatible.
 pub(super) fn breaks(
     reader: &Schema,
     writer: &Schema,
@@ -48,16 +49,19 @@ pub(super) fn breaks(
     let pair = (reader.root, writer.root);
     let reader = &reader.types;
     let writer = &writer.types;
-    let mut it = Comparison { reader, writer, budget, seen: HashMap::new(), ambiguous: None };
-    it.fits(pair, 0)?;
-    if let Some(ambiguous) = it.ambiguous {
+    let mut comparison =
+        Comparison { reader, writer, budget, seen: HashMap::new(), ambiguous: None };
+    comparison.fits(pair, 0)?;
+    if let Some(ambiguous) = comparison.ambiguous {
         return Ok(vec![ambiguous]);
     }
+
     let top = reader.get(pair.0).named.as_ref().map_or(String::new(), |it| short(it.name.short()));
-    it.explain(pair, top)
+    comparison.explain(pair, top)
 }
 
 impl<'a> Comparison<'a> {
+    /// Whether the reader's type of `pair` can read the writer's. Results for composite types are cached, which also ends recursion.
     fn fits(&mut self, pair: Pair, depth: usize) -> Result<bool, TooMuchWork> {
         self.budget.spend(1)?;
         if depth > WALK_DEPTH_MAX {
@@ -80,19 +84,20 @@ impl<'a> Comparison<'a> {
         Ok(fits)
     }
 
+    /// Finds the incompatibilities of one pair of types, by Avro's rules of schema resolution.
     fn faults(&mut self, pair: Pair, depth: usize) -> Result<Vec<Fault<'a>>, TooMuchWork> {
         let reader = self.reader.get(pair.0);
         let writer = self.writer.get(pair.1);
         let mut faults = Vec::new();
-        if reader.kind.word() == writer.kind.word() && !self.answers_to(reader, writer)? {
+        if reader.kind.word() == writer.kind.word() && !self.names_match(reader, writer)? {
             faults.push(Fault::Name);
         }
 
         match (&reader.kind, &writer.kind) {
-            (Kind::Union(own), Kind::Union(branches)) => {
+            (Kind::Union(of_reader), Kind::Union(branches)) => {
                 for &branch in branches {
                     if !self.fits((pair.0, branch), depth)? {
-                        self.no_branch(own, branch, &mut faults)?;
+                        self.no_branch(of_reader, branch, &mut faults)?;
                     }
                 }
             }
@@ -101,42 +106,44 @@ impl<'a> Comparison<'a> {
                     faults.extend(self.inside("", (pair.0, branch), depth)?);
                 }
             }
-            (Kind::Union(own), _) => {
-                for &branch in own {
+            (Kind::Union(of_reader), _) => {
+                for &branch in of_reader {
                     if self.fits((branch, pair.1), depth)? {
                         return Ok(faults);
                     }
                 }
-                self.no_branch(own, pair.1, &mut faults)?;
+                self.no_branch(of_reader, pair.1, &mut faults)?;
             }
-            (Kind::Array(own), Kind::Array(other)) | (Kind::Map(own), Kind::Map(other)) => {
-                faults.extend(self.inside("[]", (*own, *other), depth)?);
+            (Kind::Array(of_reader), Kind::Array(of_writer))
+            | (Kind::Map(of_reader), Kind::Map(of_writer)) => {
+                faults.extend(self.inside("[]", (*of_reader, *of_writer), depth)?);
             }
-            (Kind::Record(own), Kind::Record(other)) => {
-                for field in &own.fields {
-                    faults.extend(self.field(field, other, pair, depth)?);
+            (Kind::Record(of_reader), Kind::Record(of_writer)) => {
+                for field in &of_reader.fields {
+                    faults.extend(self.field(field, of_writer, pair, depth)?);
                 }
             }
-            (Kind::Enum(own), Kind::Enum(other)) => {
-                self.budget.spend(other.symbols.iter().map(|it| cost(it)).sum())?;
-                if own.default.is_none() && missing(own, other).next().is_some() {
-                    faults.push(Fault::Symbols(own, other));
+            (Kind::Enum(of_reader), Kind::Enum(of_writer)) => {
+                self.budget.spend(of_writer.symbols.iter().map(|it| cost(it)).sum())?;
+                if of_reader.default.is_none() && missing(of_reader, of_writer).next().is_some() {
+                    faults.push(Fault::Symbols(of_reader, of_writer));
                 }
             }
-            (Kind::Fixed(own), Kind::Fixed(other)) if own != other => {
-                faults.push(Fault::Size(*own, *other));
+            (Kind::Fixed(of_reader), Kind::Fixed(of_writer)) if of_reader != of_writer => {
+                faults.push(Fault::Size(*of_reader, *of_writer));
             }
             (Kind::Long, Kind::Int)
             | (Kind::Float, Kind::Int | Kind::Long)
             | (Kind::Double, Kind::Int | Kind::Long | Kind::Float)
             | (Kind::Bytes, Kind::String)
             | (Kind::String, Kind::Bytes) => {}
-            (own, other) if own.word() == other.word() => {}
+            (of_reader, of_writer) if of_reader.word() == of_writer.word() => {}
             _ => faults.push(Fault::Type),
         }
         Ok(faults)
     }
 
+    /// Compares a nested pair of types. If they are incompatible, returns a fault that leads to them by the path element `step`.
     fn inside(
         &mut self,
         step: &'a str,
@@ -146,30 +153,37 @@ impl<'a> Comparison<'a> {
         Ok((!self.fits(pair, depth)?).then_some(Fault::Inside(step, pair)))
     }
 
-    /// Java only says that a branch is missing. The cause is usually in the branch of the same name.
+    /// Records that none of the reader's `branches` reads the type `written`. Java only says that a branch is missing. The cause is
+    /// usually in the branch of the same name, so that branch's faults are added.
     fn no_branch(
         &mut self,
-        own: &[Id],
+        branches: &[Id],
         written: Id,
         faults: &mut Vec<Fault<'a>>,
     ) -> Result<(), TooMuchWork> {
         let name = self.writer.get(written).short_name();
-        self.budget.spend(own.len() * cost(name))?;
-        let twin = own.iter().find(|&&it| self.reader.get(it).short_name() == name);
+        self.budget.spend(branches.len() * cost(name))?;
+        let twin = branches.iter().find(|&&it| self.reader.get(it).short_name() == name);
         faults.push(Fault::NoBranch(written));
         faults.extend(twin.map(|&it| Fault::Inside("", (it, written))));
         Ok(())
     }
 
-    fn answers_to(&mut self, reader: &Type, writer: &Type) -> Result<bool, TooMuchWork> {
-        let (Some(own), Some(other)) = (&reader.named, &writer.named) else { return Ok(true) };
-        self.budget.spend(cost(&own.name.0) + (1 + own.aliases.len()) * cost(&other.name.0))?;
+    /// Whether the reader's type has the writer's name, or an alias for it. Types without names always match.
+    fn names_match(&mut self, reader: &Type, writer: &Type) -> Result<bool, TooMuchWork> {
+        let (Some(of_reader), Some(of_writer)) = (&reader.named, &writer.named) else {
+            return Ok(true);
+        };
+        self.budget.spend(
+            cost(&of_reader.name.0) + (1 + of_reader.aliases.len()) * cost(&of_writer.name.0),
+        )?;
         // In Java, no alias leads from a namespace to a type without one.
-        let is_reachable = own.name.space().is_empty() || !other.name.space().is_empty();
-        Ok(own.name.short() == other.name.short()
-            || (is_reachable && own.aliases.contains(&other.name)))
+        let is_reachable = of_reader.name.space().is_empty() || !of_writer.name.space().is_empty();
+        Ok(of_reader.name.short() == of_writer.name.short()
+            || (is_reachable && of_reader.aliases.contains(&of_writer.name)))
     }
 
+    /// Compares one of the reader's fields with the writer's field of the same name or alias. Without one, it needs a default.
     fn field(
         &mut self,
         field: &'a Field,
@@ -200,6 +214,7 @@ impl<'a> Comparison<'a> {
         }
     }
 
+    /// Follows the recorded faults from the pair `top`, and turns them into at most [`BREAKS_MAX`] messages with their paths.
     fn explain(&mut self, top: Pair, path: String) -> Result<Vec<Break>, TooMuchWork> {
         let mut breaks = Vec::new();
         let mut explained = HashSet::new();
@@ -220,31 +235,32 @@ impl<'a> Comparison<'a> {
         Ok(breaks)
     }
 
+    /// Puts a fault into words: Java's name of the rule, the problem and a fix. `None` for a fault that only leads to others.
     fn worded(&self, fault: Fault<'_>, pair: Pair, mut path: String) -> Option<Break> {
         let reader = self.reader.get(pair.0);
         let writer = self.writer.get(pair.1);
-        let own = reader.described();
-        let other = writer.described();
+        let of_reader = reader.described();
+        let of_writer = writer.described();
         let (rule, problem, fix) = match fault {
             Fault::Inside(..) => return None,
             Fault::Type => (
                 "TYPE_MISMATCH",
-                format!("the writer has {other}, which the reader's {own} cannot read"),
+                format!("the writer has {of_writer}, which the reader's {of_reader} cannot read"),
                 "Keep the type, let the reader have a union of both, or add a new field with a default".to_owned(),
             ),
             Fault::Name => (
                 "NAME_MISMATCH",
-                format!("the reader has {own}, and the writer {other}"),
+                format!("the reader has {of_reader}, and the writer {of_writer}"),
                 format!("Keep the name, or give the reader's type the alias {}", short(writer.full_name())),
             ),
-            Fault::Size(own, other) => (
+            Fault::Size(of_reader, of_writer) => (
                 "FIXED_SIZE_MISMATCH",
-                format!("the reader has {own} bytes, and the writer {other}"),
+                format!("the reader has {of_reader} bytes, and the writer {of_writer}"),
                 "Keep the size, or add a new field with a default".to_owned(),
             ),
-            Fault::Symbols(own, other) => (
+            Fault::Symbols(of_reader, of_writer) => (
                 "MISSING_ENUM_SYMBOLS",
-                format!("the reader's enum lacks {}", listed(missing(own, other))),
+                format!("the reader's enum lacks {}", listed(missing(of_reader, of_writer))),
                 "Keep these symbols in the reader's enum, or give that enum a \"default\"".to_owned(),
             ),
             Fault::NoDefault(field) => {
@@ -270,6 +286,7 @@ impl<'a> Comparison<'a> {
     }
 }
 
+/// The writer's symbols that the reader's enum lacks.
 fn missing<'a>(reader: &'a Enum, writer: &'a Enum) -> impl Iterator<Item = &'a String> {
     writer.symbols.iter().filter(|it| !reader.positions.contains_key(*it))
 }

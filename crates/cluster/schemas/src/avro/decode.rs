@@ -40,7 +40,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
-    /// Avro has no tags, so bytes that are left over are often the only sign of a wrong schema.
+    /// Fails if bytes are left over. Avro has no tags, so they are often the only sign of a wrong schema.
     pub(super) fn finish(self) -> Result<(), Misfit> {
         match self.rest.len() {
             0 => Ok(()),
@@ -53,28 +53,30 @@ impl<'a> Decoder<'a> {
         self.of_branch(id, it, depth)
     }
 
-    /// The value after [`Decoder::branch`] has found its type.
+    /// Decodes a value of the type `id`, for which [`Decoder::branch`] has returned `branch`. Wraps a union's value in an object with
+    /// the branch's name if it would otherwise be encoded as another branch.
     pub(super) fn of_branch(
         &mut self,
         id: Id,
-        it: &'a Type,
+        branch: &'a Type,
         depth: usize,
     ) -> Result<Value, Misfit> {
         let types = self.types;
-        let value = self.of_type(it, depth)?;
+        let value = self.of_type(branch, depth)?;
         let Kind::Union(branches) = types.kind(id) else { return Ok(value) };
         let is_optional =
             branches.len() == 2 && branches.iter().any(|it| matches!(types.kind(*it), Kind::Null));
-        let own = || branches.iter().find(|id| std::ptr::eq(types.get(**id), it));
+        let branch_id = || branches.iter().find(|id| std::ptr::eq(types.get(**id), branch));
 
         if is_optional
-            || !own().is_some_and(|own| self.encoder.needs_wrapper(branches, *own, &value, depth))
+            || !branch_id()
+                .is_some_and(|id| self.encoder.needs_wrapper(branches, *id, &value, depth))
         {
             return Ok(value);
         }
 
-        self.count(it.full_name())?;
-        Ok(Value::Object(Map::from_iter([(it.full_name().to_owned(), value)])))
+        self.count(branch.full_name())?;
+        Ok(Value::Object(Map::from_iter([(branch.full_name().to_owned(), value)])))
     }
 
     /// The type of the next value. For a union, this reads the number of the branch.
@@ -84,7 +86,8 @@ impl<'a> Decoder<'a> {
         Ok(self.types.get(*self.one_of(branches, "the union has no branch")?))
     }
 
-    pub(super) fn of_type(&mut self, it: &'a Type, depth: usize) -> Result<Value, Misfit> {
+    /// Decodes a value of a type that is not a union, within the limits on depth and on the number of values.
+    pub(super) fn of_type(&mut self, ty: &'a Type, depth: usize) -> Result<Value, Misfit> {
         self.values += 1;
         if self.values > self.values_max {
             return Err(Misfit::at(
@@ -93,33 +96,33 @@ impl<'a> Decoder<'a> {
             ));
         }
 
-        if depth >= DEPTH_MAX && it.kind.has_parts() {
+        if depth >= DEPTH_MAX && ty.kind.has_parts() {
             return Err(Misfit::at("", too_deep()));
         }
 
-        match &it.kind {
+        match &ty.kind {
             Kind::Array(items) => self.array(*items, depth + 1),
             Kind::Map(values) => self.map(*values, depth + 1),
             Kind::Record(record) => self.record(record, depth + 1),
-            _ => self.scalar(it),
+            _ => self.scalar(ty),
         }
     }
 
-    fn scalar(&mut self, it: &'a Type) -> Result<Value, Misfit> {
-        Ok(match &it.kind {
+    fn scalar(&mut self, ty: &'a Type) -> Result<Value, Misfit> {
+        Ok(match &ty.kind {
             Kind::Boolean => self.boolean()?.into(),
             Kind::Int | Kind::Long => {
                 let number =
-                    if let Kind::Int = it.kind { self.int()?.into() } else { self.long()? };
-                let text = it.logical.and_then(|it| it.time_text(number));
+                    if let Kind::Int = ty.kind { self.int()?.into() } else { self.long()? };
+                let text = ty.logical.and_then(|logical| logical.time_text(number));
                 text.map_or(number.into(), Value::String)
             }
-            // The way through text keeps 0.1 from becoming 0.10000000149011612.
+            // Converting through text keeps 0.1 from becoming 0.10000000149011612.
             Kind::Float => float(self.float()?.to_string().parse().unwrap_or(f64::NAN)),
             Kind::Double => float(self.double()?),
             Kind::String => self.string()?.into(),
             Kind::Enum(it) => self.symbol(it)?.into(),
-            Kind::Bytes | Kind::Fixed(_) => match (self.bytes(&it.kind)?, it.logical) {
+            Kind::Bytes | Kind::Fixed(_) => match (self.bytes(&ty.kind)?, ty.logical) {
                 (bytes, Some(Logical::Decimal(decimal))) => {
                     let text = decimal.text(bytes);
                     let text =
@@ -176,6 +179,8 @@ impl<'a> Decoder<'a> {
         Ok(count.unsigned_abs())
     }
 
+    /// Counts text that comes from the schema towards the limit of the decoded size, so that a small payload cannot expand without
+    /// bound.
     fn count(&mut self, text: &str) -> Result<(), Misfit> {
         self.text_bytes += text.len();
         let bytes_max = self.values_max * BYTES_PER_VALUE;
@@ -185,6 +190,7 @@ impl<'a> Decoder<'a> {
         Ok(())
     }
 
+    /// Reads an index, and returns that item of `list`. `lack` begins the error for an index out of range.
     fn one_of<T>(&mut self, list: &'a [T], lack: &str) -> Result<&'a T, Misfit> {
         let number = self.long()?;
         let found = usize::try_from(number).ok().and_then(|it| list.get(it));

@@ -12,14 +12,14 @@ use crate::values::shown;
 /// JSON has no number for these.
 pub(super) const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
-/// The default of a float or a double may be a number in a string.
+/// Returns a field's default. For a float or a double, a finite number in a string becomes that number.
 pub(super) fn read(kind: &Kind, json: &Value) -> Value {
     let text = json.as_str().filter(|_| matches!(kind, Kind::Float | Kind::Double));
     let number = text.and_then(|it| it.trim().parse::<f64>().ok()).filter(|it| it.is_finite());
     number.map_or_else(|| json.clone(), Value::from)
 }
 
-/// `owner` is the field's record, once its definition has ended.
+/// Fails if a field's default does not fit its type. `owner` is the field's record, once its definition has ended.
 pub(super) fn check(
     types: &Types,
     owner: Option<Id>,
@@ -48,6 +48,7 @@ struct Check<'a> {
 }
 
 impl Check<'_> {
+    /// Whether `value` is a valid default for a field. `NaN` and the infinities are valid only as the field's own default.
     fn field(&mut self, field: &Field, value: &Value, depth: usize) -> Result<bool, String> {
         let is_float = matches!(self.types.kind(field.id), Kind::Float | Kind::Double);
         let is_own = field.default.as_ref().is_some_and(|it| std::ptr::eq(it, value));
@@ -57,6 +58,7 @@ impl Check<'_> {
         self.fits(field.id, value, depth)
     }
 
+    /// Whether `value` is a valid default for the type `id`.
     fn fits(&mut self, id: Id, value: &Value, depth: usize) -> Result<bool, String> {
         if depth > WALK_DEPTH_MAX || self.budget.spend(1).is_err() {
             return Err("the default is too deep or too large to check".to_owned());

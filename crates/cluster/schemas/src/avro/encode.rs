@@ -1,7 +1,7 @@
 //! From JSON to Avro's binary form.
 //!
-//! It takes what the decoder gives, and also numbers for logical types and wrapped unions such as `{"int": 1}`. A value
-//! that can be read both ways counts as unwrapped, unless the decoder needs that wrapper.
+//! It accepts what the decoder produces, and also numbers for logical types and wrapped unions such as `{"int": 1}`. A value that can
+//! be read both ways counts as unwrapped, unless the decoder needs that wrapper.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_PAD_INDIFFERENT;
@@ -11,7 +11,7 @@ use super::defaults::NOT_FINITE;
 use super::logical::{uuid_bytes, widened};
 use super::schema::Schema;
 use super::types::{Id, Kind, Logical, Record, Type, Types};
-use crate::digits::{Float, Rounded};
+use crate::digits::{Float, RoundedNumbers};
 use crate::limits::{DECODED_BYTES_MAX, DEPTH_MAX};
 use crate::outcomes::{Budget, Misfit, expected};
 use crate::values::{integer, listed, too_deep};
@@ -19,7 +19,7 @@ use crate::values::{integer, listed, too_deep};
 pub(super) fn encode(
     schema: &Schema,
     value: &Value,
-    rounded: &Rounded<'_>,
+    rounded: &RoundedNumbers<'_>,
 ) -> Result<Vec<u8>, Misfit> {
     let mut encoder = Encoder { rounded: Some(rounded), ..Encoder::new(schema) };
     encoder.value(schema.root, value, 0)?;
@@ -28,7 +28,7 @@ pub(super) fn encode(
 
 pub(super) struct Encoder<'a> {
     types: &'a Types,
-    rounded: Option<&'a Rounded<'a>>,
+    rounded: Option<&'a RoundedNumbers<'a>>,
     out: Vec<u8>,
     is_raw: bool,
     /// The value comes from the schema, where bytes are characters up to 255 and logical types do not count.
@@ -51,33 +51,34 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// Whether a value of one branch needs a wrapper, because it does not show that branch.
+    /// Whether the decoder must wrap `value`, which belongs to the union's branch `branch`, in an object with that branch's name. It
+    /// must if the bare value could be encoded as another branch, or be taken for a wrapper.
     pub(super) fn needs_wrapper(
         &mut self,
         branches: &[Id],
-        own: Id,
+        branch: Id,
         value: &Value,
         depth: usize,
     ) -> bool {
         let types = self.types;
-        let place =
+        let precedence =
             |id: Id| Some((rank(types.get(id), value)?, branches.iter().position(|it| *it == id)));
-        let Some(first) = place(own).filter(|_| self.spend(branches.len()).is_ok()) else {
+        let Some(first) = precedence(branch).filter(|_| self.spend(branches.len()).is_ok()) else {
             return true;
         };
 
         // Of two named types that look alike, both get their names.
         let is_named = |id: Id| types.get(id).named.is_some();
         let is_rival = |id: Id| {
-            let is_alike = |rank: u8| rank == first.0 && is_named(id) && is_named(own);
-            id != own && place(id).is_some_and(|it| it < first || is_alike(it.0))
+            let is_alike = |rank: u8| rank == first.0 && is_named(id) && is_named(branch);
+            id != branch && precedence(id).is_some_and(|it| it < first || is_alike(it.0))
         };
         branches.iter().any(|id| is_rival(*id) && self.fits(*id, value, depth))
             || self.is_wrapper(branches, value, depth)
             || self.is_spent
     }
 
-    /// Whether the decoder would give this value as a wrapper.
+    /// Whether `value` is an object such as `{"int": 1}` that the decoder would produce as the wrapper of one of `branches`.
     fn is_wrapper(&mut self, branches: &[Id], value: &Value, depth: usize) -> bool {
         let Some((key, inner)) = only_entry(value) else { return false };
         let named = branches.iter().find(|it| self.types.get(**it).full_name() == key);
@@ -86,6 +87,7 @@ impl<'a> Encoder<'a> {
         })
     }
 
+    /// Whether `value` can be encoded as the type `id`. It leaves the output unchanged.
     fn fits(&mut self, id: Id, value: &Value, depth: usize) -> bool {
         let start = self.out.len();
         let fits = self.value(id, value, depth).is_ok();
@@ -98,10 +100,11 @@ impl<'a> Encoder<'a> {
         if self.is_spent { Err(Misfit::at("", "it is too large to encode")) } else { Ok(()) }
     }
 
+    /// Appends the encoding of `value` as the type `id`.
     fn value(&mut self, id: Id, value: &Value, depth: usize) -> Result<(), Misfit> {
         self.spend(1 + value.as_str().map_or(0, |it| it.len() / 64))?;
-        let it = self.types.get(id);
-        match (&it.kind, value) {
+        let ty = self.types.get(id);
+        match (&ty.kind, value) {
             (Kind::Union(branches), _) => return self.union(branches, value, depth),
             (kind, _) if depth >= DEPTH_MAX && kind.has_parts() => {
                 return Err(Misfit::at("", too_deep()));
@@ -114,7 +117,9 @@ impl<'a> Encoder<'a> {
                 for (index, item) in items.iter().enumerate() {
                     self.value(*id, item, depth + 1).map_err(|it| it.in_item(index))?;
                 }
-                self.out.extend((!items.is_empty()).then_some(0));
+                if !items.is_empty() {
+                    self.out.push(0);
+                }
             }
             (Kind::Map(id), Value::Object(object)) => {
                 self.count(object.len());
@@ -123,17 +128,20 @@ impl<'a> Encoder<'a> {
                     self.bytes(key.as_bytes());
                     self.value(*id, item, depth + 1).map_err(|it| it.in_field(key))?;
                 }
-                self.out.extend((!object.is_empty()).then_some(0));
+                if !object.is_empty() {
+                    self.out.push(0);
+                }
             }
             _ => {
                 let before = self.out.len();
-                self.scalar(it, value).ok_or_else(|| expected(self.wanted(it), value))?;
+                self.scalar(ty, value).ok_or_else(|| expected(self.wanted(ty), value))?;
                 self.spend((self.out.len() - before) / 64)?;
             }
         }
         Ok(())
     }
 
+    /// Appends the fields of a record in the schema's order, with defaults for the missing ones. An unknown field is an error.
     fn record(
         &mut self,
         record: &Record,
@@ -165,6 +173,8 @@ impl<'a> Encoder<'a> {
         Ok(())
     }
 
+    /// Appends the index of the first branch that can take `value`, and then the value. It tries the branches in the order of [`rank`],
+    /// and then the branch that a wrapper names.
     fn union(&mut self, branches: &[Id], value: &Value, depth: usize) -> Result<(), Misfit> {
         self.spend(branches.len())?;
         let types = self.types;
@@ -206,26 +216,28 @@ impl<'a> Encoder<'a> {
         Err(misfit.unwrap_or_else(|| expected(format!("one of {}", names()), value)))
     }
 
-    fn scalar(&mut self, it: &Type, value: &Value) -> Option<()> {
-        match &it.kind {
+    /// Appends a value of a type without parts. `None` if it does not fit.
+    fn scalar(&mut self, ty: &Type, value: &Value) -> Option<()> {
+        match &ty.kind {
             Kind::Null => value.as_null()?,
             Kind::Boolean => self.out.push(value.as_bool()?.into()),
-            Kind::Int => self.long(i32::try_from(self.whole(it, value)?).ok()?.into()),
-            Kind::Long => self.long(self.whole(it, value)?),
+            Kind::Int => self.long(i32::try_from(self.whole(ty, value)?).ok()?.into()),
+            Kind::Long => self.long(self.whole(ty, value)?),
             Kind::Float => self.out.extend(self.float::<f32>(value)?.to_le_bytes()),
             Kind::Double => self.out.extend(self.float::<f64>(value)?.to_le_bytes()),
             Kind::String => self.bytes(value.as_str()?.as_bytes()),
             Kind::Enum(it) => self.count(*it.positions.get(value.as_str()?)?),
-            Kind::Bytes if self.is_raw => self.out = self.binary(it, value)?,
-            Kind::Bytes => self.bytes(&self.binary(it, value)?),
+            Kind::Bytes if self.is_raw => self.out = self.binary(ty, value)?,
+            Kind::Bytes => self.bytes(&self.binary(ty, value)?),
             Kind::Fixed(size) => {
-                self.out.extend(self.binary(it, value).filter(|it| it.len() == *size)?);
+                self.out.extend(self.binary(ty, value).filter(|bytes| bytes.len() == *size)?);
             }
             _ => return None,
         }
         Some(())
     }
 
+    /// Whether the type `id` is a float or a double that would lose digits of `value`.
     fn rounds(&self, id: Id, value: &Value) -> bool {
         match (self.types.kind(id), self.rounded, value) {
             (Kind::Float, Some(it), Value::Number(number)) => !it.survives::<f32>(number),
@@ -244,16 +256,18 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    fn whole(&self, it: &Type, value: &Value) -> Option<i64> {
+    /// The integer for a JSON number, or for the text of a logical date or time. `None` if parsing has rounded the number.
+    fn whole(&self, ty: &Type, value: &Value) -> Option<i64> {
         match value {
-            Value::String(text) => it.logical?.time_number(text),
+            Value::String(text) => ty.logical?.time_number(text),
             Value::Number(number) if self.rounded.is_some_and(|it| it.has(number)) => None,
             _ => integer(value)?.try_into().ok(),
         }
     }
 
-    fn binary(&self, it: &Type, value: &Value) -> Option<Vec<u8>> {
-        match it.logical {
+    /// The bytes for a value of the type `bytes` or `fixed`: from a default's characters, a decimal, a UUID or base64.
+    fn binary(&self, ty: &Type, value: &Value) -> Option<Vec<u8>> {
+        match ty.logical {
             _ if self.is_default => value.as_str()?.chars().map(|it| it.try_into().ok()).collect(),
             Some(Logical::Decimal(decimal)) => {
                 let bytes = match value {
@@ -263,7 +277,7 @@ impl<'a> Encoder<'a> {
                     })?,
                     _ => decimal.bytes(value.as_str()?)?,
                 };
-                match it.kind {
+                match ty.kind {
                     Kind::Fixed(size) if size <= DECODED_BYTES_MAX => widened(&bytes, size),
                     _ => Some(bytes),
                 }
@@ -273,15 +287,16 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    fn wanted(&self, it: &Type) -> String {
-        match (&it.kind, it.logical) {
-            (_, _) if self.is_default => format!("a default that fits {}", it.described()),
+    /// Describes the values that a type accepts, for an error message.
+    fn wanted(&self, ty: &Type) -> String {
+        match (&ty.kind, ty.logical) {
+            (_, _) if self.is_default => format!("a default that fits {}", ty.described()),
             (_, Some(logical)) => logical.described(),
             (Kind::Enum(it), _) => format!("one of {}", listed(&it.symbols)),
-            (Kind::Float | Kind::Double, _) => format!("a number that fits {}", it.described()),
+            (Kind::Float | Kind::Double, _) => format!("a number that fits {}", ty.described()),
             (Kind::Bytes, _) => "bytes in base64".to_owned(),
             (Kind::Fixed(size), _) => format!("{size} bytes in base64"),
-            _ => it.described(),
+            _ => ty.described(),
         }
     }
 
@@ -311,7 +326,8 @@ fn only_entry(value: &Value) -> Option<(&String, &Value)> {
     value.as_object().filter(|it| it.len() == 1)?.iter().next()
 }
 
-/// Whether the decoder gives exactly this text. A timestamp also takes a date, and a decimal takes other scales.
+/// Whether the decoder prints exactly `text` for a value of this logical type. The encoder also accepts other spellings, such as
+/// another scale of a decimal.
 fn prints_as(logical: Logical, text: &str) -> bool {
     let printed = match logical {
         // Ranking has no budget, so it does not read a long text for each branch.
@@ -322,7 +338,8 @@ fn prints_as(logical: Logical, text: &str) -> bool {
     printed.is_some_and(|it| it == text)
 }
 
-/// How well a branch suits an unwrapped value. The lowest ranks keep the value as it is. `None` cannot take it.
+/// How well a union's branch suits an unwrapped value: lower is better, and the lowest ranks keep the value as it is. `None` if the
+/// branch cannot take it.
 fn rank(branch: &Type, value: &Value) -> Option<u8> {
     let is_logical = branch.logical.is_some();
     Some(match (&branch.kind, value) {

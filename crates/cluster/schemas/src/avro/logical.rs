@@ -33,6 +33,7 @@ impl Logical {
         })
     }
 
+    /// The unit of a time or date, in nanoseconds.
     fn unit(self) -> i64 {
         match self {
             Logical::Time(unit) | Logical::Timestamp(unit) | Logical::LocalTimestamp(unit) => unit,
@@ -113,6 +114,7 @@ fn epoch() -> DateTime {
 }
 
 impl Decimal {
+    /// Reads `precision` and `scale`. `None` if they are invalid, or too large for a fixed type.
     fn of(kind: &Kind, properties: &Map<String, Value>) -> Option<Decimal> {
         let number = |json: &Value| usize::try_from(json.as_u64()?).ok();
         let precision = number(properties.get("precision")?)?;

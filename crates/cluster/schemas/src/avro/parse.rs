@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 
 use super::comments;
 use super::defaults;
-use super::types::{Enum, Field, Id, Kind, Logical, Name, Named, Record, Type, Types};
+use super::types::{Enum, Field, Id, Kind, Logical, Name, Record, Type, TypeName, Types};
 use crate::limits::NAMES_BYTES_MAX;
 use crate::outcomes::Budget;
 use crate::values::{self, short, shown};
@@ -22,7 +22,7 @@ const FIXED_BYTES_MAX: usize = (1 << 31) - 9;
 
 type Object = Map<String, Value>;
 
-/// Errors are clauses.
+/// Parses Avro schemas. Each error is a clause in lower case.
 #[derive(Default)]
 pub(super) struct Parser {
     pub(super) types: Types,
@@ -36,9 +36,9 @@ impl Parser {
     pub(super) fn document(&mut self, text: &str) -> Result<Id, String> {
         let first = self.types.len();
         let root = self.schema(&values::parse(&comments::blanked(text))?, "")?;
-        let own = (first..self.types.len()).map(Id);
+        let new_ids = (first..self.types.len()).map(Id);
         let mut targets = HashMap::new();
-        for id in own.clone() {
+        for id in new_ids.clone() {
             if let Kind::Forward(name) = self.types.kind(id) {
                 let unknown = || format!("the type {} is not defined", short(name));
                 targets.insert(id, *self.known.get(name).ok_or_else(unknown)?);
@@ -46,7 +46,7 @@ impl Parser {
         }
 
         self.types.redirect(first, &targets);
-        for id in own {
+        for id in new_ids {
             match self.types.kind(id) {
                 Kind::Union(branches) => self.check_union(branches)?,
                 Kind::Record(record) => {
@@ -62,6 +62,7 @@ impl Parser {
         Ok(targets.get(&root).copied().unwrap_or(root))
     }
 
+    /// Fails if two branches of a union have the same name.
     fn check_union(&self, branches: &[Id]) -> Result<(), String> {
         let mut names = HashSet::new();
         for branch in branches.iter().map(|&it| self.types.get(it)) {
@@ -72,15 +73,16 @@ impl Parser {
         Ok(())
     }
 
-    fn schema(&mut self, json: &Value, space: &str) -> Result<Id, String> {
+    /// Parses one type. `namespace` is that of the enclosing named type.
+    fn schema(&mut self, json: &Value, namespace: &str) -> Result<Id, String> {
         match json {
-            Value::String(name) => self.find(name, space),
-            Value::Object(object) => self.object(object, space),
+            Value::String(name) => self.find(name, namespace),
+            Value::Object(object) => self.object(object, namespace),
             Value::Array(branches) if branches.iter().any(Value::is_array) => {
                 Err("a union has another union as a branch".to_owned())
             }
             Value::Array(branches) => {
-                let ids = branches.iter().map(|it| self.schema(it, space));
+                let ids = branches.iter().map(|it| self.schema(it, namespace));
                 let union = Kind::Union(ids.collect::<Result<_, _>>()?);
                 Ok(self.types.push(Type::plain(union)))
             }
@@ -88,28 +90,30 @@ impl Parser {
         }
     }
 
-    fn find(&mut self, word: &str, space: &str) -> Result<Id, String> {
+    /// Resolves a type's name: to a primitive, to a type that is defined already, or else to a forward reference.
+    fn find(&mut self, word: &str, namespace: &str) -> Result<Id, String> {
         if let Some(kind) = Kind::primitive(word) {
             return Ok(self.types.push(Type::plain(kind)));
         }
-        let full = self.qualified(word, space)?;
+        let full = self.qualified(word, namespace)?;
         match self.known.get(&full).or_else(|| self.known.get(word)) {
             Some(&id) => Ok(id),
             None => Ok(self.types.push(Type::plain(Kind::Forward(full)))),
         }
     }
 
-    fn qualified(&mut self, word: &str, space: &str) -> Result<String, String> {
-        self.names_bytes += word.len() + space.len();
+    /// Prefixes `word` with the namespace unless it has one, and counts it towards the limit on names.
+    fn qualified(&mut self, word: &str, namespace: &str) -> Result<String, String> {
+        self.names_bytes += word.len() + namespace.len();
         if self.names_bytes > NAMES_BYTES_MAX {
             return Err(format!("its full names have more than {NAMES_BYTES_MAX} bytes"));
         }
-        let is_full = space.is_empty() || word.contains('.');
-        Ok(if is_full { word.to_owned() } else { format!("{space}.{word}") })
+        let is_full = namespace.is_empty() || word.contains('.');
+        Ok(if is_full { word.to_owned() } else { format!("{namespace}.{word}") })
     }
 
-    fn name(&mut self, word: &str, space: &str) -> Result<Name, String> {
-        let full = self.qualified(word, space)?;
+    fn name(&mut self, word: &str, namespace: &str) -> Result<Name, String> {
+        let full = self.qualified(word, namespace)?;
         let name = Name(match full.rsplit_once('.') {
             Some(("", bare)) => bare.to_owned(),
             _ => full,
@@ -117,24 +121,26 @@ impl Parser {
         check_word(name.short()).map(|()| name)
     }
 
-    fn object(&mut self, object: &Object, space: &str) -> Result<Id, String> {
+    /// Parses a type that is written as a JSON object, and defines its name if it has one.
+    fn object(&mut self, object: &Object, namespace: &str) -> Result<Id, String> {
         let word = text(object, "type").ok_or("a type needs \"type\" with a string")?;
         let part = |key| object.get(key).ok_or_else(|| format!("the {word} needs \"{key}\""));
         let is_named = matches!(word, "record" | "error" | "enum" | "fixed");
-        let named = if is_named { Some(Box::new(self.named(object, word, space)?)) } else { None };
+        let named =
+            if is_named { Some(Box::new(self.named(object, word, namespace)?)) } else { None };
         let in_type = |problem: String| match &named {
             Some(it) => format!("{word} {}: {problem}", short(&it.name.0)),
             None => problem,
         };
         let kind = match (word, &named) {
-            ("array", _) => Kind::Array(self.schema(part("items")?, space)?),
-            ("map", _) => Kind::Map(self.schema(part("values")?, space)?),
+            ("array", _) => Kind::Array(self.schema(part("items")?, namespace)?),
+            ("map", _) => Kind::Map(self.schema(part("values")?, namespace)?),
             ("enum", _) => symbols(object).map_err(in_type)?,
             ("fixed", _) => size(object).map_err(in_type)?,
             (_, Some(named)) => self.record(object, &named.name, word == "error")?,
             _ => match Kind::primitive(word) {
                 Some(kind) => kind,
-                None => return self.find(word, space),
+                None => return self.find(word, namespace),
             },
         };
 
@@ -154,19 +160,20 @@ impl Parser {
         if is_named { self.define(id) } else { Ok(id) }
     }
 
-    fn named(&mut self, object: &Object, word: &str, space: &str) -> Result<Named, String> {
+    /// Reads the name, the doc and the aliases of a record, an enum or a fixed type. `word` says which of them it is.
+    fn named(&mut self, object: &Object, word: &str, namespace: &str) -> Result<TypeName, String> {
         let given = text(object, "name").ok_or_else(|| format!("the {word} needs a \"name\""))?;
-        let name = self.name(given, text(object, "namespace").unwrap_or(space))?;
+        let name = self.name(given, text(object, "namespace").unwrap_or(namespace))?;
         name.0.split('.').try_for_each(check_word)?;
         if Kind::primitive(&name.0).is_some() {
             return Err(format!("the {word} has the name of the primitive type {}", name.0));
         }
         let names = aliases(object)?.into_iter().map(|it| self.name(it, name.space()));
         let aliases = distinct(names.collect::<Result<_, _>>()?);
-        Ok(Named { name, doc: text(object, "doc").map(str::to_owned), aliases })
+        Ok(TypeName { name, doc: text(object, "doc").map(str::to_owned), aliases })
     }
 
-    /// A second definition of a name must equal the first.
+    /// Registers the name of the type `id`, and returns the id of its first definition. A second definition must equal the first.
     fn define(&mut self, id: Id) -> Result<Id, String> {
         let name = self.types.get(id).full_name();
         let first = *self.known.entry(name.to_owned()).or_insert(id);
@@ -193,9 +200,9 @@ impl Parser {
         Ok(Kind::Record(Box::new(Record { is_error, first_inner, fields, positions })))
     }
 
-    fn field(&mut self, object: &Object, name: &str, space: &str) -> Result<Field, String> {
+    fn field(&mut self, object: &Object, name: &str, namespace: &str) -> Result<Field, String> {
         check_word(name)?;
-        let id = self.schema(object.get("type").ok_or("it needs a \"type\"")?, space)?;
+        let id = self.schema(object.get("type").ok_or("it needs a \"type\"")?, namespace)?;
         let order = object.get("order").map(|it| it.as_str().unwrap_or("").to_ascii_lowercase());
         let order = match order.as_deref() {
             None | Some("ascending") => None,
@@ -217,6 +224,7 @@ impl Parser {
     }
 }
 
+/// Prefixes an error with the field that it is about, unless it names one already.
 fn in_field(record: &str, field: &str, problem: &str) -> String {
     // The innermost field says enough.
     if problem.starts_with("field ") {
@@ -277,7 +285,7 @@ fn has_same_body(types: &Types, one: Id, other: Id) -> bool {
         }
 }
 
-/// Java allows the letters of all scripts in the basic plane.
+/// Fails unless `word` is a valid name. Like Java, it allows the letters of all scripts in the basic plane.
 fn check_word(word: &str) -> Result<(), String> {
     let is_allowed = |it: char| it == '_' || (it.is_alphanumeric() && it.len_utf16() == 1);
     if word.starts_with(|it: char| !it.is_numeric()) && word.chars().all(is_allowed) {
@@ -297,6 +305,7 @@ fn aliases(object: &Object) -> Result<Vec<&str>, String> {
     list.ok_or_else(|| "\"aliases\" must be an array of strings".to_owned())
 }
 
+/// The entries of `object` whose keys are not `reserved`, which are its custom properties.
 fn others(object: &Object, reserved: &[&str]) -> Object {
     let kept = object.iter().filter(|it| !reserved.contains(&it.0.as_str()));
     kept.map(|(key, value)| (key.clone(), value.clone())).collect()
@@ -308,7 +317,7 @@ fn distinct<T: Clone + Eq + std::hash::Hash>(mut list: Vec<T>) -> Vec<T> {
     list
 }
 
-/// The error is a name that comes twice.
+/// Maps each name to its index. The error is a name that occurs twice.
 fn positions<'a>(
     names: impl Iterator<Item = &'a String>,
 ) -> Result<HashMap<String, usize>, String> {

@@ -9,7 +9,7 @@ use super::types::{Field, Id, Kind, Name, Types};
 use crate::limits::DEPTH_MAX;
 use crate::values::{is_within, too_deep};
 
-/// The types before position `first_own` are imported.
+/// Prints the type `root` as JSON. The types before position `first_own` are imported, so only their names appear.
 pub(super) fn print(types: &Types, root: Id, first_own: usize) -> Result<Value, String> {
     let printed = Printer { types, first_own, defined: HashSet::new() }.schema(root, "", 0)?;
     if is_within(&printed, DEPTH_MAX) { Ok(printed) } else { Err(too_deep()) }
@@ -22,19 +22,20 @@ struct Printer<'a> {
 }
 
 impl Printer<'_> {
+    /// Prints one type inside the namespace `space`. A named type is defined at its first use, and only named afterwards.
     fn schema(&mut self, id: Id, space: &str, depth: usize) -> Result<Value, String> {
         if depth > DEPTH_MAX {
             return Err(too_deep());
         }
 
-        let it = self.types.get(id);
+        let ty = self.types.get(id);
         let mut out = Map::new();
         let mut put = |key: &str, value: Value| _ = out.insert(key.to_owned(), value);
-        let is_error = matches!(&it.kind, Kind::Record(record) if record.is_error);
-        put("type", if is_error { "error" } else { it.kind.word() }.into());
+        let is_error = matches!(&ty.kind, Kind::Record(record) if record.is_error);
+        put("type", if is_error { "error" } else { ty.kind.word() }.into());
 
-        let own_space = it.named.as_ref().map_or(space, |it| it.name.space());
-        if let Some(named) = &it.named {
+        let own_space = ty.named.as_ref().map_or(space, |named| named.name.space());
+        if let Some(named) = &ty.named {
             if id.0 < self.first_own || !self.defined.insert(id) {
                 return Ok(relative(&named.name, space).into());
             }
@@ -45,7 +46,7 @@ impl Printer<'_> {
             named.doc.iter().for_each(|doc| put("doc", doc.as_str().into()));
         }
 
-        match &it.kind {
+        match &ty.kind {
             Kind::Union(branches) => {
                 return branches.iter().map(|&it| self.schema(it, space, depth + 1)).collect();
             }
@@ -60,12 +61,12 @@ impl Printer<'_> {
                 it.default.iter().for_each(|symbol| put("default", symbol.as_str().into()));
             }
             Kind::Fixed(size) => put("size", (*size).into()),
-            _ if it.properties.is_empty() => return Ok(it.kind.word().into()),
+            _ if ty.properties.is_empty() => return Ok(ty.kind.word().into()),
             _ => {}
         }
 
-        it.properties.iter().for_each(|(key, value)| put(key, value.clone()));
-        if let Some(named) = it.named.as_ref().filter(|it| !it.aliases.is_empty()) {
+        ty.properties.iter().for_each(|(key, value)| put(key, value.clone()));
+        if let Some(named) = ty.named.as_ref().filter(|named| !named.aliases.is_empty()) {
             // Java drops the dot of an alias without a namespace, which then parses to another name.
             let alias = |it: &Name| match it.space() {
                 "" if !own_space.is_empty() => format!(".{}", it.0),
@@ -90,6 +91,7 @@ impl Printer<'_> {
     }
 }
 
+/// How to write `name` inside the namespace `space`: short if that is unambiguous, and in full otherwise.
 fn relative<'a>(name: &'a Name, space: &str) -> &'a str {
     let is_keyword = Kind::primitive(name.short()).is_some()
         || ["record", "enum", "array", "map", "union", "fixed"].contains(&name.short());
@@ -104,6 +106,7 @@ pub(super) fn normalize(schema: &mut Value) {
     }
 }
 
+/// Sorts the keys of a type or a field: the `reserved` ones first in their order, and then the others by name.
 fn normalize_object(json: &mut Value, reserved: &[&str]) {
     let Value::Object(object) = json else { return };
     let rank = |key: &str| reserved.iter().position(|it| *it == key).unwrap_or(reserved.len());

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::schema::Schema;
-use crate::digits::Rounded;
+use crate::digits::RoundedNumbers;
 
 struct Dice(u64);
 
@@ -94,7 +94,8 @@ fn every_value_survives_decoding_and_encoding() {
             let mut payload = Vec::new();
             dice.payload(&json, &mut payload);
             let text = schema.decode(&payload).unwrap().to_string();
-            let again = schema.encode(&serde_json::from_str(&text).unwrap(), &Rounded::of(&text));
+            let again =
+                schema.encode(&serde_json::from_str(&text).unwrap(), &RoundedNumbers::of(&text));
             assert_eq!(again.as_ref(), Ok(&payload), "{text} with {json}");
         }
     }

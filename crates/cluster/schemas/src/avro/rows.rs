@@ -13,6 +13,7 @@ use crate::table::{Cell, Column, ColumnType};
 const PRECISION_MAX: u8 = 38;
 
 impl Table {
+    /// The table for a schema: a column for each field of a top-level record, or else the one column `value`.
     pub(super) fn of(types: &Types, root: Id) -> Table {
         let column = |name: &str, id| Column { name: name.to_owned(), kind: kind_of(types, id) };
         match &without_null(types, root).kind {
@@ -77,18 +78,19 @@ fn kind_of(types: &Types, id: Id) -> ColumnType {
     }
 }
 
+/// Decodes the next value, of the type `id`, into a cell for a column of the type `column`.
 fn cell(
     decoder: &mut Decoder<'_>,
     id: Id,
     column: ColumnType,
     depth: usize,
 ) -> Result<Cell, Misfit> {
-    let it = decoder.branch(id)?;
-    Ok(match (column, &it.kind) {
+    let branch = decoder.branch(id)?;
+    Ok(match (column, &branch.kind) {
         (_, Kind::Null) => Cell::Null,
-        (ColumnType::Json, _) => Cell::Text(decoder.of_branch(id, it, depth)?.to_string()),
+        (ColumnType::Json, _) => Cell::Text(decoder.of_branch(id, branch, depth)?.to_string()),
         (_, Kind::String) => Cell::Text(decoder.string()?.to_owned()),
-        (ColumnType::Text, _) => Cell::Text(match decoder.of_type(it, depth)? {
+        (ColumnType::Text, _) => Cell::Text(match decoder.of_type(branch, depth)? {
             Value::String(text) => text,
             out_of_range => out_of_range.to_string(),
         }),

@@ -9,7 +9,7 @@ fn parsed(text: &str) -> Schema {
 }
 
 fn encoded(schema: &Schema, value: &Value) -> Result<Vec<u8>, Misfit> {
-    schema.encode(value, &Rounded::default())
+    schema.encode(value, &RoundedNumbers::default())
 }
 
 fn record(fields: &str) -> Schema {
@@ -150,7 +150,8 @@ fn a_number_keeps_all_its_digits_or_is_refused() {
         (r#""double""#, "[0.10000000000000001]", Some(json!([0.1]))),
     ] {
         let schema = parsed(&format!(r#"{{"type":"array","items":{items}}}"#));
-        let payload = schema.encode(&serde_json::from_str(text).unwrap(), &Rounded::of(text));
+        let payload =
+            schema.encode(&serde_json::from_str(text).unwrap(), &RoundedNumbers::of(text));
         assert_eq!(payload.ok().map(|it| schema.decode(&it).unwrap()), expected, "{text}");
     }
 }

@@ -17,7 +17,7 @@ pub(super) struct Types(Vec<Type>);
 pub(super) struct Type {
     pub(super) kind: Kind,
     /// Records, enums and fixed types have one.
-    pub(super) named: Option<Box<Named>>,
+    pub(super) named: Option<Box<TypeName>>,
     pub(super) properties: Map<String, Value>,
     pub(super) logical: Option<Logical>,
 }
@@ -43,7 +43,7 @@ pub(super) enum Kind {
 }
 
 #[derive(Debug)]
-pub(super) struct Named {
+pub(super) struct TypeName {
     pub(super) name: Name,
     pub(super) doc: Option<String>,
     pub(super) aliases: Vec<Name>,
@@ -99,7 +99,7 @@ impl Types {
         &self.get(id).kind
     }
 
-    /// Replaces what the types from position `first` on refer to.
+    /// In the types from position `first` on, replaces each reference to a key of `targets` with its value.
     pub(super) fn redirect(&mut self, first: usize, targets: &HashMap<Id, Id>) {
         let redirect = |id: &mut Id| *id = targets.get(id).copied().unwrap_or(*id);
         for it in self.0.iter_mut().skip(first) {

@@ -14,7 +14,7 @@ fn origin_and_path(address: &str) -> (&str, &str) {
     address.split_at_checked(scheme.len() + 1 + host).unwrap_or((address, ""))
 }
 
-/// The address as seen from `base`, as in RFC 3986. Neither has a fragment, and the base can be relative.
+/// Resolves `address` against `base`, as in RFC 3986. Neither has a fragment, and the base can be relative.
 pub(super) fn resolve(base: &str, address: &str) -> String {
     if !origin_and_path(address).0.is_empty() {
         return address.to_owned();

@@ -8,7 +8,8 @@ use crate::values::short;
 
 pub(super) const WIDEN: &str = "Let the reader accept at least what the writer allows";
 
-/// The types, and the keywords for those types that both sides have.
+/// Compares `type`, the bounds, `multipleOf`, `pattern` and `uniqueItems`, and adds a break to `found` wherever the reader is stricter.
+/// `written` has the types that the writer can produce. A keyword counts only if both sides have its type.
 pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &mut Breaks) {
     let lost = written & reader.refused;
     let types = written & !reader.refused;
@@ -18,12 +19,12 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
         } else {
             "TYPE_CHANGED"
         };
-        let own = type_words(ALL_TYPES & !reader.refused);
-        let other = type_words(written);
+        let of_reader = type_words(ALL_TYPES & !reader.refused);
+        let of_writer = type_words(written);
         found.add(
             rule,
             "",
-            format_args!("the reader has {own}, and the writer {other}"),
+            format_args!("the reader has {of_reader}, and the writer {of_writer}"),
             "List the writer's type among the reader's types",
         );
     }
@@ -32,17 +33,19 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
         let keyword = bound.keyword;
         match limits {
             _ if bound.types & types == 0 => {}
-            (Some(own), None) => found.add(
+            (Some(of_reader), None) => found.add(
                 bound.rules[0],
                 "",
-                format_args!("only the reader has {keyword} {own}"),
+                format_args!("only the reader has {keyword} {of_reader}"),
                 WIDEN,
             ),
-            (Some(own), Some(other)) if order(own, other) == bound.side => {
+            (Some(of_reader), Some(of_writer)) if order(of_reader, of_writer) == bound.side => {
                 found.add(
                     bound.rules[1],
                     "",
-                    format_args!("the reader's {keyword} is {own}, and the writer's {other}"),
+                    format_args!(
+                        "the reader's {keyword} is {of_reader}, and the writer's {of_writer}"
+                    ),
                     WIDEN,
                 );
             }
@@ -52,14 +55,14 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
 
     match (&reader.multiple_of, &writer.multiple_of) {
         _ if types & NUMBER == 0 => {}
-        (Some(own), None) => found.add(
+        (Some(of_reader), None) => found.add(
             "MULTIPLE_OF_ADDED",
             "",
-            format_args!("only the reader has multipleOf {own}"),
+            format_args!("only the reader has multipleOf {of_reader}"),
             WIDEN,
         ),
-        (Some(own), Some(other)) if !is_multiple(other, own) => {
-            let rule = if is_multiple(own, other) {
+        (Some(of_reader), Some(of_writer)) if !is_multiple(of_writer, of_reader) => {
+            let rule = if is_multiple(of_reader, of_writer) {
                 "MULTIPLE_OF_EXPANDED"
             } else {
                 "MULTIPLE_OF_CHANGED"
@@ -67,21 +70,23 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
             found.add(
                 rule,
                 "",
-                format_args!("the reader's multipleOf is {own}, and the writer's {other}"),
+                format_args!(
+                    "the reader's multipleOf is {of_reader}, and the writer's {of_writer}"
+                ),
                 WIDEN,
             );
         }
         _ => {}
     }
 
-    if let Some(own) =
+    if let Some(of_reader) =
         reader.pattern.as_ref().filter(|_| types & STRING != 0 && reader.pattern != writer.pattern)
     {
         let rule = if writer.pattern.is_some() { "PATTERN_CHANGED" } else { "PATTERN_ADDED" };
         found.add(
             rule,
             "",
-            format_args!("only the reader has the pattern {}", short(own)),
+            format_args!("only the reader has the pattern {}", short(of_reader)),
             "Keep the writer's pattern, or use none",
         );
     }

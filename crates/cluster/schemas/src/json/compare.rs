@@ -1,6 +1,7 @@
 //! Whether a reader accepts all that a writer writes: references, combinations, enums and the rarer keywords.
 //!
-//! A pair in progress counts as compatible. If it then breaks, the verdicts that may rest on it are forgotten.
+//! A pair of schemas counts as compatible while it is being compared, which ends recursion. If it then turns out incompatible, the
+//! verdicts that may depend on it are discarded.
 
 #[cfg(test)]
 mod tests;
@@ -12,7 +13,7 @@ use std::sync::LazyLock;
 
 use serde_json::Value;
 
-use super::nodes::{ANY, At, Id, Kind, Plain, type_of};
+use super::nodes::{ANY, Id, Kind, NodeRef, TypeKeywords, type_of};
 use super::patterns::Patterns;
 use super::same::is_same;
 use super::types::{ALL_TYPES, Types, type_words};
@@ -24,15 +25,17 @@ use crate::values::{joined, listed, short, shown};
 /// Remembering a pair costs more than a step, so that the budget also bounds memory.
 const STEPS_PER_PAIR: usize = 10;
 const KEEP_BRANCHES: &str = "Give the reader a branch for each branch of the writer";
-static NO_KEYWORDS: LazyLock<Plain> = LazyLock::new(Plain::default);
+static NO_KEYWORDS: LazyLock<TypeKeywords> = LazyLock::new(TypeKeywords::default);
 
-pub(super) type Worked<T = ()> = Result<T, TooMuchWork>;
+/// The result of work that can exhaust its [`Budget`].
+pub(super) type Budgeted<T = ()> = Result<T, TooMuchWork>;
 type Key = (*const Kind, *const Kind, Types);
 
+/// A subschema of the reader, and the writer's subschema that it has to accept.
 #[derive(Clone, Copy)]
 pub(super) struct Pair<'a> {
-    pub(super) reader: At<'a>,
-    pub(super) writer: At<'a>,
+    pub(super) reader: NodeRef<'a>,
+    pub(super) writer: NodeRef<'a>,
     /// Only the writer's values of these types count.
     pub(super) types: Types,
     depth: usize,
@@ -73,6 +76,7 @@ impl Breaks {
         }
     }
 
+    /// Adds the breaks of a nested pair, with `step` before their paths.
     pub(super) fn nest(&mut self, step: &str, inner: Breaks) {
         for it in inner.0.into_iter().take(BREAKS_MAX.saturating_sub(self.0.len())) {
             self.0.push(Break { path: joined(&short(step), &it.path), ..it });
@@ -96,24 +100,25 @@ pub(super) struct Comparison<'a> {
 }
 
 pub(super) fn breaks<'a>(
-    reader: At<'a>,
-    writer: At<'a>,
+    reader: NodeRef<'a>,
+    writer: NodeRef<'a>,
     budget: &'a mut Budget,
-) -> Worked<Vec<Break>> {
+) -> Budgeted<Vec<Break>> {
     if is_same(reader, writer, budget)? {
         return Ok(Vec::new());
     }
     let validator = Validator { patterns: Patterns::default(), budget };
-    let mut it = Comparison { validator, seen: HashMap::new(), trusted: Vec::new() };
-    Ok(it.compare(Pair { reader, writer, types: ALL_TYPES, depth: 0 })?.0)
+    let mut comparison = Comparison { validator, seen: HashMap::new(), trusted: Vec::new() };
+    Ok(comparison.compare(Pair { reader, writer, types: ALL_TYPES, depth: 0 })?.0)
 }
 
 impl<'a> Comparison<'a> {
-    pub(super) fn fits(&mut self, pair: Pair<'a>) -> Worked<bool> {
+    pub(super) fn fits(&mut self, pair: Pair<'a>) -> Budgeted<bool> {
         Ok(self.compare(pair)?.is_empty())
     }
 
-    pub(super) fn compare(&mut self, pair: Pair<'a>) -> Worked<Breaks> {
+    /// Finds why the pair's reader does not accept all values of its writer. Results are cached for each pair.
+    pub(super) fn compare(&mut self, pair: Pair<'a>) -> Budgeted<Breaks> {
         self.validator.budget.spend(1)?;
         let pair = Pair { depth: pair.depth + 1, ..pair.only(pair.writer.types()) };
         let mut found = Breaks::default();
@@ -146,7 +151,8 @@ impl<'a> Comparison<'a> {
         Ok(found)
     }
 
-    fn by_kind(&mut self, pair: Pair<'a>, found: &mut Breaks) -> Worked {
+    /// Chooses the comparison for the kinds of the two nodes. The order of the cases matters.
+    fn by_kind(&mut self, pair: Pair<'a>, found: &mut Breaks) -> Budgeted {
         match (pair.reader.kind(), pair.writer.kind()) {
             (Kind::All(parts), _) => self.all_parts(pair, parts, found),
             (_, Kind::Enum(values)) => self.values(pair, values, found),
@@ -157,13 +163,16 @@ impl<'a> Comparison<'a> {
             (_, Kind::All(parts)) => self.some_part(pair, parts, found),
             (Kind::Unevaluated { .. }, _) => self.rare(pair, found),
             (_, Kind::Unevaluated { inner, .. }) => self.some_part(pair, &[*inner], found),
-            (Kind::Plain(reader), Kind::Plain(writer)) => self.plain(pair, reader, writer, found),
-            (Kind::Plain(reader), _) => self.plain(pair, reader, &NO_KEYWORDS, found),
+            (Kind::TypeKeywords(reader), Kind::TypeKeywords(writer)) => {
+                self.plain(pair, reader, writer, found)
+            }
+            (Kind::TypeKeywords(reader), _) => self.plain(pair, reader, &NO_KEYWORDS, found),
             _ => self.rare(pair, found),
         }
     }
 
-    fn all_parts(&mut self, pair: Pair<'a>, parts: &[Id], found: &mut Breaks) -> Worked {
+    /// Compares a reader with `allOf`: each of its `parts` must accept the writer.
+    fn all_parts(&mut self, pair: Pair<'a>, parts: &[Id], found: &mut Breaks) -> Budgeted {
         for &part in parts {
             found.nest("", self.compare(pair.reading(part))?);
         }
@@ -176,9 +185,11 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// The writer meets all of its parts, so one part that the reader accepts is enough.
-    fn some_part(&mut self, pair: Pair<'a>, parts: &[Id], found: &mut Breaks) -> Worked {
-        let mut closest = (false, Breaks::default());
+    /// Compares a writer with `allOf`. Its values meet all `parts`, so one part that the reader accepts is enough. Otherwise this
+    /// reports the breaks of the closest part.
+    fn some_part(&mut self, pair: Pair<'a>, parts: &[Id], found: &mut Breaks) -> Budgeted {
+        let mut closest = Breaks::default();
+        let mut is_closest_alike = false;
         for &part in if parts.is_empty() { &[ANY] } else { parts } {
             let breaks = self.compare(pair.writing(part))?;
             if breaks.is_empty() {
@@ -186,27 +197,31 @@ impl<'a> Comparison<'a> {
             }
             let is_alike =
                 discriminant(pair.reader.kind()) == discriminant(pair.writer.to(part).kind());
-            if closest.1.is_empty() || (is_alike, closest.1.0.len()) > (closest.0, breaks.0.len()) {
-                closest = (is_alike, breaks);
+            if closest.is_empty()
+                || (is_alike, closest.0.len()) > (is_closest_alike, breaks.0.len())
+            {
+                is_closest_alike = is_alike;
+                closest = breaks;
             }
         }
 
-        found.nest("", closest.1);
+        found.nest("", closest);
         Ok(())
     }
 
+    /// Compares a writer with `anyOf` or `oneOf`: the reader must accept each of its `branches`.
     fn all_branches(
         &mut self,
         pair: Pair<'a>,
         branches: &[Id],
         is_exclusive: bool,
         found: &mut Breaks,
-    ) -> Worked {
-        let (own, wants_one) = match pair.reader.kind() {
+    ) -> Budgeted {
+        let (reader_branches, wants_one) = match pair.reader.kind() {
             Kind::Union { branches, is_exclusive } => (branches.as_slice(), *is_exclusive),
             _ => (&[][..], false),
         };
-        if wants_one && !is_exclusive && own.len() > 1 && branches.len() > 1 {
+        if wants_one && !is_exclusive && reader_branches.len() > 1 && branches.len() > 1 {
             let problem = "the reader has oneOf where the writer has anyOf";
             found.add("COMBINED_TYPE_CHANGED", "", problem, "Use anyOf in the reader");
             return Ok(());
@@ -214,15 +229,15 @@ impl<'a> Comparison<'a> {
 
         let mut inner = Breaks::default();
         for (index, &branch) in branches.iter().enumerate() {
-            // Most branches keep their place, and trying it first keeps long lists cheap.
-            match own.get(index) {
+            // Most branches keep their index, and trying that one first keeps long lists cheap.
+            match reader_branches.get(index) {
                 Some(&peer) if self.fits(pair.reading(peer).writing(branch))? => {}
                 _ => inner.nest("", self.compare(pair.writing(branch))?),
             }
         }
 
-        if !inner.is_empty() && !own.is_empty() {
-            let rule = if own.len() < branches.len() {
+        if !inner.is_empty() && !reader_branches.is_empty() {
+            let rule = if reader_branches.len() < branches.len() {
                 "SUM_TYPE_NARROWED"
             } else {
                 "COMBINED_TYPE_SUBSCHEMAS_CHANGED"
@@ -239,8 +254,9 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
-    /// Each type of the writer can go to another branch.
-    fn some_branch(&mut self, pair: Pair<'a>, branches: &[Id], found: &mut Breaks) -> Worked {
+    /// Compares a reader with `anyOf` or `oneOf`: each JSON type of the writer must be accepted by one of the `branches`. Different
+    /// types may use different branches.
+    fn some_branch(&mut self, pair: Pair<'a>, branches: &[Id], found: &mut Breaks) -> Budgeted {
         if let Kind::All(parts) = pair.writer.kind() {
             for &part in parts {
                 if self.fits(pair.writing(part))? {
@@ -273,16 +289,19 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Compares a writer with `enum` or `const`: the reader must accept each of its `values`.
     fn values(
         &mut self,
         pair: Pair<'a>,
         values: &BTreeMap<String, Value>,
         found: &mut Breaks,
-    ) -> Worked {
+    ) -> Budgeted {
         let mut written = values.iter().filter(|it| type_of(it.1) & pair.types != 0);
-        if let Kind::Enum(own) = pair.reader.kind() {
-            let lost = Vec::from_iter(written.map(|it| it.0).filter(|it| !own.contains_key(*it)));
-            let is_subset = own.keys().all(|it| values.contains_key(it));
+        if let Kind::Enum(reader_values) = pair.reader.kind() {
+            let lost = Vec::from_iter(
+                written.map(|it| it.0).filter(|it| !reader_values.contains_key(*it)),
+            );
+            let is_subset = reader_values.keys().all(|it| values.contains_key(it));
             let rule = if is_subset { "ENUM_ARRAY_NARROWED" } else { "ENUM_ARRAY_CHANGED" };
             if !lost.is_empty() {
                 let problem = format!("the reader lacks the writer's {}", listed(lost));
@@ -304,8 +323,9 @@ impl<'a> Comparison<'a> {
         })
     }
 
-    /// A reader with one of these keywords needs a writer with the same keyword.
-    fn rare(&mut self, pair: Pair<'a>, found: &mut Breaks) -> Worked {
+    /// Compares a reader with a rarer keyword, such as `not`, `if` or `contains`. The writer needs the same keyword, and mostly with
+    /// the same subschema.
+    fn rare(&mut self, pair: Pair<'a>, found: &mut Breaks) -> Budgeted {
         let (rule, keyword) = match (pair.reader.kind(), pair.writer.kind()) {
             (Kind::Not(reader), Kind::Not(writer)) => {
                 let inner = pair.part(*reader, *writer);

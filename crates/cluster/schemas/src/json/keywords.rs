@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Number, Value};
 
-use super::nodes::{ANY, Checks, Id, Kind, Plain};
+use super::nodes::{ANY, Checks, Id, Kind, TypeKeywords};
 use super::numbers::{BOUNDS, canonical, is_whole};
 use super::parse::{Draft, Parser, Scope};
 use super::patterns;
@@ -29,6 +29,7 @@ fn pattern(text: &str) -> Result<String, Misfit> {
     checked.map_err(|it| Misfit::at("", format!("it is no regular expression: {it}")))
 }
 
+/// Reads the keyword `type`, a name or a list of names, as a set of types.
 fn types(value: &Value) -> Result<Types, Misfit> {
     let one = |value: &Value| {
         let found = TYPE_NAMES.iter().find(|it| value == it.0).map(|it| it.1);
@@ -48,6 +49,7 @@ fn choices(values: &[Value]) -> Kind {
     Kind::Enum(values.iter().map(|it| (canonical(it), it.clone())).collect())
 }
 
+/// Reads the keywords that hold no subschema, and checks the shapes of the annotations.
 fn checks(map: &Object) -> Result<Checks, Misfit> {
     let positive = |it: &Value| {
         if it.as_f64() > Some(0.0) { number(it) } else { Err(expected("a number above 0", it)) }
@@ -80,6 +82,7 @@ fn checks(map: &Object) -> Result<Checks, Misfit> {
 }
 
 impl<'a> Parser<'a> {
+    /// Parses all keywords of one subschema into a node. Several kinds of keywords become an `All` of their nodes.
     pub(super) fn keywords(&mut self, map: &'a Object, scope: &Scope<'a>) -> Result<Kind, Misfit> {
         self.named(map, "definitions", scope)?;
         self.named(map, "$defs", scope)?;
@@ -118,7 +121,7 @@ impl<'a> Parser<'a> {
         }
 
         if !plain.is_empty() {
-            parts.insert(0, Kind::Plain(plain));
+            parts.insert(0, Kind::TypeKeywords(plain));
         }
 
         let kind = match parts.len() {
@@ -131,43 +134,48 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn plain(&mut self, map: &'a Object, scope: &Scope<'a>) -> Result<Box<Plain>, Misfit> {
-        let mut it = Box::new(Plain { checks: checks(map)?, ..Plain::default() });
-        it.properties = self.named(map, "properties", scope)?;
-        it.order.extend(read(map, "properties", object)?.into_iter().flat_map(Map::keys).cloned());
-        it.patterns = self.named(map, "patternProperties", scope)?;
-        for text in it.patterns.keys() {
+    /// Parses the keywords that apply to one JSON type each, such as `properties` and `items`.
+    fn plain(&mut self, map: &'a Object, scope: &Scope<'a>) -> Result<Box<TypeKeywords>, Misfit> {
+        let mut plain = Box::new(TypeKeywords { checks: checks(map)?, ..TypeKeywords::default() });
+        plain.properties = self.named(map, "properties", scope)?;
+        plain
+            .order
+            .extend(read(map, "properties", object)?.into_iter().flat_map(Map::keys).cloned());
+        plain.patterns = self.named(map, "patternProperties", scope)?;
+        for text in plain.patterns.keys() {
             pattern(text).map_err(|it| it.in_field(text).in_field("patternProperties"))?;
         }
 
-        it.additional = self.one(map, "additionalProperties", scope)?.unwrap_or(ANY);
+        plain.additional = self.one(map, "additionalProperties", scope)?.unwrap_or(ANY);
         let rest = rest_keyword(map);
         let prefix = if rest == "items" { "prefixItems" } else { "items" };
-        it.prefix = self.list(map, prefix, scope)?.unwrap_or_default();
-        it.items = self.one(map, rest, scope)?.unwrap_or(ANY);
-        it.dependents = self.named(map, "dependentSchemas", scope)?;
+        plain.prefix = self.list(map, prefix, scope)?.unwrap_or_default();
+        plain.items = self.one(map, rest, scope)?.unwrap_or(ANY);
+        plain.dependents = self.named(map, "dependentSchemas", scope)?;
 
         for keyword in ["dependencies", "dependentRequired"] {
             for (name, value) in read(map, keyword, object)?.into_iter().flatten() {
-                let place = |it: Misfit| it.in_field(name).in_field(keyword);
+                let locate = |misfit: Misfit| misfit.in_field(name).in_field(keyword);
                 if value.is_array() || keyword == "dependentRequired" {
-                    it.checks
+                    plain
+                        .checks
                         .needs
                         .entry(name.clone())
                         .or_default()
-                        .extend(names(value).map_err(place)?);
+                        .extend(names(value).map_err(locate)?);
                     continue;
                 }
 
-                let id = self.schema(value, scope).map_err(place)?;
+                let id = self.schema(value, scope).map_err(locate)?;
                 let both =
-                    it.dependents.get(name).map(|&first| self.add(Kind::All(vec![first, id])));
-                it.dependents.insert(name.clone(), both.unwrap_or(id));
+                    plain.dependents.get(name).map(|&first| self.add(Kind::All(vec![first, id])));
+                plain.dependents.insert(name.clone(), both.unwrap_or(id));
             }
         }
-        Ok(it)
+        Ok(plain)
     }
 
+    /// Parses the keywords that get a node of their own: `enum`, `const`, the combinators, `if`, `contains` and `propertyNames`.
     fn applicators(&mut self, map: &'a Object, scope: &Scope<'a>) -> Result<Vec<Kind>, Misfit> {
         let mut parts = Vec::new();
         parts.extend(read(map, "enum", array)?.map(|it| choices(it)));
@@ -190,6 +198,7 @@ impl<'a> Parser<'a> {
         Ok(parts)
     }
 
+    /// Parses a keyword whose value is one subschema.
     fn one(
         &mut self,
         map: &'a Object,
@@ -199,6 +208,7 @@ impl<'a> Parser<'a> {
         read(map, keyword, |it| self.schema(it, scope))
     }
 
+    /// Parses a keyword whose value is an array of subschemas.
     fn list(
         &mut self,
         map: &'a Object,
@@ -214,6 +224,7 @@ impl<'a> Parser<'a> {
         })
     }
 
+    /// Parses a keyword whose value maps names to subschemas.
     fn named(
         &mut self,
         map: &'a Object,

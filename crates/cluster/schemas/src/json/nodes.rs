@@ -33,7 +33,7 @@ pub(super) enum Kind {
     Any,
     Never,
     Ref(Id),
-    Plain(Box<Plain>),
+    TypeKeywords(Box<TypeKeywords>),
     /// `enum` or `const`. The keys are the values' canonical texts.
     Enum(BTreeMap<String, Value>),
     All(Vec<Id>),
@@ -61,7 +61,7 @@ pub(super) enum Kind {
 
 /// The keywords that apply to one JSON type each.
 #[derive(Debug, Default)]
-pub(super) struct Plain {
+pub(super) struct TypeKeywords {
     pub(super) checks: Checks,
     pub(super) properties: BTreeMap<String, Id>,
     /// The names of the properties, in the submitted order.
@@ -91,7 +91,7 @@ pub(super) struct Checks {
     pub(super) needs: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Plain {
+impl TypeKeywords {
     pub(super) fn types(&self) -> Types {
         ALL_TYPES & !self.checks.refused
     }
@@ -118,7 +118,7 @@ pub(super) struct Node {
     pub(super) has_default: bool,
     /// No value of another type fits.
     pub(super) types: Types,
-    /// The first node on the way from this one that is no `Ref`.
+    /// The node that this one leads to after all `Ref`s. That is itself if it is no `Ref`.
     pub(super) target: Id,
     /// The steps that reading its own keywords takes.
     weight: usize,
@@ -131,12 +131,13 @@ impl Node {
 }
 
 impl Kind {
+    /// The budget steps that reading this node's own keywords costs.
     fn weight(&self) -> usize {
         let steps = |text: &String| 1 + text.len() / 64;
         match self {
             Kind::Enum(values) => values.keys().map(steps).sum(),
             Kind::All(ids) | Kind::Union { branches: ids, .. } => ids.len(),
-            Kind::Plain(it) => {
+            Kind::TypeKeywords(it) => {
                 let Checks { required, needs, pattern, .. } = &it.checks;
                 let named = [&it.properties, &it.patterns, &it.dependents]
                     .into_iter()
@@ -155,7 +156,7 @@ impl Kind {
             Kind::Ref(id) | Kind::Not(id) | Kind::Unevaluated { inner: id, .. } => vec![*id],
             Kind::All(ids) | Kind::Union { branches: ids, .. } => ids.clone(),
             Kind::If(ids) => ids.to_vec(),
-            Kind::Plain(it) => it.dependents.values().copied().collect(),
+            Kind::TypeKeywords(it) => it.dependents.values().copied().collect(),
             _ => Vec::new(),
         }
     }
@@ -165,11 +166,12 @@ impl Kind {
 pub(super) struct Nodes(pub(super) Vec<Node>);
 
 impl Nodes {
-    pub(super) fn at(&self, id: Id) -> At<'_> {
-        At { nodes: self, written: &self.0[id] }
+    pub(super) fn at(&self, id: Id) -> NodeRef<'_> {
+        NodeRef { nodes: self, written: &self.0[id] }
     }
 
-    /// Fills in what each node takes from the nodes that apply in its place. Refuses a cycle of such nodes.
+    /// Computes the types, the weight and the target of each node, after those of the nodes that apply to the same value. Fails if such
+    /// nodes form a cycle.
     pub(super) fn settle(&mut self) -> Result<(), String> {
         let mut users = vec![Vec::new(); self.0.len()];
         let mut waits = Vec::new();
@@ -189,7 +191,9 @@ impl Nodes {
             }
             for &user in &users[id] {
                 waits[user] -= 1;
-                ready.extend((waits[user] == 0).then_some(user));
+                if waits[user] == 0 {
+                    ready.push(user);
+                }
             }
         }
 
@@ -199,12 +203,13 @@ impl Nodes {
         Ok(())
     }
 
+    /// The JSON types that a node of this kind can accept. Its parts must be computed already.
     fn types_of(&self, kind: &Kind) -> Types {
         let of = |id: &Id| self.0[*id].types;
         match kind {
             Kind::Never => 0,
             Kind::Ref(id) | Kind::Unevaluated { inner: id, .. } => of(id),
-            Kind::Plain(it) => it.types(),
+            Kind::TypeKeywords(it) => it.types(),
             Kind::Enum(values) => values.values().fold(0, |all, it| all | type_of(it)),
             Kind::All(ids) => ids.iter().fold(ALL_TYPES, |all, id| all & of(id)),
             Kind::Union { branches, .. } => branches.iter().fold(0, |all, id| all | of(id)),
@@ -215,14 +220,14 @@ impl Nodes {
 
 /// A node in its graph. It looks through references.
 #[derive(Clone, Copy)]
-pub(super) struct At<'a> {
+pub(super) struct NodeRef<'a> {
     nodes: &'a Nodes,
     written: &'a Node,
 }
 
-impl<'a> At<'a> {
+impl<'a> NodeRef<'a> {
     /// Another node of the same graph.
-    pub(super) fn to(self, id: Id) -> At<'a> {
+    pub(super) fn to(self, id: Id) -> NodeRef<'a> {
         self.nodes.at(id)
     }
 

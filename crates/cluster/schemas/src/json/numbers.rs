@@ -24,7 +24,7 @@ const fn min(keyword: &'static str, types: Types, rules: [&'static str; 2]) -> B
     Bound { keyword, types, side: Ordering::Greater, rules }
 }
 
-/// The exclusive form of a bound is two places after it.
+/// All keywords that bound a number or a size. The exclusive form of a bound is two entries after it.
 pub(super) const BOUNDS: [Bound; 10] = [
     max("maximum", NUMBER, ["MAXIMUM_ADDED", "MAXIMUM_DECREASED"]),
     min("minimum", NUMBER, ["MINIMUM_ADDED", "MINIMUM_INCREASED"]),
@@ -57,6 +57,7 @@ pub(super) fn is_whole(number: &Number) -> bool {
     float(number).fract() == 0.0
 }
 
+/// Compares two JSON numbers exactly.
 pub(super) fn order(one: &Number, other: &Number) -> Ordering {
     // Large integers can round to the same float.
     let exact = |it: &Number| it.as_i128().unwrap_or(float(it) as i128);
@@ -64,7 +65,7 @@ pub(super) fn order(one: &Number, other: &Number) -> Ordering {
     rough.then_with(|| exact(one).cmp(&exact(other)))
 }
 
-/// The digits without the sign, and their power of ten.
+/// Splits a number's absolute value into its decimal digits and their power of ten.
 fn decimal(number: &Number) -> Option<(u128, i32)> {
     if let Some(whole) = number.as_i128() {
         return Some((whole.unsigned_abs(), 0));
@@ -75,7 +76,7 @@ fn decimal(number: &Number) -> Option<(u128, i32)> {
     Some((digits.replace('.', "").parse().ok()?, power.parse::<i32>().ok()? - places))
 }
 
-/// Works on decimal digits, because as floats 0.3 is no multiple of 0.1.
+/// Whether `number` is a multiple of `of`. It works on decimal digits, because as floats 0.3 is no multiple of 0.1.
 pub(super) fn is_multiple(number: &Number, of: &Number) -> bool {
     let (Some((digits, power)), Some((unit @ 1.., unit_power))) = (decimal(number), decimal(of))
     else {

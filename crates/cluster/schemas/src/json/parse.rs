@@ -46,7 +46,8 @@ pub(super) struct Parser<'a> {
     address_bytes: usize,
 }
 
-/// The nodes, the root, and the dynamic anchors that share a name. The error is a clause.
+/// Parses a schema with its imports. Returns the nodes, the root, and the dynamic anchors that share a name. The error is a clause in
+/// lower case.
 pub(super) fn parse(document: &Value, imports: &[Import]) -> Result<(Nodes, Id, Vec<Id>), String> {
     let within = |it: &Import, problem| format!("in the reference {}: {problem}", short(&it.name));
     let mut documents = Vec::new();
@@ -80,6 +81,7 @@ impl<'a> Parser<'a> {
         id
     }
 
+    /// Adds a node for a reference, whose target is filled in once all documents are parsed.
     pub(super) fn refer(&mut self, reference: &'a str, scope: &Scope<'a>) -> Id {
         let id = self.add(Kind::Ref(ANY));
         self.pending.push((id, reference, scope.clone()));
@@ -94,7 +96,7 @@ impl<'a> Parser<'a> {
         self.schema(root, &scope)
     }
 
-    /// The depth of the JSON bounds this recursion.
+    /// Parses a subschema into a node, or returns the node that it has already. The depth of the JSON bounds this recursion.
     pub(super) fn schema(&mut self, value: &'a Value, outer: &Scope<'a>) -> Result<Id, Misfit> {
         let map = match value {
             Value::Bool(true) => return Ok(ANY),
@@ -118,7 +120,7 @@ impl<'a> Parser<'a> {
         Ok(id)
     }
 
-    /// Records the subschema's address and anchors.
+    /// Records the subschema's address and anchors, and returns the scope for its keywords.
     fn enter(
         &mut self,
         id: Id,
@@ -163,6 +165,7 @@ impl<'a> Parser<'a> {
         Ok(resolve(&scope.base, address))
     }
 
+    /// Finds the node that a `$ref` in the scope `from` names, by JSON pointer or by anchor.
     fn target(&mut self, reference: &str, from: &Scope<'a>) -> Result<Id, Misfit> {
         let (address, fragment) = split(reference);
         let mut scope = from.clone();

@@ -27,7 +27,8 @@ pub(super) fn check(pattern: &str) -> Result<(), String> {
 pub(super) struct Patterns<'a>(HashMap<&'a str, Option<(Regex, usize)>>);
 
 impl<'a> Patterns<'a> {
-    /// `None` if the pattern is too large, or needs look-around, back-references or Unicode classes.
+    /// Whether `pattern` matches somewhere in `text`. `None` if the pattern is too large, or needs look-around, back-references or
+    /// Unicode classes.
     pub(super) fn finds(
         &mut self,
         pattern: &'a str,

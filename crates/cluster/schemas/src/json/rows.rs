@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::nodes::{At, Kind, NEVER};
+use super::nodes::{Kind, NEVER, NodeRef};
 use super::types::{ALL_TYPES, BOOLEAN, FRACTION, INTEGER, NULL, NUMBER, OBJECT, STRING, Types};
 use crate::digits::{is_respelled, shows};
 use crate::outcomes::{Misfit, expected};
@@ -23,7 +23,9 @@ pub(super) struct Table {
 }
 
 impl Table {
-    pub(super) fn of(root: At<'_>) -> Table {
+    /// The table for a schema: a column for each declared property, and one for all others if the object is open. Any other schema has
+    /// the one column `value`.
+    pub(super) fn of(root: NodeRef<'_>) -> Table {
         let column = |name: &str, types| Column { name: name.to_owned(), kind: kind_of(types) };
         let (properties, is_open) = properties(root);
         if properties.is_empty() || root.types() & OBJECT == 0 {
@@ -42,6 +44,7 @@ impl Table {
         Table { columns, places }
     }
 
+    /// Converts a payload into cells. `text` is the JSON that `value` was parsed from.
     pub(super) fn row(&self, value: Value, text: &str) -> Result<Vec<Cell>, Misfit> {
         if let (true, [only]) = (self.places.is_empty(), self.columns.as_slice()) {
             return Ok(vec![cell(only.kind, value, || text)?]);
@@ -84,30 +87,32 @@ impl Table {
 }
 
 /// The properties that every object of the schema declares, with their types, and whether it can have others.
-fn properties(root: At<'_>) -> (Vec<(&str, Types)>, bool) {
+fn properties(root: NodeRef<'_>) -> (Vec<(&str, Types)>, bool) {
     let mut found = Vec::new();
-    let mut places = HashMap::new();
+    let mut indexes = HashMap::new();
     let mut is_open = true;
-    let mut open = vec![root];
+    let mut pending = vec![root];
     let mut seen = HashSet::new();
-    while let Some(at) = open.pop() {
+    while let Some(at) = pending.pop() {
         match at.kind() {
             _ if !seen.insert(at.key()) => {}
-            Kind::All(parts) => open.extend(parts.iter().rev().map(|&id| at.to(id))),
-            Kind::Unevaluated { inner, .. } => open.push(at.to(*inner)),
+            Kind::All(parts) => pending.extend(parts.iter().rev().map(|&id| at.to(id))),
+            Kind::Unevaluated { inner, .. } => pending.push(at.to(*inner)),
             Kind::Union { branches, .. } => {
                 let mut others =
                     branches.iter().map(|&id| at.to(id)).filter(|it| it.types() != NULL);
-                open.extend(others.next().filter(|_| others.next().is_none()));
+                pending.extend(others.next().filter(|_| others.next().is_none()));
             }
-            Kind::Plain(plain) => {
+            Kind::TypeKeywords(plain) => {
                 is_open &= plain.additional != NEVER || !plain.patterns.is_empty();
                 for (name, &id) in
                     plain.order.iter().filter_map(|it| plain.properties.get_key_value(it))
                 {
-                    let place = *places.entry(name).or_insert(found.len());
-                    found.extend((place == found.len()).then_some((name.as_str(), ALL_TYPES)));
-                    found[place].1 &= at.to(id).types();
+                    let index = *indexes.entry(name).or_insert(found.len());
+                    if index == found.len() {
+                        found.push((name.as_str(), ALL_TYPES));
+                    }
+                    found[index].1 &= at.to(id).types();
                 }
             }
             _ => {}
@@ -126,6 +131,7 @@ fn kind_of(types: Types) -> ColumnType {
     }
 }
 
+/// Converts a value into a cell of the type `kind`. `text` returns the value's original JSON, which has all its digits.
 fn cell<'a>(kind: ColumnType, value: Value, text: impl Fn() -> &'a str) -> Result<Cell, Misfit> {
     match (kind, value) {
         (_, Value::Null) => Ok(Cell::Null),
@@ -158,8 +164,9 @@ fn printed<'a>(value: &Value, text: impl Fn() -> &'a str) -> String {
             _ => value.is_f64(),
         }
     }
-    match has_double(value) && is_respelled(text()) {
-        true => forms::json::compact(text()),
-        false => value.to_string(),
+    if has_double(value) && is_respelled(text()) {
+        forms::json::compact(text())
+    } else {
+        value.to_string()
     }
 }

@@ -4,8 +4,8 @@
 //! if it has a default.
 
 use super::bounds::{WIDEN, checks};
-use super::compare::{Breaks, Comparison, Pair, Worked};
-use super::nodes::{ANY, Id, Kind, Plain};
+use super::compare::{Breaks, Budgeted, Comparison, Pair};
+use super::nodes::{ANY, Id, Kind, TypeKeywords};
 use super::types::{ARRAY, OBJECT};
 use crate::values::listed;
 
@@ -15,13 +15,14 @@ const OPEN_OBJECTS: &str = "An object is open unless it has \"additionalProperti
 const GIVE_DEFAULT: &str = "Give the property a default, or make it optional";
 
 impl<'a> Comparison<'a> {
+    /// Compares the keywords of the reader and the writer that apply to one JSON type each.
     pub(super) fn plain(
         &mut self,
         pair: Pair<'a>,
-        reader: &'a Plain,
-        writer: &'a Plain,
+        reader: &'a TypeKeywords,
+        writer: &'a TypeKeywords,
         found: &mut Breaks,
-    ) -> Worked {
+    ) -> Budgeted {
         checks(pair.types, &reader.checks, &writer.checks, found);
         let pair = pair.only(reader.types());
         if pair.types & OBJECT != 0 {
@@ -37,38 +38,42 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Compares the properties that the reader or the writer declares.
     fn properties(
         &mut self,
         pair: Pair<'a>,
-        reader: &'a Plain,
-        writer: &'a Plain,
+        reader: &'a TypeKeywords,
+        writer: &'a TypeKeywords,
         found: &mut Breaks,
-    ) -> Worked {
-        for (name, &own) in &reader.properties {
+    ) -> Budgeted {
+        for (name, &of_reader) in &reader.properties {
             match writer.properties.get(name) {
-                Some(&other) => found.nest(name, self.compare(pair.part(own, other))?),
-                None => self.added(pair, name, own, writer, found)?,
+                Some(&of_writer) => {
+                    found.nest(name, self.compare(pair.part(of_reader, of_writer))?);
+                }
+                None => self.added(pair, name, of_reader, writer, found)?,
             }
         }
-        for (name, &other) in
+        for (name, &of_writer) in
             writer.properties.iter().filter(|it| !reader.properties.contains_key(it.0))
         {
-            self.removed(pair, name, other, reader, found)?;
+            self.removed(pair, name, of_writer, reader, found)?;
         }
         Ok(())
     }
 
+    /// Checks a property that only the reader declares: its schema must accept whatever the writer allows under that name.
     fn added(
         &mut self,
         pair: Pair<'a>,
         name: &str,
-        own: Id,
-        writer: &'a Plain,
+        of_reader: Id,
+        writer: &'a TypeKeywords,
         found: &mut Breaks,
-    ) -> Worked {
+    ) -> Budgeted {
         let mut fits = true;
-        for other in self.covering(writer, name)? {
-            fits &= self.fits(pair.part(own, other))?;
+        for of_writer in self.covering(writer, name)? {
+            fits &= self.fits(pair.part(of_reader, of_writer))?;
         }
 
         if !fits && writer.is_open() {
@@ -86,20 +91,21 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Checks a property that only the writer declares: the reader's patterns or `additionalProperties` must accept it.
     fn removed(
         &mut self,
         pair: Pair<'a>,
         name: &str,
-        other: Id,
-        reader: &'a Plain,
+        of_writer: Id,
+        reader: &'a TypeKeywords,
         found: &mut Breaks,
-    ) -> Worked {
-        for own in self.covering(reader, name)? {
-            if self.fits(pair.part(own, other))? {
+    ) -> Budgeted {
+        for of_reader in self.covering(reader, name)? {
+            if self.fits(pair.part(of_reader, of_writer))? {
                 continue;
             }
 
-            let (rule, problem) = if is_never(pair.reading(own)) {
+            let (rule, problem) = if is_never(pair.reading(of_reader)) {
                 ("PROPERTY_REMOVED_FROM_CLOSED_CONTENT_MODEL", "its object is closed")
             } else {
                 (
@@ -122,33 +128,40 @@ impl<'a> Comparison<'a> {
     }
 
     /// The schemas that may apply to an undeclared property.
-    fn covering(&mut self, object: &'a Plain, name: &str) -> Worked<Vec<Id>> {
+    fn covering(&mut self, object: &'a TypeKeywords, name: &str) -> Budgeted<Vec<Id>> {
         let mut ids = Vec::new();
         let mut is_matched = false;
         for (pattern, &id) in &object.patterns {
             let finds = self.finds(pattern, name)?;
             is_matched |= finds == Some(true);
-            ids.extend((finds != Some(false)).then_some(id));
+            if finds != Some(false) {
+                ids.push(id);
+            }
         }
-        ids.extend((!is_matched).then_some(object.additional));
+        if !is_matched {
+            ids.push(object.additional);
+        }
         Ok(ids)
     }
 
-    fn finds(&mut self, pattern: &'a str, name: &str) -> Worked<Option<bool>> {
+    fn finds(&mut self, pattern: &'a str, name: &str) -> Budgeted<Option<bool>> {
         self.validator.patterns.finds(pattern, name, self.validator.budget)
     }
 
+    /// Compares `patternProperties` and `additionalProperties`.
     fn undeclared(
         &mut self,
         pair: Pair<'a>,
-        reader: &'a Plain,
-        writer: &'a Plain,
+        reader: &'a TypeKeywords,
+        writer: &'a TypeKeywords,
         found: &mut Breaks,
-    ) -> Worked {
-        for (pattern, &own) in &reader.patterns {
+    ) -> Budgeted {
+        for (pattern, &of_reader) in &reader.patterns {
             match writer.patterns.get(pattern) {
-                Some(&other) => found.nest(pattern, self.compare(pair.part(own, other))?),
-                None if self.takes_all(pair, pattern, own, writer)? => {}
+                Some(&of_writer) => {
+                    found.nest(pattern, self.compare(pair.part(of_reader, of_writer))?);
+                }
+                None if self.takes_all(pair, pattern, of_reader, writer)? => {}
                 None => {
                     let problem = "the reader adds this pattern, and the writer allows other values under such names";
                     found.add("PATTERN_PROPERTY_ADDED", pattern, problem, WIDEN);
@@ -156,10 +169,10 @@ impl<'a> Comparison<'a> {
             }
         }
 
-        for (pattern, &other) in
+        for (pattern, &of_writer) in
             writer.patterns.iter().filter(|it| !reader.patterns.contains_key(it.0))
         {
-            if !self.fits(pair.part(reader.additional, other))? {
+            if !self.fits(pair.part(reader.additional, of_writer))? {
                 let problem =
                     "the reader lacks this pattern, and allows fewer values under such names";
                 found.add("PATTERN_PROPERTY_REMOVED", pattern, problem, WIDEN);
@@ -181,22 +194,23 @@ impl<'a> Comparison<'a> {
         &mut self,
         pair: Pair<'a>,
         pattern: &'a str,
-        own: Id,
-        writer: &Plain,
-    ) -> Worked<bool> {
+        of_reader: Id,
+        writer: &TypeKeywords,
+    ) -> Budgeted<bool> {
         let mut others =
             Vec::from_iter(writer.patterns.values().copied().chain([writer.additional]));
-        for (name, &other) in &writer.properties {
-            others.extend((self.finds(pattern, name)? != Some(false)).then_some(other));
+        for (name, &of_writer) in &writer.properties {
+            others.extend((self.finds(pattern, name)? != Some(false)).then_some(of_writer));
         }
         let mut fits = true;
-        for other in others {
-            fits &= self.fits(pair.part(own, other))?;
+        for of_writer in others {
+            fits &= self.fits(pair.part(of_reader, of_writer))?;
         }
         Ok(fits)
     }
 
-    /// Compares the additional properties or items. The rules are for a reader that allows none, and fewer.
+    /// Compares the additional properties or items, which `what` names. The break has the rule `none` if the reader allows none of
+    /// them, and `fewer` if only the reader restricts them.
     fn rest(
         &mut self,
         pair: Pair<'a>,
@@ -204,7 +218,7 @@ impl<'a> Comparison<'a> {
         step: &str,
         what: &str,
         found: &mut Breaks,
-    ) -> Worked {
+    ) -> Budgeted {
         let breaks = self.compare(pair)?;
         if breaks.is_empty() {
             return Ok(());
@@ -225,17 +239,19 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Compares the schemas that apply to an object if it has a certain property.
     fn dependents(
         &mut self,
         pair: Pair<'a>,
-        reader: &Plain,
-        writer: &Plain,
+        reader: &TypeKeywords,
+        writer: &TypeKeywords,
         found: &mut Breaks,
-    ) -> Worked {
-        for (name, &own) in &reader.dependents {
-            let other = writer.dependents.get(name).copied();
-            let breaks = self.compare(pair.part(own, other.unwrap_or(ANY)).only(OBJECT))?;
-            if other.is_some() {
+    ) -> Budgeted {
+        for (name, &of_reader) in &reader.dependents {
+            let of_writer = writer.dependents.get(name).copied();
+            let breaks =
+                self.compare(pair.part(of_reader, of_writer.unwrap_or(ANY)).only(OBJECT))?;
+            if of_writer.is_some() {
                 found.nest("", breaks);
             } else if !breaks.is_empty() {
                 let problem = "only the reader has a schema that depends on this property";
@@ -245,13 +261,14 @@ impl<'a> Comparison<'a> {
         Ok(())
     }
 
+    /// Compares arrays: each position of their tuples, and then the items after those.
     fn items(
         &mut self,
         pair: Pair<'a>,
-        reader: &Plain,
-        writer: &Plain,
+        reader: &TypeKeywords,
+        writer: &TypeKeywords,
         found: &mut Breaks,
-    ) -> Worked {
+    ) -> Budgeted {
         let length = reader.prefix.len().max(writer.prefix.len());
         for index in 0..length {
             let item = pair.part(reader.item(index), writer.item(index));
@@ -287,7 +304,9 @@ fn is_never(pair: Pair<'_>) -> bool {
     matches!(pair.reader.kind(), Kind::Never)
 }
 
-fn required(pair: Pair<'_>, reader: &Plain, writer: &Plain, found: &mut Breaks) {
+/// Adds a break for each property that only the reader requires, always or together with another property. A property with a default
+/// may become required.
+fn required(pair: Pair<'_>, reader: &TypeKeywords, writer: &TypeKeywords, found: &mut Breaks) {
     for name in reader.checks.required.difference(&writer.checks.required) {
         let own = reader.properties.get(name);
         if own.is_some_and(|&id| pair.reader.to(id).has_default()) {

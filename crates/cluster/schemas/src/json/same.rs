@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use super::nodes::{At, Id, Kind};
+use super::nodes::{Id, Kind, NodeRef};
 use crate::outcomes::{Budget, TooMuchWork};
 
+/// Whether two subschemas are equal, apart from annotations and from how they use references.
 pub(super) fn is_same(
-    one: At<'_>,
-    other: At<'_>,
+    one: NodeRef<'_>,
+    other: NodeRef<'_>,
     budget: &mut Budget,
 ) -> Result<bool, TooMuchWork> {
     let mut open = vec![(one, other)];
@@ -16,23 +17,29 @@ pub(super) fn is_same(
         if !seen.insert((one.key(), other.key())) {
             continue;
         }
-        let own = parts(one.kind());
-        let others = parts(other.kind());
-        budget.spend(one.weight() + other.weight() + 5 * (1 + own.len()) + others.len())?;
-        if own.len() != others.len() || !is_alike(one.kind(), other.kind()) {
+        let one_parts = parts(one.kind());
+        let other_parts = parts(other.kind());
+        budget
+            .spend(one.weight() + other.weight() + 5 * (1 + one_parts.len()) + other_parts.len())?;
+        if one_parts.len() != other_parts.len() || !is_alike(one.kind(), other.kind()) {
             return Ok(false);
         }
-        open.extend(own.into_iter().zip(others).map(|it| (one.to(it.0), other.to(it.1))));
+        open.extend(
+            one_parts
+                .into_iter()
+                .zip(other_parts)
+                .map(|(left, right)| (one.to(left), other.to(right))),
+        );
     }
     Ok(true)
 }
 
-/// Compares all but the subschemas.
+/// Whether two nodes are equal, apart from their subschemas.
 fn is_alike(one: &Kind, other: &Kind) -> bool {
     let keys =
         |one: &BTreeMap<String, Id>, other: &BTreeMap<String, Id>| one.keys().eq(other.keys());
     match (one, other) {
-        (Kind::Plain(one), Kind::Plain(other)) => {
+        (Kind::TypeKeywords(one), Kind::TypeKeywords(other)) => {
             (one.checks == other.checks && one.evaluates == other.evaluates)
                 && keys(&one.properties, &other.properties)
                 && keys(&one.patterns, &other.patterns)
@@ -49,6 +56,7 @@ fn is_alike(one: &Kind, other: &Kind) -> bool {
     }
 }
 
+/// The subschemas of a node, in a fixed order.
 fn parts(kind: &Kind) -> Vec<Id> {
     match kind {
         Kind::Any | Kind::Never | Kind::Enum(_) => Vec::new(),
@@ -58,7 +66,7 @@ fn parts(kind: &Kind) -> Vec<Id> {
         Kind::All(ids) | Kind::Union { branches: ids, .. } => ids.clone(),
         Kind::If(ids) => ids.to_vec(),
         Kind::Unevaluated { inner, properties, items } => vec![*inner, *properties, *items],
-        Kind::Plain(it) => {
+        Kind::TypeKeywords(it) => {
             let named = [&it.properties, &it.patterns, &it.dependents]
                 .into_iter()
                 .flat_map(BTreeMap::values);

@@ -31,7 +31,7 @@ pub(super) const TYPE_NAMES: [(&str, Types); 7] = [
     ("null", NULL),
 ];
 
-/// Such as `string or null`.
+/// Names a set of types for a message, such as `string or null`.
 pub(super) fn type_words(types: Types) -> String {
     let types = if types & FRACTION == 0 { types } else { types | NUMBER };
     let is_named = |bits| types & bits == bits && (bits != INTEGER || types & FRACTION == 0);

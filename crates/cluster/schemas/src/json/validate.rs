@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use serde_json::{Map, Number, Value};
 
-use super::nodes::{ANY, At, Checks, Id, Kind, NEVER, Plain, type_of};
+use super::nodes::{ANY, Checks, Id, Kind, NEVER, NodeRef, TypeKeywords, type_of};
 use super::numbers::{BOUNDS, canonical, is_multiple};
 use super::patterns::Patterns;
 use super::types::{ALL_TYPES, ARRAY, OBJECT, type_words};
@@ -30,10 +30,10 @@ impl From<TooMuchWork> for Failure {
 }
 
 impl Failure {
-    fn map(self, place: impl FnOnce(Misfit) -> Misfit) -> Failure {
+    fn map(self, locate: impl FnOnce(Misfit) -> Misfit) -> Failure {
         match self {
-            Failure::Misfit(it) => Failure::Misfit(place(it)),
-            Failure::Unchecked(it) => Failure::Unchecked(place(it)),
+            Failure::Misfit(it) => Failure::Misfit(locate(it)),
+            Failure::Unchecked(it) => Failure::Unchecked(locate(it)),
             Failure::TooMuchWork => self,
         }
     }
@@ -41,7 +41,7 @@ impl Failure {
 
 type Outcome<T = ()> = Result<T, Failure>;
 /// The positions of the value's properties or items that a keyword has evaluated.
-type Marks = Vec<usize>;
+type EvaluatedIndexes = Vec<usize>;
 
 fn fail<T>(problem: impl Display) -> Outcome<T> {
     Err(Failure::Misfit(Misfit::at("", problem)))
@@ -51,9 +51,9 @@ fn wants(what: impl Display, value: &Value) -> Outcome {
     Err(Failure::Misfit(expected(what, value)))
 }
 
-pub(super) fn validate(schema: At<'_>, value: &Value) -> Result<(), Misfit> {
-    let mut it = Validator { patterns: Patterns::default(), budget: &mut Budget::default() };
-    it.value(schema, value, 0).map_err(|failure| match failure {
+pub(super) fn validate(schema: NodeRef<'_>, value: &Value) -> Result<(), Misfit> {
+    let mut validator = Validator { patterns: Patterns::default(), budget: &mut Budget::default() };
+    validator.value(schema, value, 0).map_err(|failure| match failure {
         Failure::Misfit(it) | Failure::Unchecked(it) => it,
         Failure::TooMuchWork => {
             Misfit::at("", "checking it takes too many steps, or goes too deep")
@@ -67,11 +67,18 @@ pub(super) struct Validator<'a> {
 }
 
 impl<'a> Validator<'a> {
-    pub(super) fn value(&mut self, at: At<'a>, value: &Value, depth: usize) -> Outcome {
-        self.check(at, value, &mut Marks::new(), depth)
+    pub(super) fn value(&mut self, at: NodeRef<'a>, value: &Value, depth: usize) -> Outcome {
+        self.check(at, value, &mut EvaluatedIndexes::new(), depth)
     }
 
-    fn check(&mut self, at: At<'a>, value: &Value, marks: &mut Marks, depth: usize) -> Outcome {
+    /// Validates `value` against the node `at`, and adds the properties or items that it has evaluated to `marks`.
+    fn check(
+        &mut self,
+        at: NodeRef<'a>,
+        value: &Value,
+        marks: &mut EvaluatedIndexes,
+        depth: usize,
+    ) -> Outcome {
         self.budget.spend(1)?;
         if depth > WALK_DEPTH_MAX {
             return Err(Failure::TooMuchWork);
@@ -81,7 +88,7 @@ impl<'a> Validator<'a> {
         match at.kind() {
             Kind::Any | Kind::Ref(_) => Ok(()),
             Kind::Never => fail("the schema allows no value here"),
-            Kind::Plain(plain) => {
+            Kind::TypeKeywords(plain) => {
                 self.checks(&plain.checks, value)?;
                 match value {
                     Value::Object(map) => self.object(at, plain, value, map, marks, depth),
@@ -97,10 +104,12 @@ impl<'a> Validator<'a> {
             Kind::Union { branches, is_exclusive } => {
                 self.union(at, branches, *is_exclusive, value, marks, depth)
             }
-            Kind::Not(id) => match self.attempt(at.to(*id), value, &mut Marks::new(), depth)? {
-                None => fail("it fits the schema under \"not\""),
-                Some(_) => Ok(()),
-            },
+            Kind::Not(id) => {
+                match self.attempt(at.to(*id), value, &mut EvaluatedIndexes::new(), depth)? {
+                    None => fail("it fits the schema under \"not\""),
+                    Some(_) => Ok(()),
+                }
+            }
             Kind::If([condition, then, otherwise]) => {
                 let holds = self.attempt(at.to(*condition), value, marks, depth)?.is_none();
                 self.check(at.to(if holds { *then } else { *otherwise }), value, marks, depth)
@@ -110,25 +119,26 @@ impl<'a> Validator<'a> {
             }
             Kind::PropertyNames(id) => self.names(at.to(*id), value, depth),
             Kind::Unevaluated { inner, properties, items } => {
-                let mut own = Marks::new();
-                self.check(at.to(*inner), value, &mut own, depth)?;
+                let mut evaluated = EvaluatedIndexes::new();
+                self.check(at.to(*inner), value, &mut evaluated, depth)?;
                 let rest = if value.is_object() { *properties } else { *items };
                 if rest != ANY {
-                    self.unevaluated(at.to(rest), value, &mut own, depth)?;
+                    self.unevaluated(at.to(rest), value, &mut evaluated, depth)?;
                 }
-                self.budget.spend(own.len())?;
-                marks.append(&mut own);
+                self.budget.spend(evaluated.len())?;
+                marks.append(&mut evaluated);
                 Ok(())
             }
         }
     }
 
-    /// Why the value does not fit, where that is no error yet.
+    /// Validates a value where a mismatch is no error yet, as under `not` or `anyOf`. Returns the mismatch, and then leaves `marks`
+    /// unchanged.
     fn attempt(
         &mut self,
-        at: At<'a>,
+        at: NodeRef<'a>,
         value: &Value,
-        marks: &mut Marks,
+        marks: &mut EvaluatedIndexes,
         depth: usize,
     ) -> Outcome<Option<Misfit>> {
         let before = marks.len();
@@ -143,13 +153,15 @@ impl<'a> Validator<'a> {
         }
     }
 
+    /// Validates `anyOf`, or `oneOf` if `is_exclusive`. It tries every branch of the value's type, because each can evaluate
+    /// properties.
     fn union(
         &mut self,
-        at: At<'a>,
+        at: NodeRef<'a>,
         branches: &[Id],
         is_exclusive: bool,
         value: &Value,
-        marks: &mut Marks,
+        marks: &mut EvaluatedIndexes,
         depth: usize,
     ) -> Outcome {
         self.budget.spend(branches.len())?;
@@ -177,6 +189,7 @@ impl<'a> Validator<'a> {
         }
     }
 
+    /// Validates the keywords that hold no subschema, such as `type`, the bounds and `required`.
     fn checks(&mut self, checks: &'a Checks, value: &Value) -> Outcome {
         if checks.refused & type_of(value) != 0 {
             return wants(type_words(ALL_TYPES & !checks.refused), value);
@@ -223,6 +236,7 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
+    /// Fails if the object lacks a property that `required` or `dependentRequired` demands.
     fn required(&mut self, checks: &Checks, map: &Map<String, Value>) -> Outcome {
         let mut wanted = vec![&checks.required];
         for (name, others) in &checks.needs {
@@ -232,27 +246,28 @@ impl<'a> Validator<'a> {
         for name in wanted.into_iter().flatten() {
             if !self.has(map, name)? {
                 return fail("this required property is missing")
-                    .map_err(|it| it.map(|it| it.in_field(name)));
+                    .map_err(|failure| failure.map(|misfit| misfit.in_field(name)));
             }
         }
         Ok(())
     }
 
+    /// Validates each property of the object `whole`, whose entries are `map`, and then the schemas that depend on its properties.
     fn object(
         &mut self,
-        at: At<'a>,
-        plain: &'a Plain,
+        at: NodeRef<'a>,
+        plain: &'a TypeKeywords,
         whole: &Value,
         map: &Map<String, Value>,
-        marks: &mut Marks,
+        marks: &mut EvaluatedIndexes,
         depth: usize,
     ) -> Outcome {
         for (index, (name, value)) in map.iter().enumerate() {
-            let place = |it: Failure| it.map(|it| it.in_field(name));
+            let locate = |failure: Failure| failure.map(|misfit| misfit.in_field(name));
             self.budget.spend(1 + name.len() / 64)?;
             let mut ids = Vec::from_iter(plain.properties.get(name).copied());
             for (pattern, &id) in &plain.patterns {
-                ids.extend(self.finds(pattern, name).map_err(place)?.then_some(id));
+                ids.extend(self.finds(pattern, name).map_err(locate)?.then_some(id));
             }
 
             if ids.is_empty() && plain.additional == NEVER {
@@ -263,7 +278,7 @@ impl<'a> Validator<'a> {
                 } else {
                     &problem
                 })
-                .map_err(place);
+                .map_err(locate);
             }
 
             if ids.is_empty() && (plain.additional != ANY || plain.evaluates & OBJECT != 0) {
@@ -271,7 +286,7 @@ impl<'a> Validator<'a> {
             }
 
             for id in ids {
-                self.value(at.to(id), value, depth).map_err(place)?;
+                self.value(at.to(id), value, depth).map_err(locate)?;
                 marks.push(index);
             }
         }
@@ -285,10 +300,10 @@ impl<'a> Validator<'a> {
 
     fn array(
         &mut self,
-        at: At<'a>,
-        plain: &Plain,
+        at: NodeRef<'a>,
+        plain: &TypeKeywords,
         items: &[Value],
-        marks: &mut Marks,
+        marks: &mut EvaluatedIndexes,
         depth: usize,
     ) -> Outcome {
         let has_rest = plain.items != ANY || plain.evaluates & ARRAY != 0;
@@ -296,25 +311,26 @@ impl<'a> Validator<'a> {
             items.iter().enumerate().take_while(|it| has_rest || it.0 < plain.prefix.len())
         {
             self.value(at.to(plain.item(index)), item, depth)
-                .map_err(|it| it.map(|it| it.in_item(index)))?;
+                .map_err(|failure| failure.map(|misfit| misfit.in_item(index)))?;
             marks.push(index);
         }
         Ok(())
     }
 
+    /// Validates `contains`: between `min` and `max` items of an array must fit the node `at`.
     fn contains(
         &mut self,
-        at: At<'a>,
+        at: NodeRef<'a>,
         min: u64,
         max: u64,
         value: &Value,
-        marks: &mut Marks,
+        marks: &mut EvaluatedIndexes,
         depth: usize,
     ) -> Outcome {
         let Value::Array(items) = value else { return Ok(()) };
         let mut found = 0;
         for (index, item) in items.iter().enumerate() {
-            if self.attempt(at, item, &mut Marks::new(), depth)?.is_none() {
+            if self.attempt(at, item, &mut EvaluatedIndexes::new(), depth)?.is_none() {
                 marks.push(index);
                 found += 1;
             }
@@ -327,20 +343,22 @@ impl<'a> Validator<'a> {
         fail(format!("at {side} {limit} of the items must fit \"contains\", found {found}"))
     }
 
-    fn names(&mut self, at: At<'a>, value: &Value, depth: usize) -> Outcome {
+    /// Validates each property name of an object against the node `at`.
+    fn names(&mut self, at: NodeRef<'a>, value: &Value, depth: usize) -> Outcome {
         for name in value.as_object().into_iter().flat_map(Map::keys) {
             self.budget.spend(name.len() / 64)?;
-            let place = |it: Misfit| Misfit::at("", format!("as a name, {it}")).in_field(name);
-            self.value(at, &Value::from(name.as_str()), depth).map_err(|it| it.map(place))?;
+            let locate = |it: Misfit| Misfit::at("", format!("as a name, {it}")).in_field(name);
+            self.value(at, &Value::from(name.as_str()), depth).map_err(|it| it.map(locate))?;
         }
         Ok(())
     }
 
+    /// Validates the properties or items that are not in `marks` against the node `at`, and marks them.
     fn unevaluated(
         &mut self,
-        at: At<'a>,
+        at: NodeRef<'a>,
         value: &Value,
-        marks: &mut Marks,
+        marks: &mut EvaluatedIndexes,
         depth: usize,
     ) -> Outcome {
         let done = HashSet::<usize>::from_iter(marks.iter().copied());
@@ -349,11 +367,11 @@ impl<'a> Validator<'a> {
         for (index, (name, part)) in
             properties.chain(items).enumerate().filter(|it| !done.contains(&it.0))
         {
-            let place = |it: Misfit| match name {
+            let locate = |it: Misfit| match name {
                 Some(name) => it.in_field(name),
                 None => it.in_item(index),
             };
-            self.value(at, part, depth).map_err(|it| it.map(place))?;
+            self.value(at, part, depth).map_err(|it| it.map(locate))?;
             marks.push(index);
         }
         Ok(())

@@ -11,7 +11,7 @@ pub(super) fn standard(name: &str) -> Option<FileDescriptorProto> {
 
 /// A message with its own form in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Special {
+pub(super) enum WellKnownType {
     Any,
     Timestamp,
     /// `Duration` and `FieldMask`, which are strings too.
@@ -23,16 +23,17 @@ pub(super) enum Special {
     Value,
 }
 
-/// Goes by the file too. No reference can replace these files, so the fields are the standard ones.
-pub(super) fn special(message: &MessageDescriptor) -> Option<Special> {
+/// Finds out whether a message is a well-known type with its own JSON form. It checks the file too: no reference can replace these
+/// files, so the fields are the standard ones.
+pub(super) fn special(message: &MessageDescriptor) -> Option<WellKnownType> {
     let name = message.full_name().strip_prefix("google.protobuf.")?;
     Some(match (message.parent_file().name().strip_prefix("google/protobuf/")?, name) {
-        ("any.proto", _) => Special::Any,
-        ("timestamp.proto", _) => Special::Timestamp,
-        ("duration.proto" | "field_mask.proto", _) => Special::Text,
-        ("wrappers.proto", _) => Special::Wrapper,
-        ("struct.proto", "Struct" | "ListValue") => Special::Collection,
-        ("struct.proto", "Value") => Special::Value,
+        ("any.proto", _) => WellKnownType::Any,
+        ("timestamp.proto", _) => WellKnownType::Timestamp,
+        ("duration.proto" | "field_mask.proto", _) => WellKnownType::Text,
+        ("wrappers.proto", _) => WellKnownType::Wrapper,
+        ("struct.proto", "Struct" | "ListValue") => WellKnownType::Collection,
+        ("struct.proto", "Value") => WellKnownType::Value,
         _ => return None,
     })
 }

@@ -10,10 +10,11 @@ use prost_reflect::{
 
 use super::messages::local_name;
 use super::schema::Schema;
-use super::slot::{Slot, real_oneof};
+use super::slot::{FieldInfo, real_oneof};
 use crate::limits::BREAKS_MAX;
 use crate::outcomes::{Break, Budget, TooMuchWork};
 
+/// Lists why `reader` cannot read what `writer` writes. Empty if they are compatible.
 pub(super) fn breaks(
     reader: &Schema,
     writer: &Schema,
@@ -83,6 +84,7 @@ impl Comparison<'_> {
         }
     }
 
+    /// Compares the fields and oneofs of the reader's message `read` with those of the writer's message `written`.
     fn message(&mut self, read: &MessageDescriptor, written: &MessageDescriptor) {
         let is_own = read.parent_file() == self.reader.linked.file;
         let scope = if is_own { local_name(read) } else { read.full_name() };
@@ -131,19 +133,19 @@ impl Comparison<'_> {
         }
     }
 
-    /// The reader keeps only one member, so the writer must not be able to set two.
+    /// Reports a oneof of the reader in which the writer can set several fields, because the reader would keep only one of them.
     fn oneof(&mut self, path: &str, oneof: &OneofDescriptor, written: &MessageDescriptor) {
-        let known: Vec<_> =
+        let written_fields: Vec<_> =
             oneof.fields().filter_map(|it| written.get_field(it.number())).collect();
-        let loose = known.iter().filter(|it| real_oneof(it).is_none()).count();
-        let oneofs: HashSet<_> = known.iter().filter_map(oneof_name).collect();
-        if loose + oneofs.len() > 1 {
-            let rule = if loose > 1 {
+        let outside_oneofs = written_fields.iter().filter(|it| real_oneof(it).is_none()).count();
+        let oneofs: HashSet<_> = written_fields.iter().filter_map(oneof_name).collect();
+        if outside_oneofs + oneofs.len() > 1 {
+            let rule = if outside_oneofs > 1 {
                 "MULTIPLE_FIELDS_MOVED_TO_ONEOF"
             } else {
                 "FIELD_MOVED_TO_EXISTING_ONEOF"
             };
-            let names: Vec<_> = known.iter().take(10).map(FieldDescriptor::name).collect();
+            let names: Vec<_> = written_fields.iter().take(10).map(FieldDescriptor::name).collect();
             let problem = format!(
                 "the writer can set several of {}, and the reader keeps only one",
                 names.join(", ")
@@ -157,9 +159,10 @@ impl Comparison<'_> {
         }
     }
 
+    /// Compares the types of the reader's field `ours` and the writer's field `theirs`. Queues their messages for a later comparison.
     fn field(&mut self, path: &str, ours: &FieldDescriptor, theirs: &FieldDescriptor) {
-        let read = Slot::from(ours);
-        let written = Slot::from(theirs);
+        let read = FieldInfo::from(ours);
+        let written = FieldInfo::from(theirs);
         let rule = match (&read.entry, &written.entry, &read.kind, &written.kind) {
             // Keys and values are no maps, so this recurses once.
             (Some(ours), Some(theirs), ..) => {
@@ -192,6 +195,7 @@ impl Comparison<'_> {
         self.report(rule, path, problem, NEW_NUMBER);
     }
 
+    /// Reports a numeric field whose explicit label differs between the reader and the writer.
     fn labels(&mut self, path: &str, ours: &FieldDescriptor, theirs: &FieldDescriptor) {
         if let Some((read, written)) = label(ours).zip(label(theirs)).filter(|it| it.0 != it.1) {
             let problem = format!(
@@ -208,7 +212,7 @@ fn oneof_name(field: &FieldDescriptor) -> Option<String> {
     real_oneof(field).map(|it| it.name().to_owned())
 }
 
-/// The label that the text has.
+/// The label that a field has in `.proto` text, if any.
 fn label(field: &FieldDescriptor) -> Option<&'static str> {
     match field.cardinality() {
         Cardinality::Repeated => Some("repeated"),
@@ -221,7 +225,7 @@ fn label(field: &FieldDescriptor) -> Option<&'static str> {
     }
 }
 
-/// One scalar for all that read each other's bytes.
+/// Maps all scalar types that can read each other's bytes to the same one.
 fn family(kind: &Kind) -> Kind {
     match kind {
         Kind::Int32 | Kind::Uint32 | Kind::Uint64 | Kind::Bool | Kind::Enum(_) => Kind::Int64,
@@ -233,7 +237,7 @@ fn family(kind: &Kind) -> Kind {
     }
 }
 
-fn type_name(slot: &Slot) -> String {
+fn type_name(slot: &FieldInfo) -> String {
     match &slot.kind {
         _ if slot.entry.is_some() => "a map".to_owned(),
         kind if slot.is_group => format!("the group {kind:?}"),

@@ -10,10 +10,10 @@ use prost::Message as _;
 use prost_reflect::{DynamicMessage, Kind, MessageDescriptor};
 use serde_json::{Map, Value};
 
-use super::builtin::{Special, special};
+use super::builtin::{WellKnownType, special};
 use super::literal::shown;
 use super::messages::Messages;
-use super::slot::{Count, Slot, declared, has_aliases, symbol, within};
+use super::slot::{Count, FieldInfo, declared, has_aliases, symbol, within};
 use super::wire::{Raw, Reader, too_deep, unzigzag};
 use crate::limits::{BYTES_PER_VALUE, DEPTH_MAX};
 use crate::outcomes::Misfit;
@@ -38,7 +38,8 @@ impl<'s> Decoder<'s> {
         Decoder { messages, count: Count::for_payload(payload) }
     }
 
-    /// A message that occurs several times is the sum of its parts.
+    /// Collects the raw values of a message's known fields. `parts` are the occurrences of the message, which Protobuf merges. Of a
+    /// oneof, only the last member stays.
     pub(super) fn fields<'a>(
         &mut self,
         message: &MessageDescriptor,
@@ -67,6 +68,7 @@ impl<'s> Decoder<'s> {
         Ok(Fields(fields))
     }
 
+    /// Decodes a message, whose occurrences are `parts`, into JSON. Well-known types get their own forms.
     pub(super) fn message(
         &mut self,
         message: &MessageDescriptor,
@@ -79,18 +81,23 @@ impl<'s> Decoder<'s> {
         let fields = self.fields(message, parts)?;
         match special(message) {
             None => self.object(message, &fields, depth).map(Value::Object),
-            Some(Special::Timestamp | Special::Text) => as_text(message, parts),
-            Some(Special::Any) => self.any(message, &fields, depth),
+            Some(WellKnownType::Timestamp | WellKnownType::Text) => as_text(message, parts),
+            Some(WellKnownType::Any) => self.any(message, &fields, depth),
             Some(form) => {
-                let number =
-                    if form == Special::Value { fields.0.keys().next().copied() } else { Some(1) };
+                let number = if form == WellKnownType::Value {
+                    fields.0.keys().next().copied()
+                } else {
+                    Some(1)
+                };
                 let Some(field) = number.and_then(|it| message.get_field(it)) else {
                     return Ok(Value::Null);
                 };
 
-                let value = self.field(&Slot::from(&field), fields.get(field.number()), depth)?;
+                let value =
+                    self.field(&FieldInfo::from(&field), fields.get(field.number()), depth)?;
                 // "NaN" would come back as a string.
-                if form == Special::Value && field.kind() == Kind::Double && value.is_string() {
+                if form == WellKnownType::Value && field.kind() == Kind::Double && value.is_string()
+                {
                     return Err(Misfit::at("", "a google.protobuf.Value needs a finite number"));
                 }
                 Ok(value)
@@ -98,6 +105,7 @@ impl<'s> Decoder<'s> {
         }
     }
 
+    /// Builds the JSON object of an ordinary message: its fields in declared order, and then its extensions.
     fn object(
         &mut self,
         message: &MessageDescriptor,
@@ -107,13 +115,13 @@ impl<'s> Decoder<'s> {
         let mut object = Map::new();
         self.count.add(message.fields().len() / 8)?;
         let messages = self.messages;
-        let own = declared(message)
+        let regular = declared(message)
             .filter(|it| !it.supports_presence() || !fields.get(it.number()).is_empty())
-            .map(|it| (it.name().to_owned(), Slot::from(&it)));
+            .map(|it| (it.name().to_owned(), FieldInfo::from(&it)));
         let extensions = fields.0.keys().filter_map(|it| messages.extension(message, *it));
 
         for (name, slot) in
-            own.chain(extensions.map(|it| (it.json_name().to_owned(), Slot::from(it))))
+            regular.chain(extensions.map(|it| (it.json_name().to_owned(), FieldInfo::from(it))))
         {
             let raws = fields.get(slot.number);
             self.count.add(usize::from(raws.is_empty()) + name.len() / BYTES_PER_VALUE)?;
@@ -123,7 +131,7 @@ impl<'s> Decoder<'s> {
         Ok(object)
     }
 
-    /// A type that the schema does not know keeps its bytes, in base64.
+    /// Decodes a `google.protobuf.Any`. A type that the schema does not know keeps its bytes, in base64.
     fn any(
         &mut self,
         any: &MessageDescriptor,
@@ -156,7 +164,7 @@ impl<'s> Decoder<'s> {
 
     pub(super) fn field(
         &mut self,
-        slot: &Slot,
+        slot: &FieldInfo,
         raws: &[Raw<'_>],
         depth: usize,
     ) -> Result<Value, Misfit> {
@@ -169,11 +177,11 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    fn map(&mut self, slot: &Slot, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
+    fn map(&mut self, slot: &FieldInfo, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
         let mut object = Map::new();
         if let (Some((key, value)), Kind::Message(entry)) = (&slot.entry, &slot.kind) {
-            let key = Slot::from(key);
-            let value = Slot::from(value);
+            let key = FieldInfo::from(key);
+            let value = FieldInfo::from(value);
             for raw in raws {
                 let fields = self.fields(entry, &[bytes(*raw)?])?;
                 let name = match self.single(&key, fields.get(1), depth)? {
@@ -190,7 +198,7 @@ impl<'s> Decoder<'s> {
         Ok(Value::Object(object))
     }
 
-    fn list(&mut self, slot: &Slot, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
+    fn list(&mut self, slot: &FieldInfo, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
         let mut items = Vec::new();
         let zero = slot.zero();
         let mut push = |decoder: &mut Self, raw| {
@@ -215,7 +223,12 @@ impl<'s> Decoder<'s> {
         Ok(Value::Array(items))
     }
 
-    fn single(&mut self, slot: &Slot, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
+    fn single(
+        &mut self,
+        slot: &FieldInfo,
+        raws: &[Raw<'_>],
+        depth: usize,
+    ) -> Result<Value, Misfit> {
         match &slot.kind {
             Kind::Message(message) => self.message(message, &parts(slot, raws)?, depth + 1),
             Kind::Enum(it) if it.full_name() == "google.protobuf.NullValue" => Ok(Value::Null),
@@ -223,8 +236,8 @@ impl<'s> Decoder<'s> {
         }
     }
 
-    /// The last value counts. An enum's number without a symbol is a `Cell::Int`.
-    pub(super) fn scalar(&mut self, slot: &Slot, raws: &[Raw<'_>]) -> Result<Cell, Misfit> {
+    /// Decodes a scalar field from the last of its values, or its default. An enum's number without a symbol is a `Cell::Int`.
+    pub(super) fn scalar(&mut self, slot: &FieldInfo, raws: &[Raw<'_>]) -> Result<Cell, Misfit> {
         let raw = raws.last().copied().unwrap_or_else(|| slot.zero());
         // Protobuf cuts a number that is too wide for its field.
         let low = |value: u64| u32::try_from(value & u64::from(u32::MAX)).unwrap_or_default();
@@ -271,7 +284,7 @@ fn utf8(bytes: &[u8]) -> Result<&str, Misfit> {
 }
 
 /// The bodies of a field that is a message.
-pub(super) fn parts<'a>(slot: &Slot, raws: &[Raw<'a>]) -> Result<Vec<&'a [u8]>, Misfit> {
+pub(super) fn parts<'a>(slot: &FieldInfo, raws: &[Raw<'a>]) -> Result<Vec<&'a [u8]>, Misfit> {
     let body = |raw: &Raw<'a>| match (*raw, slot.is_group) {
         (Raw::Bytes(body), false) | (Raw::Group(body), true) => Ok(body),
         _ => Err(wrong_wire_type(*raw)),
@@ -279,7 +292,7 @@ pub(super) fn parts<'a>(slot: &Slot, raws: &[Raw<'a>]) -> Result<Vec<&'a [u8]>, 
     raws.iter().map(body).collect()
 }
 
-/// The library writes the three messages that are strings in JSON. None of them nests.
+/// Decodes a `Timestamp`, `Duration` or `FieldMask`, which are strings in JSON, with the library. None of them nests.
 fn as_text(message: &MessageDescriptor, parts: &[&[u8]]) -> Result<Value, Misfit> {
     let invalid = || Misfit::at("", format_args!("it is no valid {}", message.full_name()));
     let mut known = Vec::new();
@@ -300,11 +313,11 @@ fn as_text(message: &MessageDescriptor, parts: &[&[u8]]) -> Result<Value, Misfit
 
     let text = serde_json::to_value(&decoded).map_err(|_| invalid())?;
     // A path can be empty, or have the comma that separates paths.
-    let returns = || {
+    let round_trips = || {
         DynamicMessage::deserialize(message.clone(), &text)
             .is_ok_and(|it| it.encode_to_vec() == known)
     };
-    if message.name() == "FieldMask" && !returns() { Err(invalid()) } else { Ok(text) }
+    if message.name() == "FieldMask" && !round_trips() { Err(invalid()) } else { Ok(text) }
 }
 
 fn json(kind: &Kind, cell: Cell) -> Value {
@@ -315,7 +328,7 @@ fn json(kind: &Kind, cell: Cell) -> Value {
         (Cell::Long(it), Kind::Uint32 | Kind::Fixed32) => it.into(),
         (Cell::Long(it), Kind::Uint64 | Kind::Fixed64) => it.cast_unsigned().to_string().into(),
         (Cell::Long(it), _) => it.to_string().into(),
-        // By way of its digits, 0.1 stays 0.1.
+        // Converting through text keeps 0.1 from gaining digits as a double.
         (Cell::Float(it), _) => number(it.to_string().parse().unwrap_or(it.into())),
         (Cell::Double(it), _) => number(it),
         (Cell::Text(it), _) => it.into(),

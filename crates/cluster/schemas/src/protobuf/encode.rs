@@ -6,16 +6,16 @@ use prost::Message;
 use prost_reflect::{Cardinality, DynamicMessage, EnumDescriptor, Kind, MessageDescriptor, Syntax};
 use serde_json::{Map, Value};
 
-use super::builtin::{Special, special};
+use super::builtin::{WellKnownType, special};
 use super::literal::{from_base64, shown};
-use super::slot::{Count, Slot, real_oneof, within};
+use super::slot::{Count, FieldInfo, real_oneof, within};
 use super::wire::{Raw, too_deep, zigzag};
-use crate::digits::{Float, Rounded, is_leap_second, nearest, shows};
+use crate::digits::{Float, RoundedNumbers, is_leap_second, nearest, shows};
 use crate::limits::DEPTH_MAX;
 use crate::outcomes::Misfit;
 
 pub(super) struct Encoder<'r> {
-    rounded: &'r Rounded<'r>,
+    rounded: &'r RoundedNumbers<'r>,
     count: Count,
 }
 
@@ -33,7 +33,7 @@ fn object(value: &Value) -> Result<&Map<String, Value>, Misfit> {
 }
 
 impl<'r> Encoder<'r> {
-    pub(super) fn new(rounded: &'r Rounded<'r>) -> Encoder<'r> {
+    pub(super) fn new(rounded: &'r RoundedNumbers<'r>) -> Encoder<'r> {
         Encoder { rounded, count: Count::default() }
     }
 
@@ -49,9 +49,11 @@ impl<'r> Encoder<'r> {
 
         let number = match (special(message), value) {
             (None, _) => return self.members(message, &mut object(value)?.iter(), depth),
-            (Some(Special::Any), _) => return self.any(message, object(value)?, depth),
-            (Some(Special::Timestamp | Special::Text), _) => return from_text(message, value),
-            (Some(Special::Wrapper | Special::Collection), _) | (_, Value::Null) => 1,
+            (Some(WellKnownType::Any), _) => return self.any(message, object(value)?, depth),
+            (Some(WellKnownType::Timestamp | WellKnownType::Text), _) => {
+                return from_text(message, value);
+            }
+            (Some(WellKnownType::Wrapper | WellKnownType::Collection), _) | (_, Value::Null) => 1,
             // The fields of `google.protobuf.Value`.
             (_, Value::Number(_)) => 2,
             (_, Value::String(_)) => 3,
@@ -62,11 +64,13 @@ impl<'r> Encoder<'r> {
 
         let mut out = Vec::new();
         if let Some(field) = message.get_field(number) {
-            self.field(&Slot::from(&field), value, depth, &mut out)?;
+            self.field(&FieldInfo::from(&field), value, depth, &mut out)?;
         }
         Ok(out)
     }
 
+    /// Encodes the members of a JSON object as the fields of `message`, in the order of their numbers. Checks oneofs and required
+    /// fields.
     fn members(
         &mut self,
         message: &MessageDescriptor,
@@ -79,7 +83,7 @@ impl<'r> Encoder<'r> {
             let mistake = |problem: &str| Misfit::at(shown(name), problem);
             let field =
                 message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name));
-            let slot = field.as_ref().map(Slot::from).or_else(|| extension(message, name));
+            let slot = field.as_ref().map(FieldInfo::from).or_else(|| extension(message, name));
             let slot =
                 slot.ok_or_else(|| mistake(&format!("{} has no such field", message.full_name())))?;
             if value.is_null() && !takes_null(&slot) {
@@ -111,6 +115,7 @@ impl<'r> Encoder<'r> {
         Ok(fields.into_values().collect::<Vec<_>>().concat())
     }
 
+    /// Encodes a `google.protobuf.Any` from `@type` and the other members. An unknown type needs its bytes as `value`, in base64.
     fn any(
         &mut self,
         any: &MessageDescriptor,
@@ -154,34 +159,37 @@ impl<'r> Encoder<'r> {
         Ok(out)
     }
 
+    /// Appends a field to `out`: a map, a list, or a single value. A default value without presence is left out.
     fn field(
         &mut self,
-        slot: &Slot,
+        slot: &FieldInfo,
         value: &Value,
         depth: usize,
         out: &mut Vec<u8>,
     ) -> Result<(), Misfit> {
         let mut buffer = Vec::new();
         if let Some((key_field, value_field)) = &slot.entry {
-            let key_slot = Slot::from(key_field);
-            let value_slot = Slot::from(value_field);
+            let key_slot = FieldInfo::from(key_field);
+            let value_slot = FieldInfo::from(value_field);
             let mut keys = HashSet::new();
             for (name, value) in object(value)? {
-                let place = |it| within(&format!("[{}]", shown(name)), it);
+                let locate = |it| within(&format!("[{}]", shown(name)), it);
                 let key = match (&key_slot.kind, name.parse::<bool>()) {
                     (Kind::Bool, Ok(key)) => Value::Bool(key),
                     _ => Value::String(name.clone()),
                 };
                 let mut entry = Vec::new();
-                self.single(&key_slot, &key, depth, &mut buffer).map_err(place)?.put(1, &mut entry);
+                self.single(&key_slot, &key, depth, &mut buffer)
+                    .map_err(locate)?
+                    .put(1, &mut entry);
 
                 // A number has several spellings.
                 if key_slot.kind != Kind::String && !keys.insert(entry.clone()) {
-                    return Err(place(Misfit::at("", "the map already has this key")));
+                    return Err(locate(Misfit::at("", "the map already has this key")));
                 }
 
                 self.single(&value_slot, value, depth, &mut buffer)
-                    .map_err(place)?
+                    .map_err(locate)?
                     .put(2, &mut entry);
                 Raw::Bytes(&entry).put(slot.number, out);
             }
@@ -210,9 +218,10 @@ impl<'r> Encoder<'r> {
         Ok(())
     }
 
+    /// Encodes one value of a field's type, without its tag. The result may borrow `buffer`.
     fn single<'a>(
         &mut self,
-        slot: &Slot,
+        slot: &FieldInfo,
         value: &'a Value,
         depth: usize,
         buffer: &'a mut Vec<u8>,
@@ -236,22 +245,24 @@ impl<'r> Encoder<'r> {
     }
 }
 
-fn extension(message: &MessageDescriptor, name: &str) -> Option<Slot> {
+/// Finds the extension of `message` that a JSON key such as `[package.name]` names.
+fn extension(message: &MessageDescriptor, name: &str) -> Option<FieldInfo> {
     let extension =
         message.parent_pool().get_extension_by_name(name.strip_prefix('[')?.strip_suffix(']')?)?;
-    (extension.containing_message() == *message).then(|| Slot::from(&extension))
+    (extension.containing_message() == *message).then(|| FieldInfo::from(&extension))
 }
 
-/// For all other fields, null means absent.
-fn takes_null(slot: &Slot) -> bool {
+/// Whether JSON's null is a value of this field. For all other fields, null means absent.
+fn takes_null(slot: &FieldInfo) -> bool {
     match &slot.kind {
         _ if slot.is_list => false,
-        Kind::Message(message) => special(message) == Some(Special::Value),
+        Kind::Message(message) => special(message) == Some(WellKnownType::Value),
         Kind::Enum(it) => it.full_name() == "google.protobuf.NullValue",
         _ => false,
     }
 }
 
+/// Encodes a `Timestamp`, `Duration` or `FieldMask` from its JSON string.
 fn from_text(message: &MessageDescriptor, value: &Value) -> Result<Vec<u8>, Misfit> {
     // The library cuts these strings at byte positions.
     let parsed = value
@@ -268,7 +279,7 @@ fn from_text(message: &MessageDescriptor, value: &Value) -> Result<Vec<u8>, Misf
     })
 }
 
-/// The library drops the digits after the ninth.
+/// Whether a time or duration can be encoded exactly. The library drops the digits after the ninth, and leap seconds.
 fn fits_nanoseconds(time: &str) -> bool {
     let fraction = time.split_once('.').unwrap_or_default().1;
     let mut beyond = fraction.bytes().take_while(u8::is_ascii_digit).skip(9);
@@ -276,10 +287,11 @@ fn fits_nanoseconds(time: &str) -> bool {
     beyond.all(|it| it == b'0') && (time.ends_with('s') || !is_leap_second(time))
 }
 
+/// The number for an enum's symbol or number. Only the open enums of proto3 accept a number without a symbol.
 fn enum_number(
     enumeration: &EnumDescriptor,
     value: &Value,
-    rounded: &Rounded<'_>,
+    rounded: &RoundedNumbers<'_>,
 ) -> Result<i32, Misfit> {
     if value.is_null() && enumeration.full_name() == "google.protobuf.NullValue" {
         return Ok(0);
@@ -297,7 +309,7 @@ fn enum_number(
     })
 }
 
-fn scalar<'a>(kind: &Kind, value: &'a Value, rounded: &Rounded<'_>) -> Option<Raw<'a>> {
+fn scalar<'a>(kind: &Kind, value: &'a Value, rounded: &RoundedNumbers<'_>) -> Option<Raw<'a>> {
     Some(match kind {
         Kind::Bool => Raw::Varint(value.as_bool()?.into()),
         Kind::String => Raw::Bytes(value.as_str()?.as_bytes()),
@@ -318,7 +330,7 @@ fn scalar<'a>(kind: &Kind, value: &'a Value, rounded: &Rounded<'_>) -> Option<Ra
 }
 
 /// Takes `5`, `"5"` and `5.0`, but no float that may have lost digits.
-fn integer<T: TryFrom<i128>>(value: &Value, rounded: &Rounded<'_>) -> Option<T> {
+fn integer<T: TryFrom<i128>>(value: &Value, rounded: &RoundedNumbers<'_>) -> Option<T> {
     let (exact, float) = match value {
         Value::Number(it) => (it.as_i128(), it.as_f64().filter(|_| !rounded.has(it))),
         Value::String(text) => match text.parse() {
@@ -331,7 +343,7 @@ fn integer<T: TryFrom<i128>>(value: &Value, rounded: &Rounded<'_>) -> Option<T> 
     exact.or(whole)?.try_into().ok()
 }
 
-fn float<T: Float>(value: &Value, rounded: &Rounded<'_>) -> Option<T> {
+fn float<T: Float>(value: &Value, rounded: &RoundedNumbers<'_>) -> Option<T> {
     match value.as_str() {
         Some(text @ ("NaN" | "Infinity" | "-Infinity")) => text.parse().ok(),
         Some(text) => nearest(text),

@@ -10,7 +10,7 @@ use registry::Import;
 use super::builtin;
 use super::literal::{from_base64, shown};
 use super::scan;
-use super::vet::Vet;
+use super::vet::DescriptorChecker;
 use super::wire;
 use crate::limits::DEPTH_MAX;
 use crate::limits::proto::NAME_BYTES_MAX;
@@ -50,19 +50,20 @@ impl Source<'_> {
 
 /// A file with resolved names.
 #[derive(Debug)]
-pub(super) struct Linked {
+pub(super) struct LinkedFile {
     pub(super) file: FileDescriptor,
     /// Only the name and the imports as submitted. The pool has other imports: see `Linker::add`.
     pub(super) header: Box<FileDescriptorProto>,
 }
 
-impl Linked {
+impl LinkedFile {
     /// The encoded `FileDescriptorProto`, with its custom options.
     pub(super) fn descriptor(&self) -> Vec<u8> {
         with_header(&self.header, &self.file.encode_to_vec())
     }
 }
 
+/// Encodes `header`, followed by those fields of the descriptor `encoded` that do not belong to a header.
 fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
     let mut out = header.encode_to_vec();
     for (number, raw) in wire::fields(encoded).filter(|it| !HEADER_FIELDS.contains(&it.0)) {
@@ -71,7 +72,8 @@ fn with_header(header: &FileDescriptorProto, encoded: &[u8]) -> Vec<u8> {
     out
 }
 
-pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<Linked, Invalid> {
+/// Parses a schema and its imports, and resolves their names.
+pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<LinkedFile, Invalid> {
     let mut linker = Linker {
         // Of two references with one name, the later is nearer to the schema.
         texts: imports.iter().map(|it| (&*it.name, &*it.text)).collect(),
@@ -81,7 +83,7 @@ pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<Linked, In
         Ok(header) => {
             let header = Box::new(header);
             let file = linker.pool.get_file_by_name(ROOT);
-            Ok(Linked {
+            Ok(LinkedFile {
                 file: file.ok_or_else(|| Invalid("it defines no file".to_owned()))?,
                 header,
             })
@@ -97,7 +99,7 @@ pub(super) fn link(source: &Source<'_>, imports: &[Import]) -> Result<Linked, In
 struct Linker<'a> {
     texts: HashMap<&'a str, &'a str>,
     pool: DescriptorPool,
-    vet: Vet,
+    vet: DescriptorChecker,
     /// For each file in the pool, the files that importing it makes visible.
     exports: HashMap<String, BTreeSet<String>>,
     /// The chain of imports that are being added. It stays as it is after an error.
@@ -105,6 +107,8 @@ struct Linker<'a> {
 }
 
 impl Linker<'_> {
+    /// Adds the imported file `name` to the pool unless it is there. Standard files win over references, and those over other built-in
+    /// files.
     fn import(&mut self, name: &str) -> Result<(), Invalid> {
         let refuse = |why: &str| Err(Invalid(format!("the import \"{}\" {why}", shown(name))));
         if self.exports.contains_key(name) {
@@ -138,7 +142,7 @@ impl Linker<'_> {
         self.pool.add_file_descriptor_proto(file).map_err(|error| locate(&error, None))
     }
 
-    /// Returns the file's header.
+    /// Adds a file and its imports to the pool. Returns the file's header: its name and its imports as submitted.
     fn add(&mut self, name: &str, source: &Source<'_>) -> Result<FileDescriptorProto, Invalid> {
         let mut file = self.read(source)?;
         let positions = file.source_code_info.take();
@@ -185,7 +189,8 @@ impl Linker<'_> {
         self.pool.decode_file_descriptor_proto(&*with_header(&header, bytes))
     }
 
-    /// Also records the file's own exports.
+    /// Returns the files that a file's imports make visible, including those that they import publicly. Also records the file's own
+    /// exports.
     fn visible(&mut self, header: &FileDescriptorProto) -> Result<Vec<String>, Invalid> {
         let count = header.dependency.len();
         let mut marked = header.public_dependency.iter().chain(&header.weak_dependency);
@@ -246,7 +251,7 @@ fn decode(bytes: &[u8]) -> Result<FileDescriptorProto, Invalid> {
     Ok(file)
 }
 
-/// The depth is that of a descriptor that `prost` has decoded.
+/// Whether an encoded descriptor of the type `message` has uninterpreted options. `prost` has decoded it, which bounds the recursion.
 fn has_text_options(bytes: &[u8], message: &str) -> bool {
     let Some(message) = DescriptorPool::global().get_message_by_name(message) else { return false };
     wire::fields(bytes).any(|(number, raw)| {
@@ -259,7 +264,8 @@ fn has_text_options(bytes: &[u8], message: &str) -> bool {
     })
 }
 
-/// The library gets no positions, because it searches all of them for each option and each error.
+/// Adds the line from `positions` to an error of the library. The library itself gets no positions, because it searches all of them for
+/// each option and each error.
 fn locate(error: &DescriptorError, positions: Option<SourceCodeInfo>) -> Invalid {
     let path = error.path().unwrap_or_default();
     let around =

@@ -55,6 +55,7 @@ impl Messages {
         self.extensions.get(message.full_name())?.get(&number)
     }
 
+    /// Whether both files have the same messages at the same indexes.
     pub(super) fn has_positions_of(&self, other: &Messages) -> bool {
         self.all.len() == other.all.len()
             && self
@@ -64,7 +65,7 @@ impl Messages {
                 .all(|(a, b)| a.0 == b.0 && a.1.full_name() == b.1.full_name())
     }
 
-    /// The table's number, the message, and the bytes after the indexes.
+    /// Finds the message that a payload names. Returns its table's number, the message, and the bytes after the indexes.
     pub(super) fn split<'a>(
         &self,
         payload: &'a [u8],
@@ -76,6 +77,7 @@ impl Messages {
         })
     }
 
+    /// Like [`Messages::split`], but fails for a payload without indexes.
     pub(super) fn split_at_indexes<'a>(
         &self,
         payload: &'a [u8],

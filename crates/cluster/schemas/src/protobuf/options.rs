@@ -42,6 +42,7 @@ enum Item<'a> {
     Entry(&'a MapKey, &'a Value),
 }
 
+/// The fields and extensions that are set in a message, by number.
 fn members(message: &DynamicMessage) -> Vec<Member<'_>> {
     let fields = message.fields().map(|(field, value)| {
         let kind = field.kind();
@@ -71,7 +72,7 @@ fn items<'a>(member: &Member<'a>) -> Vec<Item<'a>> {
     }
 }
 
-/// The depth is that of a message that `prost` has decoded: at most 100.
+/// Appends an option's value in Protobuf's text format. `prost` has decoded it, which bounds the recursion at 100 levels.
 fn print(kind: &Kind, item: &Item<'_>, out: &mut String) -> Result<(), Invalid> {
     match item {
         Item::Entry(key, value) => {

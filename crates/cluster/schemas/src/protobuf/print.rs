@@ -12,7 +12,7 @@ use prost_reflect::{
     ServiceDescriptor, Syntax,
 };
 
-use super::link::Linked;
+use super::link::LinkedFile;
 use super::literal::{camel_case, quote};
 use super::options;
 use super::slot::{declared, real_oneof};
@@ -23,7 +23,7 @@ use crate::size::check_length;
 
 const FIELD_NUMBER_MAX: i32 = (1 << 29) - 1;
 
-type Done = Result<(), Invalid>;
+type PrintResult = Result<(), Invalid>;
 
 /// The order of a message's fields.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -32,7 +32,11 @@ pub(super) enum Order {
     ByNumber,
 }
 
-pub(super) fn file(Linked { file, header }: &Linked, order: Order) -> Result<String, Invalid> {
+/// Prints a whole file as `.proto` text.
+pub(super) fn file(
+    LinkedFile { file, header }: &LinkedFile,
+    order: Order,
+) -> Result<String, Invalid> {
     let mut out =
         Printer { text: String::new(), depth: 0, proto3: file.syntax() == Syntax::Proto3, order };
     out.line(if out.proto3 { "syntax = \"proto3\";" } else { "syntax = \"proto2\";" })?;
@@ -70,6 +74,7 @@ struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
+    /// Sorts the `children` of a file or a message into those that are printed as messages, and those that a map or a group defines.
     fn new(
         children: impl Iterator<Item = Child<'a>>,
         fields: &[FieldDescriptor],
@@ -105,6 +110,7 @@ impl<'a> Scope<'a> {
     }
 }
 
+/// Whether `entry` is exactly the message that `map<K, V>` would define for `field`, so that it can be printed in that form.
 fn is_plain_map(field: &FieldDescriptorProto, entry: &MessageDescriptor) -> bool {
     entry.is_map_entry()
         && field.label() == Label::Repeated
@@ -126,7 +132,7 @@ fn brackets(options: &[String]) -> String {
     if options.is_empty() { String::new() } else { format!(" [{}]", options.join(", ")) }
 }
 
-/// `end` is inclusive.
+/// Prints a range of numbers. `end` is inclusive, and appears as `max` from that value on.
 fn range(start: i32, end: i32, max: i32) -> String {
     match end {
         _ if end == start => start.to_string(),
@@ -143,12 +149,12 @@ struct Printer {
 }
 
 impl Printer {
-    fn line(&mut self, line: &str) -> Done {
+    fn line(&mut self, line: &str) -> PrintResult {
         self.text.extend(std::iter::repeat_n("  ", self.depth).chain([line, "\n"]));
         check_length(self.text.len())
     }
 
-    fn block(&mut self, head: &str, body: impl FnOnce(&mut Printer) -> Done) -> Done {
+    fn block(&mut self, head: &str, body: impl FnOnce(&mut Printer) -> PrintResult) -> PrintResult {
         if self.depth == 0 {
             self.text.push('\n');
         }
@@ -159,12 +165,12 @@ impl Printer {
         self.line("}")
     }
 
-    fn statements(&mut self, options: &DynamicMessage) -> Done {
+    fn statements(&mut self, options: &DynamicMessage) -> PrintResult {
         options::list(options)?.iter().try_for_each(|it| self.line(&format!("option {it};")))
     }
 
     /// Prints the messages and the extensions with groups that come before position `end`. `usize::MAX` prints all.
-    fn catch_up(&mut self, scope: &mut Scope<'_>, end: usize) -> Done {
+    fn catch_up(&mut self, scope: &mut Scope<'_>, end: usize) -> PrintResult {
         while let Some(extension) = scope.extensions.front().cloned() {
             let position = scope.position(extension.name());
             if position.is_some_and(|it| it > end) {
@@ -180,7 +186,7 @@ impl Printer {
         self.messages_before(scope, end)
     }
 
-    fn messages_before(&mut self, scope: &mut Scope<'_>, end: usize) -> Done {
+    fn messages_before(&mut self, scope: &mut Scope<'_>, end: usize) -> PrintResult {
         while scope.messages.front().is_some_and(|it| it.0 < end) {
             if let Some((_, child)) = scope.messages.pop_front() {
                 self.block(&format!("message {}", child.0.name()), |out| out.message(&child))?;
@@ -189,8 +195,8 @@ impl Printer {
         Ok(())
     }
 
-    /// `vet` has limited the depth.
-    fn message(&mut self, (message, encoded): &Child<'_>) -> Done {
+    /// Prints the body of a message. `vet` has limited the depth of this recursion.
+    fn message(&mut self, (message, encoded): &Child<'_>) -> PrintResult {
         self.statements(&message.options())?;
         let mut fields: Vec<_> = declared(message).collect();
         let children = message.child_messages().zip(wire::children(encoded, 3));
@@ -239,10 +245,13 @@ impl Printer {
         message.child_enums().try_for_each(|it| self.enumeration(&it))
     }
 
-    fn ranges(&mut self, message: &MessageDescriptor, encoded: &[u8]) -> Done {
+    /// Prints the `extensions` and `reserved` statements of a message.
+    fn ranges(&mut self, message: &MessageDescriptor, encoded: &[u8]) -> PrintResult {
         let proto = message.descriptor_proto();
         let numbers = |start, end: i32| range(start, end.saturating_sub(1), FIELD_NUMBER_MAX);
-        for (it, encoded) in proto.extension_range.iter().zip(wire::children(encoded, 5)) {
+        for (extension_range, encoded) in
+            proto.extension_range.iter().zip(wire::children(encoded, 5))
+        {
             let options = wire::children(encoded, 3).next().and_then(|bytes| {
                 let name = "google.protobuf.ExtensionRangeOptions";
                 let kind = message.parent_pool().get_message_by_name(name);
@@ -253,7 +262,7 @@ impl Printer {
 
             let options = options.as_ref().map(options::list).transpose()?.unwrap_or_default();
             // The parser takes options only after a range with both ends.
-            let numbers = match numbers(it.start(), it.end()) {
+            let numbers = match numbers(extension_range.start(), extension_range.end()) {
                 one if !options.is_empty() && !one.contains(' ') => format!("{one} to {one}"),
                 other => other,
             };
@@ -266,7 +275,7 @@ impl Printer {
         )
     }
 
-    fn reserved(&mut self, ranges: impl Iterator<Item = String>, names: &[String]) -> Done {
+    fn reserved(&mut self, ranges: impl Iterator<Item = String>, names: &[String]) -> PrintResult {
         ranges
             .chain(names.iter().map(|it| quote(it)))
             .try_for_each(|it| self.line(&format!("reserved {it};")))
@@ -277,7 +286,7 @@ impl Printer {
         field: &FieldDescriptorProto,
         options: &DynamicMessage,
         scope: &Scope<'_>,
-    ) -> Done {
+    ) -> PrintResult {
         let name = field.name();
         let number = field.number();
         let mut all = Vec::from_iter(vet::default(field).map(|value| match field.r#type() {
@@ -315,7 +324,7 @@ impl Printer {
         }
     }
 
-    fn enumeration(&mut self, enumeration: &EnumDescriptor) -> Done {
+    fn enumeration(&mut self, enumeration: &EnumDescriptor) -> PrintResult {
         let proto = enumeration.enum_descriptor_proto();
         self.block(&format!("enum {}", proto.name()), |out| {
             out.statements(&enumeration.options())?;
@@ -331,7 +340,7 @@ impl Printer {
         })
     }
 
-    fn service(&mut self, service: &ServiceDescriptor) -> Done {
+    fn service(&mut self, service: &ServiceDescriptor) -> PrintResult {
         let side =
             |streams, name: &str| format!("({}{name})", if streams { "stream " } else { "" });
         self.block(&format!("service {}", service.name()), |out| {

@@ -2,9 +2,9 @@
 
 use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
-use super::builtin::{Special, special};
+use super::builtin::{WellKnownType, special};
 use super::decode::{Decoder, parts};
-use super::slot::{Slot, declared, within};
+use super::slot::{FieldInfo, declared, within};
 use super::wire::{self, Raw};
 use crate::outcomes::Misfit;
 use crate::table::{Cell, Column, ColumnType};
@@ -14,11 +14,11 @@ pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
         return vec![Column { name: "value".to_owned(), kind: ColumnType::Json }];
     }
     declared(message)
-        .map(|it| Column { name: it.name().to_owned(), kind: column_type(&Slot::from(&it)) })
+        .map(|it| Column { name: it.name().to_owned(), kind: column_type(&FieldInfo::from(&it)) })
         .collect()
 }
 
-fn column_type(slot: &Slot) -> ColumnType {
+fn column_type(slot: &FieldInfo) -> ColumnType {
     match &slot.kind {
         _ if slot.is_list => ColumnType::Json,
         Kind::Bool => ColumnType::Boolean,
@@ -32,17 +32,17 @@ fn column_type(slot: &Slot) -> ColumnType {
         Kind::String | Kind::Enum(_) => ColumnType::Text,
         Kind::Bytes => ColumnType::Bytes,
         Kind::Message(message) => match (special(message), message.get_field(1)) {
-            (Some(Special::Timestamp), _) => ColumnType::TimestampMicros,
-            (Some(Special::Wrapper), Some(inner)) => column_type(&Slot::from(&inner)),
+            (Some(WellKnownType::Timestamp), _) => ColumnType::TimestampMicros,
+            (Some(WellKnownType::Wrapper), Some(inner)) => column_type(&FieldInfo::from(&inner)),
             _ => ColumnType::Json,
         },
     }
 }
 
-/// Whether a timestamp has digits that its cell lacks.
+/// Whether a timestamp field of the message has nanoseconds, which its cell of microseconds lacks.
 pub(super) fn has_nanoseconds(message: &MessageDescriptor, body: &[u8]) -> bool {
     let is_timestamp = |field: FieldDescriptor| {
-        field.kind().as_message().and_then(special) == Some(Special::Timestamp)
+        field.kind().as_message().and_then(special) == Some(WellKnownType::Timestamp)
     };
     let is_fine = |part: (u32, Raw<'_>)| matches!(part, (2, Raw::Varint(it)) if it % 1_000 != 0);
     wire::fields(body).any(|(number, raw)| {
@@ -73,13 +73,14 @@ pub(super) fn row(
     let fields = decoder.fields(message, &[body])?;
     declared(message)
         .map(|it| {
-            cell(decoder, &Slot::from(&it), fields.get(it.number()))
+            cell(decoder, &FieldInfo::from(&it), fields.get(it.number()))
                 .map_err(|why| within(it.name(), why))
         })
         .collect()
 }
 
-fn cell(decoder: &mut Decoder<'_>, slot: &Slot, raws: &[Raw<'_>]) -> Result<Cell, Misfit> {
+/// Decodes the values of one field into a cell. Timestamps become microseconds, and wrappers their scalars.
+fn cell(decoder: &mut Decoder<'_>, slot: &FieldInfo, raws: &[Raw<'_>]) -> Result<Cell, Misfit> {
     if raws.is_empty() && slot.has_presence {
         return Ok(Cell::Null);
     }
@@ -96,7 +97,7 @@ fn cell(decoder: &mut Decoder<'_>, slot: &Slot, raws: &[Raw<'_>]) -> Result<Cell
 
     let fields = decoder.fields(message, &parts(slot, raws)?)?;
     let inner =
-        message.fields().map(|it| decoder.scalar(&Slot::from(&it), fields.get(it.number())));
+        message.fields().map(|it| decoder.scalar(&FieldInfo::from(&it), fields.get(it.number())));
     let mut inner = inner.collect::<Result<Vec<_>, _>>()?;
 
     // A timestamp has two fields, and a wrapper has one.

@@ -9,7 +9,7 @@ use crate::outcomes::Invalid;
 
 /// The text with spaces in place of its comments, so that this pass and the parser cannot disagree on them.
 pub(super) fn prepare(text: &str) -> Result<String, Invalid> {
-    let mut scan = Scan::default();
+    let mut scan = Scanner::default();
     let mut rest = text.char_indices().peekable();
     while let Some((position, first)) = rest.next() {
         scan.token(first, &mut rest).map_err(|problem| {
@@ -23,7 +23,7 @@ pub(super) fn prepare(text: &str) -> Result<String, Invalid> {
 type Rest<'a> = Peekable<CharIndices<'a>>;
 
 #[derive(Default)]
-struct Scan {
+struct Scanner {
     out: String,
     /// The first character of the token before.
     previous: Option<char>,
@@ -42,7 +42,8 @@ struct Scan {
     copied_bytes: usize,
 }
 
-impl Scan {
+impl Scanner {
+    /// Copies the token that begins with `first` to the output, or blanks it if it is a comment, and checks the limits.
     fn token(&mut self, first: char, rest: &mut Rest<'_>) -> Result<(), String> {
         let start = self.out.len();
         let second = rest.peek().map(|it| it.1);
@@ -86,6 +87,7 @@ impl Scan {
         Err("a comment has no end".to_owned())
     }
 
+    /// Copies the rest of a string literal, and escapes the characters outside ASCII.
     fn string(&mut self, quote: char, rest: &mut Rest<'_>) -> Result<(), String> {
         let mut escaped = false;
         while let Some((_, it)) = rest.next_if(|it| it.1 != '\n') {
@@ -103,6 +105,8 @@ impl Scan {
         Err("a string does not end in its line".to_owned())
     }
 
+    /// Copies the rest of the word that begins at `start` in the output. Refuses editions and long names, and tracks `extensions`
+    /// statements.
     fn word(&mut self, start: usize, rest: &mut Rest<'_>) -> Result<(), String> {
         while let Some((_, it)) = rest.next_if(|it| is_word(it.1)) {
             self.out.push(it);
@@ -128,9 +132,10 @@ impl Scan {
         Ok(())
     }
 
-    fn punctuation(&mut self, it: char) -> Result<(), String> {
+    /// Tracks brackets, option values and `extensions` statements for a punctuation character that was just copied.
+    fn punctuation(&mut self, mark: char) -> Result<(), String> {
         let depth = self.open.len();
-        match it {
+        match mark {
             ',' => {
                 self.commas = self.commas.map(|commas| commas + 1);
                 self.range.clear();
@@ -155,8 +160,8 @@ impl Scan {
             }
             '<' => self.open.push('>'),
             '}' | ']' | '>' => {
-                if self.open.pop() != Some(it) {
-                    return Err(format!("'{it}' does not close the last open bracket"));
+                if self.open.pop() != Some(mark) {
+                    return Err(format!("'{mark}' does not close the last open bracket"));
                 }
                 self.value_depth.take_if(|began| *began == self.open.len());
                 self.copies.take_if(|copies| copies.1 == self.open.len());

@@ -8,7 +8,7 @@ use super::wire::Raw;
 use crate::limits::{VALUES_MAX, values_max};
 use crate::outcomes::Misfit;
 
-pub(super) struct Slot {
+pub(super) struct FieldInfo {
     pub(super) number: u32,
     pub(super) kind: Kind,
     pub(super) is_list: bool,
@@ -21,11 +21,11 @@ pub(super) struct Slot {
 
 macro_rules! slot_from {
     ($descriptor:ty) => {
-        impl From<&$descriptor> for Slot {
-            fn from(field: &$descriptor) -> Slot {
+        impl From<&$descriptor> for FieldInfo {
+            fn from(field: &$descriptor) -> FieldInfo {
                 let kind = field.kind();
                 let entry = kind.as_message().filter(|_| field.is_map());
-                Slot {
+                FieldInfo {
                     number: field.number(),
                     is_list: field.is_list(),
                     is_packed: field.is_packed(),
@@ -42,7 +42,7 @@ macro_rules! slot_from {
 slot_from!(FieldDescriptor);
 slot_from!(ExtensionDescriptor);
 
-impl Slot {
+impl FieldInfo {
     /// The value that an absent field stands for. It also gives the wire type.
     pub(super) fn zero(&self) -> Raw<'static> {
         match &self.kind {
@@ -60,12 +60,12 @@ pub(super) fn declared(message: &MessageDescriptor) -> impl Iterator<Item = Fiel
     message.descriptor_proto().field.iter().filter_map(|it| message.get_field_by_name(it.name()))
 }
 
-/// Leaves out the oneof that the compiler makes for an `optional` field.
+/// The oneof that a field is declared in. The one that the compiler makes for an `optional` field does not count.
 pub(super) fn real_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
     field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional())
 }
 
-/// Of several aliases this gives the first in the text. The library would pick any.
+/// The name of an enum's value. Of several aliases, it returns the first in the text, where the library would pick any.
 pub(super) fn symbol(enumeration: &EnumDescriptor, number: i32) -> Option<String> {
     if has_aliases(enumeration) {
         let values = &enumeration.enum_descriptor_proto().value;
@@ -85,7 +85,7 @@ pub(super) fn within(step: &str, mut misfit: Misfit) -> Misfit {
     misfit
 }
 
-/// The values of one payload so far.
+/// Counts the values of one payload against their limit.
 pub(super) struct Count {
     values: usize,
     max: usize,

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::schema::Schema;
-use crate::digits::Rounded;
+use crate::digits::RoundedNumbers;
 use crate::{Budget, Cell};
 
 const PROTO3: &str = r#"syntax = "proto3"; package a; import "confluent/meta.proto";
@@ -47,7 +47,7 @@ fn a_row_is_not_whole_without_the_nanoseconds_of_a_timestamp() {
     for (fraction, is_whole) in [("000001", true), ("000000001", false)] {
         let value = json!({"t": format!("9999-12-31T23:59:59.{fraction}Z")});
         assert_eq!(
-            schema.row_is_whole(&schema.encode(&value, None, &Rounded::default()).unwrap()),
+            schema.row_is_whole(&schema.encode(&value, None, &RoundedNumbers::default()).unwrap()),
             is_whole
         );
     }
@@ -63,7 +63,7 @@ fn a_row_is_not_whole_without_the_fields_of_a_newer_schema() {
         (json!({"b": true}), false),
         (json!({"inner": {"b": true}}), false),
     ] {
-        let payload = new.encode(&value, None, &Rounded::default()).unwrap();
+        let payload = new.encode(&value, None, &RoundedNumbers::default()).unwrap();
         assert_eq!(old.row_is_whole(&payload), is_whole, "{value}");
     }
 }
@@ -72,15 +72,21 @@ fn a_row_is_not_whole_without_the_fields_of_a_newer_schema() {
 fn payloads_go_both_ways() {
     let schema = parse(PROTO3);
     let value = json!({"m": {"k": 0}, "big_n": "-5", "t": "1970-01-01T00:00:01Z", "f": [0.1]});
-    let payload = schema.encode(&value, None, &Rounded::default()).unwrap();
+    let payload = schema.encode(&value, None, &RoundedNumbers::default()).unwrap();
     assert_eq!(schema.decode(&payload).unwrap(), value);
 
     let row = schema.row(&payload).unwrap();
     assert_eq!(row[1..5], [Cell::Long(-5), Cell::Null, Cell::Null, Cell::Long(1_000_000)]);
-    assert_eq!(schema.encode(&json!({"bigN": 1}), None, &Rounded::default()).unwrap(), [0, 16, 2]);
-    assert_eq!(schema.encode(&json!({}), Some("M.B"), &Rounded::default()).unwrap(), [4, 0, 4]);
     assert_eq!(
-        schema.encode(&json!({"f": [1, "x"]}), None, &Rounded::default()).unwrap_err().path,
+        schema.encode(&json!({"bigN": 1}), None, &RoundedNumbers::default()).unwrap(),
+        [0, 16, 2]
+    );
+    assert_eq!(
+        schema.encode(&json!({}), Some("M.B"), &RoundedNumbers::default()).unwrap(),
+        [4, 0, 4]
+    );
+    assert_eq!(
+        schema.encode(&json!({"f": [1, "x"]}), None, &RoundedNumbers::default()).unwrap_err().path,
         "f[1]"
     );
 }
@@ -155,10 +161,12 @@ fn deep_and_long_input_fits_a_small_stack() {
         assert!(option(64).unwrap_err().0.contains("nest"));
         let deep = (0..99).fold(json!({}), |inner, _| json!({"m": inner}));
         assert_eq!(
-            schema.decode(&schema.encode(&deep, None, &Rounded::default()).unwrap()).unwrap(),
+            schema
+                .decode(&schema.encode(&deep, None, &RoundedNumbers::default()).unwrap())
+                .unwrap(),
             deep
         );
-        assert!(schema.encode(&json!({"m": deep}), None, &Rounded::default()).is_err());
+        assert!(schema.encode(&json!({"m": deep}), None, &RoundedNumbers::default()).is_err());
 
         parse(&format!("option java_package = \"{}\";", "é".repeat(400_000)));
         for filler in ["a", " ", "\\n"] {

@@ -20,7 +20,7 @@ use crate::outcomes::Invalid;
 
 /// The counts of all files so far.
 #[derive(Default)]
-pub(super) struct Vet {
+pub(super) struct DescriptorChecker {
     declarations: usize,
     work: usize,
     extensions: usize,
@@ -44,8 +44,8 @@ fn refuse<T>(place: &str, problem: &str) -> Result<T, Invalid> {
     Err(Invalid(format!("{}: {problem}", shown(place))))
 }
 
-impl Vet {
-    /// Also gives defaults the one spelling that all clients read.
+impl DescriptorChecker {
+    /// Checks one file, and adds it to the counts. Also rewrites defaults to the one spelling that all clients read.
     ///
     /// `encoded_bytes` is the size of a submitted descriptor. Its custom options are not visible in `file`.
     pub(super) fn file(
@@ -82,6 +82,7 @@ impl Vet {
         self.spend(0)
     }
 
+    /// Adds `steps` to the estimated work of linking, and fails if the total exceeds [`WORK_MAX`].
     pub(super) fn spend(&mut self, steps: usize) -> Result<(), Invalid> {
         self.work = self.work.saturating_add(steps);
         let products = [
@@ -91,7 +92,7 @@ impl Vet {
         ];
         let all = products
             .iter()
-            .fold(self.work, |sum, it| sum.saturating_add(it.0.saturating_mul(it.1)));
+            .fold(self.work, |sum, (count, cost)| sum.saturating_add(count.saturating_mul(*cost)));
 
         if all > WORK_MAX {
             return Err(Invalid(
@@ -102,7 +103,7 @@ impl Vet {
         Ok(())
     }
 
-    /// Returns the full name.
+    /// Checks and counts the declaration of `name` in `scope`. Returns the full name.
     fn declare(&mut self, scope: &str, name: &str) -> Result<String, Invalid> {
         let full = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
         if !is_name(name) {
@@ -241,7 +242,8 @@ impl Vet {
         self.spend(values.len() * (values.len() / 32))
     }
 
-    /// Both ends are inclusive. The library compares each member with each range, and keeps an error for each hit.
+    /// Checks that the inclusive `ranges` are not empty and do not overlap, and counts their cost: the library compares each of
+    /// `members` with each range, and keeps an error for each hit.
     fn ranges(
         &mut self,
         place: &str,
@@ -265,7 +267,7 @@ impl Vet {
     }
 }
 
-/// A lookup builds and hashes one candidate for each enclosing scope.
+/// The estimated work of looking up a name in `scope`. The library builds and hashes one candidate for each enclosing scope.
 fn lookup_steps(scope: &str) -> usize {
     scope.split('.').count() * (16 + scope.len() / 4)
 }
@@ -286,7 +288,7 @@ fn check_reserved<'a>(
     }
 }
 
-/// The library refuses such a pair too, but its message names neither field.
+/// Fails if two fields have the same JSON name. The library refuses that too, but its message names neither field.
 fn check_json_names(place: &str, fields: &[FieldDescriptorProto]) -> Result<(), Invalid> {
     let mut owners = HashMap::new();
     for field in fields {
@@ -303,7 +305,7 @@ fn check_json_names(place: &str, fields: &[FieldDescriptorProto]) -> Result<(), 
     Ok(())
 }
 
-/// Confluent's Java client writes a map as a message with this option.
+/// Whether a message has the option `map_entry`. Confluent's Java client writes a map in that form.
 fn is_map_entry(message: &DescriptorProto) -> bool {
     message.options.as_ref().is_some_and(|options| {
         options.map_entry()

@@ -82,6 +82,7 @@ impl<'a> Reader<'a> {
         })
     }
 
+    /// Reads up to the end tag of the group `number`, whose start tag was just read, and returns the bytes between the tags.
     fn group(&mut self, number: u32) -> Result<Raw<'a>, Misfit> {
         let all = self.0;
         let mut open = vec![number];
@@ -111,13 +112,13 @@ pub(super) fn too_deep() -> Misfit {
     Misfit::at("", format_args!("messages nest more than {DEPTH_MAX} deep"))
 }
 
-/// The fields of bytes that were decoded before, and so have no mistake.
+/// Iterates over the fields of bytes that were decoded before, and so are known to be valid.
 pub(super) fn fields(bytes: &[u8]) -> impl Iterator<Item = (u32, Raw<'_>)> {
     let mut reader = Reader(bytes);
     std::iter::from_fn(move || reader.field().ok().flatten())
 }
 
-/// The messages in one field of such bytes.
+/// The encoded messages in the field number `wanted` of such bytes.
 pub(super) fn children(bytes: &[u8], wanted: u32) -> impl Iterator<Item = &[u8]> {
     fields(bytes).filter_map(move |field| match field {
         (number, Raw::Bytes(child)) if number == wanted => Some(child),
