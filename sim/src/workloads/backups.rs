@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use backup::{Backup, Keep, Options, Plan, Progress, Selection, TopicOptions};
+use backup::{Backup, BackupRetention, Options, Plan, Progress, Selection, TopicOptions};
 use broker::bucket::Bucket;
 use broker::config::BucketConfig;
 use client::NewRecord;
@@ -74,7 +74,7 @@ async fn prune(clients: &Clients, bucket: &Bucket) {
     // No command runs now, and the locks of killed ones would outlast the run.
     let unlock = || async { Ok(bucket.delete(&bucket.list("locks", usize::MAX).await?).await?) };
     retry("unlocking", unlock).await;
-    let keep = Keep { last: 1, ..Keep::default() };
+    let keep = BackupRetention { last: 1, ..BackupRetention::default() };
     if let Ok(pruned) = backup::prune(&clients.env, bucket, keep, false, &Progress::default()).await
     {
         assert!(pruned.problems.is_empty(), "{pruned:?}");

@@ -5,7 +5,7 @@ mod place;
 mod showing;
 mod topics;
 
-use backup::{Backup, BackupError, Keep, Options, Progress};
+use backup::{Backup, BackupError, BackupRetention, Options, Progress};
 use broker::bucket::Bucket;
 use env::Env;
 use serde_json::json;
@@ -163,7 +163,7 @@ async fn verify(args: &ChosenArgs, bucket: &Bucket, progress: &Progress) -> Resu
 
 /// Deletes the backups that no `--keep-...` option retains, and the objects that only they use.
 async fn prune(args: &PruneArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
-    let keep = Keep {
+    let keep = BackupRetention {
         last: args.keep_last,
         daily: args.keep_daily,
         weekly: args.keep_weekly,

@@ -2,7 +2,7 @@
 
 use env::Env;
 use outbox::{
-    Address, Columns, Database, Installed, Options, OutboxError, Refused, Setup, Status, Table,
+    Address, Columns, Database, InstalledOutbox, Options, OutboxError, Refused, Setup, Status, Table,
 };
 use serde_json::json;
 
@@ -88,7 +88,7 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
         return Ok(output::print(&table.sql(&setup)?)?);
     }
 
-    let Installed { queue, notes } = open(&args.shown.outbox).await?.set_up(&setup).await?;
+    let InstalledOutbox { queue, notes } = open(&args.shown.outbox).await?.set_up(&setup).await?;
     for note in notes {
         eprintln!("note: {}", harmless(&note));
     }

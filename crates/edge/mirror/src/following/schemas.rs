@@ -3,7 +3,7 @@
 use client::Cluster;
 use registry::{Call, Mode, Shown};
 use schema_client::import::{self, Plan};
-use schema_client::{Failure, Meaning, Server};
+use schema_client::{Failure, RegistryFailureKind, Server};
 use serde::de::IgnoredAny;
 
 use super::round::Round;
@@ -56,7 +56,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
             })
             .await?;
         }
-        problems.first().map_or(Ok(()), |it| Err(Failure::new(Meaning::Failed, it)))
+        problems.first().map_or(Ok(()), |it| Err(Failure::new(RegistryFailureKind::Failed, it)))
     };
 
     copying.await.map_err(|error| match source.is_absent() && !round.source.names_registry() {

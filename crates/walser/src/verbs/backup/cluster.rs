@@ -4,7 +4,7 @@
 
 use std::path::Path;
 
-use backup::{Backup, BackupError, OnLoss, Progress, Saved};
+use backup::{Backup, BackupError, OnLoss, Progress, SavedPartition};
 use broker::bucket::Bucket;
 use broker::config::{BrokerConfig, TopicConfig};
 use env::{Disk, Env};
@@ -251,7 +251,7 @@ impl Writer<'_> {
     }
 
     /// Restores the log of one partition. Returns a description of each lost object that it has skipped.
-    async fn write(&self, saved: &Saved) -> Result<Vec<String>, BackupError> {
+    async fn write(&self, saved: &SavedPartition) -> Result<Vec<String>, BackupError> {
         let topic = self.image.topic(&saved.topic).filter(|it| it.id.0 == saved.topic_id);
         let topic = topic.ok_or_else(|| {
             BackupError::Malformed("the backup has a partition that its metadata lacks".to_owned())

@@ -6,7 +6,7 @@ mod mosquitto;
 use std::os::unix::ffi::OsStringExt;
 
 use mqtt::admin::request::MqttRequest;
-use mqtt::machine::{Branch, Census, Kept, Page, Subscription, Summary};
+use mqtt::machine::{Branch, Census, RetainedMessage, Page, Subscription, Summary};
 use serde_json::{Value, json};
 
 use self::args::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
@@ -166,7 +166,7 @@ async fn describe(args: &ClientArgs) -> Result<(), Failure> {
 }
 
 /// The payload of a retained message as text. Bytes that are not UTF-8 become U+FFFD. `walser topic consume` shows records exactly.
-fn payload(kept: &Kept) -> Value {
+fn payload(kept: &RetainedMessage) -> Value {
     json!(String::from_utf8_lossy(&kept.message.payload))
 }
 

@@ -6,7 +6,7 @@ use broker::access::Secret;
 use broker::config::{Store, TlsSettings};
 use env::Env;
 use gateway::dialing::{ClientFile, RegistryAccess};
-use schema_client::Meaning;
+use schema_client::RegistryFailureKind;
 pub(super) use schema_client::Server;
 
 use crate::cli::RegistryArgs;
@@ -89,12 +89,12 @@ pub(super) fn access(
 impl From<schema_client::Failure> for Failure {
     fn from(schema_client::Failure { meaning, mut lines }: schema_client::Failure) -> Failure {
         let meaning = match meaning {
-            Meaning::Failed => ExitMeaning::Failed,
-            Meaning::Usage => ExitMeaning::Usage,
-            Meaning::Unreachable => ExitMeaning::Unreachable,
-            Meaning::Denied => ExitMeaning::Denied,
-            Meaning::NotFound => ExitMeaning::NotFound,
-            Meaning::Broker(error) => {
+            RegistryFailureKind::Failed => ExitMeaning::Failed,
+            RegistryFailureKind::Usage => ExitMeaning::Usage,
+            RegistryFailureKind::Unreachable => ExitMeaning::Unreachable,
+            RegistryFailureKind::Denied => ExitMeaning::Denied,
+            RegistryFailureKind::NotFound => ExitMeaning::NotFound,
+            RegistryFailureKind::Broker(error) => {
                 let cause = Failure::from(*error);
                 lines.extend(cause.lines);
                 cause.meaning
@@ -107,11 +107,11 @@ impl From<schema_client::Failure> for Failure {
 impl From<Failure> for schema_client::Failure {
     fn from(Failure { meaning, lines }: Failure) -> schema_client::Failure {
         let meaning = match meaning {
-            ExitMeaning::Usage => Meaning::Usage,
-            ExitMeaning::Unreachable => Meaning::Unreachable,
-            ExitMeaning::Denied => Meaning::Denied,
-            ExitMeaning::NotFound => Meaning::NotFound,
-            _ => Meaning::Failed,
+            ExitMeaning::Usage => RegistryFailureKind::Usage,
+            ExitMeaning::Unreachable => RegistryFailureKind::Unreachable,
+            ExitMeaning::Denied => RegistryFailureKind::Denied,
+            ExitMeaning::NotFound => RegistryFailureKind::NotFound,
+            _ => RegistryFailureKind::Failed,
         };
         schema_client::Failure { meaning, lines }
     }
