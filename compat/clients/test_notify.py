@@ -7,7 +7,7 @@ from clients.notify.kills import planted
 from clients.notify.scene import Scene
 from clients.notify.servers.outside import Outside
 from harness import environments
-from harness.cases import BOTH, THREE, case
+from harness.cases import BOTH, case
 
 CLIENTS = environments.of("clients/notify", "notify-python")
 STAGES = {it.stage.name: it.stage for it in plan.cases()}
@@ -20,9 +20,9 @@ def test_the_rules_find_planted_faults():
 
 def all_cases():
     for it in plan.cases():
-        is_quick = it.module == "quick"
-        for nodes in THREE if is_quick else BOTH:
-            yield case(it.stage.name, it.check, name=f"{it.module}.{it.check.__name__}", nodes=nodes, marks=["ci", "short"] * is_quick)
+        for nodes in BOTH:
+            marks = ["ci", "short"] if it.module == "quick" and nodes == 3 else []
+            yield case(it.stage.name, it.check, name=f"{it.module}.{it.check.__name__}", nodes=nodes, marks=marks)
 
 
 @pytest.mark.micromamba

@@ -176,7 +176,7 @@ def test_move_between_nodes(cluster):
 @pytest.mark.slow
 @pytest.mark.cargo
 @on_nodes(3)
-def test_mixed_versions(cluster):
+def test_mixed_versions(cluster, pytestconfig):
     """While a node has the released binary, searches read the topic. Afterwards they use the index."""
     def upgrade(node: Any) -> None:
         node.stop()
@@ -185,8 +185,9 @@ def test_mixed_versions(cluster):
         node.start()
         cluster.brokers.settle()
 
+    old = pytestconfig.getoption("old") or release.binary(OLD)
     for node in cluster.nodes:
-        node.binary = release.binary(OLD).resolve()
+        node.binary = old.resolve()
         del node.settings[f"{PROTOCOL}.listeners"]
     cluster.brokers.start()
     *early, last = cluster.nodes
