@@ -46,8 +46,8 @@ def key_of(number: int) -> str:
     return f"k-{number:010}"
 
 
-class Node:
-    """A new node with the topic."""
+class IndexedTopic:
+    """The topic `t` with an index of keys, on a new node."""
 
     def __init__(self, cleanup: ExitStack) -> None:
         cleanup.callback(shutil.rmtree, WORK, ignore_errors=True)
@@ -134,23 +134,23 @@ def search_time(scale: float) -> list[Table]:
     """The time of a search among many small records."""
     count, dice = scaled(SMALL_RECORDS, scale), random.Random(1)
     with ExitStack() as cleanup:
-        node, began = Node(cleanup), time.monotonic()
-        node.load(count, lambda key: f"{key}:v\n", "--key-separator=:")
+        topic, began = IndexedTopic(cleanup), time.monotonic()
+        topic.load(count, lambda key: f"{key}:v\n", "--key-separator=:")
         load_seconds = time.monotonic() - began
         report(f"{count:,} records after {load_seconds:.0f} s")
-        lag_seconds = node.wait_for_index(count)
+        lag_seconds = topic.wait_for_index(count)
         rows = [["search", "searches", "median in ms", "p99 in ms", "slowest in ms"],
-                timed("HTTP API", node.by_http, dice.sample(range(count), SEARCHES), count),
-                timed("HTTP API, a key that no record has", node.by_http, dice.sample(range(count, 2 * count), SEARCHES), count),
-                timed("`walser message find`", node.by_command, dice.sample(range(count), COMMANDS), count)]
-        node.http.close()
-        node.broker.stop()
-        node.lab.start()
-        rows.append(timed("HTTP API, the first search after a restart", node.by_http, [dice.randrange(count)], count))
-        log, index = node.log_bytes(), node.index_bytes()
+                timed("HTTP API", topic.by_http, dice.sample(range(count), SEARCHES), count),
+                timed("HTTP API, a key that no record has", topic.by_http, dice.sample(range(count, 2 * count), SEARCHES), count),
+                timed("`walser message find`", topic.by_command, dice.sample(range(count), COMMANDS), count)]
+        topic.http.close()
+        topic.broker.stop()
+        topic.lab.start()
+        rows.append(timed("HTTP API, the first search after a restart", topic.by_http, [dice.randrange(count)], count))
+        log, index = topic.log_bytes(), topic.index_bytes()
         return [rows, [["records", "log in MiB", "index in MiB", "share in %", "files", "seconds to load", "further seconds to index"],
                        [f"{count:,} small", f"{log / 2**20:,.0f}", f"{index / 2**20:,.0f}", f"{100 * index / log:.0f}",
-                        str(len(node.files(".keys"))), f"{load_seconds:.0f}", f"{lag_seconds:.1f}"]]]
+                        str(len(topic.files(".keys"))), f"{load_seconds:.0f}", f"{lag_seconds:.1f}"]]]
 
 
 def disk_share(scale: float) -> list[Table]:
@@ -160,11 +160,11 @@ def disk_share(scale: float) -> list[Table]:
 
     count = scaled(LARGE_RECORDS, scale)
     with ExitStack() as cleanup:
-        node = Node(cleanup)
-        node.load(count, line, "--json")
-        node.wait_for_index(count)
-        expect("the record with an id", node.lab.walser("message", "find", "t", "--id", "0" * 20 + key_of(7))["value"][0], "v")
-        log, index = node.log_bytes(), node.index_bytes()
+        topic = IndexedTopic(cleanup)
+        topic.load(count, line, "--json")
+        topic.wait_for_index(count)
+        expect("the record with an id", topic.lab.walser("message", "find", "t", "--id", "0" * 20 + key_of(7))["value"][0], "v")
+        log, index = topic.log_bytes(), topic.index_bytes()
     return [[["records", "log in MiB", "index in MiB", "share in %"],
              [f"{count:,} large", f"{log / 2**20:,.0f}", f"{index / 2**20:.1f}", f"{100 * index / log:.2f}"]]]
 

@@ -14,13 +14,13 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2] / "compat"))
 
-from clients.http_api.lab import CLIENTS, Node, Start, starting
+from clients.http_api.lab import CLIENTS, ApiNode, Start, starting
 from harness import brokers, environments, install
 
 ROUNDS, SECONDS = 60, 3
 
 
-def cpu_percent(node: Node, view: str) -> float:
+def cpu_percent(node: ApiNode, view: str) -> float:
     """The broker's share of a core during one period."""
     with ExitStack() as cleanup:
         if view == "follow":
@@ -45,7 +45,7 @@ def measure(start: Start) -> None:
     node = start()
     node.create("load", 100)
     with ExitStack() as cleanup:
-        load = [run(cleanup, str(brokers.Broker.binary), *line.split(), "-b", node.kafka) for line in
+        load = [run(cleanup, str(brokers.Broker.binary), *line.split(), "-b", node.bootstrap) for line in
                 ["bench produce load --rate 20000 --size 1000 --duration 1h", "topic consume load --group load --follow"]]
         time.sleep(10)
         rounds = [{view: cpu_percent(node, view) for view in ["overview", "none", "follow"]} for _ in range(ROUNDS)]

@@ -16,13 +16,13 @@ environments.activate(CLIENTS)
 
 from confluent_kafka.admin import AdminClient, NewTopic
 
-from clients.http_api.lab import PATIENCE, Api, Node, Start, three
+from clients.http_api.lab import PATIENCE, Api, ApiNode, Start, three
 
 PAGES = ["topics", "topics?sort=-bytes&q=topic", "groups?sort=-lag", "groups?topic=topic-7", "groups/group-7",
          "dead-letters", "cluster", "nodes", "health", "/metrics"]
 
 
-def cpu_percent(node: Node, pages: list[str], rounds: int) -> float:
+def cpu_percent(node: ApiNode, pages: list[str], rounds: int) -> float:
     """The broker's share of a core while a console polls these pages every five seconds."""
     before, began = node.cpu_seconds(), time.monotonic()
     for _ in range(rounds):
@@ -36,7 +36,7 @@ def measure(start: Start, size: int) -> None:
     """Prints the time of each page, and the cost of a console."""
     nodes = three(start) if size == 3 else [start()]
     node = nodes[-1]
-    admin = AdminClient({"bootstrap.servers": node.kafka})
+    admin = AdminClient({"bootstrap.servers": node.bootstrap})
     for first in range(0, 10_000, 500):
         for created in admin.create_topics([NewTopic(f"topic-{n}", 10) for n in range(first, first + 500)]).values():
             created.result(PATIENCE)

@@ -41,8 +41,8 @@ def user_id(number: int) -> str:
     return f"user-{number:07}"
 
 
-class Node:
-    """A new node with the template, whose partitions are loaded."""
+class School:
+    """The application `school` with its template, on a new node whose partitions are loaded."""
 
     def __init__(self, cleanup: ExitStack) -> None:
         cleanup.callback(shutil.rmtree, WORK, ignore_errors=True)
@@ -108,42 +108,42 @@ def state(scale: float, _repeats: int) -> list[Table]:
     users = round(USERS * scale)
     messages = users * MESSAGES_EACH
     with ExitStack() as cleanup:
-        node = Node(cleanup)
-        empty, began = node.sizes(), time.monotonic()
-        node.subscribe(users, ITEMS)
+        school = School(cleanup)
+        empty, began = school.sizes(), time.monotonic()
+        school.subscribe(users, ITEMS)
         consent_seconds = time.monotonic() - began
         report(f"{users:,} users after {consent_seconds:.1f} s")
-        with_users, began = node.sizes(), time.monotonic()
-        sent = sum(node.broadcast(item, turn, delay_ms=(turn + 1) * 86_400_000)
+        with_users, began = school.sizes(), time.monotonic()
+        sent = sum(school.broadcast(item, turn, delay_ms=(turn + 1) * 86_400_000)
                    for turn in range(MESSAGES_EACH) for item in range(ITEMS))
         message_seconds = time.monotonic() - began
         report(f"{sent:,} messages after {message_seconds:.1f} s")
-        expect("the recipients and the waiting messages", [sent, node.summary()["waiting"]], [messages] * 2)
-        full = node.sizes()
-        restart_seconds = node.restart()
-        expect("the messages of the last user", len(node.app(f"GET users/{user_id(users - 1)}")["messages"]), MESSAGES_EACH)
+        expect("the recipients and the waiting messages", [sent, school.summary()["waiting"]], [messages] * 2)
+        full = school.sizes()
+        restart_seconds = school.restart()
+        expect("the messages of the last user", len(school.app(f"GET users/{user_id(users - 1)}")["messages"]), MESSAGES_EACH)
         rows = [["what", "memory", "walser_notify_state_bytes", "logs", "folder"],
                 row("bytes for each user", with_users, empty, users),
                 row("bytes for each message", full, with_users, messages), row("MiB in all", full, empty, 1 << 20),
-                row("MiB in all, after the restart", node.sizes(), empty, 1 << 20)]
+                row("MiB in all, after the restart", school.sizes(), empty, 1 << 20)]
     return [rows, [["step", "seconds"], [f"importing {users:,} consents", f"{consent_seconds:.0f}"],
                    [f"making {messages:,} messages", f"{message_seconds:.0f}"], ["restarting", f"{restart_seconds:.1f}"]]]
 
 
-def one_burst(node: Node, count: int, turn: int) -> float:
+def one_burst(school: School, count: int, turn: int) -> float:
     """The seconds from the due time until a client has seen that all messages are in their inboxes."""
-    probes = [node.app.with_token(node.app("POST tokens", {"user": user_id((count - 1) * it // (PROBES - 1))})["token"])
+    probes = [school.app.with_token(school.app("POST tokens", {"user": user_id((count - 1) * it // (PROBES - 1))})["token"])
               for it in range(PROBES)]
     due = now_ms() + 2000 + count // 20
-    expect("the recipients and the waiting messages", [node.broadcast(turn=turn, at=due), node.summary()["waiting"]], [count] * 2)
+    expect("the recipients and the waiting messages", [school.broadcast(turn=turn, at=due), school.summary()["waiting"]], [count] * 2)
     expect("whether the broadcast ended before the due time", now_ms() < due, True)
     sleep_until(due)
-    while node.summary()["waiting"]:
+    while school.summary()["waiting"]:
         expect("whether the burst takes too long", now_ms() - due > SECONDS_MAX * 1000, False)
         time.sleep(0.02)
     expect("the unread counts of the inboxes", {it("GET /me/inbox?limit=1")["unread"] for it in probes}, {turn + 1})
     seconds = (now_ms() - due) / 1000
-    expect("the users with the notice", sum(it["unread"] == turn + 1 for it in node.app.pages("users?limit=500")), count)
+    expect("the users with the notice", sum(it["unread"] == turn + 1 for it in school.app.pages("users?limit=500")), count)
     report(f"a burst of {count:,} in {seconds:.2f} s")
     return seconds
 
@@ -152,24 +152,24 @@ def burst(scale: float, repeats: int) -> list[Table]:
     """The time of a burst."""
     count = round(BURST * scale)
     with ExitStack() as cleanup:
-        node = Node(cleanup)
-        node.subscribe(count)
-        seconds = [one_burst(node, count, it) for it in range(repeats)]
+        school = School(cleanup)
+        school.subscribe(count)
+        seconds = [one_burst(school, count, it) for it in range(repeats)]
     return [[["step", "seconds"], [f"delivering {count:,} messages that fall due together", publishing.spread(seconds, 2)]]]
 
 
-async def hold_streams(node: Node, count: int) -> list[float]:
+async def hold_streams(school: School, count: int) -> list[float]:
     """The bytes for each stream, and the median, the 99th percentile and the maximum of the delays in milliseconds."""
-    requests = (crowd.post(node.port, "/apps/school/tokens", {"user": user_id(it)}) for it in range(count))
-    tokens = [json.loads(it)["token"] for it in await crowd.pipeline(node.port, requests, keeps_bodies=True)]
+    requests = (crowd.post(school.port, "/apps/school/tokens", {"user": user_id(it)}) for it in range(count))
+    tokens = [json.loads(it)["token"] for it in await crowd.pipeline(school.port, requests, keeps_bodies=True)]
     # Otherwise the streams would reuse the memory that the connections of the import have freed.
-    node.restart()
-    before = await asyncio.to_thread(node.memory)
-    listeners = await asyncio.wait_for(crowd.listen(node.port, tokens, COURSE), SECONDS_MAX)
-    grown = await asyncio.to_thread(node.memory) - before
-    expect("the open streams", node.lab.metric("walser_notify_streams"), count)
+    school.restart()
+    before = await asyncio.to_thread(school.memory)
+    listeners = await asyncio.wait_for(crowd.listen(school.port, tokens, COURSE), SECONDS_MAX)
+    grown = await asyncio.to_thread(school.memory) - before
+    expect("the open streams", school.lab.metric("walser_notify_streams"), count)
     arrivals, began = asyncio.gather(*(it.arrival for it in listeners)), time.monotonic()
-    expect("the recipients", await asyncio.to_thread(node.broadcast), count)
+    expect("the recipients", await asyncio.to_thread(school.broadcast), count)
     delays = sorted((it - began) * 1000 for it in await asyncio.wait_for(arrivals, SECONDS_MAX))
     for listener in listeners:
         listener.transport.abort()
@@ -182,9 +182,9 @@ def streams(scale: float, repeats: int) -> list[Table]:
     count, samples = round(STREAMS * scale), []
     for _ in range(repeats):
         with ExitStack() as cleanup:
-            node = Node(cleanup)
-            node.subscribe(count)
-            samples.append(asyncio.run(hold_streams(node, count)))
+            school = School(cleanup)
+            school.subscribe(count)
+            samples.append(asyncio.run(hold_streams(school, count)))
     return [[["open streams", "bytes for each", "median delay in ms", "p99 in ms", "until the last one, in ms"],
              [f"{count:,}", *(publishing.spread(it) for it in zip(*samples, strict=True))]]]
 

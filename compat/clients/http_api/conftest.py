@@ -8,7 +8,7 @@ from unittest import mock
 
 import pytest
 
-from clients.http_api.lab import CLIENTS, Node, Start, starting, three
+from clients.http_api.lab import CLIENTS, ApiNode, Start, starting, three
 from harness import environments, install
 
 
@@ -23,6 +23,6 @@ def start(request: pytest.FixtureRequest, binary: Path) -> Iterator[Start]:
 
 
 @pytest.fixture(scope="module", params=[1, 3], ids="nodes{}".format)
-def api(request: pytest.FixtureRequest, start: Start) -> Node:
+def api(request: pytest.FixtureRequest, start: Start) -> ApiNode:
     """A lone broker, and then the last of three behind a path prefix."""
     return start() if request.param == 1 else three(start, "http.path.prefix=/a/b")[-1]

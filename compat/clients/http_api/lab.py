@@ -99,49 +99,52 @@ def events(response: "requests.Response") -> Iterator[Event]:
                 fields = {}
 
 
-class Node(Api):
-    """A broker process. An option is a flag or a setting."""
+class ApiNode(Api, brokers.Broker):
+    """A running broker that has chosen its own ports, and a user of its API. An option is a flag or a setting."""
 
-    def __init__(self, directory: Path, *options: str, default_port: bool = False) -> None:
-        self.data, self.log = directory / "data", directory / "log"
-        common = ["--port=0", f"--data-dir={self.data}", "group.initial.rebalance.delay.ms=0",
-                  "offsets.topic.num.partitions=3", *([] if default_port else ["http.listeners=127.0.0.1:0"])]
-        arguments = [it if it.startswith("--") else f"--set={it}" for it in [*common, *options]]
+    def __init__(self, work: Path, *options: str, default_port: bool = False) -> None:
+        brokers.Broker.__init__(self, work, {})
+        self.options = ["group.initial.rebalance.delay.ms=0", "offsets.topic.num.partitions=3",
+                        *([] if default_port else ["http.listeners=127.0.0.1:0"]), *options]
+
+        greeting = self._start_and_read_greeting()
+        self.port = int(re.findall(r"listening +[\d.]+:(\d+)", greeting)[0])
+        Api.__init__(self, re.findall(r"console +(\S+)", greeting)[0])
+
+    def command(self) -> list[str]:
+        arguments = [it if it.startswith("--") else f"--set={it}" for it in self.options]
+        return [str(self.binary), "start", "--port=0", f"--data-dir={self.data}", *arguments]
+
+    def _start_and_read_greeting(self) -> str:
+        """Keeps the greeting out of the log, which a test may parse as JSON."""
         with self.log.open("w") as log:
-            self.process = subprocess.Popen([brokers.Broker.binary, "start", *arguments], stdout=subprocess.PIPE,
-                                            stderr=log, text=True)
+            self.process = subprocess.Popen(self.command(), stdout=subprocess.PIPE, stderr=log, text=True)
         assert self.process.stdout
+
         greeting = ""
         while "\nnext " not in greeting:
             line = self.process.stdout.readline()
             assert line, self.log.read_text()
             greeting += line
-        self.kafka = re.findall(r"listening +([\d.:]+)", greeting)[0]
-        super().__init__(re.findall(r"console +(\S+)", greeting)[0])
+        return greeting
 
     def cpu_seconds(self) -> float:
         """The CPU time of all its threads, also of those that have ended. This is what clock_getcpuclockid returns."""
+        assert self.process
         return time.clock_gettime(~self.process.pid << 3 | 2)
 
-    def kill(self) -> None:
-        """Ends the process at once."""
-        self.process.kill()
-        self.process.wait()
 
-
-Start = Callable[..., Node]
+Start = Callable[..., ApiNode]
 
 
 @contextmanager
 def starting(work: Path) -> Iterator[Start]:
     """Starts brokers, and kills them at the end. None of them may have panicked."""
-    nodes: list[Node] = []
+    nodes: list[ApiNode] = []
     numbers = itertools.count(1)
 
-    def start(*options: str, default_port: bool = False) -> Node:
-        directory = work / f"node-{next(numbers)}"
-        directory.mkdir(parents=True)
-        nodes.append(Node(directory, *options, default_port=default_port))
+    def start(*options: str, default_port: bool = False) -> ApiNode:
+        nodes.append(ApiNode(work / f"node-{next(numbers)}", *options, default_port=default_port))
         return nodes[-1]
 
     shutil.rmtree(work, ignore_errors=True)
@@ -154,10 +157,10 @@ def starting(work: Path) -> Iterator[Start]:
     assert not [node.log for node in nodes if "panicked" in node.log.read_text()]
 
 
-def three(start: Start, *options: str) -> list[Node]:
+def three(start: Start, *options: str) -> list[ApiNode]:
     """A cluster in which all nodes vote."""
     first = start(*options)
-    nodes = [first, *(start(f"--join={first.kafka}", *options) for _ in range(2))]
+    nodes = [first, *(start(f"--join={first.bootstrap}", *options) for _ in range(2))]
     eventually(lambda: all([it["alive"] and it["role"] != "observer" for it in node("GET nodes")["items"]] == [True] * 3
                            for node in nodes))
     return nodes

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from clients.http_api.lab import Api, Node, Start, eventually
+from clients.http_api.lab import Api, ApiNode, Start, eventually
 from clients.http_api.test_admin import letter
 from harness import brokers
 
@@ -21,18 +21,18 @@ SECURE = ["--secure", "admin.password=admin-secret", "http.listeners=https://127
 
 
 @pytest.fixture(scope="module")
-def admin(start: Start) -> Node:
+def admin(start: Start) -> ApiNode:
     node = start(*SECURE)
     node.session.auth, node.session.verify = ("admin", "admin-secret"), str(next(node.data.rglob("ca.pem")))
     return node
 
 
-def user(admin: Node, name: str) -> Api:
+def user(admin: ApiNode, name: str) -> Api:
     admin(f"PUT users/{name}", {"password": "secret"})
     return Api(admin.url, (name, "secret"), str(admin.session.verify))
 
 
-def allow(admin: Node, who: str, action: str, kind: str, name: str) -> dict[str, str]:
+def allow(admin: ApiNode, who: str, action: str, kind: str, name: str) -> dict[str, str]:
     rule = {"principal": f"User:{who}", "host": "*", "permission": "allow", "action": action, "resource_type": kind,
             "name": name, "pattern": "literal"}
     admin("POST acls", rule)
@@ -47,7 +47,7 @@ def guarded_routes(api: Api) -> Iterator[tuple[str, str]]:
                 yield f"{method.upper()} {re.sub('{[a-z]+}', '1', path)}", operation["description"]
 
 
-def test_every_route_needs_its_permission(admin: Node) -> None:
+def test_every_route_needs_its_permission(admin: ApiNode) -> None:
     nobody, app = Api(admin.url, None, str(admin.session.verify)), user(admin, "app")
     for line, need in guarded_routes(nobody):
         nobody(line, status=401)
@@ -58,7 +58,7 @@ def test_every_route_needs_its_permission(admin: Node) -> None:
             assert admin.send("DELETE acls", params=rule).ok
 
 
-def test_names_outside_the_path_are_checked(admin: Node) -> None:
+def test_names_outside_the_path_are_checked(admin: ApiNode) -> None:
     eve = user(admin, "eve")
     for topic in ["private", "mine"]:
         admin.create(topic)
@@ -88,7 +88,7 @@ def test_names_outside_the_path_are_checked(admin: Node) -> None:
     eventually(lambda: any("SettleLetters" in it.read_text() for it in admin.data.rglob("audit*")))
 
 
-def test_logins_and_streams_end(admin: Node) -> None:
+def test_logins_and_streams_end(admin: ApiNode) -> None:
     program, browser = user(admin, "ann"), Api(admin.url, None, str(admin.session.verify))
     admin.create("news")
     rule = allow(admin, "ann", "read", "topic", "news")
@@ -130,7 +130,7 @@ def test_a_token_logs_in_until_it_expires(start: Start, tmp_path: Path) -> None:
     assert [status(*it) for it in tokens] == [200, 403, 401, 401]
 
 
-def test_quotas_hold_a_producer_back(admin: Node) -> None:
+def test_quotas_hold_a_producer_back(admin: ApiNode) -> None:
     quota = {"user": "<default>", "kind": "producer_byte_rate", "value": 1000}
     admin("PUT quotas", quota)
     assert admin("GET quotas")["items"] == [quota]

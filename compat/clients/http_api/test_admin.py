@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from clients.http_api.lab import PATIENCE, Node, Start, eventually, three
+from clients.http_api.lab import PATIENCE, ApiNode, Start, eventually, three
 from harness import brokers
 
 pytestmark = pytest.mark.ci
@@ -20,7 +20,7 @@ def letter(source: str, offset: int, reason: str) -> dict[str, Any]:
     return {"headers": [{"name": f"__dlq.errors.{name}", "value": value} for name, value in headers.items()]}
 
 
-def samples(node: Node, view: str) -> list[Any]:
+def samples(node: ApiNode, view: str) -> list[Any]:
     """The samples of a scrape, as the strict parser of Prometheus reads them."""
     from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
@@ -28,7 +28,7 @@ def samples(node: Node, view: str) -> list[Any]:
     return [sample for family in families for sample in family.samples]
 
 
-def test_topics_are_listed_with_their_figures(api: Node) -> None:
+def test_topics_are_listed_with_their_figures(api: ApiNode) -> None:
     for name, count in [("list-a", 4), ("list-b", 9), ("list-c", 6)]:
         api.create(name, 3)
         api.produce(name, [{"partition": n % 3} for n in range(count)])
@@ -40,7 +40,7 @@ def test_topics_are_listed_with_their_figures(api: Node) -> None:
     assert all(it["disks"][0]["used_bytes"] > 0 for it in api("GET nodes")["items"])
 
 
-def test_settings_have_a_preview(api: Node) -> None:
+def test_settings_have_a_preview(api: ApiNode) -> None:
     api.create("set")
     first = api("GET nodes")["items"][0]["id"]
     for source, owner, name in [("topic", "set", "retention.ms"), ("node", first, "log.retention.bytes"),
@@ -59,14 +59,14 @@ def test_settings_have_a_preview(api: Node) -> None:
         api(f"PATCH {path}", {"changes": {name: "soon"}, "dry_run": True}, 400)
 
 
-def test_groups_show_their_lag_and_are_reset(api: Node) -> None:
+def test_groups_show_their_lag_and_are_reset(api: ApiNode) -> None:
     from confluent_kafka import Consumer, TopicPartition
 
     api.create("jobs", 3, {"retention.ms": "-1"})
     api.produce("jobs", [{"partition": n % 3, "timestamp": 1000 + n} for n in range(30)])
     path = "groups/a%2Fb"
     api(f"GET {path}", status=404)
-    consumer = Consumer({"bootstrap.servers": api.kafka, "group.id": "a/b", "auto.offset.reset": "earliest",
+    consumer = Consumer({"bootstrap.servers": api.bootstrap, "group.id": "a/b", "auto.offset.reset": "earliest",
                          "enable.auto.commit": False})
     consumer.subscribe(["jobs"])
     assert consumer.poll(PATIENCE) is not None
@@ -86,7 +86,7 @@ def test_groups_show_their_lag_and_are_reset(api: Node) -> None:
     assert api("GET groups", topic="jobs")["total"] == 0
 
 
-def test_dead_letters_are_grouped_and_settled(api: Node) -> None:
+def test_dead_letters_are_grouped_and_settled(api: ApiNode) -> None:
     def settle(verb: str, selection: dict[str, Any]) -> int:
         done = api(f"POST dead-letters/dlq.work/{verb}", selection)
         return int(done["settled"]) + (settle(verb, selection | {"cursor": done["cursor"]}) if done["cursor"] else 0)
@@ -107,7 +107,7 @@ def test_dead_letters_are_grouped_and_settled(api: Node) -> None:
     assert "".join(reversed(api.search("work"))) == "01234" + "1304"
 
 
-def test_a_queue_has_lag_and_its_letters_come_back(api: Node) -> None:
+def test_a_queue_has_lag_and_its_letters_come_back(api: ApiNode) -> None:
     from confluent_kafka import AcknowledgeType, ShareConsumer
 
     api.create("queue")
@@ -115,7 +115,7 @@ def test_a_queue_has_lag_and_its_letters_come_back(api: Node) -> None:
     api("PATCH groups/pool/settings", {"changes": {"share.auto.offset.reset": "earliest",
                                                    "errors.deadletterqueue.topic.name": "dlq.queue"}})
     api.produce("queue", [{"value": "job"}])
-    consumer = ShareConsumer({"bootstrap.servers": api.kafka, "group.id": "pool",
+    consumer = ShareConsumer({"bootstrap.servers": api.bootstrap, "group.id": "pool",
                               "share.acknowledgement.mode": "explicit"})
     consumer.subscribe(["queue"])
     consumer.acknowledge(eventually(lambda: list(consumer.poll(1)))[0], AcknowledgeType.REJECT)
@@ -128,7 +128,7 @@ def test_a_queue_has_lag_and_its_letters_come_back(api: Node) -> None:
     assert api("GET groups/pool")["lag"] == 2
 
 
-def test_a_queue_counts_its_records_by_state(api: Node) -> None:
+def test_a_queue_counts_its_records_by_state(api: ApiNode) -> None:
     from confluent_kafka import AcknowledgeType, ShareConsumer
 
     api.create("states", 1, {"delivery.delay": "true"})
@@ -142,7 +142,7 @@ def test_a_queue_counts_its_records_by_state(api: Node) -> None:
                             for it in api("GET groups/counted/queues")["items"]] == [list(counts)])
 
     api.produce("states", [{"value": "job"}] * 4)
-    consumer = ShareConsumer({"bootstrap.servers": api.kafka, "group.id": "counted",
+    consumer = ShareConsumer({"bootstrap.servers": api.bootstrap, "group.id": "counted",
                               "share.acknowledgement.mode": "explicit"})
     consumer.subscribe(["states"])
     records = eventually(lambda: list(consumer.poll(1)))
@@ -170,7 +170,7 @@ def test_open_letters_are_a_metric(start: Start) -> None:
                         if it.name == "walser_dead_letters_open"] == [4])
 
 
-def test_a_trim_deletes_what_its_dry_run_shows(api: Node) -> None:
+def test_a_trim_deletes_what_its_dry_run_shows(api: ApiNode) -> None:
     api.create("old", 2, {"retention.ms": "-1"})
     api.produce("old", [{"value": n, "partition": n % 2, "timestamp": 1700000000000 + n * 1000} for n in range(6)])
     for before in (9, -1, "@1700000002", "newest", None):
@@ -218,7 +218,7 @@ def test_metrics_count_everything_once(start: Start, tmp_path: Path) -> None:
     assert len(samples(first, "node")) < 180
     first("POST amqp/queues", {"name": "jobs"})
     eventually(lambda: "walser_backlog_in_flight" in {it.name for node in nodes for it in samples(node, "node")})
-    subprocess.run([brokers.Broker.binary, "backup", "create", tmp_path / "backups", "-b", first.kafka], check=True)
+    subprocess.run([brokers.Broker.binary, "backup", "create", tmp_path / "backups", "-b", first.bootstrap], check=True)
     eventually(lambda: "walser_backup_age_seconds" in {it.name for it in samples(first, "node")})
     used = re.findall(r"\b(?:walser|process)_\w+", json.dumps([first("GET dashboard.json"), first("GET alerts.json")]))
     # A healthy cluster has no series of walser_problems. The contract reads it during each trouble.

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from clients.http_api.lab import PATIENCE, Node, Start, eventually, three
+from clients.http_api.lab import PATIENCE, ApiNode, Start, eventually, three
 
 pytestmark = pytest.mark.ci
 
 
-def findings(node: Node) -> set[str]:
+def findings(node: ApiNode) -> set[str]:
     return {it["id"] for it in node("GET health")["findings"]}
 
 
@@ -21,13 +21,13 @@ def test_a_finding_goes_away_with_its_fix(start: Start) -> None:
     node = start()
     node.produce("t", [{"partition": 0}] * 3)
     node("POST groups/g/reset", {"to": "start", "topic": "t"})
-    admin = AdminClient({"bootstrap.servers": node.kafka})
+    admin = AdminClient({"bootstrap.servers": node.bootstrap})
     next(iter(admin.delete_records([TopicPartition("t", 0, 2)]).values())).result(PATIENCE)
-    start(f"--join={node.kafka}")
+    start(f"--join={node.bootstrap}")
     problems = {"group_overtaken", "two_nodes"}
     eventually(lambda: problems <= findings(node))
     node("POST groups/g/reset", {"to": "end"})
-    start(f"--join={node.kafka}")
+    start(f"--join={node.bootstrap}")
     eventually(lambda: not problems & findings(node))
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from clients.http_api.lab import PATIENCE, Api, Node, Start, eventually, three
+from clients.http_api.lab import PATIENCE, Api, ApiNode, Start, eventually, three
 from harness import brokers
 
 pytestmark = pytest.mark.ci
@@ -17,7 +17,7 @@ pytestmark = pytest.mark.ci
 FORWARDS: dict[str, Any] = {"from": "start"}
 
 
-def test_bytes_reach_kafka_clients_and_survive_a_resend(api: Node) -> None:
+def test_bytes_reach_kafka_clients_and_survive_a_resend(api: ApiNode) -> None:
     from confluent_kafka import Consumer, TopicPartition
 
     value = bytes(range(256))
@@ -26,19 +26,19 @@ def test_bytes_reach_kafka_clients_and_survive_a_resend(api: Node) -> None:
     assert api.send(f"{path}/0/value").content == value
     assert api.produce("raw", [api(f"{path}/0")]) == [{**stored, "offset": 1}]
     api(f"{path}/2", status=404)
-    consumer = Consumer({"bootstrap.servers": api.kafka, "group.id": "raw", "enable.auto.commit": False})
+    consumer = Consumer({"bootstrap.servers": api.bootstrap, "group.id": "raw", "enable.auto.commit": False})
     consumer.assign([TopicPartition("raw", stored["partition"], 0)])
     read = [(it.key(), it.value(), it.headers(), it.timestamp()[1]) for it in consumer.consume(2, PATIENCE)]
     consumer.close()
     assert read == [(b"k", value, [("a", b"1"), ("a", b"2:3")], 1700000000000)] * 2
 
 
-def walser(api: Node, line: str, text: str = "") -> str:
+def walser(api: ApiNode, line: str, text: str = "") -> str:
     """The output of a command."""
-    return subprocess.check_output([brokers.Broker.binary, *line.split(), "-b", api.kafka], input=text, text=True)
+    return subprocess.check_output([brokers.Broker.binary, *line.split(), "-b", api.bootstrap], input=text, text=True)
 
 
-def test_the_command_line_and_the_api_read_each_other(api: Node) -> None:
+def test_the_command_line_and_the_api_read_each_other(api: ApiNode) -> None:
     api.create("forms")
     headers = [{"name": "h", "value_base64": "gA=="}, {"name": "h"}]
     api.produce("forms", [{"key_hex": "ff", "value": "é", "headers": headers}, {"headers": {"a": "b"}}])
@@ -48,11 +48,11 @@ def test_the_command_line_and_the_api_read_each_other(api: Node) -> None:
     assert [it | {"offset": it["offset"] % 2} for it in api("GET topics/forms/records", **FORWARDS)["records"]] == read * 3
 
 
-def test_the_command_line_can_leave_out_aborted_records(api: Node, tmp_path: Any) -> None:
+def test_the_command_line_can_leave_out_aborted_records(api: ApiNode, tmp_path: Any) -> None:
     from confluent_kafka import Producer
 
     api.create("aborts")
-    producer = Producer({"bootstrap.servers": api.kafka, "transactional.id": "aborts"})
+    producer = Producer({"bootstrap.servers": api.bootstrap, "transactional.id": "aborts"})
     producer.init_transactions(PATIENCE)
     for value, end in (("kept", producer.commit_transaction), ("undone", producer.abort_transaction)):
         producer.begin_transaction()
@@ -66,7 +66,7 @@ def test_the_command_line_can_leave_out_aborted_records(api: Node, tmp_path: Any
         assert walser(api, f"topic consume aborts {options}") == "kept\n"
 
 
-def test_a_search_without_a_budget_looks_at_one_record(api: Node) -> None:
+def test_a_search_without_a_budget_looks_at_one_record(api: ApiNode) -> None:
     api.create("slow")
     api.produce("slow", [{"value": "a"}] * 20)
     for where in ("newest", "start", "2020-01-01"):
@@ -74,7 +74,7 @@ def test_a_search_without_a_budget_looks_at_one_record(api: Node) -> None:
         assert (page["scanned"]["records"], page["stopped"]) == (1, "time")
 
 
-def test_batches_are_split_and_failures_are_named(api: Node) -> None:
+def test_batches_are_split_and_failures_are_named(api: ApiNode) -> None:
     api.create("small", 1, {"max.message.bytes": "1000"})
     values = [{"id": 10**30}, None, "a" * 600, "b" * 600, "c" * 2000, "after"]
     receipts = api("POST topics/small/records", {"records": [{"value": it} for it in values]}, 207)["records"]
@@ -87,12 +87,12 @@ def test_batches_are_split_and_failures_are_named(api: Node) -> None:
     assert api.search("small", **FORWARDS) == [json.dumps(values[0]), *values[1:4]]
 
 
-def test_pages_have_each_match_once_whatever_the_budget(api: Node) -> None:
+def test_pages_have_each_match_once_whatever_the_budget(api: ApiNode) -> None:
     from confluent_kafka import Producer
 
     api.create("many", 5, {"retention.ms": "-1"})
     assert api.search("many") == []
-    producer = Producer({"bootstrap.servers": api.kafka, "compression.type": "zstd", "batch.num.messages": 37,
+    producer = Producer({"bootstrap.servers": api.bootstrap, "compression.type": "zstd", "batch.num.messages": 37,
                          "enable.idempotence": True})
     values, dice = [json.dumps({"n": n, "rest": n % 7}) for n in range(1000)], random.Random(1)
     for n, value in enumerate(values):
@@ -108,11 +108,11 @@ def test_pages_have_each_match_once_whatever_the_budget(api: Node) -> None:
     assert (page["stopped"], page["scanned"]["records"] + page["remaining"]) == ("bytes", 1000)
 
 
-def test_aborted_and_delayed_records_are_hidden(api: Node) -> None:
+def test_aborted_and_delayed_records_are_hidden(api: ApiNode) -> None:
     from confluent_kafka import Producer
 
     api.create("hidden")
-    producer = Producer({"bootstrap.servers": api.kafka, "transactional.id": "t"})
+    producer = Producer({"bootstrap.servers": api.bootstrap, "transactional.id": "t"})
     producer.init_transactions(PATIENCE)
     for value, end in [("aborted", producer.abort_transaction), ("committed", producer.commit_transaction)]:
         producer.begin_transaction()
@@ -129,7 +129,7 @@ def test_aborted_and_delayed_records_are_hidden(api: Node) -> None:
     assert api.search("later") == api.search("later", **FORWARDS) == ["now"]
 
 
-def test_streams_resume_and_see_new_partitions(api: Node) -> None:
+def test_streams_resume_and_see_new_partitions(api: ApiNode) -> None:
     from websockets.sync.client import connect
 
     api.create("live", 3)
@@ -150,7 +150,7 @@ def test_streams_resume_and_see_new_partitions(api: Node) -> None:
         assert [it["data"]["code"] for it in messages] == ["not_found"]
 
 
-def test_a_rate_skips_and_counts(api: Node) -> None:
+def test_a_rate_skips_and_counts(api: ApiNode) -> None:
     api.produce("fast", [{"value": n} for n in range(500)])
     stream = enumerate(api.follow("fast/follow?from=start&rate=5"))
     assert next(sent + data["records"] for sent, (name, _, data) in stream if name == "skipped") == 500
@@ -195,7 +195,7 @@ def test_a_request_with_an_idempotency_key_is_stored_once(start: Start) -> None:
     # Each partition gets more batches than it remembers of one producer.
     body = {"records": [{"key": str(it) if it % 2 else None, "value": f"{it:0200}"} for it in range(40)]}
 
-    def send(node: Node, key: str, sent: Any = body) -> Any:
+    def send(node: ApiNode, key: str, sent: Any = body) -> Any:
         return node.send("POST topics/once/records", json=sent, headers={"Idempotency-Key": key})
 
     eventually(lambda: all(node.send("GET topics/once").ok for node in nodes))
@@ -226,7 +226,7 @@ def test_a_waiting_request_does_not_reach_a_later_topic_of_its_name(start: Start
     assert (waiting.result().ok, nodes[0].search("again", **FORWARDS)) == (False, [])
 
 
-def test_first_writes_to_a_new_topic_can_come_together(api: Node) -> None:
+def test_first_writes_to_a_new_topic_can_come_together(api: ApiNode) -> None:
     def send(number: int) -> int:
         return Api(api.url).send(f"POST topics/fresh-{number // 12}/record", data=b"v").status_code
 

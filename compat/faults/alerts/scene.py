@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from faults.chaos import network
-from faults.chaos.cluster import Cluster, Setup
+from faults.chaos.cluster import NamespacedCluster, Setup
 from faults.contract import api
 from faults.contract.machine import FEW_PARTITIONS, Machine
 from harness import brokers, install
@@ -42,7 +42,7 @@ class Scene:
         self.work = work
         self.nodes = [Machine(work / f"node-{it}", work / "disks" / str(it), it, Setup(binary, NODES, numbers)) for it in numbers]
         self.first = self.nodes[0]
-        self.cluster = Cluster(list(self.nodes), DISK_MEBIBYTES, NODES, net)
+        self.cluster = NamespacedCluster(list(self.nodes), DISK_MEBIBYTES, NODES, net)
         cleanup.callback(self.cluster.kill)
         for node in self.nodes:
             node.settings |= FEW_PARTITIONS | SETTINGS | {"remote.storage.url": f"file://{work}/bucket", "remote.log.manager.task.interval.ms": "500"}
@@ -67,7 +67,7 @@ class Scene:
 
     def heal(self) -> None:
         """Starts the nodes that are down, and waits until all replicas are in sync."""
-        self.cluster.start([it for it in self.cluster.nodes if it.process is None])
+        self.cluster.start_together([it for it in self.cluster.nodes if it.process is None])
         self.cluster.wait(self.cluster.not_whole, WHOLE_SECONDS_MAX)
 
     def firing(self) -> set[str]:

@@ -10,7 +10,7 @@ from functools import partial
 
 from faults.bounds import crowd, frames
 from faults.bounds.frames import sized
-from faults.bounds.node import Node, until
+from faults.bounds.node import AllProtocolsNode, until
 
 CLIENTS = 16
 # Seconds in place of the defaults' minutes and days. The lag also says how often the cleaner sees a closed log.
@@ -22,7 +22,7 @@ SHRINK_SECONDS_MAX = 300
 TOPIC_BYTES_MAX = 50 * (80 << 10)
 
 
-def queue(node: Node, name: str) -> None:
+def queue(node: AllProtocolsNode, name: str) -> None:
     """A durable queue delivers one message, and is deleted."""
     with node.connect("amqp") as client:
         declare = frames.amqp_method((50, 10), bytes(2) + sized(name, 1) + b"\2" + bytes(4))
@@ -35,7 +35,7 @@ def queue(node: Node, name: str) -> None:
         assert deleted in until(client, deleted), f"queue {name} is not deleted"
 
 
-def session(node: Node, name: str) -> None:
+def session(node: AllProtocolsNode, name: str) -> None:
     """A stored session of MQTT subscribes, and expires a second after its connection."""
     with node.connect("mqtt") as client:
         client.sendall(frames.mqtt_connect(name, b"\x11\0\0\0\1") + frames.mqtt_subscribe(f"devices/{name}"))
@@ -43,7 +43,7 @@ def session(node: Node, name: str) -> None:
         assert subscribed in until(client, subscribed), f"session {name} cannot subscribe"
 
 
-def group(node: Node, name: str) -> None:
+def group(node: AllProtocolsNode, name: str) -> None:
     """A consumer group commits an offset, and is deleted."""
     offset = struct.pack(">i", 1) + sized(crowd.TOPIC, 2) + struct.pack(">iiqh", 1, 0, 0, 0)
     commit = frames.kafka(8, 2, sized(name, 2) + struct.pack(">ihq", -1, 0, -1) + offset)
@@ -55,7 +55,7 @@ def group(node: Node, name: str) -> None:
             assert answer.endswith(b"\0\0"), f"group {name} got {answer!r}"
 
 
-def state_bytes(node: Node) -> Counter[str]:
+def state_bytes(node: AllProtocolsNode) -> Counter[str]:
     """The size of the segments of each internal topic."""
     sizes: Counter[str] = Counter()
     for path in node.data.glob("__*-*/*.log"):
@@ -64,7 +64,7 @@ def state_bytes(node: Node) -> Counter[str]:
     return sizes
 
 
-def churn(node: Node, live: Callable[[Node, str], None], count: int) -> Counter[str]:
+def churn(node: AllProtocolsNode, live: Callable[[AllProtocolsNode, str], None], count: int) -> Counter[str]:
     """Returns the largest sizes meanwhile."""
     largest: Counter[str] = Counter()
     with ThreadPoolExecutor(CLIENTS) as pool:
@@ -76,7 +76,7 @@ def churn(node: Node, live: Callable[[Node, str], None], count: int) -> Counter[
 
 def check(count: int) -> str:
     """Raises AssertionError."""
-    node = Node("churn", SETTINGS)
+    node = AllProtocolsNode("churn", SETTINGS)
     try:
         with node.connect("kafka") as client:
             # The search for a coordinator creates the topic of the groups.

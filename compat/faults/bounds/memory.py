@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 from faults.bounds import crowd, frames
-from faults.bounds.node import HOST, Node, until
+from faults.bounds.node import HOST, AllProtocolsNode, until
 
 MESSAGES_PER_SECOND = 20
 # The topic of the healthy consumer of each kind.
@@ -23,7 +23,7 @@ TOPICS = {kind: f"healthy-{kind}" for kind in crowd.KINDS}
 SERVED_SECONDS = 60
 
 
-def measure(node: Node, seconds: int) -> tuple[float, int]:
+def measure(node: AllProtocolsNode, seconds: int) -> tuple[float, int]:
     """The 99th percentile from a publish to its delivery over MQTT in milliseconds, and the most memory meanwhile."""
     def write() -> None:
         for number in range(seconds * MESSAGES_PER_SECOND):
@@ -57,7 +57,7 @@ def readable(clients: list[socket.socket]) -> list[socket.socket]:
         return [key.data for key, _ in selector.select(2)]
 
 
-def starved(node: Node) -> list[str]:
+def starved(node: AllProtocolsNode) -> list[str]:
     """The kinds whose new consumer reads its socket, and still gets no large message."""
     with ExitStack() as stack:
         waiting = {stack.enter_context(node.connect(port)): kind for kind, (port, _) in crowd.KINDS.items()}
@@ -86,7 +86,7 @@ def starved(node: Node) -> list[str]:
 
 def check(kinds: list[str], count: int, seconds: int) -> str:
     """Returns the figures; raises AssertionError."""
-    node = Node("memory", {"mqtt.rules": ",".join([crowd.RULE, *(f"{it}/={it}" for it in TOPICS.values())])})
+    node = AllProtocolsNode("memory", {"mqtt.rules": ",".join([crowd.RULE, *(f"{it}/={it}" for it in TOPICS.values())])})
     try:
         for topic in TOPICS.values():
             crowd.provide(node.web, node.walser, topic)

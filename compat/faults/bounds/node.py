@@ -15,7 +15,7 @@ HOST = "127.0.0.1"
 ANSWER_SECONDS = 20
 
 
-class Node(brokers.Broker):
+class AllProtocolsNode(brokers.Broker):
     """It runs until `kill`."""
 
     def __init__(self, name: str, settings: dict[str, object], second_listener: str = "") -> None:

@@ -13,7 +13,7 @@ from contextlib import ExitStack
 
 from faults.bounds import frames
 from faults.bounds.frames import LASTING, sized
-from faults.bounds.node import HOST, Node, until
+from faults.bounds.node import HOST, AllProtocolsNode, until
 from faults.contract import api
 from faults.contract.logins import PASSWORD
 from faults.contract.ways.table import INTERNAL_TOPICS
@@ -34,7 +34,7 @@ class Scene:
 
     def __init__(self, stack: ExitStack, queue_connections_max: int) -> None:
         port = brokers.free_port()
-        self.node = Node("rights", {
+        self.node = AllProtocolsNode("rights", {
             "super.users": "User:admin;User:ANONYMOUS", "admin.password": PASSWORD, "sasl.enabled.mechanisms": "SCRAM-SHA-512",
             "mqtt.max.sessions": SESSIONS_MAX, "mqtt.state.topic.num.partitions": 1, "nats.max.connections": CONNECTIONS_MAX,
             "amqp.max.connections": queue_connections_max, "mqtt.rules": "plant/=plant,plant/valves/=valves"}, f"SASL_PLAINTEXT://{HOST}:{port}")

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from faults.bounds import crowd, frames
 from faults.bounds.frames import described, field, sized
-from faults.bounds.node import Node, until
+from faults.bounds.node import AllProtocolsNode, until
 
 KIB, MIB = 1 << 10, 1 << 20
 PUBACK, CONFIRM, RECEIPT, PONG = b"\x40\2\0\1", b"\0\x3c\0\x50", b"RECEIPT", b"PONG"
@@ -133,7 +133,7 @@ LIMITS = {
 }
 
 
-def fault(node: Node, limit: Limit) -> str:
+def fault(node: AllProtocolsNode, limit: Limit) -> str:
     """What is wrong with a limit."""
     def answer(value: int) -> bytes:
         with node.connect(limit.protocol) as client:
@@ -153,7 +153,7 @@ def fault(node: Node, limit: Limit) -> str:
     return "" if (limit.logged or limit.refused.decode()) in node.logged()[logged:] else "the log does not name it"
 
 
-def connections_fault(node: Node, protocol: str) -> str:
+def connections_fault(node: AllProtocolsNode, protocol: str) -> str:
     """The same for the limit on connections."""
     before, clients = node.refusals(), [node.connect(protocol) for _ in range(CONNECTIONS_MAX + 1)]
     is_right = not until(clients[-1], b"\n") and node.refusals() == before + 1
@@ -162,7 +162,7 @@ def connections_fault(node: Node, protocol: str) -> str:
     return "" if is_right else "one connection too many does not give one refusal"
 
 
-def consumers_fault(node: Node) -> str:
+def consumers_fault(node: AllProtocolsNode) -> str:
     """What keeps a channel from having thousands of consumers, as it may in RabbitMQ."""
     with node.connect("amqp") as client:
         with suppress(OSError):
@@ -173,7 +173,7 @@ def consumers_fault(node: Node) -> str:
 
 def check() -> str:
     """Raises AssertionError."""
-    node = Node("sizes", {"message.max.bytes": 17 * MIB, "mqtt.max.subscriptions": 1000}
+    node = AllProtocolsNode("sizes", {"message.max.bytes": 17 * MIB, "mqtt.max.subscriptions": 1000}
                 | {f"{it}max.connections": CONNECTIONS_MAX for it in ("", "mqtt.", "amqp.", "nats.")})
     try:
         node.web("POST amqp/queues", {"vhost": "/", "name": "large"})

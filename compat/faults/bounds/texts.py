@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 from faults.bounds import crowd, frames, sizes
 from faults.bounds.frames import sized
-from faults.bounds.node import Node
+from faults.bounds.node import AllProtocolsNode
 
 # MQTT and subjects forbid control characters, but not the one that turns the direction of the text.
 MILD = 'MARK\u202e"\\<b'
@@ -35,7 +35,7 @@ COMMANDS = [("mqtt", "clients"), ("mqtt", "describe", MILD), ("mqtt", "retained"
 def check() -> str:
     """Raises AssertionError."""
     os.environ["WALSER_LOG"] = "debug"
-    node = Node("texts", {})
+    node = AllProtocolsNode("texts", {})
     del os.environ["WALSER_LOG"]
     with ExitStack() as stack:
         stack.callback(node.kill)

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from faults.chaos import messages, network, places, tls
 from faults.crash import wire
-from harness import brokers
+from harness import brokers, cluster
 
 PORT = 9092
 SETTINGS = {
@@ -44,9 +44,10 @@ class Setup(NamedTuple):
     certificates: tls.Certificates | None = None
 
 
-class Node(brokers.Broker):
+class NamespacedNode(cluster.Node):
     """One broker; `number` counts from 1 and is also its address."""
 
+    ready_seconds_max = 30
     stop_seconds_max = 60
     # Kafka has no `walser` commands, and its last nodes do not stop without a quorum.
     is_walser = True
@@ -54,9 +55,10 @@ class Node(brokers.Broker):
     protocols: tuple[str, ...] = ("amqp", "mqtt", "nats", "rocketmq", "http")
 
     def __init__(self, work: Path, disk: Path, number: int, setup: Setup) -> None:
-        super().__init__(work, settings=SETTINGS)
+        super().__init__(work, number, dict(SETTINGS))
         self.number, self.setup, self.disk = number, setup, disk
         self.data = disk / "data"
+        self.variables = {"NO_COLOR": "1"}
 
     @property
     def bootstrap(self) -> str:
@@ -98,13 +100,10 @@ class Node(brokers.Broker):
         return done.stdout
 
     def spawn(self) -> None:
-        """Starts the process without waiting for it."""
-        self.prepare()
-        with open(self.log, "ab") as log:
-            log.write(f"---- started at {time.monotonic_ns() // 1000}\n".encode())
-            log.flush()
-            self.process = subprocess.Popen(self.command(), stdin=subprocess.DEVNULL, stdout=log, stderr=log,
-                                            start_new_session=True, env={**os.environ, "NO_COLOR": "1"})
+        """Notes the time of the histories in the log, and starts the process without waiting for it."""
+        with open(self.log, "a", encoding="utf-8") as log:
+            log.write(f"---- started at {time.monotonic_ns() // 1000}\n")
+        super().spawn()
 
     def start(self) -> float:
         """Starts it and waits for its first answer; returns the seconds this took."""
@@ -183,10 +182,13 @@ class Unready(Exception):
     """The cluster did not get where it should in time; says what was missing."""
 
 
-class Cluster:
+class NamespacedCluster(cluster.Cluster):
     """All nodes, and the network between them."""
 
-    def __init__(self, nodes: list[Node], disk_mebibytes: int, members: int, net: network.Network | None = None) -> None:
+    nodes: list[NamespacedNode]  # type: ignore[assignment]
+
+    def __init__(self, nodes: list[NamespacedNode], disk_mebibytes: int, members: int, net: network.Network | None = None) -> None:
+        super().__init__(nodes[0].work.parent, 0)
         self.net = net or network.Network(len(nodes))
         self.machines = nodes
         # The nodes that belong to the cluster. Others may join it later.
@@ -204,19 +206,14 @@ class Cluster:
         """How many nodes have to vote."""
         return 5 if len(self.nodes) >= 5 else 3 if len(self.nodes) >= 3 else 1
 
-    @property
-    def bootstrap(self) -> str:
-        """The addresses of all nodes."""
-        return ",".join(node.bootstrap for node in self.nodes)
-
-    def begin(self) -> None:
+    def start(self) -> None:
         """Starts all nodes and creates the topics. If `--join` names only the first node, that one begins alone."""
         first = self.nodes[0]
         is_growing = first.setup.join == (first.number,)
         if is_growing:
             first.start()
             self._create(places.GROWN, -1)
-        self.start([node for node in self.nodes if node.process is None])
+        self.start_together([node for node in self.nodes if node.process is None])
         self.wait(self._members_missing, 60)
         if not is_growing:
             self._create(places.GROWN, -1)
@@ -224,10 +221,14 @@ class Cluster:
         self._create(places.LEDGER, -1)
         self._create(places.TABLE, self.copies)
         self.required = {*places.PLACES, *places.TRANSACTIONAL}
-        self.wait(self.not_whole, IN_SYNC_SECONDS_MAX)
+        self.settle()
+
+    def settle(self) -> float:
+        """Waits until the cluster is whole; returns the seconds this took."""
+        return self.wait(self.not_whole, IN_SYNC_SECONDS_MAX)
 
     @staticmethod
-    def start(nodes: list[Node]) -> None:
+    def start_together(nodes: list[NamespacedNode]) -> None:
         """Starts nodes together, because one may wait for another."""
         for node in nodes:
             node.spawn()
@@ -312,7 +313,7 @@ class Cluster:
         """The replicas of every partition, of internal topics too."""
         return {(partition.topic, partition.number): partition.replicas for partition in self.nodes[0].metadata().partitions}
 
-    def ends(self, nodes: list[Node], partitions: Collection[tuple[str, int]],
+    def ends(self, nodes: list[NamespacedNode], partitions: Collection[tuple[str, int]],
              is_stable: bool = False) -> dict[tuple[str, int], int]:
         """The high watermarks or last stable offsets of partitions that these nodes lead; raises `Unready`."""
         wanted = set(partitions)

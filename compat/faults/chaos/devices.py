@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 from faults.chaos import bank, network
-from faults.chaos.cluster import Cluster, Unready
+from faults.chaos.cluster import NamespacedCluster, Unready
 from harness import install
 
 COMPAT = install.ROOT / "compat"
@@ -30,7 +30,7 @@ def command(protocol: str) -> list[str]:
 class Devices:
     """The clients of one protocol. They run in a process of their own."""
 
-    def __init__(self, protocol: str, cluster: Cluster, *options: str) -> None:
+    def __init__(self, protocol: str, cluster: NamespacedCluster, *options: str) -> None:
         addresses = [f"{network.address(node.number)}:{PORTS[protocol]}" for node in cluster.nodes]
         self.process = subprocess.Popen([*command(protocol), *addresses, *options], text=True, cwd=COMPAT,
                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=os.environ | {"PATIENCE_SECONDS": "90"})
@@ -55,7 +55,7 @@ class Devices:
 class Bank(Devices):
     """The NATS clients, with their services. Their history goes to the file `record`."""
 
-    def __init__(self, cluster: Cluster, record: Path, doubles_leg: bool) -> None:
+    def __init__(self, cluster: NamespacedCluster, record: Path, doubles_leg: bool) -> None:
         self.node, self.record = cluster.nodes[0], record
         self.node.output("topic", "create", bank.TOPIC, "--partitions=3")
         self.node.output("service", "declare", f"{bank.TOPIC}.*", f"--topic={bank.TOPIC}")

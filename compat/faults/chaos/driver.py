@@ -12,7 +12,7 @@ from collections import Counter, defaultdict
 from pathlib import Path
 
 from faults.chaos import network, places, schedule
-from faults.chaos.cluster import IN_SYNC_SECONDS_MAX, Cluster, Node, Unready
+from faults.chaos.cluster import IN_SYNC_SECONDS_MAX, NamespacedCluster, NamespacedNode, Unready
 from faults.chaos.history import Writer
 from faults.chaos.operations import Operations
 from faults.chaos.transactions import history as transactions
@@ -35,7 +35,7 @@ NOTICE_SECONDS = 1
 class Client:
     """A program with clients, and what it said."""
 
-    def __init__(self, name: str, cluster: Cluster, histories: Path, logs: Path, seed: int, rate: int) -> None:
+    def __init__(self, name: str, cluster: NamespacedCluster, histories: Path, logs: Path, seed: int, rate: int) -> None:
         self.name = name
         self.sent = 0
         self.problems: list[str] = []
@@ -85,7 +85,7 @@ class Client:
 class Driver:
     """One run; `backups` is a disk with room for the folder of one node."""
 
-    def __init__(self, cluster: Cluster, histories: Path, backups: Path, seed: int, rate: int) -> None:
+    def __init__(self, cluster: NamespacedCluster, histories: Path, backups: Path, seed: int, rate: int) -> None:
         self.cluster = cluster
         self.history = Writer(histories / "driver.history")
         self.operations = Operations(cluster, self.history, backups)
@@ -165,7 +165,7 @@ class Driver:
         for thread in stopping:
             thread.join()
 
-    def _stop(self, node: Node) -> None:
+    def _stop(self, node: NamespacedNode) -> None:
         try:
             node.stop()
         except Exception as error:  # shown at the end, like any complaint
@@ -199,7 +199,7 @@ class Driver:
         for node in self.cluster.nodes:
             node.empty()
             node.thaw()
-        self.cluster.start(dead)
+        self.cluster.start_together(dead)
 
     # The end.
     def _all_said(self, word: str) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Collection
 from typing import Any
 
 from faults.chaos import folders, schedule
-from faults.chaos.cluster import Node, Unready
+from faults.chaos.cluster import NamespacedNode, Unready
 from faults.chaos.driver import Driver
 
 # The steps that need no backup, and leave a majority.
@@ -72,7 +72,7 @@ class Growth:
             step = next(schedule.steps(self._seed * 1000 + self._number, len(self._cluster.nodes), self._kinds, ()))
             self._driver.play(step._replace(number=self._number))
 
-    def _remove(self, node: Node) -> None:
+    def _remove(self, node: NamespacedNode) -> None:
         self._walser("cluster", "remove", str(node.number), "--no-wait")
         self._cluster.nodes.remove(node)
         self._hurt()

@@ -5,14 +5,14 @@ import subprocess
 from pathlib import Path
 
 from faults.chaos import network
-from faults.chaos.cluster import PORT, Node, Setup
+from faults.chaos.cluster import PORT, NamespacedNode, Setup
 from harness import brokers, install
 
 CONTROLLER_PORT = 9093
 CLUSTER_ID = "AAAAAAAAQACAAAAAAAAAAQ"
 
 
-class KafkaNode(Node):
+class KafkaNode(NamespacedNode):
     """A broker that is also a controller."""
 
     name = "kafka"

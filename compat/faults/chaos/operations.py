@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 
 from faults.chaos import folders, places, schedule
-from faults.chaos.cluster import IN_SYNC_SECONDS_MAX, Cluster, Node, Unready
+from faults.chaos.cluster import IN_SYNC_SECONDS_MAX, NamespacedCluster, NamespacedNode, Unready
 from faults.chaos.history import Writer, now
 
 # The load goes on for so long between a backup and its restore, so that the backup lacks acknowledged records.
@@ -26,7 +26,7 @@ SETTLE_SECONDS = 0.1
 class Operations:
     """Acts on one cluster; `store` is a disk with room for one backup."""
 
-    def __init__(self, cluster: Cluster, history: Writer, store: Path) -> None:
+    def __init__(self, cluster: NamespacedCluster, history: Writer, store: Path) -> None:
         self._cluster, self._history, self._store = cluster, history, store
         self._backup: folders.Backup | None = None
 
@@ -60,7 +60,7 @@ class Operations:
         elif step.name == schedule.TWO_NODES:
             self._survive_two(step)
         elif step.name == schedule.POWER_CUT:
-            self._cluster.start(others)
+            self._cluster.start_together(others)
             self._survive(step, others, spared=set())
         else:
             if step.name in (schedule.REPLACE, schedule.REMOVE):
@@ -72,7 +72,7 @@ class Operations:
                 self._backup = None
             time.sleep(step.seconds)
 
-    def _remove(self, node: Node, others: list[Node]) -> None:
+    def _remove(self, node: NamespacedNode, others: list[NamespacedNode]) -> None:
         """Removes a node from the cluster. One that runs has to end by itself."""
         if node.process is None:
             self._cluster.wait(functools.partial(self._unled, others, set()), SURVIVE_SECONDS_MAX)
@@ -107,7 +107,7 @@ class Operations:
         self._survive(step, survivors, spared=short | set(places.TRANSACTIONAL))
         self._history.note("unbarred", step.number, step.name)
 
-    def _survive(self, step: schedule.Step, survivors: list[Node], spared: set[tuple[str, int]]) -> None:
+    def _survive(self, step: schedule.Step, survivors: list[NamespacedNode], spared: set[tuple[str, int]]) -> None:
         """Demands a leader among the survivors for every partition that is not `spared`, and writes in those with load."""
         since = now()
         self._cluster.wait(functools.partial(self._unled, survivors, spared), SURVIVE_SECONDS_MAX)
@@ -123,7 +123,7 @@ class Operations:
         self._history.note("required", step.number, since, *(places.NUMBERS[name] for name in places.PLACES if name in loaded))
 
     @staticmethod
-    def _unled(survivors: list[Node], spared: set[tuple[str, int]]) -> str:
+    def _unled(survivors: list[NamespacedNode], spared: set[tuple[str, int]]) -> str:
         """Names a partition that none of the survivors leads; empty if there is none."""
         numbers = [node.number for node in survivors]
         for node in survivors:

@@ -19,7 +19,7 @@ sys.path.insert(0, str(ROOT))
 
 from faults.chaos import bank, devices, dossier, growth, network, pauses, places, planted, replicas, rules, schedule, tiers, tls
 from faults.chaos import history as histories
-from faults.chaos.cluster import Cluster, Node, Setup, Unready
+from faults.chaos.cluster import NamespacedCluster, NamespacedNode, Setup, Unready
 from faults.chaos.driver import Driver
 from faults.chaos.kafka import KafkaNode
 from faults.chaos.transactions import history as transactions
@@ -116,7 +116,7 @@ class Run:
         self.setup = Setup((chosen.binary or install.WALSER).resolve(), machines,
                            numbers if chosen.join == "all" else numbers[:1],
                            tls.issue(self.work / "certificates", machines) if chosen.tls else None)
-        self.cluster = Cluster([self.node(number) for number in range(1, machines + 1)], chosen.disk, chosen.nodes)
+        self.cluster = NamespacedCluster([self.node(number) for number in range(1, machines + 1)], chosen.disk, chosen.nodes)
         self.backups = self.work / "disks" / "backups"
         if chosen.tiered:
             tiers.set_up(self.cluster, self.work / "bucket")
@@ -129,16 +129,16 @@ class Run:
         self.faults: list[rules.Fault] = []
         self.errors: list[str] = []
 
-    def node(self, number: int) -> Node:
+    def node(self, number: int) -> NamespacedNode:
         """A broker that is not started yet."""
         work, disk = self.work / f"node-{number}", self.work / "disks" / str(number)
         if self.chosen.kafka:
             return KafkaNode(work, disk, number, self.chosen.nodes)
-        return Node(work, disk, number, self.setup)
+        return NamespacedNode(work, disk, number, self.setup)
 
     def play(self) -> None:
         """Loads and hurts the cluster, then ends it in order and compares the replicas."""
-        self.cluster.begin()
+        self.cluster.start()
         driver = self.driver = Driver(self.cluster, self.histories, self.backups, self.chosen.seed, self.chosen.rate)
         self.start_other_protocols()
         driver.wait_for_load()

@@ -5,14 +5,14 @@ import uuid
 from pathlib import Path
 
 from faults.chaos import places, replicas
-from faults.chaos.cluster import Cluster
+from faults.chaos.cluster import NamespacedCluster
 
 TOPICS = (places.CHAOS, places.GROWN, places.LEDGER)
 # Shorter than most faults, so that readers and replicas that return need the bucket.
 SETTINGS = {"remote.storage.enable": "true", "segment.ms": "2000", "local.retention.ms": "4000", "file.delete.delay.ms": "1000"}
 
 
-def set_up(cluster: Cluster, bucket: Path) -> None:
+def set_up(cluster: NamespacedCluster, bucket: Path) -> None:
     """Before the nodes start."""
     for node in cluster.machines:
         node.settings = node.settings | {"remote.storage.url": f"file://{bucket}", "remote.log.manager.task.interval.ms": "500",

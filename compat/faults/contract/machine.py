@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from faults.chaos import network
-from faults.chaos.cluster import PORT, Node, Setup
+from faults.chaos.cluster import PORT, NamespacedNode, Setup
 from faults.contract import api
 from faults.contract.ways import table
 from harness import install
@@ -58,7 +58,7 @@ class Faults(NamedTuple):
             file.write(struct.pack(f"{len(self)}q", *self))
 
 
-class Machine(Node):
+class Machine(NamespacedNode):
     """One broker."""
 
     protocols = tuple(sorted({way.protocol for way in table.WAYS.values() if not way.needs_logins} - {"kafka"}))

@@ -17,7 +17,7 @@ from pathlib import Path
 sys.path[0] = str(Path(__file__).resolve().parents[2])
 
 from faults.chaos import network
-from faults.chaos.cluster import Cluster, Setup, Unready
+from faults.chaos.cluster import NamespacedCluster, Setup, Unready
 from faults.contract import cells, clients, draw, page, planted, rules
 from faults.contract.cells import Cell
 from faults.contract.events import event as frame
@@ -95,7 +95,7 @@ class Run:
         machines = [Machine(home / f"node-{it}", disks / str(it), it, setup) for it in range(1, MACHINES + 1)]
         for machine in machines:
             machine.settings |= FEW_PARTITIONS | dict(event.settings)
-        cluster = Cluster(list(machines), DISK_MEBIBYTES, NODES, self.net)
+        cluster = NamespacedCluster(list(machines), DISK_MEBIBYTES, NODES, self.net)
         network.mount(disks / "backups", DISK_MEBIBYTES)
         self.stage = Stage(cluster, ways, home / "clients", disks / "backups", self.chosen.patience)
         self.stage.released, self.first, self.is_evidence = self.chosen.old, event, False

@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from faults.chaos.cluster import Cluster
+from faults.chaos.cluster import NamespacedCluster
 from faults.contract import clients, history, rules
 from faults.contract.history import History, Span
 from faults.contract.machine import BUDGET_BYTES, Machine
@@ -40,7 +40,7 @@ class Trouble(NamedTuple):
 class Stage:
     """`home` takes the logs of the clients, and `backups` the copy of a folder. A way has `patience` seconds for each step."""
 
-    def __init__(self, cluster: Cluster, ways: list[Way], home: Path, backups: Path, patience: float) -> None:
+    def __init__(self, cluster: NamespacedCluster, ways: list[Way], home: Path, backups: Path, patience: float) -> None:
         self.cluster, self.ways, self.home, self.backups, self.patience = cluster, ways, home, backups, patience
         # The binary of the last release.
         self.released = Path()
@@ -141,7 +141,7 @@ class Stage:
     # The cluster.
     def whole(self) -> None:
         """Starts the nodes that are down, and waits until all replicas are in sync; raises `Unready`."""
-        self.cluster.start([it for it in self.cluster.nodes if it.process is None])
+        self.cluster.start_together([it for it in self.cluster.nodes if it.process is None])
         self.cluster.wait(self.cluster.not_whole, 2 * self.patience)
         self.note("the cluster is whole")
 

@@ -27,8 +27,8 @@ OK, TRANSACTION, COMMIT = 20000, 4, 1
 PAUSE_SECONDS, CALL_SECONDS, END_SECONDS_MAX = 0.05, 12, 90
 
 
-class Node:
-    """The two front ends of a node. A call returns `None` if it fails."""
+class NodeClient:
+    """A client of one node's RocketMQ and HTTP ports. A call returns `None` if it fails."""
 
     def __init__(self, rocketmq: str, web: str) -> None:
         channel = grpc.insecure_channel(rocketmq, [("grpc.max_reconnect_backoff_ms", 200), ("grpc.enable_http_proxy", 0)])
@@ -60,14 +60,14 @@ class Node:
 class Run:
     """All clients."""
 
-    def __init__(self, nodes: list[Node]) -> None:
+    def __init__(self, nodes: list[NodeClient]) -> None:
         self.nodes, self.history = nodes, rules.History()
         self.counts: dict[str, int] = {}
         self.is_ending, self.is_over = threading.Event(), threading.Event()
         self.turns = itertools.count()
         self.has_read_all = False
 
-    def anywhere(self, attempt: Callable[[Node], Any]) -> Any:
+    def anywhere(self, attempt: Callable[[NodeClient], Any]) -> Any:
         """Tries one node after the other until one answers."""
         while not self.is_over.is_set():
             if (answer := attempt(self.nodes[next(self.turns) % len(self.nodes)])) is not None:
@@ -84,7 +84,7 @@ class Run:
             self.history.acknowledged.update(acknowledged)
             self.counts[name] += len(acknowledged)
 
-    def send(self, node: Node, body: str, number: int) -> dict[str, int | None]:
+    def send(self, node: NodeClient, body: str, number: int) -> dict[str, int | None]:
         """Of five messages, one is delayed and one is transactional."""
         kinds: dict[int, Any] = {0: {"delivery_timestamp": {"seconds": int(time.time()) + 1}}, 1: {"message_type": TRANSACTION}}
         kind = kinds.get(number % 5, {})
@@ -98,7 +98,7 @@ class Run:
                 return {}
         return {body: None if kind else sent.offset}
 
-    def post(self, node: Node | None, body: str, _number: int) -> dict[str, int | None]:
+    def post(self, node: NodeClient | None, body: str, _number: int) -> dict[str, int | None]:
         """Two records. Without a node, it uses a key, and repeats the request even after it has succeeded."""
         bodies = [f"{body}a", f"{body}b"]
         request = ("POST", "topics/gateway/records", {"records": [{"value": it} for it in bodies]})
@@ -125,7 +125,7 @@ class Run:
         before = len(found)
         for partition, offset in ends.items():
             query = urlencode({"partition": partition, "from": offset, "limit": 1000})
-            page = self.anywhere(partial(Node.ask, method="GET", path=f"topics/gateway/records?{query}"))
+            page = self.anywhere(partial(NodeClient.ask, method="GET", path=f"topics/gateway/records?{query}"))
             for record in page["records"] if page else ():
                 found.append((record["value"], record["offset"]))
                 ends[partition] = record["offset"] + 1
@@ -179,7 +179,7 @@ def main() -> None:
     """The argument is the plan, as `load.py` writes it."""
     rules.self_test()
     plan = json.loads(sys.argv[1])
-    run = Run([Node(*it) for it in plan["nodes"]])
+    run = Run([NodeClient(*it) for it in plan["nodes"]])
     waiting, playing = start(sys.stdin.read), start(run.play)
     while playing.is_alive():
         if not waiting.is_alive():

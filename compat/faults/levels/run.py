@@ -19,7 +19,7 @@ from pathlib import Path
 sys.path[:] = [*sys.path[1:], str(Path(__file__).resolve().parents[2])]
 
 from faults.chaos import network
-from faults.chaos.cluster import Cluster, Node, Setup
+from faults.chaos.cluster import NamespacedCluster, NamespacedNode, Setup
 from faults.levels.choices import CHOICES
 from harness import brokers, install, publishing
 from harness.lab import Lab, table
@@ -32,7 +32,7 @@ PROMISES = {"at-most-once": ["effect repeated"], "at-least-once": ["lost from th
             "once": ["lost from the topic", "no effect", "effect repeated"]}
 
 
-def suffer(cluster: Cluster, crash_readers: Callable[[], None]) -> None:
+def suffer(cluster: NamespacedCluster, crash_readers: Callable[[], None]) -> None:
     """Plays the faults. Node 1 leads all topics before each, and nodes 2 and 3 follow."""
     def heal() -> None:
         def led_by_others() -> str:
@@ -71,11 +71,11 @@ def harm(binary: Path, work: Path, net: network.Network) -> Figures:
     from faults.levels.flow import Flow
 
     setup, is_over = Setup(binary, NODES, tuple(range(1, NODES + 1))), threading.Event()
-    cluster = Cluster([Node(work / f"node-{it}", work / f"disk-{it}", it, setup) for it in setup.join], 512, NODES, net)
+    cluster = NamespacedCluster([NamespacedNode(work / f"node-{it}", work / f"disk-{it}", it, setup) for it in setup.join], 512, NODES, net)
     with ExitStack() as cleanup:
         cleanup.callback(cluster.remove_disks)
         cleanup.callback(cluster.kill)
-        cluster.start(cluster.nodes)
+        cluster.start_together(cluster.nodes)
         cluster.wait(cluster.not_whole, 60)
         flows = [cleanup.enter_context(closing(Flow(it, it, cluster.bootstrap, work))) for it in CHOICES]
         writers = [threading.Thread(target=it.write, args=(RATE, is_over)) for it in flows]

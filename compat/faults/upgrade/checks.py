@@ -10,7 +10,7 @@ from typing import NamedTuple
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from faults.upgrade.load import COMPACTED, GROUP, PLAIN, TRANSACTIONAL, Load, Place, Record, place_of, record_of
-from faults.upgrade.nodes import STUCK_SECONDS, Node, Stuck
+from faults.upgrade.nodes import STUCK_SECONDS, Stuck, UpgradableNode
 from harness import history
 
 # Base offset, length, attributes and the number of records in the header of a batch.
@@ -111,7 +111,7 @@ def _compacted(place: Place, acknowledged: list[Record], log: list[Record]) -> l
     return findings
 
 
-def stored(load: Load, nodes: list[Node]) -> list[Finding]:
+def stored(load: Load, nodes: list[UpgradableNode]) -> list[Finding]:
     """Compares the files of nodes that have stopped. A node that only claims to be in sync shows here."""
     places = [place for writer in load.writers for place in writer.acknowledged]
     places += sorted({("__consumer_offsets", int(folder.name.rpartition("-")[2]))

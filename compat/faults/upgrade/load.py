@@ -258,7 +258,7 @@ class Load:
         writer.start()
 
     def progress(self, steps: int) -> Callable[[], str]:
-        """A condition for `Cluster.wait`: each client gets this many more confirmations."""
+        """A condition for `UpgradableCluster.wait`: each client gets this many more confirmations."""
         goals = [(client, client.progress + steps) for client in self.clients]
 
         def missing() -> str:
@@ -269,7 +269,7 @@ class Load:
         return missing
 
     def unread(self) -> str:
-        """A condition for `Cluster.wait`, after the writers have stopped: the group has committed everything."""
+        """A condition for `UpgradableCluster.wait`, after the writers have stopped: the group has committed everything."""
         for writer in self.writers:
             for place, records in writer.acknowledged.items():
                 last = max((record.offset or 0 for record in records), default=-1)

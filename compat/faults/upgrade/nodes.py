@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from harness import brokers
+from harness import brokers, cluster
 
 # A wait that takes longer is stuck, even with unoptimized binaries on a busy machine.
 STUCK_SECONDS = 120
@@ -27,30 +27,25 @@ class Stuck(Exception):
     """The run cannot go on."""
 
 
-class Node(brokers.Broker):
+class UpgradableNode(cluster.Node):
     """One node. Its command line stays the same when its binary changes."""
 
     ready_seconds_max = STUCK_SECONDS
 
     def __init__(self, work: Path, number: int, binary: Path, protocols: Sequence[str]) -> None:
         rocketmq, http = self.front_ends = (f"127.0.0.1:{brokers.free_port()}", f"127.0.0.1:{brokers.free_port()}")
-        super().__init__(work / f"node-{number}", SETTINGS | {"rocketmq.listeners": rocketmq, "http.listeners": http})
+        super().__init__(work / f"node-{number}", number, SETTINGS | {"rocketmq.listeners": rocketmq, "http.listeners": http})
         self.ports = {protocol: brokers.free_port() for protocol in protocols}
         self.settings |= {f"{protocol}.listeners": f"127.0.0.1:{port}" for protocol, port in self.ports.items()}
         self.number = number
-        self.title = f"node {number}"
         self.binary = binary
         self.is_new = False
-        self.join: list[str] = []
 
-    def command(self) -> list[str]:
-        return [*super().command(), *self.join]
-
-    def wipe(self, member: "Node") -> None:
+    def wipe(self, member: "UpgradableNode") -> None:
         """Replaces the disk of a node that is down. It keeps its id, and joins `member` at its next start."""
         shutil.rmtree(self.data)
         self.settings["node.id"] = str(self.number)
-        self.join = ["--join", member.bootstrap]
+        self.join = member.bootstrap
 
     def status(self, binary: Path | None = None) -> dict[str, Any]:
         """The state of the cluster as this node tells it to a binary, by default its own; empty without an answer."""
@@ -63,17 +58,20 @@ class Node(brokers.Broker):
             return {}
 
 
-class Cluster:
-    """All nodes."""
+class UpgradableCluster(cluster.Cluster):
+    """Three nodes whose ids are their numbers. A wait in vain ends the run."""
+
+    nodes: list[UpgradableNode]  # type: ignore[assignment]
 
     def __init__(self, work: Path, binary: Path, protocols: Sequence[str]) -> None:
-        self.nodes = [Node(work, number, binary, protocols) for number in (1, 2, 3)]
-        self.bootstrap = ",".join(node.bootstrap for node in self.nodes)
+        super().__init__(work, 0)
+        self.nodes = [UpgradableNode(work, number, binary, protocols) for number in (1, 2, 3)]
+        self.size = len(self.nodes)
 
     def start(self) -> None:
         """Forms the cluster. Each node joins before the next one starts, so its id is its number."""
         for node in self.nodes:
-            node.join = ["--join", self.nodes[0].bootstrap] if node.number > 1 else []
+            node.join = self.nodes[0].bootstrap if node.number > 1 else None
             node.start()
             self.wait(self._unlisted)
         self.settle()
@@ -98,9 +96,9 @@ class Cluster:
         """Waits until every node sees three live voters and all replicas in sync."""
         self.wait(lambda: next(filter(None, map(_unsettled, self.nodes)), ""))
 
-    def controller(self) -> Node:
+    def controller(self) -> UpgradableNode:
         """The node that leads the metadata quorum."""
-        found: list[Node] = []
+        found: list[UpgradableNode] = []
 
         def missing() -> str:
             leader = self.nodes[0].status().get("controller")
@@ -110,12 +108,8 @@ class Cluster:
         self.wait(missing)
         return found[0]
 
-    def complaints(self) -> list[str]:
-        """The panics and errors in all logs."""
-        return [f"{node.title} logged {line}" for node in self.nodes for line in node.complaints()]
 
-
-def _unsettled(node: Node) -> str:
+def _unsettled(node: UpgradableNode) -> str:
     status = node.status()
     if not status:
         return f"{node.title} does not tell the state of the cluster"

@@ -14,7 +14,7 @@ from faults.gateway import load as gateway
 from faults.upgrade import checks, planted
 from faults.upgrade.checks import Finding
 from faults.upgrade.load import MIXED, Load, Writer
-from faults.upgrade.nodes import Cluster, Node, Stuck
+from faults.upgrade.nodes import Stuck, UpgradableCluster, UpgradableNode
 from faults.upgrade.protocols import Protocols
 from faults.upgrade.release import CLUSTER_VERSION, Release
 from harness import brokers
@@ -30,7 +30,7 @@ class Upgrade:
 
     def __init__(self, work: Path, release: Release, old: Path, new: Path, is_rehearsal: bool) -> None:
         self.release, self.old, self.new, self.is_rehearsal = release, old, new, is_rehearsal
-        self.cluster = Cluster(work, old, release.protocols)
+        self.cluster = UpgradableCluster(work, old, release.protocols)
         self.protocols = Protocols(self.cluster) if release.protocols else None
         self.load = Load(self.cluster.bootstrap)
         self.gateway: gateway.Load | None = None
@@ -40,12 +40,12 @@ class Upgrade:
         """Prints a step."""
         print(f"    {time.monotonic() - self.began:5.1f} s  {text}", flush=True)
 
-    def old_follower(self) -> Node:
+    def old_follower(self) -> UpgradableNode:
         """An old node that does not lead the metadata, or else the last old node."""
         leader = self.cluster.controller()
         return min((node for node in self.cluster.nodes if not node.is_new), key=lambda node: node is leader)
 
-    def switch(self, node: Node, *, to_new: bool = True, kill: bool = False) -> None:
+    def switch(self, node: UpgradableNode, *, to_new: bool = True, kill: bool = False) -> None:
         """Restarts a node with the other binary."""
         role = ", the metadata leader," if node is self.cluster.controller() else ""
         self.say(f"{node.title}{role} gets {'SIGKILL' if kill else 'SIGTERM'} and the {'new' if to_new else 'old'} binary")
@@ -59,7 +59,7 @@ class Upgrade:
         self.load.add(Writer(MIXED, self.cluster.bootstrap))
         self._work()
 
-    def wipe(self, node: Node) -> None:
+    def wipe(self, node: UpgradableNode) -> None:
         """Replaces the disk of a node. Release 4ae1dc5 cannot do that."""
         if not self.is_rehearsal:
             self.say(f"{node.title} gets SIGKILL and an empty folder")
@@ -67,13 +67,13 @@ class Upgrade:
             node.wipe(next(other for other in self.cluster.nodes if other is not node))
             self._bring_back(node)
 
-    def _take_down(self, node: Node, kill: bool) -> None:
+    def _take_down(self, node: UpgradableNode, kill: bool) -> None:
         (node.kill if kill else node.stop)()
         self.cluster.wait(self.load.progress(STEPS))
         # The last old node could come back as it is.
         self._check_not_upgraded()
 
-    def _bring_back(self, node: Node) -> None:
+    def _bring_back(self, node: UpgradableNode) -> None:
         node.start()
         self._work()
         if not self.is_rehearsal and all(node.is_new for node in self.cluster.nodes):
@@ -157,8 +157,7 @@ class Upgrade:
                 planted.in_cluster(load)
             cluster.settle()
             findings += checks.served(load)
-            for node in cluster.nodes:
-                node.stop()
+            cluster.stop()
             if plant:
                 planted.on_disk(cluster.nodes[0])
             findings += checks.stored(load, cluster.nodes)
@@ -172,8 +171,7 @@ class Upgrade:
                 self.gateway.kill()
             for client in load.clients:
                 client.ending.set()
-            for node in cluster.nodes:
-                node.kill()
+            cluster.kill()
         return findings + [Finding("log", line) for line in cluster.complaints()]
 
 

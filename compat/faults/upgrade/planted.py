@@ -5,7 +5,7 @@ import subprocess
 from confluent_kafka import ConsumerGroupTopicPartitions, Producer, TopicPartition
 
 from faults.upgrade.load import COMPACTED, GROUP, MIXED, PLAIN, TRANSACTIONAL, Load
-from faults.upgrade.nodes import STUCK_SECONDS, Node
+from faults.upgrade.nodes import STUCK_SECONDS, UpgradableNode
 from faults.upgrade.protocols import Protocols
 from faults.upgrade.release import Release
 
@@ -17,7 +17,7 @@ def kinds(release: Release) -> set[str]:
     return KINDS | ({"mqtt", "amqp", "actor"} if release.protocols else set())
 
 
-def in_actor(node: Node) -> None:
+def in_actor(node: UpgradableNode) -> None:
     """Makes an actor count one call too many. The load still runs."""
     command = [str(node.binary), "service", "call", "counter.0", "", "-b", node.bootstrap]
     subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=STUCK_SECONDS, check=True)
@@ -47,7 +47,7 @@ def in_cluster(load: Load) -> None:
     producer.flush(STUCK_SECONDS)
 
 
-def on_disk(node: Node) -> None:
+def on_disk(node: UpgradableNode) -> None:
     """Takes a partition's records from a node that has stopped."""
     for segment in (node.data / f"{MIXED}-0").glob("*.log"):
         segment.write_bytes(b"")

@@ -18,7 +18,7 @@ import pika
 
 from faults.upgrade.checks import Finding
 from faults.upgrade.load import Client
-from faults.upgrade.nodes import STUCK_SECONDS, Cluster, Stuck
+from faults.upgrade.nodes import STUCK_SECONDS, Stuck, UpgradableCluster
 
 HOST = "127.0.0.1"
 PAUSE_SECONDS = 0.05
@@ -233,7 +233,7 @@ class Caller(Service):
 class Protocols:
     """All these clients."""
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: UpgradableCluster) -> None:
         def ports(protocol: str, first: int) -> list[int]:
             found = [node.ports[protocol] for node in cluster.nodes]
             return found[first:] + found[:first]
