@@ -13,10 +13,15 @@ import time
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
+from pathlib import Path
 from typing import Any
+
+sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 import pika
 from pika.exceptions import AMQPConnectionError, AMQPError
+
+from harness import history
 
 PATIENCE_SECONDS = float(os.environ.get("PATIENCE_SECONDS", "40"))
 EXCHANGE, SINGLE, SHARED = "fanned", "queue-single", "queue-shared"
@@ -103,13 +108,15 @@ class Consumer(Device):
 
 def verdict(sent: set[str], confirmed: set[str], got: list[str], is_ordered: bool) -> list[str]:
     """What is wrong with the deliveries of one queue. A message without a confirm may arrive at any time, or never."""
-    found = {"confirmed messages are lost": sorted(confirmed - set(got)), "messages were never sent": sorted(set(got) - sent)}
-    last: dict[str, int] = {}
-    for body in dict.fromkeys(it for it in got if is_ordered and it in confirmed):
-        name, number = body.split()
-        if int(number) < last.get(name, 0):
-            found.setdefault("first deliveries are late", []).append(f"{body} after {last[name]}")
-        last[name] = max(int(number), last.get(name, 0))
+    by_publisher: dict[str, list[str]] = {}
+    for body in sorted(confirmed, key=lambda it: int(it.split()[1])) if is_ordered else ():
+        by_publisher.setdefault(body.split()[0], []).append(body)
+
+    found = {
+        "confirmed messages are lost": history.lost(sorted(confirmed), got),
+        "messages were never sent": history.unexpected(sent, got),
+        "first deliveries are early or late": [body for bodies in by_publisher.values() for body in history.reordered(bodies, got)],
+    }
     return [f"{len(some)} {what}, such as '{some[0]}'" for what, some in found.items() if some]
 
 

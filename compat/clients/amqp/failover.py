@@ -12,6 +12,7 @@ import apps
 from scene import Scene, play
 
 from harness import brokers
+from harness.history import lost
 from harness.lab import PATIENCE_SECONDS, Lab, expect, until
 
 STEP = 200
@@ -47,7 +48,7 @@ class Client:
         try:
             until("all messages", lambda: self.numbers("confirmed") <= self.numbers("got"))
         except RuntimeError:
-            expect("confirmed messages that are lost", sorted(self.numbers("confirmed") - self.numbers("got")), [])
+            expect("confirmed messages that are lost", lost(sorted(self.numbers("confirmed")), self.numbers("got")), [])
         self.process.stdin.close()
         expect("the exit code of the client", self.process.wait(PATIENCE_SECONDS), 0)
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from harness import install
 from harness.cache import Tool
+from harness.history import lost
 from harness.lab import Lab, expect, until
 
 SOURCES = Path(__file__).resolve().with_name("java")
@@ -64,4 +65,4 @@ def failover(lab: Lab) -> None:
     with suppress(RuntimeError):
         until("all messages", lambda: numbers("sent") <= numbers("live") & numbers("stored"))
     for queue in ("live", "stored"):
-        expect(f"messages that the queue `{queue}` has lost", sorted(numbers("sent") - numbers(queue)), [])
+        expect(f"messages that the queue `{queue}` has lost", lost(sorted(numbers("sent")), numbers(queue)), [])

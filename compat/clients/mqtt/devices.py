@@ -15,6 +15,7 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
 from clients.mqtt.packets import CLOSED, CONNACK, PATIENCE_SECONDS, PUBACK, PUBCOMP, PUBLISH, PUBREC, PUBREL, Client, Packet, frame
+from harness.history import lost
 
 Address = tuple[str, int]
 WINDOW = 10
@@ -158,7 +159,7 @@ class Fleet:
     def missing(self) -> list[str]:
         """What the subscribers have not got."""
         sent = {(it.client, number) for it in self.publishers for number in range(it.count)}
-        lacks = [(group[0].client, sorted(sent - {got for it in group for got in it.got})) for group in self.groups]
+        lacks = [(group[0].client, lost(sorted(sent), [got for it in group for got in it.got])) for group in self.groups]
         return [f"{client} lacks {len(some)} messages, such as {some[0]}" for client, some in lacks if some]
 
     def finish(self) -> list[str]:

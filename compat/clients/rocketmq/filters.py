@@ -8,7 +8,7 @@ import subprocess
 
 from clients.rocketmq import apps
 from clients.rocketmq.lab import Lab, expect
-from clients.rocketmq.rules import pair
+from clients.rocketmq.semantics import pair
 from clients.rocketmq.stub import OK, SQL, ms
 
 FILTERS, MESSAGES, NO_MESSAGE = 5000, 30, 40401

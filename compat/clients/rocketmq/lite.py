@@ -7,7 +7,7 @@ from confluent_kafka import admin
 
 from clients.rocketmq.lab import Lab, expect, now_ms, until
 from clients.rocketmq.matrix import App
-from clients.rocketmq.rules import pair
+from clients.rocketmq.semantics import pair
 from clients.rocketmq.stub import Stub, bodies, ms
 
 ADD, REMOVE, REPLACE = 0, 1, 2

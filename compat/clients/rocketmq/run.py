@@ -25,10 +25,10 @@ def run(sizes: list[int], clients: list[str], names: list[str] | None) -> bool:
     """Runs each check on new brokers. Returns whether all have passed."""
     import grpc
 
-    from clients.rocketmq import classic, filters, lite, logins, matrix, rules
+    from clients.rocketmq import classic, filters, lite, logins, matrix, semantics
     from clients.rocketmq.lab import Lab, expect
 
-    single = (*rules.ALL, lite.subscriptions, lite.crowd, logins.rights, logins.owners, classic.orders, filters.filters)
+    single = (*semantics.ALL, lite.subscriptions, lite.crowd, logins.rights, logins.owners, classic.orders, filters.filters)
     checks: dict[str, Callable[[Lab], None]] = {it.__name__: it for it in single}
     for flow in (matrix.types, matrix.failover, logins.signed, lite.lite):
         checks |= {f"{flow.__name__}-{client}": partial(flow, client=client) for client in clients}

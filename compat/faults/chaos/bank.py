@@ -10,8 +10,10 @@
 | `problem TEXT` | a client complains |
 """
 
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Iterable, Iterator
+
+from harness.history import Trial, compare, plant, prove_rules
 
 ACCOUNTS = tuple("abcdefgh")
 OPENING_BALANCE = 1000
@@ -56,12 +58,17 @@ def _money(history: History) -> Iterator[tuple[str, str]]:
 
 def _events(history: History) -> Iterator[tuple[str, str]]:
     stored = set(map(tuple, history["stored"]))
-    copies = Counter(event for event, _, _ in stored)
-    for event, partition, offset in history["confirmed"]:
-        if copies[event] != 1:
-            yield "twice" if copies[event] else "lost", f"the confirmed event {event} is {copies[event]} times in the topic"
-        elif (event, partition, offset) not in stored:
-            yield "moved", f"the event {event} is not at offset {offset} of partition {partition}, where it was confirmed"
+    confirmed = [(event, (partition, offset)) for event, partition, offset in history["confirmed"]]
+    found = compare(confirmed, [(event, (partition, offset)) for event, partition, offset in sorted(stored)])
+    for event in found.lost:
+        yield "lost", f"the confirmed event {event} is not in the topic"
+    for event in sorted(set(found.doubled) - set(found.unacknowledged)):
+        yield "twice", f"the confirmed event {event} is in the topic more than once"
+    places = dict(confirmed)
+    for event in found.moved:
+        partition, offset = places[event]
+        yield "moved", f"the event {event} is not at offset {offset} of partition {partition}, where it was confirmed"
+
     for event, partition, offset in history["seen"]:
         if (event, partition, offset) not in stored:
             yield "vanished", f"a subscriber saw {event} at offset {offset} of partition {partition}, where it is not"
@@ -115,8 +122,7 @@ PLANTED = (
 
 def self_test() -> int:
     """Fails unless the rules find every planted fault, and none in a healthy history; returns their number."""
-    for kind, old, new in (("", "", ""), *PLANTED):
-        found = faults(parse(HEALTHY.replace(old, new).splitlines()))
-        if kind not in found if kind else found:
-            raise AssertionError(f"the rules of the bank should find {kind or 'nothing'}, and found {dict(found)}")
-    return len(PLANTED)
+    def kinds(text: str) -> set[str]:
+        return set(faults(parse(text.splitlines())))
+
+    return prove_rules(kinds(HEALTHY), {kind: Trial(kind, kinds(plant(HEALTHY, old, new))) for kind, old, new in PLANTED})

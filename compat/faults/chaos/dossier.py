@@ -3,7 +3,7 @@
 from pathlib import Path
 
 from faults.chaos import places
-from faults.chaos.rules import Fault
+from faults.chaos.consistency import Fault
 
 SECOND = 1_000_000
 # Reads and acknowledgements of neighbours tell what is there instead.

@@ -1,6 +1,6 @@
 """The history of a run: every client and the driver write what they did into a file of their own, a line an event.
 
-Owns: the format, the writer and the reader of the files. Does not judge; `rules.py` does. A line is the time in
+Owns: the format, the writer and the reader of the files. Does not judge; `consistency.py` does. A line is the time in
 microseconds (of the machine's monotonic clock, which all processes share), a kind, and its fields. Consecutive records
 at consecutive offsets share a line, so an hour of load fits into memory.
 
@@ -178,7 +178,7 @@ class History:
     events: list[Event] = field(default_factory=list)
     required: list[Required] = field(default_factory=list)
     ends: dict[int, int] = field(default_factory=dict)
-    # Records that a client wrote again under a new producer epoch; `rules.faults` counts them.
+    # Records that a client wrote again under a new producer epoch; `consistency.faults` counts them.
     copies: int = 0
 
     def add(self, line: str) -> None:

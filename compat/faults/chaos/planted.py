@@ -1,4 +1,4 @@
-"""Made-up histories: a healthy one, and one fault for every rule in `rules.py`.
+"""Made-up histories: a healthy one, and one fault for every rule in `consistency.py`.
 
 `self_test` runs before every run of the cluster. `spoil` plants a fault into the files of a real run.
 """
@@ -7,8 +7,9 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-from faults.chaos import rules
+from faults.chaos import consistency
 from faults.chaos.history import History
+from harness.history import Trial, plant, prove_rules
 
 # Two producers, of which 7 is idempotent; two readers and the final one; a group of two members; one place.
 HEALTHY = """
@@ -91,15 +92,12 @@ COPIED = HEALTHY.replace("52 ack 7 0 4 5 1\n", "").replace(LATE, LATE + "\n73 re
 REWOUND = HEALTHY + "80 assigned g member.g.1 0\n81 read member.g.1 0 3 7 2 1\n82 commit g 0 4\n83 committed g 0 4\n85 told g 0 4 84 1"
 
 
-def _kinds(text: str, lives: rules.Lives = lambda place, offset: None) -> set[str]:
-    return {fault.kind for fault in rules.faults(History().add_all(text.strip().splitlines()), lives)}
+def _kinds(text: str, lives: consistency.Lives = lambda place, offset: None) -> set[str]:
+    return {fault.kind for fault in consistency.faults(History().add_all(text.strip().splitlines()), lives)}
 
 
 def self_test() -> int:
     """Fails unless the rules find every planted fault, and none in a healthy history; returns their number."""
-    found = _kinds(HEALTHY)
-    if found:
-        raise AssertionError(f"the rules see faults in a healthy history: {found}")
     found = _kinds(COPIED, lambda place, offset: offset > 5)
     if found or "twice" not in _kinds(COPIED):
         raise AssertionError(f"the rules do not tell a client's copies from the broker's: {found}")
@@ -109,13 +107,9 @@ def self_test() -> int:
     found = _kinds(HEALTHY.replace("barred 1 majority 0", "barred 1 majority 1").replace("52 ack", "49 ack"))
     if found:
         raise AssertionError(f"the rules bar a place that has enough replicas: {found}")
-    for what, (kind, old, new) in PLANTED.items():
-        if HEALTHY.count(old) != 1:
-            raise AssertionError(f"{what}: {old} is not one line of the healthy history")
-        found = _kinds(HEALTHY.replace(old, new))
-        if kind not in found:
-            raise AssertionError(f"the rules did not see that {what}; they saw {found or 'nothing'}")
-    return len(PLANTED)
+
+    trials = {what: Trial(kind, _kinds(plant(HEALTHY, old, new))) for what, (kind, old, new) in PLANTED.items()}
+    return prove_rules(_kinds(HEALTHY), trials)
 
 
 def _edit(directory: Path, pattern: str, change: Callable[[re.Match[str]], str]) -> None:

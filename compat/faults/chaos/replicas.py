@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from faults.chaos import places, tables
-from faults.chaos.rules import NO_PLACE, Fault
+from faults.chaos.consistency import NO_PLACE, Fault
 
 # Of a batch: base offset, length of the rest, leader epoch, magic, checksum.
 HEAD = struct.Struct(">qiibI")

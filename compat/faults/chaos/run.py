@@ -17,14 +17,28 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.insert(0, str(ROOT))
 
-from faults.chaos import bank, devices, dossier, growth, network, pauses, places, planted, replicas, rules, schedule, tiers, tls
+from faults.chaos import (
+    bank,
+    consistency,
+    devices,
+    dossier,
+    growth,
+    network,
+    pauses,
+    places,
+    planted,
+    replicas,
+    schedule,
+    tiers,
+    tls,
+)
 from faults.chaos import history as histories
 from faults.chaos.cluster import NamespacedCluster, NamespacedNode, Setup, Unready
 from faults.chaos.driver import Driver
 from faults.chaos.kafka import KafkaNode
+from faults.chaos.transactions import atomicity
 from faults.chaos.transactions import history as transactions
 from faults.chaos.transactions import planted as planted_transactions
-from faults.chaos.transactions import rules as transaction_rules
 from faults.crash import lab
 from faults.gateway import load as gateway
 from harness import brokers, install
@@ -121,12 +135,12 @@ class Run:
         if chosen.tiered:
             tiers.set_up(self.cluster, self.work / "bucket")
         network.mount(self.backups, chosen.disk)
-        self.tables: transaction_rules.Replicas = {}
+        self.tables: atomicity.Replicas = {}
         self.driver: Driver | None = None
         self.gateway: gateway.Load | None = None
         self.devices: list[devices.Devices] = []
         self.problems: list[str] = []
-        self.faults: list[rules.Fault] = []
+        self.faults: list[consistency.Fault] = []
         self.errors: list[str] = []
 
     def node(self, number: int) -> NamespacedNode:
@@ -221,7 +235,7 @@ class Run:
         history = histories.load(self.histories)
         # Without the final read, most rules would only repeat that it is missing.
         is_whole = bool(history.ends) and any(reader.startswith(histories.AGAIN) for reader in history.reads)
-        self.faults[:0] = rules.faults(history, replicas.Lives(self.disks())) if is_whole else rules.commit_faults(history)
+        self.faults[:0] = consistency.faults(history, replicas.Lives(self.disks())) if is_whole else consistency.commit_faults(history)
         return history
 
     def judge_transactions(self) -> dict[str, int]:
@@ -233,8 +247,8 @@ class Run:
         history = transactions.load(self.histories)
         if self.driver is None or not self.driver.transactional.said["read"].is_set():
             return {}
-        self.faults += transaction_rules.faults(history, self.tables)
-        figures = transaction_rules.figures(history)
+        self.faults += atomicity.faults(history, self.tables)
+        figures = atomicity.figures(history)
         if not figures["compacted"]:
             self.problems.append(f"the cleaner removed nothing from the topic {places.TABLE}")
         return figures

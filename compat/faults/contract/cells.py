@@ -2,7 +2,7 @@
 
 from typing import NamedTuple
 
-from faults.contract import rules
+from faults.contract import guarantees
 from faults.contract.events.event import Event
 from faults.contract.stage import Stage
 from faults.contract.ways.table import Way
@@ -36,9 +36,10 @@ class Cell(NamedTuple):
 
 def exemption(event: Event, way: Way, rule: int) -> str:
     """Why a rule that was not tried does not apply. Empty if it does."""
-    reasons = {rules.RIGHTS: NO_RIGHTS, rules.NAMED: event.no_trouble, rules.COUNTED: "" if way.has_lifetime else NO_LIFETIME,
-               rules.AGREES: NO_BACKLOG.get(way.name, "" if event.counts_backlogs else NOT_QUIET),
-               rules.KEEPS_ID: NO_ID.get(way.name, NO_ID.get(way.protocol, ""))}
+    reasons = {guarantees.RIGHTS: NO_RIGHTS, guarantees.NAMED: event.no_trouble,
+               guarantees.COUNTED: "" if way.has_lifetime else NO_LIFETIME,
+               guarantees.AGREES: NO_BACKLOG.get(way.name, "" if event.counts_backlogs else NOT_QUIET),
+               guarantees.KEEPS_ID: NO_ID.get(way.name, NO_ID.get(way.protocol, ""))}
     return reasons.get(rule, "")
 
 
@@ -47,13 +48,13 @@ def of(stage: Stage, event: Event, failure: str) -> list[Cell]:
     def cell(way: Way, rule: int) -> Cell:
         if found := stage.wrong.get((way.name, rule)):
             return Cell(event.name, way.name, rule, WRONG, "; ".join(dict.fromkeys(found)))
-        if (way.name, rule) in stage.tried and not (failure and rule == rules.GO_ON):
+        if (way.name, rule) in stage.tried and not (failure and rule == guarantees.GO_ON):
             return Cell(event.name, way.name, rule, RIGHT)
         if reason := exemption(event, way, rule):
             return Cell(event.name, way.name, rule, EXEMPT, reason)
         return Cell(event.name, way.name, rule, WRONG, failure or "the way had nothing to try the rule on")
 
-    return [cell(way, rule) for way in stage.ways for rule in rules.RULES]
+    return [cell(way, rule) for way in stage.ways for rule in guarantees.RULES]
 
 
 def complaints(cells: list[Cell]) -> list[str]:

@@ -1,6 +1,6 @@
 """Saves the cells of all events in docs/results/contract.json, from which docs/contract.md is rendered."""
 
-from faults.contract import rules
+from faults.contract import guarantees
 from faults.contract.cells import EXEMPT, RIGHT, WRONG, Cell
 from faults.contract.events.table import KINDS, QUICK
 from faults.contract.planted import PLANTS
@@ -11,14 +11,14 @@ from harness import results
 def write(cells: list[Cell]) -> None:
     """Counts the cells by event and rule. Wrong ones keep the names of their ways."""
     def ways(event: str, verdict: str) -> list[list[str]]:
-        return [[it.way for it in cells if (it.event, it.rule, it.verdict) == (event, rule, verdict)] for rule in rules.RULES]
+        return [[it.way for it in cells if (it.event, it.rule, it.verdict) == (event, rule, verdict)] for rule in guarantees.RULES]
 
     bugs = {it.rule: it.event.play.__doc__ or "" for it in PLANTS.values()}
     results.save("contract", {
         "quick": list(QUICK),
         "rules": [{"rule": rule, "says": text, "planted": bugs.get(rule, "–"),
                    "exemptions": sorted({it.why for it in cells if (it.rule, it.verdict) == (rule, EXEMPT)})}
-                  for rule, text in rules.RULES.items()],
+                  for rule, text in guarantees.RULES.items()],
         "ways": [{"way": it.name, "client": it.client,
                   "promise": ("once" if it.is_once else "at least once") + ", in order" * it.is_ordered,
                   "forbidden": it.forbidden, "has_lifetime": it.has_lifetime} for it in WAYS.values()],

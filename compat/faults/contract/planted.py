@@ -6,7 +6,7 @@
 import time
 from typing import NamedTuple
 
-from faults.contract import history, rules
+from faults.contract import guarantees, history
 from faults.contract.events import backlogs, rights
 from faults.contract.events.event import NODE_DOWN, Event
 from faults.contract.history import History, Span
@@ -45,7 +45,7 @@ def self_test() -> int:
         lane = History("l", lost_messages=[given_up] if given_up else [])
         for at, word, rest in (it.split(" ", 2) for it in lines.split(", ")):
             lane.add(float(at), word, rest)
-        found = [it.what for it in rules.breaches(WAYS["kafka-transaction"], lane, history.NEVER, [])]
+        found = [it.what for it in guarantees.breaches(WAYS["kafka-transaction"], lane, history.NEVER, [])]
         if len(found) != bool(expected) or expected not in "".join(found):
             raise AssertionError(f"the rules find {found}, and not '{expected}', in: {lines}")
     return sum(bool(it[2]) for it in HISTORIES)
@@ -112,7 +112,7 @@ def miscount(stage: Stage, node: Machine) -> None:
     def send() -> None:
         now = time.monotonic()
         stage.tell("send", history.PLAIN, 1)
-        stage.wait(rules.GO_ON, "takes no messages", lambda _, lane: bool(lane.acknowledged(now)), (WAITING,))
+        stage.wait(guarantees.GO_ON, "takes no messages", lambda _, lane: bool(lane.acknowledged(now)), (WAITING,))
 
     backlogs.compare(stage, node, send)
 
@@ -125,15 +125,15 @@ def republish(stage: Stage, node: Machine) -> None:
 
 
 PLANTS = {it.event.name: it for it in [
-    Plant(rules.DELIVERED, ("kafka-group", "mqtt-qos1", "amqp091"), ("not delivered",), Event("loss", "", lose)),
-    Plant(rules.NOT_DELIVERED, ("share-group",), ("returned",), Event("return", "", rewind)),
-    Plant(rules.COUNTED, ("amqp091",), ("lacks",), Event("uncounted", "", forget_counts)),
-    Plant(rules.RIGHTS, ("kafka-group", "mqtt-qos1", "amqp091", "imported-hash"), ("reader", "writer"),
+    Plant(guarantees.DELIVERED, ("kafka-group", "mqtt-qos1", "amqp091"), ("not delivered",), Event("loss", "", lose)),
+    Plant(guarantees.NOT_DELIVERED, ("share-group",), ("returned",), Event("return", "", rewind)),
+    Plant(guarantees.COUNTED, ("amqp091",), ("lacks",), Event("uncounted", "", forget_counts)),
+    Plant(guarantees.RIGHTS, ("kafka-group", "mqtt-qos1", "amqp091", "imported-hash"), ("reader", "writer"),
           rights.event("leak", "", keep_logins)),
-    Plant(rules.BOUNDED, ("http",), ("MiB", "of a core"), Event("waste", "", waste)),
-    Plant(rules.GO_ON, ("http", "stomp"), ("takes no messages",), Event("stall", "", stall)),
-    Plant(rules.NAMED, ("http",), ("status", "health", "metrics"), Event("silence", "", keep_silent)),
-    Plant(rules.AGREES, ("kafka-group", "share-group", "mqtt-qos1", "mqtt-share", "amqp091"), ("has received",),
+    Plant(guarantees.BOUNDED, ("http",), ("MiB", "of a core"), Event("waste", "", waste)),
+    Plant(guarantees.GO_ON, ("http", "stomp"), ("takes no messages",), Event("stall", "", stall)),
+    Plant(guarantees.NAMED, ("http",), ("status", "health", "metrics"), Event("silence", "", keep_silent)),
+    Plant(guarantees.AGREES, ("kafka-group", "share-group", "mqtt-qos1", "mqtt-share", "amqp091"), ("has received",),
           Event("miscount", "", miscount, counts_backlogs=True)),
-    Plant(rules.KEEPS_ID, ("amqp091",), ("changed",), Event("new-id", "", republish)),
+    Plant(guarantees.KEEPS_ID, ("amqp091",), ("changed",), Event("new-id", "", republish)),
 ]}

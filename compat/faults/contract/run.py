@@ -18,7 +18,7 @@ sys.path[0] = str(Path(__file__).resolve().parents[2])
 
 from faults.chaos import network
 from faults.chaos.cluster import NamespacedCluster, Setup, Unready
-from faults.contract import cells, clients, draw, page, planted, rules
+from faults.contract import cells, clients, draw, guarantees, page, planted
 from faults.contract.cells import Cell
 from faults.contract.events import event as frame
 from faults.contract.events.event import Event
@@ -135,12 +135,12 @@ class Run:
         stage.judge()
         for node in stage.machines:
             for line in (it for it in node.complaints() if "panicked at" in it):
-                stage.blame(rules.GO_ON, f"node {node.number}'s log, {line}")
+                stage.blame(guarantees.GO_ON, f"node {node.number}'s log, {line}")
         found = cells.of(stage, event, failure)
         stage.forget_verdicts()
         wrong = {it.rule for it in found if it.verdict == cells.WRONG}
         self.is_evidence |= bool(wrong)
-        if not event.leaves_whole or rules.GO_ON in wrong:
+        if not event.leaves_whole or guarantees.GO_ON in wrong:
             self.close()
         return found
 

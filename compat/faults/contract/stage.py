@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from faults.chaos.cluster import NamespacedCluster
-from faults.contract import clients, history, rules
+from faults.contract import clients, guarantees, history
 from faults.contract.history import History, Span
 from faults.contract.machine import BUDGET_BYTES, Machine
 from faults.contract.ways import table
@@ -53,7 +53,7 @@ class Stage:
         self.wrong: dict[tuple[str, int], list[str]] = defaultdict(list)
         self.tried: set[tuple[str, int]] = set()
         self._stuck: set[str] = set()
-        self._reported: set[tuple[str, rules.Breach]] = set()
+        self._reported: set[tuple[str, guarantees.Breach]] = set()
         self._began = self._caught_up = 0.0
 
     @property
@@ -89,7 +89,7 @@ class Stage:
             return (history.SETTLED if way.settle_seconds < 5 else history.DELIVERED) in lane.said
 
         # Twice the patience, because all clients start at once.
-        self.wait(rules.DELIVERED, "delivers nothing on a healthy cluster", is_at_work, seconds=2 * self.patience)
+        self.wait(guarantees.DELIVERED, "delivers nothing on a healthy cluster", is_at_work, seconds=2 * self.patience)
 
     def close(self) -> None:
         """Ends the ways."""
@@ -116,20 +116,20 @@ class Stage:
         self.tell("away")
         # Some readers look at their orders only when a message comes.
         self.tell("hurry", 1)
-        self.wait(rules.GO_ON, "cannot leave", lambda _, lane: lane.said.get(history.AWAY, 0) > now, (table.WAITING,), ways)
+        self.wait(guarantees.GO_ON, "cannot leave", lambda _, lane: lane.said.get(history.AWAY, 0) > now, (table.WAITING,), ways)
 
     def pile_up(self) -> None:
         """The readers of the waiting lanes leave, and a backlog grows."""
         self.leave()
         now = time.monotonic()
         self.tell("hurry", BACKLOG + 1)
-        self.wait(rules.GO_ON, "takes no messages", lambda _, lane: len(lane.acknowledged(now)) >= BACKLOG, (table.WAITING,))
+        self.wait(guarantees.GO_ON, "takes no messages", lambda _, lane: len(lane.acknowledged(now)) >= BACKLOG, (table.WAITING,))
 
     def rest(self) -> None:
         """The writers pause."""
         now = time.monotonic()
         self.tell("rest")
-        self.wait(rules.GO_ON, "gets no answer", lambda _, lane: lane.said.get(history.RESTING, 0) > now)
+        self.wait(guarantees.GO_ON, "gets no answer", lambda _, lane: lane.said.get(history.RESTING, 0) > now)
 
     def give_up(self, span: Span, messages: Iterable[Way], progress: Iterable[Way] = (), lanes: tuple[str, ...] = table.LANES) -> None:
         """A person gives up what these ways have stored in this time."""
@@ -184,11 +184,11 @@ class Stage:
     def go_on(self, when: str, ways: Iterable[Way] | None = None) -> None:
         """Rule 6: new messages are acknowledged in both lanes, and delivered in the live one."""
         now, ways = time.monotonic(), list(self.ways if ways is None else ways)
-        self.tried |= {(it.name, rules.GO_ON) for it in ways}
+        self.tried |= {(it.name, guarantees.GO_ON) for it in ways}
         # One more, because a message that is open now does not count.
         self.tell("hurry", 3)
-        self.wait(rules.GO_ON, f"takes no messages {when}", lambda _, lane: len(lane.acknowledged(now)) >= 2, ways=ways)
-        self.wait(rules.GO_ON, f"delivers nothing new {when}", lambda _, lane: any(it.deliveries for it in lane.acknowledged(now)),
+        self.wait(guarantees.GO_ON, f"takes no messages {when}", lambda _, lane: len(lane.acknowledged(now)) >= 2, ways=ways)
+        self.wait(guarantees.GO_ON, f"delivers nothing new {when}", lambda _, lane: any(it.deliveries for it in lane.acknowledged(now)),
                   (table.LIVE,), ways)
         self._check_memory()
 
@@ -197,12 +197,12 @@ class Stage:
         now, stuck = time.monotonic(), set(self._stuck)
 
         def is_there(way: Way, lane: History) -> bool:
-            owed = [it for it in rules.owed(lane, now) if (lane.name, rules.lost(it)) not in self._reported]
+            owed = [it for it in guarantees.owed(lane, now) if (lane.name, guarantees.lost(it)) not in self._reported]
             # In a way with an order, a message that was passed is wrong, whether it still comes or not.
             return not owed or (way.is_ordered and any(it.deliveries for it in lane.since(now)))
 
         self.tell("back")
-        self.wait(rules.DELIVERED, "does not catch up", is_there)
+        self.wait(guarantees.DELIVERED, "does not catch up", is_there)
         self._caught_up, self._stuck = now, stuck
         self.judge()
 
@@ -222,7 +222,7 @@ class Stage:
                         return True
             return False
 
-        self.tried |= {(it.name, rules.NAMED) for it in self.ways}
+        self.tried |= {(it.name, guarantees.NAMED) for it in self.ways}
         silent = {check: pattern for check, pattern in zip((status, health, metrics), trouble, strict=True) if pattern}
         ends = time.monotonic() + self.patience * SHOW_SHARE
         while silent and time.monotonic() < ends:
@@ -232,7 +232,7 @@ class Stage:
                         del silent[check]
             time.sleep(0.5 * bool(silent))
         for check, pattern in silent.items():
-            self.blame(rules.NAMED, f"nothing in {check.__name__} matches `{pattern}`")
+            self.blame(guarantees.NAMED, f"nothing in {check.__name__} matches `{pattern}`")
 
     def drops(self) -> dict[str, float]:
         """The counters of dropped messages by name and reason, summed over the nodes. Messages that were refused do not count."""
@@ -245,7 +245,7 @@ class Stage:
 
     def counted(self, before: dict[str, float], dropped: dict[Way, int], why: str, reason: str = "") -> None:
         """Rule 3: the counters have to grow by so many messages. Ways share counters, so the numbers should be powers of two."""
-        self.tried |= {(it.name, rules.COUNTED) for it in dropped}
+        self.tried |= {(it.name, guarantees.COUNTED) for it in dropped}
         ends = time.monotonic() + self.patience * SHOW_SHARE
         while True:
             now = self.drops()
@@ -257,7 +257,7 @@ class Stage:
             time.sleep(0.5)
         for way, count in dropped.items():
             if missing[way.drops] > 0 and missing[way.drops] & count:
-                self.blame(rules.COUNTED, f"{way.drops} lacks {missing[way.drops]} messages that {why}", [way])
+                self.blame(guarantees.COUNTED, f"{way.drops} lacks {missing[way.drops]} messages that {why}", [way])
 
     def shares(self, ways: Iterable[Way]) -> dict[Way, int]:
         """A power of two for each way, which differs from those of the others with its counter."""
@@ -273,7 +273,7 @@ class Stage:
         brief = self.shares(it for it in self.ways if it.has_lifetime and it.lane(table.WAITING) not in self._stuck)
         for worker in self.clients:
             worker.tell("send", history.BRIEF, brief.get(worker.way, 0))
-        self.wait(rules.GO_ON, "gets no answer", lambda way, lane: sum(bool(it.outcome) for it in lane.since(now)) >= brief[way],
+        self.wait(guarantees.GO_ON, "gets no answer", lambda way, lane: sum(bool(it.outcome) for it in lane.since(now)) >= brief[way],
                   (table.WAITING,), brief)
         # MQTT counts a lifetime in whole seconds.
         expired = time.monotonic() + table.BRIEF_SECONDS + 1.2
@@ -283,7 +283,7 @@ class Stage:
         self.tell("work")
         self.tell("back")
         self.tell("hurry", 2)
-        self.wait(rules.DELIVERED, "delivers nothing after messages have expired",
+        self.wait(guarantees.DELIVERED, "delivers nothing after messages have expired",
                   lambda _, lane: any(it.deliveries for it in lane.since(expired)), (table.WAITING,), brief)
         meanwhile()
         self.counted(before, stored, "have expired", 'reason="expired"')
@@ -291,10 +291,10 @@ class Stage:
     def _check_memory(self) -> None:
         for node in self.running:
             if (held := node.memory_bytes()) > BUDGET_BYTES:
-                self.blame(rules.BOUNDED, f"node {node.number} holds {held >> 20} MiB, and its budget is {BUDGET_BYTES >> 20} MiB")
+                self.blame(guarantees.BOUNDED, f"node {node.number} holds {held >> 20} MiB, and its budget is {BUDGET_BYTES >> 20} MiB")
 
     def _check_idle(self) -> None:
-        self.tried |= {(it.name, rules.BOUNDED) for it in self.ways}
+        self.tried |= {(it.name, guarantees.BOUNDED) for it in self.ways}
         self._check_memory()
         busy = shares = dict.fromkeys(self.running, 1.0)
         ends = time.monotonic() + self.patience * SHOW_SHARE
@@ -305,7 +305,7 @@ class Stage:
             busy = {it: share for it, share in shares.items() if share > IDLE_SHARE_MAX}
         self.note(f"idle nodes use {', '.join(f'{it:.0%}' for it in shares.values())} of a core")
         for node, share in busy.items():
-            self.blame(rules.BOUNDED, f"node {node.number} uses {share:.0%} of a core while no client sends")
+            self.blame(guarantees.BOUNDED, f"node {node.number} uses {share:.0%} of a core while no client sends")
 
     # An event.
     def begin(self) -> None:
@@ -321,20 +321,20 @@ class Stage:
         """Applies rules 1, 2 and 9 to the histories. Each breach is reported once."""
         for worker, lane in self._lanes(table.LANES):
             found: dict[tuple[int, str], list[str]] = defaultdict(list)
-            for breach in rules.breaches(worker.way, lane, self._caught_up, self.troubles, self.ids_since):
+            for breach in guarantees.breaches(worker.way, lane, self._caught_up, self.troubles, self.ids_since):
                 if (lane.name, breach) not in self._reported:
                     self._reported.add((lane.name, breach))
                     found[breach.rule, breach.what].append(breach.message)
             for (rule, what), names in found.items():
                 self.blame(rule, f"{len(names)} messages of {lane.name} {what}: {' '.join(names[:8])}", [worker.way])
             if any(it.deliveries for it in lane.since(self._began)):
-                self.tried.add((worker.way.name, rules.DELIVERED))
+                self.tried.add((worker.way.name, guarantees.DELIVERED))
             if any(it.ids for it in lane.since(self._began)):
-                self.tried.add((worker.way.name, rules.KEEPS_ID))
+                self.tried.add((worker.way.name, guarantees.KEEPS_ID))
             if any(it.outcome == history.REFUSED for it in lane.since(0)):
-                self.tried.add((worker.way.name, rules.NOT_DELIVERED))
+                self.tried.add((worker.way.name, guarantees.NOT_DELIVERED))
             if (code := worker.process.poll()) is not None:
-                self.blame(rules.GO_ON, f"its clients have ended with code {code}", [worker.way])
+                self.blame(guarantees.GO_ON, f"its clients have ended with code {code}", [worker.way])
 
     def forget_verdicts(self) -> None:
         """Makes ready for the next event."""

@@ -20,7 +20,7 @@ from rocketmq.grpc_protocol import service_pb2, service_pb2_grpc
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
-from faults.gateway import rules
+from faults.gateway import deliveries
 
 TOPIC = {"name": "gateway"}
 OK, TRANSACTION, COMMIT = 20000, 4, 1
@@ -61,7 +61,7 @@ class Run:
     """All clients."""
 
     def __init__(self, nodes: list[NodeClient]) -> None:
-        self.nodes, self.history = nodes, rules.History()
+        self.nodes, self.history = nodes, deliveries.History()
         self.counts: dict[str, int] = {}
         self.is_ending, self.is_over = threading.Event(), threading.Event()
         self.turns = itertools.count()
@@ -163,7 +163,7 @@ class Run:
             if self.read(history.stored, stored) | self.read(history.followed, followed):
                 continue
             self.has_read_all |= not self.is_over.is_set()
-            if not rules.faults(history, may_repeat=True):
+            if not deliveries.faults(history, may_repeat=True):
                 return
             time.sleep(10 * PAUSE_SECONDS)
 
@@ -177,7 +177,7 @@ def start(work: Callable[[], object]) -> threading.Thread:
 
 def main() -> None:
     """The argument is the plan, as `load.py` writes it."""
-    rules.self_test()
+    deliveries.self_test()
     plan = json.loads(sys.argv[1])
     run = Run([NodeClient(*it) for it in plan["nodes"]])
     waiting, playing = start(sys.stdin.read), start(run.play)
@@ -189,7 +189,7 @@ def main() -> None:
     run.is_over.set()
     idle = [f"{name} got no acknowledgement" for name, count in (run.counts or {"every writer": 0}).items() if not count]
     unread = [f"the final read reached only {len(run.history.stored)} records in {END_SECONDS_MAX} s, so nothing was judged"]
-    faults = rules.faults(run.history, plan["may_repeat"]) if run.has_read_all else unread
+    faults = deliveries.faults(run.history, plan["may_repeat"]) if run.has_read_all else unread
     print(json.dumps({"acknowledged": run.counts, "faults": idle + faults}), flush=True)
 
 

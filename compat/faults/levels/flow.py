@@ -17,6 +17,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 
 from faults.chaos.clients.confluent import PATIENCE
 from faults.levels.choices import CHOICES
+from harness.history import lost
 from harness.lab import until
 
 REPLICAS = [1, 2, 3]
@@ -99,5 +100,5 @@ class Flow:
     def harm(self) -> dict[str, float]:
         """What the faults have done to the messages that the writer has called sent."""
         effects, times = self.effects(), sorted(self.confirmed.values())
-        return {"lost from the topic": len(self.confirmed.keys() - self.stored()), "no effect": len(self.confirmed.keys() - effects.keys()),
+        return {"lost from the topic": len(lost(self.confirmed, self.stored())), "no effect": len(lost(self.confirmed, effects)),
                 "effect repeated": effects.total() - len(effects), "longest pause, s": max(b - a for a, b in pairwise(times))}

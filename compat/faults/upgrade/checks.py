@@ -83,8 +83,8 @@ def _read(consumer: Consumer, places: list[Place]) -> dict[Place, list[Record]]:
 
 
 def _doubled(place: Place, log: list[Record]) -> list[Finding]:
-    values = [(it.value, it.offset) for it in log if it.value is not None]
-    return _some("doubled", place, "records are there more than once", history.compare([], values).doubled)
+    values = [it.value for it in log if it.value is not None]
+    return _some("doubled", place, "records are there more than once", history.doubled(values))
 
 
 def _complete(place: Place, acknowledged: list[Record], log: list[Record]) -> list[Finding]:

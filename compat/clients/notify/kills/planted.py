@@ -3,8 +3,9 @@
 from collections.abc import Callable
 from dataclasses import replace
 
-from clients.notify.kills import rules
-from clients.notify.kills.rules import Account, History, Stored
+from clients.notify.kills import accounting
+from clients.notify.kills.accounting import Account, History, Stored
+from harness.history import Trial, prove_rules
 from harness.lab import expect
 
 
@@ -49,10 +50,11 @@ FAULTS: dict[str, tuple[str, Callable[[Account], object]]] = {
 
 def check() -> int:
     """Fails unless the rules accept the correct history and find each fault. Returns the number of faults."""
-    expect("the objections to a correct history", rules.violations(correct()), [])
-    expect("the rules without a fault", {it.__name__ for it in rules.RULES} - {rule for rule, _ in FAULTS.values()}, set())
+    expect("the rules without a fault", {it.__name__ for it in accounting.RULES} - {rule for rule, _ in FAULTS.values()}, set())
+
+    trials = {}
     for fault, (rule, plant) in FAULTS.items():
         history = correct()
         plant(history.accounts["ada"])
-        expect(f"whether {rule} finds that {fault}", any(it.startswith(f"{rule}:") for it in rules.violations(history)), True)
-    return len(FAULTS)
+        trials[fault] = Trial(rule, {it.partition(":")[0] for it in accounting.violations(history)})
+    return prove_rules(accounting.violations(correct()), trials)

@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 from clients.notify.api import Json
-from clients.notify.kills import rules
+from clients.notify.kills import accounting
 from clients.notify.scene import LATER, REMINDER, Scene, User, is_open, new_key, request, texts
 from clients.notify.servers.mailpit import body_of
 from clients.notify.servers.receiver import is_signed
@@ -24,7 +24,7 @@ class Witness:
         scene.template(text="[{{thing1}}]")
         self.scene = scene
         self.users = [scene.user(str(it)) for it in range(count)]
-        self.history = rules.History({it.id: rules.Account() for it in self.users})
+        self.history = accounting.History({it.id: accounting.Account() for it in self.users})
         self._numbers, self._lock = itertools.count(), threading.Lock()
         # Identifies the current time without changes of leaders.
         self._calm: object | None = object()
@@ -84,7 +84,7 @@ class Witness:
         """Waits until all due messages and their deliveries have ended, and applies the rules."""
         for user in self.users:
             self._collect(user)
-        return rules.violations(self.history)
+        return accounting.violations(self.history)
 
     def judge(self) -> None:
         """Fails if a rule objects."""
@@ -102,7 +102,7 @@ class Witness:
         with suppress(RuntimeError):
             until("the deliveries", lambda: not any(map(is_busy, user.export()["messages"])), 2 * PATIENCE_SECONDS)
         account.stored = [
-            rules.Stored(it["data"]["thing1"], it["id"], it["state"], {one["channel"]: one["state"] for one in it["deliveries"]})
+            accounting.Stored(it["data"]["thing1"], it["id"], it["state"], {one["channel"]: one["state"] for one in it["deliveries"]})
             for it in user.export()["messages"]]
         account.credits_free, account.inbox = user.credits(), texts(user.inbox())
         with suppress(RuntimeError):

@@ -8,8 +8,9 @@ import tempfile
 from pathlib import Path
 
 from faults.chaos import replicas, tables
+from faults.chaos.transactions import atomicity
 from faults.chaos.transactions import history as histories
-from faults.chaos.transactions import rules
+from harness.history import Trial, plant, prove_rules
 
 # Transaction 1 commits and 2 aborts. The producer knows nothing of 3, which committed, and of 4, which did not.
 # 5 and 6 are single writes, and 7 is one without an answer. Compaction has removed the key `c` before the final read.
@@ -91,8 +92,8 @@ PLANTED_REPLICAS = {
 }
 
 
-def _kinds(text: str, copies: rules.Replicas) -> set[str]:
-    return {fault.kind for fault in rules.faults(histories.History().add_all(text.strip().splitlines()), copies)}
+def _kinds(text: str, copies: atomicity.Replicas) -> set[str]:
+    return {fault.kind for fault in atomicity.faults(histories.History().add_all(text.strip().splitlines()), copies)}
 
 
 def _replica_kinds(topic: str, lacking: set[int], end: int = len(LOG)) -> set[str]:
@@ -109,19 +110,13 @@ def _replica_kinds(topic: str, lacking: set[int], end: int = len(LOG)) -> set[st
 
 def self_test() -> int:
     """Fails unless the rules find every planted fault, and none in what is healthy; returns their number."""
-    found = _replica_kinds("table", COMPACTED) | _replica_kinds("__consumer_offsets", COMPACTED) | _replica_kinds("ledger", set())
-    if found:
-        raise AssertionError(f"the rules see faults in healthy transactions: {found}")
-    results = {what: (kind, _replica_kinds(topic, lacking)) for what, (kind, topic, lacking) in PLANTED_REPLICAS.items()}
-    results["all replicas end too early"] = "replica", _replica_kinds("ledger", set(), len(LOG) + 1)
+    false_alarms = _replica_kinds("table", COMPACTED) | _replica_kinds("__consumer_offsets", COMPACTED) | _replica_kinds("ledger", set())
+
+    trials = {what: Trial(kind, _replica_kinds(topic, lacking)) for what, (kind, topic, lacking) in PLANTED_REPLICAS.items()}
+    trials["all replicas end too early"] = Trial("replica", _replica_kinds("ledger", set(), len(LOG) + 1))
     for what, (kind, old, new) in PLANTED.items():
-        if HEALTHY.count(old) != 1:
-            raise AssertionError(f"{what}: {old} is not one line of the healthy history")
-        results[what] = kind, _kinds(HEALTHY.replace(old, new.replace("&", old)), {})
-    for what, (kind, found) in results.items():
-        if kind not in found:
-            raise AssertionError(f"the rules did not see that {what}; they saw {found or 'nothing'}")
-    return len(results)
+        trials[what] = Trial(kind, _kinds(plant(HEALTHY, old, new.replace("&", old)), {}))
+    return prove_rules(false_alarms, trials)
 
 
 def _append(directory: Path, *lines: str) -> None:

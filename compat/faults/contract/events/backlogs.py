@@ -6,11 +6,11 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import NamedTuple
 
-from faults.contract import history, outside, rules
+from faults.contract import guarantees, history, outside
 from faults.contract.clients import Clients
 from faults.contract.events.event import Event
+from faults.contract.guarantees import Count
 from faults.contract.machine import HOOK, Machine
-from faults.contract.rules import Count
 from faults.contract.stage import SHOW_SHARE, Stage
 from faults.contract.ways.table import WAITING
 
@@ -39,7 +39,7 @@ class Reader(NamedTuple):
 def of_lane(worker: Clients) -> Reader:
     """The reader of a waiting lane, which is away now. Each stored copy of a message counts once."""
     lane, now = worker.waiting, time.monotonic()
-    return Reader(lambda: sum(it.parts for it in rules.owed(lane, history.NEVER)),
+    return Reader(lambda: sum(it.parts for it in guarantees.owed(lane, history.NEVER)),
                   lambda: sum(it.parts * len({got.copy for got in it.deliveries if got.at > now}) for it in lane.since(0)))
 
 
@@ -53,7 +53,7 @@ def counts(stage: Stage, node: Machine, expected: dict[str, int]) -> dict[str, C
     ends = time.monotonic() + stage.patience * SHOW_SHARE
     while True:
         rows = json.loads(node.output("backlog", "--max=1000", "-o", "json"))["items"]
-        found = {way.name: rules.count_of([it for it in rows if (it["kind"], it["reader"]) == (kind, name.format(way.lane(WAITING)))])
+        found = {way.name: guarantees.count_of([it for it in rows if (it["kind"], it["reader"]) == (kind, name.format(way.lane(WAITING)))])
                  for way in stage.ways if way.name in expected for kind, name in [ROWS[way.name]]}
         if all(it.fits(expected[name]) if expected[name] else it.messages == 0 for name, it in found.items()) or time.monotonic() > ends:
             stage.note(f"the backlogs are {', '.join(f'{name} {it}' for name, it in found.items())}")
@@ -76,17 +76,17 @@ def compare(stage: Stage, node: Machine, meanwhile: Callable[[], None] = lambda:
         stage.tell("back")
         for it in called.values():
             it.come_back(cleanup)
-        stage.wait(rules.DELIVERED, "does not catch up", lambda way, _: readers[way.name].owed() <= 0, (WAITING,), ways)
+        stage.wait(guarantees.DELIVERED, "does not catch up", lambda way, _: readers[way.name].owed() <= 0, (WAITING,), ways)
         # Some clients store their progress only when they leave.
         stage.leave(lanes)
         after = counts(stage, node, dict.fromkeys(readers, 0))
     for way in ways:
         if received := readers[way.name].received():
-            stage.tried.add((way.name, rules.AGREES))
+            stage.tried.add((way.name, guarantees.AGREES))
         if not before[way.name].fits(received):
-            stage.blame(rules.AGREES, f"the backlog was {before[way.name]}, and the reader has received {received}", [way])
+            stage.blame(guarantees.AGREES, f"the backlog was {before[way.name]}, and the reader has received {received}", [way])
         if after[way.name].messages != 0:
-            stage.blame(rules.AGREES, f"the backlog is {after[way.name]} after the reader has settled everything", [way])
+            stage.blame(guarantees.AGREES, f"the backlog is {after[way.name]} after the reader has settled everything", [way])
     stage.tell("work")
 
 

@@ -4,7 +4,7 @@ import time
 from functools import partial
 
 from faults.chaos import network
-from faults.contract import history, rules
+from faults.contract import guarantees, history
 from faults.contract.events.event import NODE_DOWN, Event, aim_at
 from faults.contract.machine import Faults, Machine
 from faults.contract.stage import Stage, Trouble
@@ -74,7 +74,7 @@ def full_disks(stage: Stage, node: Machine) -> None:
     for worker in stage.clients:
         failed = [it for lane in worker.lanes for it in lane.since(began) if it.outcome == history.UNKNOWN]
         if worker.way.can_wait and failed:
-            stage.blame(rules.GO_ON, f"{len(failed)} messages were turned away, and not held back: {worker.live.last_error}",
+            stage.blame(guarantees.GO_ON, f"{len(failed)} messages were turned away, and not held back: {worker.live.last_error}",
                         [worker.way])
 
 
@@ -90,7 +90,7 @@ def failed_disk(stage: Stage, node: Machine) -> None:
     """Every write and sync of the second disk fails, until the node starts again."""
     used = [it for it in stage.nodes if any(it.more_data[0].glob("*-live-0"))]
     for unused in set(stage.nodes) - set(used):
-        stage.blame(rules.BOUNDED, f"node {unused.number} has put no partition on its second disk")
+        stage.blame(guarantees.BOUNDED, f"node {unused.number} has put no partition on its second disk")
     node = used[-1] if used else node
     aim_at(stage, node)
     node.suffer(Faults(dead_device=node.more_data[0].stat().st_dev))

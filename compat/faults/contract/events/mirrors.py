@@ -3,7 +3,7 @@
 import time
 from functools import partial
 
-from faults.contract import rules
+from faults.contract import guarantees
 from faults.contract.events.event import NODE_DOWN, Event, aim_at
 from faults.contract.events.operators import insist
 from faults.contract.machine import Machine
@@ -48,7 +48,7 @@ def there_and_back(is_forced: bool, stage: Stage, node: Machine) -> None:
     time.sleep(2)
     for worker in stage.clients:
         if worker.way in ways and any(lane.acknowledged(began) for lane in worker.lanes):
-            stage.blame(rules.NOT_DELIVERED, "a read-only topic has taken a message", [worker.way])
+            stage.blame(guarantees.NOT_DELIVERED, "a read-only topic has taken a message", [worker.way])
     if is_forced:
         standby.kill()
         node.walser("mirror", "promote", "standby", "--force", "--yes", "--wait=1ms")

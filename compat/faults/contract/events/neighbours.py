@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import closing
 
 from faults.bounds import crowd, frames
-from faults.contract import history, rules
+from faults.contract import guarantees, history
 from faults.contract.events.event import Event
 from faults.contract.machine import SETTINGS, Machine
 from faults.contract.stage import Stage, Trouble
@@ -44,7 +44,7 @@ def read_nothing(stage: Stage, node: Machine) -> None:
             stage.go_on("beside clients that read nothing")
         stage.named(UNREAD, node)
         if len(unserved := neighbours.unserved()) > 2:
-            stage.blame(rules.BOUNDED, f"no message has reached {unserved}")
+            stage.blame(guarantees.BOUNDED, f"no message has reached {unserved}")
 
 
 def settle_nothing(stage: Stage, node: Machine) -> None:

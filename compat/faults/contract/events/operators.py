@@ -5,7 +5,7 @@ import time
 from functools import partial
 
 from faults.chaos import folders, messages
-from faults.contract import rules
+from faults.contract import guarantees
 from faults.contract.events.event import NODE_DOWN, Event, aim_at
 from faults.contract.history import NEVER, Span
 from faults.contract.machine import Machine
@@ -92,7 +92,7 @@ def outgrow(stage: Stage, since: float) -> None:
     counts = {it.way: len(it.waiting.since(since)) for it in stage.clients}
     for worker in stage.clients:
         worker.tell("hurry", counts[worker.way] + 1)
-    stage.wait(rules.GO_ON, "takes no messages after the event", lambda way, lane: len(lane.acknowledged(now)) >= counts[way],
+    stage.wait(guarantees.GO_ON, "takes no messages after the event", lambda way, lane: len(lane.acknowledged(now)) >= counts[way],
                (table.WAITING,))
 
 

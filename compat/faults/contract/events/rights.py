@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from faults.contract import api, clients, history, logins, rules
+from faults.contract import api, clients, guarantees, history, logins
 from faults.contract.events.event import Event
 from faults.contract.history import Span
 from faults.contract.machine import Machine
@@ -130,13 +130,13 @@ def shut_out(changes: tuple[Change, Change], stage: Stage, node: Machine) -> Non
         stage.tell("hurry", 3)
         time.sleep(TRYING_SECONDS)
         for worker in stage.clients:
-            stage.tried.add((worker.way.name, rules.RIGHTS))
+            stage.tried.add((worker.way.name, guarantees.RIGHTS))
             if any(it.deliveries for it in worker.live.since(since)):
-                stage.blame(rules.RIGHTS, f"messages were delivered while the {user} was shut out", [worker.way])
+                stage.blame(guarantees.RIGHTS, f"messages were delivered while the {user} was shut out", [worker.way])
             # Paho does not show that a PUBREC refuses.
             if user == logins.WRITER and worker.live.acknowledged(since) and worker.way.name != "mqtt-qos2":
-                stage.blame(rules.RIGHTS, "messages were acknowledged while the writer was shut out", [worker.way])
-        stage.wait(rules.GO_ON, f"takes no messages while another {user} is shut out", partial(has_written, since), ("waiting",))
+                stage.blame(guarantees.RIGHTS, "messages were acknowledged while the writer was shut out", [worker.way])
+        stage.wait(guarantees.GO_ON, f"takes no messages while another {user} is shut out", partial(has_written, since), ("waiting",))
         for name in with_twin(user):
             unlock(stage, node, name)
         stage.go_on(f"after the {user} has its rights again")
@@ -165,9 +165,9 @@ def intrude(stage: Stage, node: Machine) -> None:
             worker.kill()
     for worker in strangers:
         if any({history.SENT, history.ERROR} & lane.said.keys() for lane in worker.lanes):
-            stage.tried.add((worker.way.name, rules.RIGHTS))
+            stage.tried.add((worker.way.name, guarantees.RIGHTS))
         for word in {history.ACKNOWLEDGED, history.DELIVERED} & {word for lane in worker.lanes for word in lane.said}:
-            stage.blame(rules.RIGHTS, f"messages of a user with no rule were {word}", [worker.way])
+            stage.blame(guarantees.RIGHTS, f"messages of a user with no rule were {word}", [worker.way])
 
 
 def event(name: str, about: str, play: Callable[[Stage, Machine], None]) -> Event:

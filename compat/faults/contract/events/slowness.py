@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 
-from faults.contract import rules
+from faults.contract import guarantees
 from faults.contract.events.event import Event, aim_at
 from faults.contract.machine import Faults, Machine
 from faults.contract.stage import Stage, Trouble
@@ -76,7 +76,7 @@ def slow_disks(stage: Stage, node: Machine) -> None:
         stage.named(trouble(node, "a slow disk", 'walser_problems.*"slow_node"'), node)
         stage.go_on("while all disks are slow")
         if missing := stage.cluster.not_whole():
-            stage.blame(rules.GO_ON, f"all disks are equally slow, but {missing}")
+            stage.blame(guarantees.GO_ON, f"all disks are equally slow, but {missing}")
 
 
 def starved(stage: Stage, node: Machine) -> None:

@@ -5,7 +5,7 @@ import time
 from contextlib import suppress
 
 from faults.chaos import messages
-from faults.contract import clients, history, rules
+from faults.contract import clients, guarantees, history
 from faults.contract.events.event import Event
 from faults.contract.events.operators import outgrow
 from faults.contract.history import Span
@@ -48,7 +48,7 @@ def lose_backlog(stage: Stage) -> dict[Way, int]:
     counts = stage.shares(it for it in stage.ways if it.drops and it.name != "retained")
     for worker in stage.clients:
         worker.tell("send", history.PLAIN, counts.get(worker.way, 0))
-    stage.wait(rules.GO_ON, "takes no messages", lambda way, lane: len(lane.acknowledged(now)) >= counts[way],
+    stage.wait(guarantees.GO_ON, "takes no messages", lambda way, lane: len(lane.acknowledged(now)) >= counts[way],
                (table.WAITING,), counts)
     return counts
 
@@ -141,7 +141,7 @@ def check_internal(stage: Stage, node: Machine) -> None:
             # A topic that trims itself is not compacted, and keeps its records for ever.
             harmless = {"cleanup.policy=delete"} if {"retention.ms=-1", "retention.bytes=-1"} <= settings else set()
             for weak in settings.intersection(WEAKENINGS) - harmless:
-                stage.blame(rules.DELIVERED, f"{topic} has {weak}", users_of(stage, topic))
+                stage.blame(guarantees.DELIVERED, f"{topic} has {weak}", users_of(stage, topic))
 
 
 def grow(stage: Stage, node: Machine) -> None:
@@ -171,7 +171,7 @@ def delete_internal(stage: Stage, node: Machine) -> None:
     """A tool removes the topics that it does not know."""
     for topic in table.INTERNAL_TOPICS:
         if users_of(stage, topic) and node.walser("topic", "delete", topic).returncode == 0:
-            stage.blame(rules.DELIVERED, f"a client has deleted {topic}", users_of(stage, topic))
+            stage.blame(guarantees.DELIVERED, f"a client has deleted {topic}", users_of(stage, topic))
     restart(stage)
 
 

@@ -7,6 +7,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
+from harness.history import doubled, lost, unexpected
+
 
 @dataclass
 class Stored:
@@ -49,10 +51,10 @@ class History:
 
 def acknowledged_once(account: Account, history: History) -> Iterator[str]:
     """The broker has each acknowledged message once, with its id, and no message that it refused."""
-    yield from (f"{text} is stored {count} times" for text, count in Counter(it.text for it in account.stored).items() if count > 1)
+    yield from (f"{text} is stored more than once" for text in doubled(it.text for it in account.stored))
     ids = {it.text: it.id for it in account.stored}
     yield from (f"{text} has the id {ids.get(text)}, not {it}" for text, it in account.acknowledged.items() if ids.get(text) != it)
-    yield from (f"{it} was not acknowledged" for it in ids if it not in account.acknowledged and it not in history.broadcasts)
+    yield from (f"{it} was not acknowledged" for it in unexpected([*account.acknowledged, *history.broadcasts], ids))
 
 
 def answers_hold(account: Account, _: History) -> Iterator[str]:
@@ -65,8 +67,10 @@ def answers_hold(account: Account, _: History) -> Iterator[str]:
 
 def inbox_once(account: Account, _: History) -> Iterator[str]:
     """The inbox has each sent message once, and nothing else."""
-    found, wanted = Counter(account.inbox), Counter(it.text for it in account.stored if it.state == "sent")
-    yield from (f"{it} is in the inbox {found[it]} times" for it in found | wanted if found[it] != wanted[it])
+    sent = [it.text for it in account.stored if it.state == "sent"]
+    yield from (f"{it} is not in the inbox" for it in lost(sent, account.inbox))
+    yield from (f"{it} is in the inbox more than once" for it in doubled(account.inbox))
+    yield from (f"{it} is in the inbox, and was not sent" for it in unexpected(sent, account.inbox))
 
 
 def stream_once(account: Account, _: History) -> Iterator[str]:
@@ -87,7 +91,7 @@ def only_sent_arrive(account: Account, _: History) -> Iterator[str]:
     """A channel gets only sent messages that name it."""
     for channel, requests in account.arrived.items():
         wanted = {it.text for it in account.stored if it.state == "sent" and channel in it.deliveries}
-        yield from (f"{channel} got {text}" for text, _id in requests if text not in wanted)
+        yield from (f"{channel} got {text}" for text in unexpected(wanted, (text for text, _id in requests)))
 
 
 def at_least_once(account: Account, _: History) -> Iterator[str]:

@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from harness.history import compare
+from harness.history import compare, lost, unexpected
 
 
 @dataclass
@@ -26,8 +26,8 @@ def faults(history: History, may_repeat: bool) -> list[str]:
         "stored twice": [] if may_repeat else log.doubled,
         "acknowledged and lost": log.lost,
         "not at their acknowledged offset": log.moved,
-        "never received by the consumer": [body for body in stored if body not in history.received],
-        "received but not stored": [body for body in history.received if body not in stored],
+        "never received by the consumer": lost(stored, history.received),
+        "received but not stored": unexpected(stored, history.received),
         "read differently during the run": [body for body, _ in set(history.stored) ^ set(history.followed)],
     }
     return [f"{len(bodies)} messages are {what}, such as {min(bodies)}" for what, bodies in broken.items() if bodies]

@@ -13,8 +13,9 @@ from collections import Counter, defaultdict
 from collections.abc import Iterator
 
 from faults.chaos import places, tables
-from faults.chaos.rules import NO_PLACE, Fault
+from faults.chaos.consistency import NO_PLACE, Fault
 from faults.chaos.transactions.history import ABORTED, AGAIN, COMMITTED, TAIL, History
+from harness.history import lost
 
 # partition -> node -> the table in its files
 Replicas = dict[str, dict[int, tables.Table]]
@@ -84,14 +85,15 @@ def _delivered(history: History, reader: str, outcomes: dict[int, str]) -> Itera
 
 def _missing(history: History, reader: str, outcomes: dict[int, str]) -> Iterator[Fault]:
     """Finds committed records of `ledger` that a reader did not get."""
-    read = {record.value for records in history.reads[reader].values() for record in records}
-    for number, write in history.writes.items():
-        if _is_ledger(write.partition) and outcomes[write.transaction] == COMMITTED and number not in read:
-            what = f"the reader `{reader}` did not get write {number} in {write.partition}"
-            if write.transaction in history.outcomes:
-                yield Fault("lost commit", f"{what}, but transaction {write.transaction} was committed", NO_PLACE)
-            else:
-                yield Fault("torn", f"{what}, but the final read has records of transaction {write.transaction}", NO_PLACE)
+    read = [record.value for records in history.reads[reader].values() for record in records if record.value is not None]
+    owed = [number for number, write in history.writes.items() if _is_ledger(write.partition) and outcomes[write.transaction] == COMMITTED]
+    for number in lost(owed, read):
+        write = history.writes[number]
+        what = f"the reader `{reader}` did not get write {number} in {write.partition}"
+        if write.transaction in history.outcomes:
+            yield Fault("lost commit", f"{what}, but transaction {write.transaction} was committed", NO_PLACE)
+        else:
+            yield Fault("torn", f"{what}, but the final read has records of transaction {write.transaction}", NO_PLACE)
 
 
 def _tables(history: History, outcomes: dict[int, str]) -> dict[str, dict[str, set[str | None]]]:
