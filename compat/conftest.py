@@ -41,7 +41,8 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("walser")
     group.addoption("--binary", type=Path, default=install.WALSER, help="the broker; the default is XTASK_BINARY or the release build")
     group.addoption("--old", type=Path, help="the released broker of find's test_mixed_versions; by default it is built from the history")
-    group.addoption("--seed", type=int, default=1, help="chooses the requests and the kills of notify's random load")
+    group.addoption("--seed", type=int, default=1, help="chooses notify's random requests and kills, and the pairs of Avro schemas")
+    group.addoption("--pairs", type=int, default=100_000, help="of Avro schemas to compare")
     group.addoption("--examples", type=int, default=10, help="requests that schemathesis makes up for each route")
     group.addoption("--subscriptions", type=int, default=5_000, help="of the large MQTT session in from_mosquitto")
 
@@ -193,19 +194,26 @@ def played() -> Played:
     return {}
 
 
+def stage_of(item: pytest.Item) -> object:
+    return item.parent, getattr(item, "originalname", None), parameters(item) | {"check": None}
+
+
+@pytest.fixture
+def stage_checks(request: pytest.FixtureRequest) -> dict[pytest.Item, Any]:
+    """The `check` of each test in this test's stage: the selected tests of one function whose parameters differ only in `check`."""
+    stage = stage_of(request.node)
+    return {it: parameters(it)["check"] for it in request.session.items if stage_of(it) == stage}
+
+
 @pytest.fixture
 def side_by_side(request: pytest.FixtureRequest, played: Played) -> Callable[..., None]:
     """Runs the tests of one stage at the same time on the same servers, because most of their time is waiting.
 
-    A stage is the selected tests of one function whose parameters differ only in `check`. Its first test runs all of them,
-    and each test then reports its own outcome. A check that fails on the peer is a difference, and does not fail the run.
+    The stage's first test runs all of them, and each test then reports its own outcome. A check that fails on the peer is a
+    difference, and does not fail the run.
     """
-    def stage_of(item: pytest.Item) -> object:
-        return item.parent, getattr(item, "originalname", None), parameters(item) | {"check": None}
-
     def play_stage(start: Callable[[Any], Play], servers: str, threads: int, alone: Collection[Hashable]) -> None:
-        stage = stage_of(request.node)
-        checks = {it: parameters(it)["check"] for it in request.session.items if stage_of(it) == stage}
+        checks = request.getfixturevalue("stage_checks")
         played.update(dict.fromkeys(checks))
         play = start(request.getfixturevalue(servers))
 

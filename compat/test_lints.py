@@ -9,17 +9,18 @@ from harness.environments import COMPAT
 
 # mypy reads all of these in one run. A new package belongs here.
 PACKAGES = [
-    *(f"clients/{it}" for it in ("amqp10", "http_api", "mqtt", "nats", "notify", "pairs", "remoting", "rocketmq", "schemas")),
+    *(f"clients/{it}" for it in ("amqp10", "http_api", "mqtt", "nats", "notify", "pairs", "remoting", "rocketmq", "schemas", "stomp")),
     *(f"faults/{it}" for it in ("alerts", "bounds", "chaos", "contract", "gateway", "levels", "slips", "upgrade")),
     *(f"tools/{it}" for it in ("balance", "export", "insight", "mirror", "outbox", "security", "tiers")),
     *(f"packages/{it}" for it in ("containers", "guide/protocols.py", "quickstart")),
-    *(f"harness/{it}.py" for it in ("cases", "environments", "history", "local_address", "natsserver", "ports", "results", "scenarios",
-                                       "suite")),
-    "peers/from_mosquitto", "conftest.py", "pinned_pytest.py",
+    *(f"harness/{it}.py" for it in ("cases", "environments", "history", "isolation", "local_address", "natsserver", "ports", "results",
+                                       "scenarios", "suite")),
+    *(f"peers/{it}" for it in ("avro", "from_mosquitto", "from_rabbitmq")),
+    "conftest.py", "pinned_pytest.py",
 ]
 # Their modules have the same names as others, so each folder gets a run of its own.
 FOLDERS = [
-    "clients/amqp", "clients/stomp", "peers/avro", "peers/from_rabbitmq", "peers/random_programs", "packages/release", "packages/site",
+    "clients/amqp", "peers/random_programs", "packages/release", "packages/site",
     *(f"../examples/{it}" for it in ("alarm-clock", "auction", "bank", "course-reminder", "once", "sensors")),
     "../bench/scripts", "../packaging/python/walser",
 ]

@@ -13,6 +13,7 @@ import pytest
 
 from harness.environments import COMPAT
 from harness.lab import PEER
+from harness.suite import Program
 
 ONE, THREE, BOTH = (1,), (3,), (1, 3)
 
@@ -36,6 +37,13 @@ def cases(checks: Mapping[str, Sequence[int]], ci_nodes: int = 1, **marked: Coll
 
     parameters = [case(check, name=check, nodes=nodes, marks=marks(check, nodes)) for check, sizes in checks.items() for nodes in sizes]
     return pytest.mark.parametrize(("check", "nodes"), parameters)
+
+
+def program_cases(programs: Iterable[Program]) -> pytest.MarkDecorator:
+    """Gives a test the parameters `stage`, `check` and `nodes`, for each scenario of each program. The stage is the client."""
+    parameters = [case(it.client, f"{it.client}.{name}", name=f"{it.client}.{name}", nodes=nodes, marks=it.markers(nodes))
+                  for it in programs for nodes in (*BOTH, PEER) for name in it.scenarios]
+    return pytest.mark.parametrize(("stage", "check", "nodes"), parameters)
 
 
 def on_nodes(count: int) -> pytest.MarkDecorator:

@@ -7,6 +7,7 @@ below the system's own range. A process reserves them in blocks, by holding the 
 import socket
 import threading
 from collections.abc import Iterator
+from contextlib import contextmanager
 
 # Linux gives outgoing connections the ports from 32768 on, and other systems higher ones.
 BLOCKS = range(20_000, 32_000, 50)
@@ -46,3 +47,15 @@ def free_port() -> int:
     if port is None:
         raise RuntimeError(f"no free port is left from {BLOCKS.start} to {BLOCKS.stop}")
     return port
+
+
+@contextmanager
+def of_another_network() -> Iterator[None]:
+    """Hands out other blocks meanwhile, because a reservation holds only in the network that it was made in."""
+    global _ports
+    outer = _ports
+    _ports = _unused()
+    try:
+        yield
+    finally:
+        _ports = outer

@@ -1,52 +1,44 @@
 """No run passes without having checked something."""
 
 import sys
-import tempfile
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
-from pathlib import Path
 from unittest import mock
 
 import pytest
 
-from harness import install, rabbitmq, suite
+from harness import suite
 from harness.lab import PEER, Outcomes
 
 pytestmark = pytest.mark.ci
 
 
-def passes(printed: str, *arguments: str) -> bool:
-    """Runs a suite whose only program prints this, without any broker."""
-    program = suite.Program("a client", lambda: [sys.executable, "-c", f"print(end={printed!r})"], "amqp", "amqp")
-    checks = suite.Suite("test", {"client": program}, lambda: None, lambda *_: {}, ("another client", lambda _: None), "")
-    with ExitStack() as stack:
-        work = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        (work / "test" / "peers").mkdir(parents=True)
-        stack.enter_context(mock.patch.object(install, "RUNS", work))
-        stack.enter_context(mock.patch.object(rabbitmq, "isolate"))
-        stack.enter_context(mock.patch.object(suite, "on_walser", lambda _, check, __: check(mock.Mock(ports={}, work=work))))
-        stack.enter_context(mock.patch.object(sys, "argv", ["run.py", *arguments]))
-        try:
-            checks.main("")
-        except SystemExit as end:
-            return not end.code
-    raise AssertionError("the suite has no exit code")
+def play(work, source, nodes=1):
+    """Runs a program whose only listed scenario is `one`, without any broker."""
+    program = suite.Program("client", "a client", lambda: [sys.executable, "-c", source], "amqp", "amqp", ["one"])
+    return program.play(["client.one"], nodes, {}, work)
 
 
-class Suites(unittest.TestCase):
-    def test_scenarios_decide(self) -> None:
-        self.assertTrue(passes("one\tworks\t\n", "--nodes=1"))
-        self.assertFalse(passes("one\tworks\tit does not\n", "--nodes=1"))
-        self.assertTrue(passes("one\tworks\tthe peer differs\n", f"--nodes={PEER}"))
+def test_scenarios_decide(tmp_path):
+    suite.judge(play(tmp_path, r"print('one\tworks\t')"))("client.one", None)
+    with pytest.raises(RuntimeError, match="it does not"):
+        suite.judge(play(tmp_path, r"print('one\tworks\tit does not')"))("client.one", None)
 
-    def test_a_program_that_prints_nothing_fails(self) -> None:
-        self.assertFalse(passes("", "--nodes=1"))
-        self.assertFalse(passes("", f"--nodes={PEER}"))
 
-    def test_a_choice_of_nothing_fails(self) -> None:
-        self.assertFalse(passes("", "--nodes=1", "--check=unknown"))
-        self.assertFalse(passes("one\tworks\t\n", "--nodes=1", "--check=failover"))
+@pytest.mark.parametrize("nodes", [1, PEER], ids=["walser", "peer"])
+def test_a_program_that_prints_nothing_fails(tmp_path, nodes):
+    with pytest.raises(RuntimeError, match="without a verdict"):
+        play(tmp_path, "", nodes)
+
+
+def test_a_scenario_without_a_test_fails(tmp_path):
+    with pytest.raises(RuntimeError, match="does not list"):
+        play(tmp_path, r"print('one\tworks\t\ntwo\tworks\t')")
+
+
+def test_a_program_that_crashes_fails(tmp_path):
+    with pytest.raises(RuntimeError, match="exit code"):
+        play(tmp_path, r"print('one\tworks\t'); raise SystemExit(1)")
 
 
 class Runs(unittest.TestCase):

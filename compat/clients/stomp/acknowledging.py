@@ -1,7 +1,6 @@
 """Scenarios for acknowledgements, prefetch and transactions."""
 
-from scene import Scene, every_version, newest, since_1_1
-
+from clients.stomp.scene import Scene, every_version, newest, since_1_1
 from harness.scenarios import expect_some
 
 T = {"transaction": "t"}

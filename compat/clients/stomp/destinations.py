@@ -3,8 +3,8 @@
 import time
 
 import pika
-from scene import Scene, every_version, newest, versions
 
+from clients.stomp.scene import Scene, every_version, newest, versions
 from harness.lab import expect
 from harness.scenarios import SILENCE_SECONDS, expect_some
 

@@ -5,8 +5,7 @@ import threading
 import time
 from contextlib import closing, suppress
 
-from frames import Client
-
+from clients.stomp.frames import Client
 from harness.lab import PATIENCE_SECONDS, Lab, expect, until
 
 # Several queues, so that each node is likely to lead one.

@@ -5,11 +5,7 @@ from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[2]))
 
-import acknowledging  # noqa: F401
-import destinations  # noqa: F401
-import framing  # noqa: F401
-import scene
-
+from clients.stomp import acknowledging, destinations, framing, scene  # noqa: F401 (they register scenarios)
 from harness import scenarios
 
 if __name__ == "__main__":

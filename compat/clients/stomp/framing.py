@@ -2,9 +2,8 @@
 
 import time
 
-from frames import Client, Headers
-from scene import Scene, every_version, newest, since_1_1, versions
-
+from clients.stomp.frames import Client, Headers
+from clients.stomp.scene import Scene, every_version, newest, since_1_1, versions
 from harness.lab import expect
 from harness.scenarios import expect_some
 

@@ -4,8 +4,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
 
-from frames import Client, Headers
-
+from clients.stomp.frames import Client, Headers
 from harness import scenarios
 
 

@@ -4,9 +4,8 @@ import time
 from typing import Any
 from urllib.parse import quote
 
-from servers import Lab, Server, close, compare, send, take
-
 from harness.lab import until
+from peers.from_rabbitmq.servers import Lab, Server, close, compare, send, take
 
 # The fields that tools read, with dots between the levels. Of a field that ends in `?`, only the type counts.
 COUNTS = "name messages messages_ready messages_unacknowledged consumers"

@@ -8,15 +8,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from api import field
-from comparing import Table, across_nodes, catch_up, on_rabbitmq, side_by_side
-from monitoring import traffic
-from servers import Lab, Server, compare
-
 from harness import install
 from harness.cache import Tool
 from harness.lab import expect
-from tools import output
+from peers.from_rabbitmq.api import field
+from peers.from_rabbitmq.comparing import Table, across_nodes, catch_up, on_rabbitmq, side_by_side
+from peers.from_rabbitmq.monitoring import traffic
+from peers.from_rabbitmq.servers import Lab, Server, compare
+from peers.from_rabbitmq.tools import output
 
 HERE = Path(__file__).resolve().parent
 # The fields of Telegraf's metrics that must be equal.
@@ -132,6 +131,5 @@ def watermill(lab: Lab) -> None:
     side_by_side(lab, watermill_results)
 
 
-ALL = (telegraf, nameko, oslo, watermill)
-# These are installed before a run loses its network.
+# These are installed before a test enters its own network.
 NEEDS = {telegraf: TELEGRAF, nameko: FRAMEWORKS, oslo: FRAMEWORKS, watermill: WATERMILL}

@@ -5,11 +5,10 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import Any
 
-import api
-from servers import Lab, Server, compare
-
 from harness import rabbitmq
 from harness.lab import PATIENCE_SECONDS, until
+from peers.from_rabbitmq import api
+from peers.from_rabbitmq.servers import Lab, Server, compare
 
 Table = dict[str, Any]
 Probe = Callable[[Server], Table]

@@ -7,9 +7,9 @@ from urllib.parse import quote
 
 from paho.mqtt import client as paho
 from pika.exceptions import ConnectionClosedByBroker
-from servers import Lab, depth, drain, send, settles, take
 
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
+from peers.from_rabbitmq.servers import Lab, depth, drain, send, settles, take
 
 EVERYTHING = {"vhost": "/", "configure": ".*", "write": ".*", "read": ".*"}
 
@@ -190,6 +190,3 @@ def operator_closes(lab: Lab) -> None:
         code = error.reply_code
     expect("the code of the close", code, 320)
     settles("the reasons of the drops", lambda: [it["reason"] for it in lab.walser("message", "drops")["items"]], ["queue_ended"])
-
-
-ALL = (taken_names, scopes, waiting_letters, many_copies, limited_keys, operator_closes)

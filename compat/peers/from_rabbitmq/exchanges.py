@@ -4,9 +4,8 @@ import time
 from collections import Counter
 from typing import Any
 
-from servers import Lab, drain, send, take
-
 from harness.lab import expect, until
+from peers.from_rabbitmq.servers import Lab, drain, send, take
 
 
 def declare_delayed(channel: Any) -> None:
@@ -126,6 +125,3 @@ def hashing(lab: Lab) -> None:
     after = spread(channel)
     expect("keys that moved", {queue: set(first[queue]) - set(after[queue]) for queue in weights},
            {"one": set(), "two": set(first["two"]), "heavy": set()})
-
-
-ALL = (delays, lasting_delays, delays_free_the_disk, hashing)

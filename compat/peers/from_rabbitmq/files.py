@@ -6,9 +6,8 @@ import hashlib
 import json
 from typing import Any
 
-from servers import Lab, settles
-
 from harness.lab import expect
+from peers.from_rabbitmq.servers import Lab, settles
 
 SECRET = "pässword"
 SALT = b"salt"
@@ -61,6 +60,3 @@ def files(lab: Lab) -> None:
         again = lab.walser("amqp", "import", file)
         expect(f"what {file} adds or refuses", (again["added"], again["refused"]), (0, []))
     expect("the definitions after further imports", lab.walser("amqp", "export"), full)
-
-
-ALL = (files,)

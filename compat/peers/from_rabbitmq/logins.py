@@ -3,9 +3,8 @@
 import time
 from typing import Any
 
-from servers import Lab, compare, drain, send
-
 from harness.lab import PASSWORD, expect
+from peers.from_rabbitmq.servers import Lab, compare, drain, send
 
 EVERYTHING = {"configure": ".*", "write": ".*", "read": ".*"}
 TAGS = {"app": [], "viewer": ["management"], "maker": ["policymaker"], "watcher": ["monitoring"]}
@@ -75,6 +74,3 @@ def update_secret(lab: Lab) -> None:
         channel.connection.update_secret(secret, "renewal")
         send(channel, "", "work", secret)
     expect("the messages", drain(channel, "work"), [PASSWORD, "another one"])
-
-
-ALL = (rights, update_secret)

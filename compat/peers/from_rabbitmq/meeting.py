@@ -5,9 +5,9 @@ from typing import Any
 
 import stomp
 from paho.mqtt import client as paho
-from servers import Lab, drain, send, settles
 
 from harness.lab import PATIENCE_SECONDS, expect, until
+from peers.from_rabbitmq.servers import Lab, drain, send, settles
 
 
 def device(lab: Lab, heard: list[tuple[str, str]]) -> Any:
@@ -68,6 +68,3 @@ def amq_topic(lab: Lab) -> None:
     channel.basic_publish("amq.topic", "plant.d", "only mqtt", mandatory=True)
     settles("what MQTT gets without a queue", lambda: sorted(by_mqtt), sorted([*wanted, ("plant/d", "only mqtt")]))
     expect("further copies", drain(channel, "all"), [])
-
-
-ALL = (amq_topic,)

@@ -6,12 +6,12 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote
 
-from api import Step, field
-from comparing import Table, across_nodes, answers, catch_up, on_rabbitmq, side_by_side
 from pika.exceptions import UnroutableError
-from servers import Lab, Server, close, compare, send, take
 
 from harness.lab import expect, until
+from peers.from_rabbitmq.api import Step, field
+from peers.from_rabbitmq.comparing import Table, across_nodes, answers, catch_up, on_rabbitmq, side_by_side
+from peers.from_rabbitmq.servers import Lab, Server, close, compare, send, take
 
 
 def stats(counters: str) -> str:
@@ -281,6 +281,3 @@ def stream_answers(server: Server) -> Table:
 def managed_streams(lab: Lab) -> None:
     """The API treats a stream as RabbitMQ's does, but a stream is no default type."""
     side_by_side(lab, stream_answers, differences={"declaring 4, PUT vhosts/logs": (400, "")})
-
-
-ALL = (monitoring, disk_alarm, managed_streams)

@@ -3,9 +3,8 @@
 import time
 from typing import Any
 
-from servers import Lab, Server, compare, depth, drain, send, take
-
 from harness.lab import expect
+from peers.from_rabbitmq.servers import Lab, Server, compare, depth, drain, send, take
 
 # A user's tags and its patterns for configure, write and read. All permissions are in the virtual host `shop`.
 USERS = {

@@ -2,9 +2,8 @@
 
 import time
 
-from servers import Lab, depth, drain, send, settles, take
-
 from harness.lab import expect, until
+from peers.from_rabbitmq.servers import Lab, depth, drain, send, settles, take
 
 
 def set_policy(lab: Lab, name: str, *words: str) -> None:
@@ -105,6 +104,3 @@ def rejections(lab: Lab) -> None:
     for _ in range(3):
         channel.basic_reject(take(channel, "work", auto_ack=False)[0].delivery_tag)
     expect("the reason", take(channel, "dead")[1]["x-first-death-reason"], "delivery_limit")
-
-
-ALL = (limits, lifetimes, rejections)

@@ -12,13 +12,13 @@ from functools import partial
 from operator import methodcaller
 from typing import Any
 
-from api import PERMISSION, POLICY, Step, field
-from comparing import Table, answers, catch_up, side_by_side
 from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker, ConnectionClosedByBroker
-from servers import Lab, Login, Server, close, compare, drain, send
 
 from harness import brokers
 from harness.lab import PASSWORD, until
+from peers.from_rabbitmq.api import PERMISSION, POLICY, Step, field
+from peers.from_rabbitmq.comparing import Table, answers, catch_up, side_by_side
+from peers.from_rabbitmq.servers import Lab, Login, Server, close, compare, drain, send
 
 ANN = ("ann", PASSWORD)
 BOB = ("bob", PASSWORD)
@@ -287,6 +287,3 @@ def guest_permissions(lab: Lab) -> None:
     """A Walser without security takes the permissions that test fixtures give to `guest`."""
     # RabbitMQ has given `guest` a permission with the virtual host already.
     side_by_side(lab, fixture_answers, differences={"setting up 2, PUT permissions/trial/guest": (201, "")})
-
-
-ALL = (provisioning, guest_permissions)

@@ -9,11 +9,10 @@ from pathlib import Path
 from typing import Any
 from urllib.request import urlopen
 
-from servers import Lab, send, settles
-
 from harness import brokers, install, rabbitmq
 from harness.cache import Tool
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, from_conda, until
+from peers.from_rabbitmq.servers import Lab, send, settles
 
 HERE = Path(__file__).resolve().parent
 POM = HERE.parents[1] / "clients" / "amqp" / "java" / "pom.xml"
@@ -106,8 +105,3 @@ def spring(lab: Lab) -> None:
     home, server = SPRING.ready(), lab.open()
     lines = output("java", *install.JVM_OPTIONS, "-cp", f"{home}:{home}/lib/*", "Delayed", f"amqp://127.0.0.1:{server.amqp}")
     expect("the messages", lines.replace("-", "").splitlines(), ["after 1000: 1000", "after 3000: 3000"])
-
-
-ALL = (rabbitmqadmin, flower, spring)
-# These are installed before a run loses its network.
-NEEDS = {flower: FLOWER, spring: SPRING}

@@ -108,7 +108,7 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "from-rabbitmq",
-        about: "an import and the management API beside RabbitMQ, and its tools (needs micromamba)",
+        about: "an import and the management API beside RabbitMQ, and its tools (root, micromamba)",
         needs: &[&PYTHON],
         run: || pytest::full("peers/test_from_rabbitmq.py"),
     },
@@ -234,13 +234,13 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "amqp10",
-        about: "Qpid JMS, Proton and rhea, also on Artemis and RabbitMQ (needs micromamba)",
+        about: "Qpid JMS, Proton and rhea, also on Artemis and RabbitMQ (root, micromamba)",
         needs: &[&PYTHON],
         run: || pytest::full("clients/test_amqp10.py"),
     },
     &Step {
         name: "stomp",
-        about: "the clients of STOMP, also on RabbitMQ (needs micromamba)",
+        about: "the clients of STOMP, also on RabbitMQ (root, micromamba)",
         needs: &[&PYTHON],
         run: || pytest::full("clients/test_stomp.py"),
     },

@@ -1,15 +1,13 @@
-"""Compares our Avro code with Apache Avro's Java library on random pairs of schemas. Any difference fails the run.
+"""Compares our Avro code with Apache Avro's Java library on random pairs of schemas.
 
 Both sides must agree on which texts are schemas, on how they print, and on whether the reader can read the writer.
 We must also decode a payload that Java wrote, and encode its JSON again.
 """
 
-import argparse
 import json
 import re
 import shutil
 import subprocess
-import sys
 import tempfile
 import time
 from collections import Counter
@@ -17,14 +15,11 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-HERE = Path(__file__).resolve().parent
-sys.path.insert(0, str(HERE.parents[1]))
-
-from generate import Author, places, word
-
 from harness import install
 from harness.cache import Tool
+from peers.avro.generate import Author, places, word
 
+HERE = Path(__file__).resolve().parent
 # The shortest examples of each kind of difference that a run prints.
 SHOWN_MAX = 3
 # We report only so many breaks.
@@ -103,14 +98,8 @@ def difference(question: Line, java: Line, ours: Line) -> str | None:
     return None
 
 
-def main() -> int:
-    """Returns 0 if nothing differs."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--pairs", type=int, default=100_000, help="how many pairs to compare (default: %(default)s)")
-    parser.add_argument("--seed", type=int, default=1, help="another seed gives other pairs (default: %(default)s)")
-    options = parser.parse_args()
-    if options.pairs < 1:
-        parser.error("--pairs must be at least 1")
+def compare(pairs: int, seed: int) -> dict[str, int]:
+    """Counts the differences of each kind, and prints their shortest examples."""
     directory = JAVA.ready()
     java_command = ["java", *install.JVM_OPTIONS, "-cp", f"{directory}/classes:{directory}/lib/*", "Verdicts"]
     our_command = ["cargo", "run", "--quiet", "--locked", "-p", "walser-schemas", "--example", "avro_verdicts"]
@@ -118,7 +107,7 @@ def main() -> int:
     counts: Counter[str] = Counter()
     differences: dict[str, list[str]] = {}
     with tempfile.TemporaryDirectory() as folder:
-        questions = write(Path(folder, "java"), (Author(f"{options.seed} {it}").question() for it in range(options.pairs)))
+        questions = write(Path(folder, "java"), (Author(f"{seed} {it}").question() for it in range(pairs)))
         javas = ask(java_command, questions)
         with_payloads = (it | {"payload": java.get("payload")} for it, java in zip(read(questions), read(javas), strict=True))
         answers = ask(our_command, write(Path(folder, "ours"), with_payloads))
@@ -130,11 +119,7 @@ def main() -> int:
                 differences.setdefault(kind, []).append(f"  asked: {question}\n  Java:  {java}\n  we:    {ours}\n")
     for kind, examples in differences.items():
         print(f"{len(examples)} times, {kind}:", *sorted(examples, key=len)[:SHOWN_MAX], sep="\n")
-    print(f"{options.pairs} pairs in {time.monotonic() - started:.0f} s:",
+    print(f"{pairs} pairs in {time.monotonic() - started:.0f} s:",
           ", ".join(f"{count} {what}" for what, count in sorted(counts.items())) + ",",
           f"{sum(map(len, differences.values()))} differences")
-    return 1 if differences else 0
-
-
-if __name__ == "__main__":
-    sys.exit(main())
+    return {kind: len(examples) for kind, examples in differences.items()}

@@ -1,0 +1,1 @@
+"""The scenarios for STOMP, and their clients."""

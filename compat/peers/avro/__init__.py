@@ -1,0 +1,1 @@
+"""Our Avro code beside Apache Avro's."""
