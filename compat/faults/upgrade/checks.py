@@ -10,7 +10,7 @@ from typing import NamedTuple
 from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from faults.upgrade.load import COMPACTED, GROUP, PLAIN, TRANSACTIONAL, Load, Place, Record, place_of, record_of
-from faults.upgrade.nodes import STUCK_SECONDS, Node, Stuck
+from faults.upgrade.nodes import STUCK_SECONDS, Stuck, UpgradableNode
 from harness import history
 
 # Base offset, length, attributes and the number of records in the header of a batch.
@@ -83,8 +83,8 @@ def _read(consumer: Consumer, places: list[Place]) -> dict[Place, list[Record]]:
 
 
 def _doubled(place: Place, log: list[Record]) -> list[Finding]:
-    values = [(it.value, it.offset) for it in log if it.value is not None]
-    return _some("doubled", place, "records are there more than once", history.compare([], values).doubled)
+    values = [it.value for it in log if it.value is not None]
+    return _some("doubled", place, "records are there more than once", history.doubled(values))
 
 
 def _complete(place: Place, acknowledged: list[Record], log: list[Record]) -> list[Finding]:
@@ -111,7 +111,7 @@ def _compacted(place: Place, acknowledged: list[Record], log: list[Record]) -> l
     return findings
 
 
-def stored(load: Load, nodes: list[Node]) -> list[Finding]:
+def stored(load: Load, nodes: list[UpgradableNode]) -> list[Finding]:
     """Compares the files of nodes that have stopped. A node that only claims to be in sync shows here."""
     places = [place for writer in load.writers for place in writer.acknowledged]
     places += sorted({("__consumer_offsets", int(folder.name.rpartition("-")[2]))
