@@ -59,6 +59,8 @@ pub struct App {
     pub(crate) openapi: LazyLock<String, Box<dyn FnOnce() -> String + Send>>,
     pub(crate) workers: Arc<Semaphore>,
     pub(crate) is_leaving: AtomicBool,
+    /// Whether a probe has found all replicas of this node in sync.
+    pub(crate) has_caught_up: AtomicBool,
     pub(crate) tasks: Tasks,
 }
 

@@ -62,6 +62,7 @@ impl Server {
             })),
             workers: Arc::new(Semaphore::new(WORKERS_MAX)),
             is_leaving: AtomicBool::new(false),
+            has_caught_up: AtomicBool::new(false),
             tasks: Tasks::default(),
             gateway,
         });

@@ -279,6 +279,10 @@ pub(crate) struct StartArgs {
     /// keep their protocol. It also sets allow.insecure.listeners.
     #[arg(long)]
     pub(crate) insecure: bool,
+    /// Create this file when the node is removed from its cluster, and refuse to start while it exists. So a supervisor
+    /// that restarts the node does not join it anew.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) removal_marker: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]

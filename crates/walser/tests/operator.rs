@@ -17,3 +17,4 @@ mod publishers;
 mod recovery;
 mod retention;
 mod secured;
+mod supervised;

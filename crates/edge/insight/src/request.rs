@@ -37,6 +37,8 @@ pub enum InsightRequest {
     Remains(String),
     /// [`access::copies`]
     Copies,
+    /// [`health::can_restart`]
+    CanRestart(Option<i32>),
 }
 
 impl AdminRequest for InsightRequest {
@@ -56,6 +58,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Copies => json(&access::copies(&agent)),
             InsightRequest::Check => json(&health::check(&agent).await),
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
+            InsightRequest::CanRestart(node) => json(&health::can_restart(&agent, node).await),
             InsightRequest::Receive(token, next) => {
                 json(&subscriptions::receive(&agent, token, next).await)
             }

@@ -49,16 +49,36 @@ pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
     Ok(typed("text/plain", "ok\n".into()))
 }
 
-pub(crate) async fn ready(call: Call, (): ()) -> Result<Response> {
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Readiness {
+    /// Whether it also fails until the node's replicas have caught up after its start.
+    #[serde(default)]
+    caught_up: bool,
+}
+
+pub(crate) async fn ready(call: Call, Query(wanted): Query<Readiness>) -> Result<Response> {
     let leaving = call.app.is_leaving.load(Ordering::Relaxed).then_some("The node is stopping.");
     match (call.gateway().slowness(), leaving.or_else(|| call.gateway().obstacle())) {
         (Some(hung), Some(_)) if hung.is_critical => Err(Code::Unavailable.says(hung.summary)),
         (_, Some(reason)) => Err(Code::Unavailable.says(reason)),
+        (_, None) if wanted.caught_up && !has_caught_up(&call) => {
+            Err(Code::Unavailable.says("Replicas of the node have not caught up since its start."))
+        }
         (Some(slow), None) => {
             Ok(typed("text/plain", format!("ok\nwarning: {}\n", slow.summary).into()))
         }
         (None, None) => live(call, ()).await,
     }
+}
+
+/// Stays true once it is, so that a replica that lags later does not take the node out of a load balancer.
+fn has_caught_up(call: &Call) -> bool {
+    let flag = &call.app.has_caught_up;
+    if !flag.load(Ordering::Relaxed) && insight::health::is_in_sync(call.gateway()) {
+        flag.store(true, Ordering::Relaxed);
+    }
+    flag.load(Ordering::Relaxed)
 }
 
 pub(crate) async fn dashboard(call: Call, (): ()) -> Result<Response> {

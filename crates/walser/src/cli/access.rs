@@ -1,6 +1,7 @@
 //! `walser user ...`, `walser acl ...` and `walser quota ...`
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use broker::access::{APPS, Action, NAMES, ResourceKind, SCHEMAS, SUBJECTS};
 use clap::{ArgGroup, Args, Subcommand};
@@ -18,6 +19,9 @@ pub(crate) enum UserVerb {
         /// End the user's connections on all nodes, and its delegation tokens. Use it if the old password has leaked.
         #[arg(long)]
         disconnect: bool,
+        /// Create the user if it is missing.
+        #[arg(long, conflicts_with = "disconnect")]
+        create: bool,
         #[command(flatten)]
         args: PasswordArgs,
     },
@@ -44,6 +48,9 @@ pub(crate) struct PasswordArgs {
     /// Read the password from standard input. Without it, a new password is random and is printed.
     #[arg(long)]
     pub(crate) password_stdin: bool,
+    /// Read the password from the first line of this file.
+    #[arg(long, value_name = "FILE", conflicts_with = "password_stdin")]
+    pub(crate) password_file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) of: UserArgs,
 }

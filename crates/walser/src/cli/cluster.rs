@@ -52,6 +52,10 @@ pub(crate) struct CheckArgs {
     #[arg(long, value_name = "NODE")]
     #[expect(clippy::option_option, reason = "clap's way to make the value of an option optional")]
     pub(crate) can_stop: Option<Option<i32>>,
+    /// For the hook before a restart: ignore what no wait can change, such as a partition with one replica. Succeed if the
+    /// node is no member, or if no broker answers for 15 seconds.
+    #[arg(long, requires = "can_stop")]
+    pub(crate) stop_hook: bool,
     /// Ask again for up to this many seconds.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
     pub(crate) wait: u64,
@@ -86,10 +90,13 @@ pub(crate) struct RebalanceArgs {
     pub(crate) remote: Remote,
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(crate) struct RemoveNodeArgs {
     /// The node's id.
     pub(crate) node: i32,
+    /// Remove every node with this id or a higher one, the highest first. Succeeds if there is none.
+    #[arg(long, conflicts_with = "no_wait")]
+    pub(crate) and_higher: bool,
     /// Remove it at once, even if no other node is in sync for some partition.
     #[arg(long)]
     pub(crate) force: bool,

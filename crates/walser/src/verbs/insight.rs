@@ -23,6 +23,8 @@ use crate::output::{self, Rows};
 /// A view may wait so long for nodes that do not answer.
 const VIEW_WITHIN: Duration = Duration::from_secs(40);
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
+/// After so long without an answer, a stop hook assumes that the whole cluster stops.
+const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 async fn ask<T: DeserializeOwned>(remote: &Remote, request: InsightRequest) -> Result<T, Failure> {
     Node::reach(remote).await?.administer_within(request, VIEW_WITHIN).await
@@ -331,8 +333,20 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
 #[env::boxed(?Send)]
 pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let until = Deadline::after(Duration::from_secs(args.wait));
+    let mut silence = Deadline::after(SILENCE_MAX);
     let Verdict { good, problems, warnings } = loop {
         let outcome = judge(args).await;
+        let meaning = outcome.as_ref().err().map(|failure| failure.meaning);
+        if meaning != Some(ExitMeaning::Unreachable) {
+            silence = Deadline::after(SILENCE_MAX);
+        }
+        if args.stop_hook && meaning == Some(ExitMeaning::NotFound) {
+            break Verdict { good: "the node is no member".to_owned(), ..Verdict::default() };
+        }
+        if args.stop_hook && silence.has_passed() {
+            break Verdict { good: "no broker answers".to_owned(), ..Verdict::default() };
+        }
+
         let may_change = match &outcome {
             Ok(verdict) => !verdict.problems.is_empty(),
             Err(failure) => {
@@ -395,8 +409,12 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     let warnings = down.chain(slow.map(ToString::to_string)).collect();
 
     if let Some(asked) = args.can_stop {
-        let (id, problems): (i32, _) =
-            node.administer_within(InsightRequest::CanStop(asked), VIEW_WITHIN).await?;
+        let request = if args.stop_hook {
+            InsightRequest::CanRestart(asked)
+        } else {
+            InsightRequest::CanStop(asked)
+        };
+        let (id, problems): (i32, _) = node.administer_within(request, VIEW_WITHIN).await?;
         return Ok(Verdict { good: format!("node {id} can stop"), problems, warnings });
     }
     let findings: Vec<Finding> = node.administer_within(InsightRequest::Check, VIEW_WITHIN).await?;

@@ -121,7 +121,7 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
              Any Kafka client connects to {address}.\n"
         ))?;
         nodes::print_console(console)?;
-        start::until_stopped(running, signals).await
+        start::until_stopped(running, signals, None).await
     });
     shown.map(|()| None)
 }

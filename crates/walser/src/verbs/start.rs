@@ -4,7 +4,7 @@ mod listen;
 pub(crate) mod moved;
 
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use broker::config::{BrokerConfig, Format, Settings, Source};
@@ -31,6 +31,13 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let began = env.clock.monotonic();
     let config = configuration(args, &env)?;
+    if let Some(marker) = args.removal_marker.as_ref().filter(|path| env.disk.exists(path)) {
+        return Err(Failure::failed(format!(
+            "this node was removed from its cluster; to join it anew, delete {}",
+            marker.display()
+        )));
+    }
+
     crate::logging::set_json(config.logs_json());
     warn_of(&config);
     for (setting, bytes) in config.settings().lowered_defaults() {
@@ -69,7 +76,7 @@ pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
         let program = output::program();
         let bootstrap = bootstrap(&running);
         output::print(&format!("next       {program} topic create hello{bootstrap}\n"))?;
-        until_stopped(running, signals).await
+        until_stopped(running, signals, args.removal_marker.as_deref()).await
     });
 
     if outcome.is_err() {
@@ -93,10 +100,11 @@ fn advise(failure: Failure) -> Failure {
 pub(crate) async fn until_stopped(
     running: Running,
     mut signals: StopSignals,
+    removal_marker: Option<&Path>,
 ) -> Result<(), Failure> {
     tokio::select! {
         () = signals.asked() => {}
-        () = running.removed() => tracing::warn!("this node was removed from its cluster; starting it again joins it anew"),
+        () = running.removed() => note_removal(removal_marker),
         // Nothing can be synced, and the other nodes take over as soon as the process ends.
         error = running.failed() => return Err(error.into()),
     }
@@ -109,6 +117,21 @@ pub(crate) async fn until_stopped(
     running.stop().await?;
     tracing::info!("stopped");
     Ok(())
+}
+
+fn note_removal(marker: Option<&Path>) {
+    let Some(marker) = marker else {
+        tracing::warn!("this node was removed from its cluster; starting it again joins it anew");
+        return;
+    };
+
+    tracing::warn!("this node was removed from its cluster");
+    let env = Env::system();
+    let written =
+        std::path::absolute(marker).and_then(|path| env.disk.replace(&path, b"removed\n"));
+    if let Err(error) = written {
+        tracing::error!(%error, "cannot create the removal marker; a restart joins this node anew");
+    }
 }
 
 /// Prepares the process, and starts the threads that serve connections.

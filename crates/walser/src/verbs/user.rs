@@ -20,29 +20,46 @@ use crate::output::{self, Rows};
 /// Anything longer is a file that was piped in by mistake.
 const PASSWORD_BYTES_MAX: usize = 1024;
 
+/// Which user a command sets the password of.
+#[derive(Clone, Copy)]
+enum Expected {
+    New,
+    Existing,
+    Either,
+}
+
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
-        UserVerb::Create(args) => set_password(&args, true, false).await,
-        UserVerb::Password { args, disconnect } => set_password(&args, false, disconnect).await,
+        UserVerb::Create(args) => set_password(&args, Expected::New, false).await,
+        UserVerb::Password { args, disconnect, create } => {
+            let expected = if create { Expected::Either } else { Expected::Existing };
+            set_password(&args, expected, disconnect).await
+        }
         UserVerb::List(remote) => list(&remote).await,
         UserVerb::Delete(Previewed { args, dry_run }) => delete(&args, dry_run).await,
         UserVerb::Key(args) => key(&args).await,
     }
 }
 
-async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> Result<(), Failure> {
+async fn set_password(
+    args: &PasswordArgs,
+    expected: Expected,
+    disconnects: bool,
+) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
-    let given = args.password_stdin.then(read_password).transpose()?;
+    let given = given_password(args)?;
+    let is_random = given.is_none();
     let cluster = connect(remote).await?;
     let admin = Admin::new(&cluster);
-    match (admin.users().await?.contains_key(name), is_new) {
-        (true, true) => {
+    let is_new = !admin.users().await?.contains_key(name);
+    match (is_new, expected) {
+        (false, Expected::New) => {
             return Err(Failure::failed(format!(
                 "user '{name}' exists; 'walser user password' changes its password"
             )));
         }
-        (false, false) => return Err(unknown(name)),
+        (true, Expected::Existing) => return Err(unknown(name)),
         _ => {}
     }
 
@@ -61,7 +78,7 @@ async fn set_password(args: &PasswordArgs, is_new: bool, disconnects: bool) -> R
         admin.set_password(name, hash, Some(&password)).await?;
     }
 
-    let shown = (!args.password_stdin).then(|| password.expose_text());
+    let shown = is_random.then(|| password.expose_text());
     let done = if is_new { "created" } else { "changed the password of" };
     let more = shown.map(|it| format!("password  {it}\n")).unwrap_or_default();
     report(
@@ -112,8 +129,7 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
 /// A login tells the salt, and the key follows from that and the password.
 async fn key(args: &PasswordArgs) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
-    let password =
-        args.password_stdin.then(read_password).transpose()?.or_else(credentials::password);
+    let password = given_password(args)?.or_else(credentials::password);
     let as_user = Credentials { user: Some(name.clone()), ..remote.credentials.clone() };
     let (env, login) = credentials::resolve(&as_user, password)?;
     let login =
@@ -129,17 +145,32 @@ async fn key(args: &PasswordArgs) -> Result<(), Failure> {
     report(remote, &json!({"user": name, "key": key}), &format!("{key}\n"))
 }
 
-/// The first line of standard input, without its line end or a byte-order mark.
-fn read_password() -> Result<Secret, Failure> {
+/// The password in the file or on standard input, if an option says that it is there.
+fn given_password(args: &PasswordArgs) -> Result<Option<Secret>, Failure> {
+    if args.password_stdin {
+        return read_password(std::io::stdin().lock(), "standard input").map(Some);
+    }
+
+    let Some(path) = &args.password_file else { return Ok(None) };
+    let env = env::Env::system();
+    let bytes = env
+        .disk
+        .read(path, 2 * PASSWORD_BYTES_MAX as u64)
+        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
+    read_password(bytes.as_slice(), "the file").map(Some)
+}
+
+/// The first line of `input`, without its line end or a byte-order mark.
+fn read_password(input: impl BufRead, source: &str) -> Result<Secret, Failure> {
     let mut line = String::new();
-    let read = std::io::stdin().lock().take(2 * PASSWORD_BYTES_MAX as u64).read_line(&mut line);
+    let read = input.take(2 * PASSWORD_BYTES_MAX as u64).read_line(&mut line);
     let password = line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
     if read.is_err()
         || password.contains('\0')
         || !(1..=PASSWORD_BYTES_MAX).contains(&password.len())
     {
         return Err(Failure::usage(format!(
-            "standard input needs a password: one line of UTF-8 with 1 to {PASSWORD_BYTES_MAX} bytes"
+            "{source} needs a password: one line of UTF-8 with 1 to {PASSWORD_BYTES_MAX} bytes"
         )));
     }
     Ok(Secret::new(password))

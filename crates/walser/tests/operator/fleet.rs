@@ -41,6 +41,8 @@ pub struct Fleet {
     pub settings: Vec<&'static str>,
     /// Whether the metadata is on a disk of its own.
     pub has_metadata_apart: bool,
+    /// Whether the nodes start with `--removal-marker`.
+    pub marks_removals: bool,
     sandbox: Sandbox,
 }
 
@@ -60,6 +62,7 @@ impl Fleet {
             sets_ids: true,
             settings: Vec::new(),
             has_metadata_apart: false,
+            marks_removals: false,
             sandbox: Sandbox::new("fleet"),
         }
     }
@@ -104,6 +107,10 @@ impl Fleet {
         if self.has_metadata_apart {
             let dir = self.sandbox.path(&format!("metadata-{node}"));
             command.args(["--set", &format!("metadata.log.dir={}", dir.display())]);
+        }
+
+        if self.marks_removals {
+            command.arg("--removal-marker").arg(self.sandbox.path(&format!("removed-{node}")));
         }
 
         let id = self.sets_ids.then(|| format!("node.id={node}"));

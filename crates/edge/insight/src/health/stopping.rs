@@ -2,16 +2,55 @@
 
 use broker::access::{Action, Resource};
 use broker::{Level, NodeId};
-use gateway::{Agent, Result, no_such};
+use gateway::{Agent, Gateway, Result, no_such};
 
 use crate::nodes::{NodeRequest, ask_all};
 
 /// The partitions that an answer names.
 const NAMED_MAX: usize = 10;
 
+/// Which reasons against a stop count.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Counted {
+    All,
+    /// Only those that end when the other nodes are up and in sync.
+    Temporary,
+}
+
 /// Returns the node, which is this one by default, and what speaks against stopping it. That holds for one node at a time.
-#[env::boxed]
 pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
+    reasons_against_stop(agent, node, Counted::All).await
+}
+
+/// Like [`can_stop`], without the reasons that no wait can end, such as a partition with one replica.
+pub async fn can_restart(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
+    reasons_against_stop(agent, node, Counted::Temporary).await
+}
+
+/// Whether all replicas of this node are in sync, except those that have no leader or that a move is adding.
+#[must_use]
+pub fn is_in_sync(gateway: &Gateway) -> bool {
+    let node = gateway.node();
+    let image = gateway.image();
+    for topic in image.topics() {
+        for (number, partition) in (0_i32..).zip(&topic.partitions) {
+            let is_new =
+                topic.reassignments.get(&number).is_some_and(|it| !it.origin.contains(&node));
+            let is_behind = partition.replicas.contains(&node) && !partition.isr.contains(&node);
+            if is_behind && !is_new && partition.leader.is_some() {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+#[env::boxed]
+async fn reasons_against_stop(
+    agent: &Agent,
+    node: Option<i32>,
+    counted: Counted,
+) -> Result<(i32, Vec<String>)> {
     agent.require_for_cluster(Action::Describe)?;
     let gateway = agent.gateway();
     // This node may not have heard yet of a replica that fell out of sync.
@@ -29,7 +68,7 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
     let mut reasons = Vec::new();
     let mut others = 0;
     let left = voters.iter().filter(|it| stays(it.node)).count();
-    if 2 * left <= voters.len() {
+    if 2 * left <= voters.len() && (counted == Counted::All || voters.len() > 2) {
         reasons.push(format!(
             "Only {left} of {} voters would be left, which is no majority.",
             voters.len()
@@ -43,7 +82,8 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
             let needed =
                 config.as_ref().map_or(1, |it| it.min_in_sync(topic.factor(number))).max(1);
             let left = partition.isr.iter().filter(|it| stays(**it)).count();
-            if left >= needed {
+            let has_all_others = left + 1 >= partition.replicas.len();
+            if left >= needed || (counted == Counted::Temporary && has_all_others) {
                 continue;
             }
             match reasons.len() < NAMED_MAX && agent.may(Action::Describe, Resource::topic(&topic.name)) {

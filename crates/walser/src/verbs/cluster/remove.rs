@@ -15,6 +15,33 @@ use crate::verbs::recover::Node;
 const KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
+    let nodes = if args.and_higher { nodes_from(args).await? } else { vec![args.node] };
+    if nodes.is_empty() {
+        eprintln!("the cluster has no node with the id {} or a higher one", args.node);
+    }
+
+    for node in nodes {
+        remove(&RemoveNodeArgs { node, ..args.clone() }).await?;
+    }
+    Ok(())
+}
+
+/// The members whose ids are at least that in `args`, the highest first.
+async fn nodes_from(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
+    let cluster = connect(&args.remote).await?;
+    let admin = Admin::new(&cluster);
+    let members = admin.nodes().await?.brokers;
+    let mut nodes: Vec<i32> =
+        members.iter().map(|(broker, _)| broker.id).filter(|id| *id >= args.node).collect();
+    if nodes.len() == members.len() {
+        return Err(Failure::usage(format!("no node has a lower id than {}", args.node)));
+    }
+
+    nodes.sort_unstable_by_key(|id| std::cmp::Reverse(*id));
+    Ok(nodes)
+}
+
+async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = args.node;
     let admin = Admin::new(&cluster);

@@ -1,0 +1,65 @@
+//! What a supervisor without a shell needs: probes, stop hooks, and commands that it can repeat.
+
+use crate::operator::fleet::{Fleet, until};
+use crate::support::Sandbox;
+
+#[test]
+fn a_stop_hook_waits_only_for_what_can_change() {
+    let mut fleet = Fleet::of(3, &[]);
+    fleet.out(1, "topic create single --partitions 3 --replication-factor 1");
+    fleet.out(1, "topic create triple --replication-factor 3");
+    fleet.until_whole(1, 3);
+    assert_eq!(fleet.run(1, "cluster check --can-stop 2").code, 1);
+    fleet.out(1, "cluster check --can-stop 2 --stop-hook --wait 30");
+    assert_eq!(fleet.out(1, "cluster check --can-stop 7 --stop-hook"), "the node is no member\n");
+
+    fleet.stop(3);
+    assert_eq!(fleet.run(1, "cluster check --can-stop 2 --stop-hook").code, 1);
+    assert_eq!(
+        fleet.out(3, "cluster check --can-stop --stop-hook --wait 40"),
+        "no broker answers\n"
+    );
+}
+
+#[test]
+fn a_restarted_node_is_ready_once_it_is_in_sync() {
+    let mut fleet = Fleet::of(3, &[]);
+    fleet.out(1, "topic create t --replication-factor 3");
+    fleet.stop(3);
+    fleet.write(1, "t", 0..1000);
+
+    fleet.start(&[3]);
+    until("node 3 is ready", || fleet.get(3, "/readyz?caught_up=true").starts_with("HTTP/1.1 200"));
+    assert_eq!(fleet.status(3)["under_replicated_partitions"], serde_json::json!([]));
+}
+
+#[test]
+fn surplus_nodes_leave_and_stay_away() {
+    let mut fleet = Fleet::joining(&[1, 2, 3]);
+    fleet.marks_removals = true;
+    fleet.start(&[1, 2, 3, 4, 5]);
+    fleet.out(1, "topic create single --partitions 5 --replication-factor 1");
+    fleet.write(1, "single", 0..10);
+    assert_eq!(fleet.run(1, "cluster remove 1 --and-higher").code, 2);
+
+    assert_eq!(fleet.out(1, "cluster remove 4 --and-higher"), "removed node 5\nremoved node 4\n");
+    assert_eq!(fleet.ended(4), Some(0));
+    let again = fleet.refused(4);
+    assert!(again.code == 1 && again.err.contains("was removed"), "{again:?}");
+
+    fleet.until_whole(1, 3);
+    assert_eq!(fleet.out(1, "cluster remove 4 --and-higher"), "");
+    fleet.until_holds(1, "single", 0..10);
+}
+
+#[test]
+fn a_user_is_set_from_a_file_whether_it_exists_or_not() {
+    let fleet = Fleet::of(1, &[]);
+    let sandbox = Sandbox::new("password");
+    let file = sandbox.write("password", "correct-horse\n");
+    let line = format!("user password app --password-file {}", file.display());
+
+    assert_eq!(fleet.run(1, &line).code, 5);
+    assert_eq!(fleet.out(1, &format!("{line} --create")), "created user 'app'\n");
+    assert_eq!(fleet.out(1, &format!("{line} --create")), "changed the password of user 'app'\n");
+}
