@@ -410,7 +410,9 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
 
     if let Some(asked) = args.can_stop {
         let request = if args.stop_hook {
-            InsightRequest::CanRestart(asked)
+            // Kubernetes expands no variables in the command of a hook.
+            let own = std::env::var("WALSER_NODE_ID").ok().and_then(|id| id.parse::<i32>().ok());
+            InsightRequest::CanRestart(asked.or(own))
         } else {
             InsightRequest::CanStop(asked)
         };
