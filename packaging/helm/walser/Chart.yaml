@@ -1,0 +1,9 @@
+apiVersion: v2
+name: walser
+description: A cluster of Walser, with TLS and logins
+type: application
+version: 0.5.0
+appVersion: "0.5.0"
+# A pod has its number in a label since 1.28.
+kubeVersion: ">=1.28.0-0"
+keywords: [kafka, amqp, mqtt, nats, stomp, rocketmq, messaging]
