@@ -18,3 +18,4 @@ mod publishers;
 mod recovery;
 mod retention;
 mod secured;
+mod supervised;

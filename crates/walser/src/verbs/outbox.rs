@@ -2,7 +2,8 @@
 
 use env::Env;
 use outbox::{
-    Address, Columns, Database, InstalledOutbox, Options, OutboxError, Refused, Setup, Status, Table,
+    Address, Columns, Database, InstalledOutbox, Options, OutboxError, Refused, Setup, Status,
+    Table,
 };
 use serde_json::json;
 

@@ -126,7 +126,7 @@ fn run_one_broker(
              Any Kafka client connects to {address}.\n"
         ))?;
         nodes::print_console(console)?;
-        start::until_stopped(running, signals).await
+        start::until_stopped(running, signals, None).await
     });
     shown.map(|()| None)
 }

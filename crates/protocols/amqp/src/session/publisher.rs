@@ -26,7 +26,9 @@ use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
 use crate::driver::denials::RouteCheck;
-use crate::driver::round::{MissCause, Report, Round, check_keys, keys_of, parse_reply_address, route};
+use crate::driver::round::{
+    MissCause, Report, Round, check_keys, keys_of, parse_reply_address, route,
+};
 use crate::driver::traffic::Event;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};

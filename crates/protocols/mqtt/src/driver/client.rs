@@ -129,7 +129,12 @@ impl ShardClient {
     }
 
     /// Sends a request to the leader of shard `number`, with leader epochs if all nodes can read them, and unwraps the reply.
-    async fn at_shard(&self, number: i32, request: Request, patience: RequestDeadlines) -> Result<Reply> {
+    async fn at_shard(
+        &self,
+        number: i32,
+        request: Request,
+        patience: RequestDeadlines,
+    ) -> Result<Reply> {
         let request =
             if self.node().image().knows(Level::CONTRACT) { request.dated() } else { request };
         let place = (SESSIONS_TOPIC.into(), number);

@@ -113,7 +113,11 @@ impl Inspect for Sessions {
 
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
                 if spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
-                    DeliveryStatus::new(reader, State::Skipped, "the share began after this message")
+                    DeliveryStatus::new(
+                        reader,
+                        State::Skipped,
+                        "the share began after this message",
+                    )
                 } else {
                     DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, spot).await }
                 }

@@ -6,7 +6,7 @@ mod mosquitto;
 use std::os::unix::ffi::OsStringExt;
 
 use mqtt::admin::request::MqttRequest;
-use mqtt::machine::{Branch, Census, RetainedMessage, Page, Subscription, Summary};
+use mqtt::machine::{Branch, Census, Page, RetainedMessage, Subscription, Summary};
 use serde_json::{Value, json};
 
 use self::args::{ClientArgs, ListClientsArgs, MqttVerb, RetainedArgs, TreeArgs};
