@@ -21,7 +21,7 @@ PACKAGES = [
 FOLDERS = [
     "clients/amqp", "clients/stomp", "peers/avro", "peers/from_rabbitmq", "peers/random_programs", "packages/release", "packages/site",
     *(f"../examples/{it}" for it in ("alarm-clock", "auction", "bank", "course-reminder", "once", "sensors")),
-    "../bench/scripts", "../packaging/python/walser",
+    "../bench/scripts", "../packaging/python/walser", "../packaging/python/pack_wheel.py",
 ]
 # Tests need no types, so only ruff reads them.
 TESTS = [str(it.relative_to(COMPAT)) for pattern in ("test_*.py", "*/test_*.py") for it in COMPAT.glob(pattern)]

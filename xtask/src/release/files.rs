@@ -15,9 +15,6 @@ pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// The file with the licences of others.
 const NOTICES: &str = "NOTICES";
 
-/// Writes a wheel's RECORD, and packs it.
-const WHEEL_TOOL: &str = "wheel==0.45.1";
-
 /// For each shell: its file in the archive, and where Debian wants it.
 const COMPLETIONS: [(&str, &str, &str); 3] = [
     ("bash", "walser.bash", "usr/share/bash-completion/completions/walser"),
@@ -103,39 +100,18 @@ impl Release<'_> {
         output(pack.env("SOURCE_DATE_EPOCH", self.time)).map(drop)
     }
 
-    /// pip puts the binary beside the other programs of its environment. It is static, so any C library will do.
+    /// `pack_wheel.py` says why maturin does not pack it.
     fn wheel(&self, archive: &Path) -> Result<()> {
-        let stage = self.stage("wheel")?;
-        let name = self.architecture.name;
-        copy_files(&self.root.join("packaging/python/walser"), &stage.join("walser"))?;
-        copy(&self.dist.binary, &stage.join(format!("walser-{VERSION}.data/scripts/walser")))?;
+        let project = self.root.join("packaging/python");
+        let tools = self.stage("wheel-tools")?;
+        done(Command::new("python3").args(["-m", "venv"]).arg(&tools))?;
 
-        let info = stage.join(format!("walser-{VERSION}.dist-info"));
-        for file in ["LICENSE", NOTICES] {
-            copy(&archive.join(file), &info.join("licenses").join(file))?;
-        }
+        let mut pip = Command::new(tools.join("bin/pip"));
+        output(pip.args(["install", "-r"]).arg(project.join("requirements.txt")))?;
 
-        let metadata = format!(
-            "Metadata-Version: 2.4\nName: walser\nVersion: {VERSION}\nRequires-Python: >=3.10\n\
-             Summary: A broker for clients of Kafka, RocketMQ, MQTT, AMQP, STOMP, NATS and HTTP, with a pytest fixture\n\
-             License-File: LICENSE\nLicense-File: {NOTICES}\nClassifier: Framework :: Pytest\n"
-        );
-        write(&info.join("METADATA"), &metadata)?;
-
-        let tags = ["manylinux_2_17", "musllinux_1_1"]
-            .map(|it| format!("Tag: py3-none-{it}_{name}\n"))
-            .concat();
-        write(
-            &info.join("WHEEL"),
-            &format!("Wheel-Version: 1.0\nGenerator: xtask\nRoot-Is-Purelib: false\n{tags}"),
-        )?;
-        write(&info.join("entry_points.txt"), "[pytest11]\nwalser = walser.pytest_plugin\n")?;
-
-        let tool = self.stage("wheel-tool")?;
-        done(Command::new("python3").args(["-m", "venv"]).arg(&tool))?;
-        output(Command::new(tool.join("bin/pip")).args(["install", WHEEL_TOOL]))?;
-        let mut pack = Command::new(tool.join("bin/wheel"));
-        pack.arg("pack").arg(stage).arg("--dest-dir").arg(self.folder);
+        let mut pack = Command::new(tools.join("bin/python"));
+        pack.arg(project.join("pack_wheel.py"));
+        pack.arg(archive).arg(self.architecture.name).arg(self.folder);
         output(pack.env("SOURCE_DATE_EPOCH", self.time)).map(drop)
     }
 
@@ -172,7 +148,7 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     fs::copy(from, to).map(drop).with_context(|| from.display().to_string())
 }
 
-/// Leaves out the folders in it, such as Python's caches.
+/// Leaves out the folders in it.
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
     for entry in fs::read_dir(from)? {
         let entry = entry?;
