@@ -346,6 +346,12 @@ const STEPS: &[&Step] = &[
         },
     },
     &Step {
+        name: "pip",
+        about: "pip install from a clone, a git URL and an sdist, and the inbox without the binary",
+        needs: &[&PYTHON],
+        run: || pytest::without_broker("packages/test_python.py"),
+    },
+    &Step {
         name: "portable",
         about: "the tests, with the system calls that are used on macOS",
         needs: &[],
