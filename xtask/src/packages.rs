@@ -16,12 +16,16 @@ pub(crate) struct Program {
 pub(crate) const BUILDAH: Program = Program { name: "buildah", package: "buildah" };
 /// libFuzzer is compiled from its source.
 pub(crate) const CXX: Program = Program { name: "c++", package: "g++" };
+pub(crate) const DEBOOTSTRAP: Program =
+    Program { name: "/usr/sbin/debootstrap", package: "debootstrap" };
 pub(crate) const DPKG: Program = Program { name: "dpkg-deb", package: "dpkg" };
 /// It makes the network of a cluster.
 pub(crate) const IP: Program = Program { name: "ip", package: "iproute2" };
 pub(crate) const CHROMIUM: Program =
     Program { name: "chromium-headless-shell", package: "chromium-headless-shell" };
 pub(crate) const NPM: Program = Program { name: "npm", package: "npm" };
+pub(crate) const NSPAWN: Program = Program { name: "systemd-nspawn", package: "systemd-container" };
+pub(crate) const PGREP: Program = Program { name: "pgrep", package: "procps" };
 pub(crate) const PYTHON: Program = Program { name: "python3", package: "python3" };
 pub(crate) const SYSTEMD: Program = Program { name: "systemd-analyze", package: "systemd" };
 pub(crate) const VALGRIND: Program = Program { name: "valgrind", package: "valgrind" };

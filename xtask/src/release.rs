@@ -12,13 +12,13 @@ use anyhow::{Context, Result, bail, ensure};
 
 use self::files::{Release, VERSION};
 use crate::dist::{Architecture, Dist, done, output};
-use crate::packages::{self, BUILDAH, DPKG, PYTHON};
+use crate::packages::{self, BUILDAH, DEBOOTSTRAP, DPKG, NSPAWN, PGREP, PYTHON};
 use crate::tidy;
 
 const HELP: &str = "cargo xtask release [--check] [--arch x86_64|aarch64] [--profile PROFILE] [--tag TAG] [--dirty]
 
 Makes an archive, a Debian package, a container image and a Python wheel in target/release-files.
-  --check    installs each of them outside the checkout, and sends a first record
+  --check    installs each of them outside the checkout, and sends a first record (needs root or sudo)
   --arch     only this architecture (default: both). The other machine's needs Rust's standard library for it
   --profile  Cargo's profile (default: dist)
   --tag      fails unless the tag is v and the version
@@ -67,6 +67,10 @@ pub fn run(arguments: &[String]) -> Result<ExitCode> {
     // Before the first build, which takes long.
     architectures.iter().try_for_each(|it| it.prepare())?;
     packages::install(&[&BUILDAH, &DPKG, &PYTHON])?;
+    if checks {
+        packages::install(&[&DEBOOTSTRAP, &NSPAWN, &PGREP])?;
+    }
+
     let folder = root.join("target/release-files");
     files::empty(&folder)?;
 

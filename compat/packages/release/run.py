@@ -20,9 +20,9 @@ QUICKSTART = ["quickstart", "--exit", "--records", "100", "--port", "0"]
 AS_ROOT = [] if os.geteuid() == 0 else ["sudo", "-n"]
 
 
-def run(*command: str | Path, cwd: Path) -> str:
+def run(*command: str | Path, cwd: Path, seconds: int = 600) -> str:
     """The output of a command that has to succeed."""
-    done = subprocess.run(command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=600, check=False)
+    done = subprocess.run(command, cwd=cwd, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=seconds, check=False)
     if done.returncode:
         sys.exit(f"{' '.join(map(str, command))} ended with {done.returncode}:\n{done.stdout}{done.stderr}")
     return done.stdout
@@ -49,22 +49,15 @@ def archive(file: Path, work: Path) -> None:
 
 
 def debian_package(file: Path, work: Path) -> None:
-    """Lets dpkg install it into an empty root, and remove it again."""
-    root = work / "root"
-    (root / "var/lib/dpkg").mkdir(parents=True)
-    # The scripts would tell this machine's systemd.
-    run("dpkg-deb", "--raw-extract", file, "unpacked", cwd=work)
-    for script in ("postinst", "prerm", "postrm"):
-        run("sh", "-n", work / "unpacked/DEBIAN" / script, cwd=work)
-        (work / "unpacked/DEBIAN" / script).unlink()
-    run("dpkg-deb", "-Znone", "--build", "unpacked", "plain.deb", cwd=work)
-    dpkg = ["dpkg", f"--root={root}", f"--log={work / 'log'}", "--force-not-root", "--force-architecture", "--force-bad-path"]
-    run(*dpkg, "--install", "plain.deb", cwd=work)
-    demand(root, "usr/share/man/man1/walser.1.gz", "usr/share/bash-completion/completions/walser")
-    if "ExecStart=/usr/bin/walser start" not in (root / "usr/lib/systemd/system/walser.service").read_text():
+    """Looks at its files. `debian.py` then installs it in a clean root, if it is for this machine."""
+    run("dpkg-deb", "--raw-extract", file, ".", cwd=work)
+    demand(work, "usr/share/man/man1/walser.1.gz", "usr/share/bash-completion/completions/walser")
+    if "ExecStart=/usr/bin/walser start" not in (work / "usr/lib/systemd/system/walser.service").read_text():
         sys.exit("the unit does not start the package's binary")
-    run(*emulator(file), root / "usr/bin/walser", *QUICKSTART, cwd=work)
-    run(*dpkg, "--remove", "walser", cwd=work)
+    run(*emulator(file), work / "usr/bin/walser", *QUICKSTART, cwd=work)
+
+    if not emulator(file):
+        run(*AS_ROOT, sys.executable, "-B", HERE / "debian.py", file, cwd=work, seconds=1800)
 
 
 def image(file: Path, work: Path) -> None:
@@ -86,9 +79,11 @@ def image(file: Path, work: Path) -> None:
 
 def wheel(file: Path, work: Path) -> None:
     """Installs it into a new environment, and runs a user's tests there."""
+    with zipfile.ZipFile(file) as files:
+        files.extractall(work / "unpacked")
+    demand(work / "unpacked", "*.dist-info/licenses/LICENSE", "*.dist-info/licenses/NOTICES", "walser/py.typed")
     if emulator(file):
-        with zipfile.ZipFile(file) as files:
-            binary = Path(files.extract(next(it for it in files.namelist() if it.endswith("/scripts/walser")), work))
+        [binary] = work.glob("unpacked/*.data/scripts/walser")
         binary.chmod(0o755)
         run(*emulator(file), binary, *QUICKSTART, cwd=work)
         return
