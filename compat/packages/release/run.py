@@ -81,7 +81,7 @@ def wheel(file: Path, work: Path) -> None:
     """Installs it into a new environment, and runs a user's tests there."""
     with zipfile.ZipFile(file) as files:
         files.extractall(work / "unpacked")
-    demand(work / "unpacked", "*.dist-info/licenses/LICENSE", "*.dist-info/licenses/NOTICES", "walser/py.typed")
+    demand(work / "unpacked", "*.dist-info/licenses/LICENSE", "*.dist-info/licenses/NOTICES")
     if emulator(file):
         [binary] = work.glob("unpacked/*.data/scripts/walser")
         binary.chmod(0o755)
