@@ -22,7 +22,7 @@ PACKAGES = [
 FOLDERS = [
     "clients/amqp", "peers/random_programs", "packages/release", "packages/site",
     *(f"../examples/{it}" for it in ("alarm-clock", "auction", "bank", "course-reminder", "once", "sensors")),
-    "../bench/scripts", "../packaging/python/walser",
+    "../bench/scripts", "../packaging/python/walser", "../packaging/python/pack_wheel.py",
 ]
 # Tests need no types, so only ruff reads them.
 TESTS = [str(it.relative_to(COMPAT)) for pattern in ("test_*.py", "*/test_*.py") for it in COMPAT.glob(pattern)]
