@@ -149,9 +149,9 @@ fn check_091(data: &[u8]) {
 fn check_1(data: &[u8]) {
     let _ = (v1::frames::frame(data), v1::types::Value::read(&mut Reader(data)).map(|it| it.write(&mut Vec::new())));
     if let Ok(received) = v1::message::Received::parse(data) {
-        let message = received.routed(("e", "k"), Some("origin"), 0);
+        let message = received.routed("e", "k", Some("origin"), 0);
         let payload = [&v1::message::head_of(&message, 1, false), message.body].concat();
-        let again = v1::message::Received::parse(&payload).map(|it| it.routed(("e", "k"), None, 0).body.to_vec());
+        let again = v1::message::Received::parse(&payload).map(|it| it.routed("e", "k", None, 0).body.to_vec());
         assert!(payload.len() > limits::SECTIONS_BYTES_MAX || again.as_deref() == Ok(message.body));
     }
     // A Kafka producer can put any bytes into the header with the sections.
