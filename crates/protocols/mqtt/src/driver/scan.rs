@@ -93,7 +93,7 @@ async fn step(
     let epoch = remote.epoch(id);
     let from = match need(remote, mapped) {
         ScanNeed::Cut(known_epoch) => {
-            let Cut { end, epoch } = remote.cut(mapped.id, known_epoch).await?;
+            let EpochBoundary { end, epoch } = remote.cut(mapped.id, known_epoch).await?;
             remote.sessions.change(|shard, _, changes| {
                 if shard.epoch(id) == Some(known_epoch) {
                     shard.rewind(id, end, epoch, changes);
