@@ -207,10 +207,12 @@ async fn outcome<T>(
     answer.unwrap_or_else(|_| Err(Error::Unknown("The connection was lost.".to_owned())))
 }
 
+/// Fails if a name is longer than a subject may be, or does not pass `is_valid`.
 fn check_name(name: &str, is_valid: fn(&str) -> bool) -> Result<(), Error> {
-    match name.len() <= SUBJECT_BYTES_MAX && is_valid(name) {
-        true => Ok(()),
-        false => Err(Error::InvalidName(name.to_owned())),
+    if name.len() <= SUBJECT_BYTES_MAX && is_valid(name) {
+        Ok(())
+    } else {
+        Err(Error::InvalidName(name.to_owned()))
     }
 }
 

@@ -94,6 +94,7 @@ impl Hub {
 }
 
 impl Shared {
+    /// Accepts connections without end, and serves each in its own task. Those beyond `CONNECTIONS_MAX` are closed at once.
     async fn accept(self: Arc<Shared>, mut socket: Socket) {
         let mut connections = JoinSet::new();
         loop {

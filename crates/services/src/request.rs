@@ -122,6 +122,7 @@ impl Bus {
         }
     }
 
+    /// Sends a request with the headers in `block` and the task's call chain, and decodes the reply's JSON or its error.
     async fn exchange<R: DeserializeOwned>(
         &self,
         subject: &str,

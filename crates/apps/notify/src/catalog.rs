@@ -71,10 +71,11 @@ impl NotifyAgent {
         let catalog = ledgers.catalog();
         let visible =
             Vec::from_iter(catalog.apps().filter(|it| self.may_on_app(Action::Describe, &it.name)));
-        let asking = ledgers
-            .partitions()
-            .filter(|_| !visible.is_empty())
-            .map(|it| ledgers.at(it, Request::Figures));
+        if visible.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let asking = ledgers.partitions().map(|it| ledgers.at(it, Request::Figures));
         for reply in futures_util::future::try_join_all(Vec::from_iter(asking)).await? {
             let Reply::Figures(of_apps) = reply else { return Err(unexpected()) };
             for (app, more) in of_apps {

@@ -291,8 +291,9 @@ impl Subscriber {
             items.extend(notice);
         }
 
+        let has_next_page = has_more || messages.len() > 0;
         Ok(Inbox {
-            next: items.last().filter(|_| has_more || messages.len() > 0).map(|it| it.position),
+            next: if has_next_page { items.last().map(|it| it.position) } else { None },
             items,
             unread,
         })

@@ -234,6 +234,7 @@ pub(crate) fn all<M, V>(
 }
 
 impl Message {
+    /// Converts a stored message to the view that its application gets. `None` if the catalog no longer has its template.
     pub(crate) fn of(
         catalog: &Catalog,
         user: &str,
@@ -297,6 +298,7 @@ impl From<ledger::Delivery> for Delivery {
 }
 
 impl Notice {
+    /// Renders a stored message as a notice for its user. `None` if it is not sent, or if the catalog no longer has its template.
     pub(crate) fn of(
         catalog: &Catalog,
         id: Id,
@@ -327,6 +329,7 @@ impl Notice {
 }
 
 impl Upcoming {
+    /// Converts a stored message to a preview with its title and due time. `None` if the catalog no longer has its template.
     pub(crate) fn of(
         catalog: &Catalog,
         id: Id,

@@ -64,7 +64,9 @@ impl RegistryAgent {
 
         let outcome = Box::pin(self.carry_out(call)).await;
         let result = outcome.as_ref().map_or_else(|it| it.error_code, |_| Code(200));
-        if let Some((name, subject)) = change.filter(|_| result != Code::DENIED) {
+        if let Some((name, subject)) = change
+            && result != Code::DENIED
+        {
             let result =
                 if outcome.is_ok() { "ok".to_owned() } else { format!("error {}", result.0) };
             self.gateway().guard().changed(self.caller(), name, &subject, &result);
@@ -290,6 +292,7 @@ impl RegistryAgent {
         self.require_subjects(&subjects).map(|()| (bundle, uses))
     }
 
+    /// Deletes one version of a subject, softly unless `permanent` is set. Returns its number.
     async fn delete_version(
         &self,
         subject: String,
@@ -297,7 +300,7 @@ impl RegistryAgent {
         permanent: bool,
     ) -> Result<Value, Refusal> {
         self.require_subject(Action::Delete, &subject)?;
-        // The router may repeat the request, and the latest version would be another one by then.
+        // The router may repeat the request, and the latest version would be another one by then. So look up its number first.
         let shown = if permanent { Shown::All } else { Shown::Live };
         let version = match which {
             Which::Number(number) => number,

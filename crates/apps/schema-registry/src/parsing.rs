@@ -42,7 +42,8 @@ impl RegistryAgent {
         if !leader::exists(&self.client) {
             return Ok(None);
         }
-        match self.bundle(mark, true, REGISTRY_WAIT).await {
+        let with_imports = true;
+        match self.bundle(mark, with_imports, REGISTRY_WAIT).await {
             Ok((bundle, _)) => self.work(move || parse_stored(&bundle)).await.map(Some),
             Err(refusal) if refusal.error_code == Code::NO_SCHEMA => Ok(None),
             Err(refusal) => Err(refusal),
@@ -195,7 +196,7 @@ fn parse_submitted(
     let context = json!([format.name(), sorted, imported, metadata]);
     let digest = digest_of(&context, &schema.identity());
     let declared = (format == Format::Protobuf).then(|| digest_of(&context, &submitted.identity()));
-    let written_out = schema.written_out().filter(|_| !references.is_empty());
+    let written_out = if references.is_empty() { None } else { schema.written_out() };
     let written_out =
         written_out.map(|it| digest_of(&json!([format.name(), [], {}, metadata]), &it));
     let guid = submission
@@ -208,7 +209,7 @@ fn parse_submitted(
     let id = submission.id.unwrap_or(0).max(0);
     let definition = Definition {
         id,
-        guid: guid.filter(|_| id > 0),
+        guid: if id > 0 { guid } else { None },
         schema_type: format,
         references,
         metadata,
@@ -237,9 +238,13 @@ fn breaks(
     new: &Schema,
     Earlier { stamp: Stamp { level, .. }, versions }: &Earlier,
 ) -> Result<Vec<String>, Refusal> {
+    if !level.is_backward() && !level.is_forward() {
+        return Ok(Vec::new());
+    }
+
     let mut messages = Vec::new();
     let mut budget = Budget::default();
-    for (number, bundle) in versions.iter().filter(|_| level.is_backward() || level.is_forward()) {
+    for (number, bundle) in versions {
         let old = parse_stored(bundle)?.schema;
         let directions = [
             (

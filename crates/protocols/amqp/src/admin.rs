@@ -72,7 +72,8 @@ pub(crate) fn type_name(is_quorum: bool) -> &'static str {
 impl AmqpAgent {
     /// Opens a connection to a virtual host for an operator's request.
     pub(crate) fn operate(&self, host: &str) -> Result<HostConnection> {
-        self.clone().connect_as(host, true)
+        let is_operator = true;
+        self.clone().connect_as(host, is_operator)
     }
 
     pub(crate) fn sees_queue(&self, host: &str, name: &str) -> bool {
@@ -231,7 +232,9 @@ impl AmqpAgent {
     pub async fn delete_queue(&self, host: &str, name: &str) -> Result<i64> {
         let connection = self.operate(host)?;
         connection.queue(name, Action::Delete)?;
-        connection.delete_queue(name, false, false).await
+        let if_unused = false;
+        let if_empty = false;
+        connection.delete_queue(name, if_unused, if_empty).await
     }
 
     /// Deletes an exchange with its bindings.

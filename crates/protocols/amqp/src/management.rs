@@ -91,6 +91,7 @@ async fn answer(call: Call, body: Bytes) -> Result<Response> {
 }
 
 impl Request {
+    /// Passes a request of RabbitMQ's management API to its handler, by the method and the segments of the path.
     #[rustfmt::skip]
     async fn serve(&self, method: &str, path: &[&str]) -> Result<Response> {
         match (method, path) {

@@ -90,6 +90,7 @@ fn number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
 }
 
 impl DispatchInfo {
+    /// Reads what dispatching needs from a record: the size of its body, its expiry, its priority and the hash of its group.
     pub(crate) fn of(record: &Record<'_>) -> DispatchInfo {
         let mut info = DispatchInfo {
             bytes: record.value.map_or(0, <[u8]>::len).try_into().unwrap_or(0),
@@ -153,10 +154,12 @@ impl<'a> Message<'a> {
         more: &[(&str, String)],
     ) {
         // RabbitMQ counts the TTL from the end of a delay. JMS counts it from the time of sending.
-        let born =
-            self.due_ms.filter(|_| properties.header("x-delay").is_some()).map_or(now, Timestamp);
+        let ttl_start = match self.due_ms {
+            Some(due_ms) if properties.header("x-delay").is_some() => Timestamp(due_ms),
+            _ => now,
+        };
         let expires =
-            expiration_ms(properties).ok().flatten().map(|ms| born.plus_ms(ms).0.to_string());
+            expiration_ms(properties).ok().flatten().map(|ms| ttl_start.plus_ms(ms).0.to_string());
         let priority = properties.priority.filter(|it| *it > 0).map(|it| it.to_string());
         let due = self.due_ms.map(|it| it.to_string());
         let deaths = (self.deaths > 0).then(|| self.deaths.to_string());
@@ -239,9 +242,10 @@ impl<'a> Message<'a> {
             }
         }
 
-        let odd_key = record.key.filter(|_| short(record.key).is_none());
+        // The record has no valid AMQP properties, so they are derived from it.
+        let unusable_key = if short(record.key).is_none() { record.key } else { None };
         Message {
-            properties: foreign_properties(record, timestamp, odd_key).into(),
+            properties: foreign_properties(record, timestamp, unusable_key).into(),
             sections: None,
             blind_keys: None,
             ..message

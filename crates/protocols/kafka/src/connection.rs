@@ -129,7 +129,8 @@ impl Connection {
                 // Woken when other replies free memory, when a parked request is answered, or when the
                 // peer reads.
                 self.input.shrink();
-                return self.sleep(context, false);
+                let is_reading = false;
+                return self.sleep(context, is_reading);
             }
 
             if self.input.has_frame() {

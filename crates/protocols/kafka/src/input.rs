@@ -125,6 +125,7 @@ impl Input {
         self.grant.shrink(counted(self.allocated));
     }
 
+    /// Reads from the socket into the buffer, once the memory budget allows it. Returns the number of bytes, or 0 at the end.
     fn poll_read(
         &mut self,
         context: &mut Context<'_>,

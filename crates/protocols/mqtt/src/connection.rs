@@ -133,6 +133,7 @@ impl From<gateway::Error> for End {
     }
 }
 
+/// The reason code and the text for a client whose connection the broker ends.
 fn fault_of(eviction: Eviction) -> Fault {
     match eviction {
         Eviction::TakenOver => {

@@ -101,7 +101,8 @@ fn first_word(line: &str) -> (&str, &str) {
 pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, String> {
     let mut translation = Translation::default();
     let mut options = Options::default();
-    translation.read_options(text, &mut options, files, true)?;
+    let may_include = true;
+    translation.read_options(text, &mut options, files, may_include)?;
     if lines(text).any(|(_, line)| first_word(line).0 == "pattern")
         || lines(text).all(|(_, line)| ["user", "topic"].contains(&first_word(line).0))
     {
@@ -154,14 +155,11 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
     if options.listeners.iter().any(|(_, has_tls)| !has_tls)
         || (options.listeners.is_empty() && translation.needs_login)
     {
-        translation.notes.push(match translation.needs_login {
-            true => {
-                "a listener has no TLS, so anybody on the network can read its passwords".to_owned()
-            }
-            false => {
-                "as in Mosquitto, anybody who reaches a listener can read and write all MQTT names"
-                    .to_owned()
-            }
+        translation.notes.push(if translation.needs_login {
+            "a listener has no TLS, so anybody on the network can read its passwords".to_owned()
+        } else {
+            "as in Mosquitto, anybody who reaches a listener can read and write all MQTT names"
+                .to_owned()
         });
         translation.settings.push("allow.insecure.listeners=true".to_owned());
     }
@@ -331,7 +329,7 @@ impl Translation {
                         .split('/')
                         .map(|it| if it.contains("%u") || it.contains("%c") { "+" } else { it });
                     self.add_rules(
-                        user.filter(|_| word == "topic").unwrap_or(WILDCARD),
+                        if word == "topic" { user.unwrap_or(WILDCARD) } else { WILDCARD },
                         access,
                         &Vec::from_iter(levels).join("/"),
                     );

@@ -106,9 +106,9 @@ impl NatsAgent {
             self.audit("DeleteService", pattern, router.declare(pattern, None).await)?;
         }
 
-        let shards =
-            image.topic(ACTORS_TOPIC).filter(|_| purges).map_or(0, |it| it.partitions.len());
-        for number in (0..).take(shards) {
+        let shards_to_purge =
+            if purges { image.topic(ACTORS_TOPIC).map_or(0, |it| it.partitions.len()) } else { 0 };
+        for number in (0..).take(shards_to_purge) {
             let purge = || async move {
                 let node = router
                     .leader_of(number)

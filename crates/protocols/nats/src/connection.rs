@@ -142,22 +142,28 @@ impl ClientConnection {
         self.write(context)
     }
 
-    /// Reads and carries out operations, until the socket is empty, the session pauses, or the task's turn is over.
+    /// Reads and carries out operations, until the socket is empty or the session pauses, which means that an operation has to finish
+    /// before the next may begin. After `READS_MAX` reads it wakes itself and returns, so that other tasks get to run.
     fn read(&mut self, context: &mut Context<'_>) -> Result<(), End> {
+        // Operations are carried out straight from the input buffer, so no decoded request needs memory of the budget.
+        let request_bytes = 0;
+
         for _ in 0..READS_MAX {
             if self.session.is_paused(context) {
-                self.input.settle(0, false);
+                let is_reading = false;
+                self.input.settle(request_bytes, is_reading);
                 self.reset_timeouts();
                 return Ok(());
             }
 
-            let (used, next) = self.session.perform_all(self.input.bytes());
-            if used > 0 {
-                self.input.take(used);
+            let (used_bytes, next) = self.session.perform_all(self.input.bytes());
+            if used_bytes > 0 {
+                self.input.take(used_bytes);
                 self.reset_timeouts();
             }
             self.session.end_round();
-            self.input.settle(0, true);
+            let is_reading = true;
+            self.input.settle(request_bytes, is_reading);
 
             let Next::Operation { len_max } = next? else { break };
             if self.session.pause.is_some() {
@@ -165,7 +171,7 @@ impl ClientConnection {
             }
 
             let budget = self.listener_info.gateway.budget();
-            if self.input.poll_room(context, budget, 0, len_max).is_pending() {
+            if self.input.poll_room(context, budget, request_bytes, len_max).is_pending() {
                 return Ok(());
             }
             match self.input.poll_fill(context, &mut self.stream) {
@@ -309,7 +315,8 @@ impl ClientConnection {
         let has_changed = std::mem::take(&mut outbox.queued.lock().has_changed);
         if has_changed {
             let address = client.agent().caller().address();
-            let info = self.listener_info.info(address, options.payload_max, true);
+            let is_admitted = true;
+            let info = self.listener_info.info(address, options.payload_max, is_admitted);
             self.session.write_line(&info);
         }
     }

@@ -107,7 +107,10 @@ impl Client {
         &self.agent
     }
 
-    /// Publishes a message. Its subscribers are woken by [`Client::end_round`]. A request to the broker runs as a pause.
+    /// Publishes a message. Its subscribers are woken by [`Client::end_round`].
+    ///
+    /// A request to the broker itself, whose subject begins with `OWN`, is returned as a [`Pause`]: a future that the connection has to
+    /// await before its next operation.
     pub fn publish(&mut self, message: Message<'_>) -> std::result::Result<Option<Pause>, Refusal> {
         let Client { agent, client, round, published, backlog, .. } = self;
         let Message { subject, reply, .. } = message;
@@ -141,7 +144,7 @@ impl Client {
             return Ok(None);
         }
 
-        // A worker that answers such a request would end a call of somebody else.
+        // Reply and callback subjects must not be reserved ones, or a worker's answer would end a call of somebody else.
         if is_reserved(reply) || callbacks(&message).flatten().any(is_reserved) {
             return Err(Refusal::DeniedReply);
         }
@@ -170,7 +173,8 @@ impl Client {
                 let message = Message { headers: &headers, ..message };
 
                 let is_received = router.route(&table, message, Audience::Workers, round);
-                router.count(pattern, 1, (!is_received).into());
+                let (calls, errors) = (1, u64::from(!is_received));
+                router.count(pattern, calls, errors);
                 if !is_received {
                     reply_status(&table, headers::NO_RESPONDERS, round);
                 }
@@ -197,7 +201,9 @@ impl Client {
                     return Ok(None);
                 };
 
-                client.is_known.fetch_or(options.per == Per::Session, Relaxed);
+                // A shard that keeps an actor for this connection has to be told when the connection ends.
+                let has_session_actor = options.per == Per::Session;
+                client.is_known.fetch_or(has_session_actor, Relaxed);
                 drop(table);
                 let principal = client.who.principal.clone();
                 router.call(Call { actor, caller, principal, message: message.owned() }, round);
@@ -380,8 +386,8 @@ fn authorize_publish(
             )
     };
 
-    let is_own = subject.starts_with(OWN);
-    if !is_own && !may_write(subject) {
+    let is_to_broker = subject.starts_with(OWN);
+    if !is_to_broker && !may_write(subject) {
         return Err(deny(agent, Action::Write, subject));
     }
 
@@ -395,8 +401,12 @@ fn authorize_publish(
         let needs_permission = is_answered_by_broker || table.services.of(target).is_some();
         !needs_permission || may_write(target)
     };
-    if may_name(reply, is_service || is_own)
-        && callbacks(message).all(|callback| callback.is_some_and(|it| may_name(it, false)))
+    let may_name_callback = |target: &str| {
+        let is_answered_by_broker = false;
+        may_name(target, is_answered_by_broker)
+    };
+    if may_name(reply, is_service || is_to_broker)
+        && callbacks(message).all(|callback| callback.is_some_and(may_name_callback))
     {
         return Ok(());
     }

@@ -53,7 +53,8 @@ impl Shared {
 
         let producers: Vec<_> = producers.collect();
         let (name, commands) = producers.get(self.random.below(producers.len()))?;
-        let message = to_message(half, topic, name, false);
+        let all_keys = false;
+        let message = to_message(half, topic, name, all_keys);
         let hidden = HiddenHandle {
             partition: half.partition,
             offset: half.offset,

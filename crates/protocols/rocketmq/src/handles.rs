@@ -24,6 +24,7 @@ pub(crate) struct Receipt {
 }
 
 impl Receipt {
+    /// Parses a receipt handle. The name of a lite topic may follow it, after a slash.
     pub(crate) fn parse(text: &str) -> Result<Receipt> {
         let (text, lite_topic) = text.split_once('/').map_or((text, None), |it| (it.0, Some(it.1)));
         lite_topic.map(check_lite_topic).transpose()?;

@@ -28,6 +28,7 @@ pub(super) struct Instance {
 }
 
 impl Instance {
+    /// Prepares an activation of the actor `key`. Its `first` message shows whether the subject chooses the actor.
     pub(super) fn new(
         listing: Arc<Listing>,
         key: &str,
@@ -36,9 +37,10 @@ impl Instance {
         mailbox: mpsc::UnboundedReceiver<Box<Owned>>,
     ) -> Instance {
         let pattern = &listing.filter;
-        let own_filter = match key_of(pattern, &first.subject) == Some(key) {
-            true => Some(pattern.replacen('*', key, 1)),
-            false => (key == "-").then(|| pattern.clone()),
+        let own_filter = if key_of(pattern, &first.subject) == Some(key) {
+            Some(pattern.replacen('*', key, 1))
+        } else {
+            (key == "-").then(|| pattern.clone())
         };
         let bus = listing.bus.clone();
         let key = key.to_owned();

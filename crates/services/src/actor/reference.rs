@@ -23,9 +23,10 @@ impl Bus {
     /// The actor with a key. The key is one token of a subject, and replaces the pattern's only wildcard.
     #[must_use]
     pub fn actor<A: Actor>(&self, key: &str) -> ActorRef<A> {
-        let subject = match key.contains('.') || !A::PATTERN.contains('*') {
-            true => Err(Error::InvalidName(key.to_owned())),
-            false => Ok(A::PATTERN.replacen('*', key, 1)),
+        let subject = if key.contains('.') || !A::PATTERN.contains('*') {
+            Err(Error::InvalidName(key.to_owned()))
+        } else {
+            Ok(A::PATTERN.replacen('*', key, 1))
         };
         ActorRef { bus: self.clone(), subject, actor: PhantomData }
     }
@@ -42,9 +43,10 @@ impl<A: Actor> ActorRef<A> {
     ///
     /// A call of a durable actor is repeated under one id until the bus's timeout, and one result is accepted.
     pub async fn call(&self, call: &A::Call) -> Result<A::Reply, Error> {
-        match A::IS_DURABLE {
-            true => self.call_with_id(&random_name(self.bus.env()), call).await,
-            false => self.bus.request(self.subject()?, call).await,
+        if A::IS_DURABLE {
+            self.call_with_id(&random_name(self.bus.env()), call).await
+        } else {
+            self.bus.request(self.subject()?, call).await
         }
     }
 

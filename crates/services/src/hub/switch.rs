@@ -101,7 +101,8 @@ impl Switch {
         group: Option<&str>,
     ) -> Result<(), &'static str> {
         let route = self.table.subscribe(connection, sid, filter, group)?;
-        if let Some(route) = route.filter(|_| group.is_none())
+        if let Some(route) = route
+            && group.is_none()
             && self.is_timed(filter)
             && !self.timers.join(filter, Some(route), self.now_ms(), &mut self.table)
         {

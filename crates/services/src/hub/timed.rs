@@ -50,9 +50,11 @@ impl Timers {
         now_ms: i64,
         table: &mut Table,
     ) -> bool {
-        let has_others = table.router.exactly(subject).plain().nth(1).is_some();
-        if let Some(timer) = self.timers.get(subject).filter(|_| has_others) {
-            subscriber.zip(timer.last.as_ref()).inspect(|it| table.deliver(it.0, &it.1.view()));
+        let has_other_subscribers = table.router.exactly(subject).plain().nth(1).is_some();
+        if has_other_subscribers && let Some(timer) = self.timers.get(subject) {
+            if let (Some(route), Some(last)) = (subscriber, &timer.last) {
+                table.deliver(route, &last.view());
+            }
             return true;
         }
 

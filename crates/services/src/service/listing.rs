@@ -31,6 +31,7 @@ struct Figures {
 }
 
 impl Listing {
+    /// Describes a service that starts now. Its name is made of the words in `filter`, joined by hyphens.
     pub(super) fn new(bus: &Bus, filter: &str) -> Listing {
         let words = filter.split(|it: char| !it.is_ascii_alphanumeric() && it != '_');
         let name = format!("{:.128}", Vec::from_iter(words.filter(|it| !it.is_empty())).join("-"));

@@ -42,6 +42,7 @@ pub(crate) fn channel(env: &Env, keys: &str) -> Arc<Channel> {
     load(env, &format!("[c]\napps = ['*']\n{keys}")).unwrap().get("c").unwrap().clone()
 }
 
+/// A sample notice for tests.
 pub(crate) fn notice() -> Notice {
     Notice {
         id: "0123456789abcdef01234567".to_owned(),

@@ -70,6 +70,7 @@ impl<'a> Table<'a> {
         self.get(key).map(list).transpose()
     }
 
+    /// Reads an optional integer setting, which has to lie in `range`.
     pub(crate) fn number(
         &self,
         key: &str,

@@ -41,6 +41,7 @@ impl Webhook {
         retries: &["5s", "5m", "30m", "2h", "5h", "10h", "10h"],
     };
 
+    /// Builds a webhook channel from its settings: the URL and the signing secrets. It keeps up to `parallel` idle connections.
     pub(crate) fn read(table: &Table<'_>, parallel: usize) -> Result<Webhook, String> {
         let url = table.url("url", WEB, "the URL that receives the notices")?;
         let secrets = table.list("secrets")?.filter(|it| (1..=KEYS_MAX).contains(&it.len()));

@@ -49,6 +49,7 @@ impl WeChat {
         retries: &["5s", "1m", "5m", "1h"],
     };
 
+    /// Builds a WeChat channel from its settings. An error is a text for the operator.
     pub(crate) fn read(table: &Table<'_>) -> Result<WeChat, String> {
         let base_url = table.base_url(
             "url",

@@ -94,6 +94,7 @@ impl SubAssign for Figures {
 }
 
 impl Slot {
+    /// Stores `bytes`, the encoding of `message`, with a summary of its state and deliveries that can be read without decoding.
     pub fn new(id: Id, message: &Message, bytes: &[u8]) -> Slot {
         let (time, stage) = match message.state {
             State::Waiting => (message.due, Stage::Waiting),

@@ -83,7 +83,9 @@ impl<'b> Visit<'_, 'b> {
         // repeated.
         if !self.account.is_empty() {
             for (template, _) in decisions().filter(|(_, accepts)| !accepts) {
-                self.note_if_changed(|visit| visit.apply(template, false, answers, !number));
+                let accepts = false;
+                let other_number = !number;
+                self.note_if_changed(|visit| visit.apply(template, accepts, answers, other_number));
             }
         }
         if accepted.contains(&true) || self.account.is_empty() {
@@ -193,7 +195,7 @@ impl<'b> Visit<'_, 'b> {
     /// Returns the credit of a message that is not sent.
     pub fn refund(&mut self, message: &Message) {
         if self.template(message.template).is_ok_and(|it| it.latest.kind == ConsentKind::OneTime) {
-            let item = message.item.as_deref().filter(|_| message.is_paid_by_item);
+            let item = if message.is_paid_by_item { message.item.as_deref() } else { None };
             self.credit(message.template, item, ConsentKind::OneTime, message.created);
         }
     }

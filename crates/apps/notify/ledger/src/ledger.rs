@@ -157,7 +157,8 @@ impl Ledger {
             self.timers.change(key, None, account.wake);
             self.audiences.extend(consents.iter().map(|it| (it.audience(), key.clone())));
             for slot in &account.slots {
-                self.enqueue(key, slot, true);
+                let adds = true;
+                self.enqueue(key, slot, adds);
             }
             self.count(key, Figures::default(), account.figures(key));
         }

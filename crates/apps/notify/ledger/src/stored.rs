@@ -207,7 +207,7 @@ impl Progress {
 
     /// When the outcome of a running attempt counts as lost.
     pub(crate) fn attempt_end(self) -> Option<i64> {
-        self.next().filter(|_| matches!(self, Progress::Trying { .. }))
+        if matches!(self, Progress::Trying { .. }) { self.next() } else { None }
     }
 
     /// Whether the channel has given up, so that a person may resend it.
@@ -249,9 +249,14 @@ impl fmt::Display for Id {
 impl FromStr for Id {
     type Err = ();
 
+    /// Parses an id from exactly 24 hexadecimal digits.
     fn from_str(text: &str) -> Result<Id, ()> {
-        let is_plain = text.len() == 24 && text.bytes().all(|it| it.is_ascii_hexdigit());
-        let number = u128::from_str_radix(text, 16).ok().filter(|_| is_plain).ok_or(())?;
+        let is_well_formed = text.len() == 24 && text.bytes().all(|it| it.is_ascii_hexdigit());
+        if !is_well_formed {
+            return Err(());
+        }
+
+        let number = u128::from_str_radix(text, 16).map_err(drop)?;
         number.to_be_bytes().last_chunk().copied().map(Id).ok_or(())
     }
 }

@@ -59,6 +59,7 @@ impl Ledger {
 }
 
 impl Visit<'_, '_> {
+    /// Applies one request that changes the user's account. `number` identifies the request, so that a repetition can be recognized.
     pub fn carry_out(&mut self, ask: Ask, number: u64) -> Outcome {
         match ask {
             Ask::Answer(answers) => self.answer(&answers, number),
@@ -69,7 +70,8 @@ impl Visit<'_, '_> {
             Ask::Forget(template) => self.forget(template, number),
             Ask::Switch(is_on) => self.switch(is_on, number),
             Ask::Contact(email, openid) => {
-                self.require_room(false)?;
+                let grows = false;
+                self.require_room(grows)?;
                 self.head.email = email;
                 self.head.openid = openid;
                 Ok(Reply::Done)
@@ -134,9 +136,11 @@ impl Visit<'_, '_> {
         self.has_new_inbox |= slot.is_in_inbox() && old.is_none_or(|it| it.stage != slot.stage);
         self.turn.has_news |= slot.open_count > old.map_or(0, |it| it.open_count);
         if let Some(old) = old {
-            self.ledger.enqueue(&self.key, old, false);
+            let adds = false;
+            self.ledger.enqueue(&self.key, old, adds);
         }
-        self.ledger.enqueue(&self.key, &slot, true);
+        let adds = true;
+        self.ledger.enqueue(&self.key, &slot, adds);
         self.account.set(slot);
         self.write(Part::Message(id), Some(bytes));
     }
@@ -145,7 +149,8 @@ impl Visit<'_, '_> {
     pub fn remove(&mut self, test: impl Fn(&Slot) -> bool) {
         for slot in Vec::from_iter(self.account.slots.extract_if(.., |it| test(it))) {
             self.has_new_inbox |= slot.stage == Stage::Unread;
-            self.ledger.enqueue(&self.key, &slot, false);
+            let adds = false;
+            self.ledger.enqueue(&self.key, &slot, adds);
             self.write(Part::Message(slot.id), None);
         }
         self.account.slots.shrink_to_fit();

@@ -161,6 +161,8 @@ impl LedgerClient {
             .await
     }
 
+    /// Runs one step of a scan over an application's users in one partition, from the key `from`, which is empty at first. The reply has
+    /// the key for the next step, if one is needed.
     pub(crate) async fn step(
         &self,
         partition: i32,

@@ -150,7 +150,10 @@ impl Machine for HostedLedger {
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
-        self.unreadable += usize::from(!self.ledger.replay(key, value));
+        let is_readable = self.ledger.replay(key, value);
+        if !is_readable {
+            self.unreadable += 1;
+        }
     }
 
     fn begin(&mut self, now: Duration) {

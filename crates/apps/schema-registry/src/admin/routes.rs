@@ -89,6 +89,8 @@ const ROUTES: &[(&str, RouteParser)] = &[
     ("DELETE /mode/{subject}", |it| ask(RegistryCall::DeleteMode { subject: it.owner() })),
 ];
 
+/// Builds the call that checks a schema's compatibility, against the version in the path if there is one. Without `verbose`, the answer
+/// has only `is_compatible`.
 fn check(request: &Request<'_>) -> Result<Step> {
     let against = Some(request.call.name("version"))
         .filter(|it| !it.is_empty())

@@ -105,7 +105,10 @@ impl Machine for RegistryMachine {
     }
 
     fn replay(&mut self, key: &[u8], value: Option<&[u8]>, _: Option<ProducerId>) {
-        self.unreadable += usize::from(!self.registry.replay(key, value));
+        let is_readable = self.registry.replay(key, value);
+        if !is_readable {
+            self.unreadable += 1;
+        }
     }
 
     fn skip(&mut self, records: i64) {
@@ -153,7 +156,9 @@ impl Machine for RegistryMachine {
     }
 
     fn has_room(partition: &Arc<Partition>, _: Option<&Request>) -> bool {
-        !partition.lacks_replicas() && partition.log().is_ok_and(|it| it.has_room(STEP_BYTES, true))
+        let for_client = true;
+        !partition.lacks_replicas()
+            && partition.log().is_ok_and(|it| it.has_room(STEP_BYTES, for_client))
     }
 
     fn belong_together(_: &[u8], _: &[u8]) -> bool {

@@ -111,23 +111,22 @@ impl AmqpAgent {
         for acl in policy.acls().iter().filter(|it| !it.allows).filter(is_about_queues) {
             let user =
                 acl.principal.strip_prefix("User:").filter(|it| policy.users().contains_key(*it));
-            match user
-                .zip(exchanges.get(&acl.name))
-                .filter(|_| !acl.is_prefix && matches!(acl.action, Action::Read | Action::Write))
-            {
-                Some((user, name)) => {
+            let is_expressible =
+                !acl.is_prefix && matches!(acl.action, Action::Read | Action::Write);
+            match user.zip(exchanges.get(&acl.name)) {
+                Some((user, name)) if is_expressible => {
                     let open = json!({ "user": user, "vhost": *name.host, "exchange": *name.local, "write": ".*", "read": ".*" });
                     permissions.entry((user, acl.name.clone())).or_insert(open)
                         [acl.action.name()] = json!("^$");
                 }
-                None => notes.push(format!("RabbitMQ has no such denial: {acl}")),
+                _ => notes.push(format!("RabbitMQ has no such denial: {acl}")),
             }
         }
 
         let lacking = policy
             .users()
             .iter()
-            .filter(|it| it.1.values().all(|it| it.to_rabbitmq().is_none()))
+            .filter(|(_, credentials)| credentials.values().all(|it| it.to_rabbitmq().is_none()))
             .count();
         notes.extend((lacking > 0).then(|| format!("{lacking} of the users have no password in this file, because it did not come from RabbitMQ")));
         (permissions.into_values().collect(), json!(notes))

@@ -194,20 +194,23 @@ impl AmqpAgent {
         host: &str,
         is_dry_run: bool,
     ) -> Result<ImportReport> {
-        let is_known = STEPS.map(|it| it.1).iter().chain(&ACCOUNTS).any(|it| file[it].is_array());
-        Kind::Invalid.unless(is_known, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
+        let has_known_section =
+            STEPS.map(|it| it.1).iter().chain(&ACCOUNTS).any(|it| file[it].is_array());
+        Kind::Invalid.unless(has_known_section, "a definitions file is a JSON object with lists of vhosts, exchanges, queues or bindings")?;
         self.require_service()?;
         let may_alter = self.may(Action::Alter, Resource::CLUSTER);
         let mut report = ImportReport::default();
-        let mut copy = self.gateway().image().topology().clone();
-        let known = BTreeMap::from_iter(copy.policies().map(|it| (it.name.clone(), it.clone())));
+        let mut rehearsed_topology = self.gateway().image().topology().clone();
+        let existing_policies = BTreeMap::from_iter(
+            rehearsed_topology.policies().map(|it| (it.name.clone(), it.clone())),
+        );
         let policies = entries(file, "policies").iter().filter(|_| may_alter);
         let policies = policies.filter_map(|it| match Entry::read(Step::Policy, it, host) {
             Ok(Some(Entry::Policy(it))) => it.policy().ok(),
             _ => None,
         });
         let replaced = Vec::from_iter(
-            policies.filter(|new| known.get(&new.name).is_some_and(|it| **it != *new)),
+            policies.filter(|new| existing_policies.get(&new.name).is_some_and(|it| **it != *new)),
         );
 
         if may_alter {
@@ -229,8 +232,10 @@ impl AmqpAgent {
         }) {
             let all = entries(file, section).iter().map(|it| Entry::read(step, it, host));
             let outcomes: Vec<_> = if is_dry_run {
-                all.map(|parsed| parsed?.map(|entry| self.rehearse(&mut copy, &entry)).transpose())
-                    .collect()
+                all.map(|parsed| {
+                    parsed?.map(|entry| self.rehearse(&mut rehearsed_topology, &entry)).transpose()
+                })
+                .collect()
             } else {
                 let declaring = Vec::from_iter(all.map(|parsed| self.declare(parsed)));
                 stream::iter(declaring).buffered(PARALLEL_MAX).collect().await
@@ -258,7 +263,11 @@ impl AmqpAgent {
                 .map(|it| format!("the policy {} replaces another of that name", it.name.local)),
         );
         let image = self.gateway().image();
-        report_unsupported(file, if is_dry_run { &copy } else { image.topology() }, &mut report);
+        report_unsupported(
+            file,
+            if is_dry_run { &rehearsed_topology } else { image.topology() },
+            &mut report,
+        );
         Ok(report)
     }
 

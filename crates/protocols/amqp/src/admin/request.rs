@@ -63,6 +63,7 @@ pub enum AmqpRequest {
 impl AdminRequest for AmqpRequest {
     const NAME: &'static str = "routed";
 
+    /// Carries out an administrative request with the caller's permissions, and returns the outcome as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let agent = AmqpAgent::new(agent);
         match self {
@@ -88,10 +89,12 @@ impl AdminRequest for AmqpRequest {
                 json(&agent.delete_exchange(&host, &name).await)
             }
             AmqpRequest::Import(file, host) => {
-                json(&Box::pin(agent.import_definitions(&file, &host, false)).await)
+                let is_dry_run = false;
+                json(&Box::pin(agent.import_definitions(&file, &host, is_dry_run)).await)
             }
             AmqpRequest::Rehearse(file, host) => {
-                json(&Box::pin(agent.import_definitions(&file, &host, true)).await)
+                let is_dry_run = true;
+                json(&Box::pin(agent.import_definitions(&file, &host, is_dry_run)).await)
             }
             AmqpRequest::Export(host) => json(&agent.export_definitions(host.as_deref())),
             AmqpRequest::SetDefaultType(host, kind) => {

@@ -111,6 +111,7 @@ async fn bindings(call: Call, (): ()) -> Result<Json<All<BindingDefinition>>> {
     Ok(Json(All { items: agent(&call).bindings(Some(call.name("vhost")))? }))
 }
 
+/// Lists one page of a virtual host's queues. The cursor is the name of the last one, if more follow.
 async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQueues>> {
     let host = call.name("vhost");
     let count = limit(wanted.limit, 100)?;
@@ -122,10 +123,8 @@ async fn queues(call: Call, Query(wanted): Query<Queues>) -> Result<Json<AmqpQue
         agent(&call).queues(Some(host), &wanted.prefix, (host, &wanted.cursor), count + 1).await?;
     let has_more = items.len() > count;
     items.truncate(count);
-    Ok(Json(AmqpQueues {
-        cursor: items.last().filter(|_| has_more).map(|it| it.definition.name.clone()),
-        items,
-    }))
+    let cursor = if has_more { items.last().map(|it| it.definition.name.clone()) } else { None };
+    Ok(Json(AmqpQueues { cursor, items }))
 }
 
 async fn queue(call: Call, (): ()) -> Result<Json<QueueView>> {

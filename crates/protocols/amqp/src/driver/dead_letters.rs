@@ -279,7 +279,8 @@ fn add(
     let key = queue.rules.dead_letter_key.as_deref().unwrap_or(old.key);
     let properties =
         Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
-    let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
+    // The blind keys are those of the `BCC` header. A dead-letter key of the queue replaces them too.
+    let blind_keys = if queue.rules.dead_letter_key.is_none() { old.blind_keys } else { None };
     let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
 
     // A Kafka producer can put any routing keys into a record. If they are invalid, only the main key is used.
@@ -329,10 +330,11 @@ fn add(
     };
 
     // A dead letter is one record of the round. So it is delayed only if the delay applies to all its queues.
-    let mut prompt = targets.clone();
+    let mut undelayed = targets.clone();
     let number =
-        match Delay::split(image.topology(), exchange, &keys, &letter, &properties, &mut prompt) {
-            Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
+        match Delay::split(image.topology(), exchange, &keys, &letter, &properties, &mut undelayed)
+        {
+            Some(delay) if undelayed.is_empty() => delay.add(round, &letter, now, origin),
             _ => round.add(&letter, now, &properties, origin),
         };
 
@@ -340,8 +342,9 @@ fn add(
     let first_visits =
         targets.iter().filter(|target| !is_return(&image, history.added_by_broker(), target));
     round.first_visits.extend(first_visits.map(|&target| (target.id, target.clone())));
+    let is_first_attempt = missing_queues.is_empty();
     crate::metrics::DEAD_LETTERS
-        .fetch_add(missing_queues.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
+        .fetch_add(is_first_attempt.into(), std::sync::atomic::Ordering::Relaxed);
     DeadLetterOutcome::Added(number)
 }
 

@@ -502,7 +502,8 @@ impl Dispatcher {
     /// dead letters takes long.
     fn answer_deferred(&mut self) {
         for (reply, answer) in std::mem::take(&mut self.deferred) {
-            self.reply(reply, answer, true);
+            let waits_until_stored = true;
+            self.reply(reply, answer, waits_until_stored);
         }
     }
 
@@ -577,11 +578,12 @@ impl Dispatcher {
 
     /// Finishes the records whose dead letters an attempt has stored or dropped.
     fn note_attempt(&mut self, attempt: Attempt) {
-        let (done, begin_to_wait) = self.letters.finish(attempt);
-        for DeadLetter { level, offset, .. } in done {
+        // Of several failed attempts in a row, only the first is logged.
+        let (finished, is_first_failure) = self.letters.finish(attempt);
+        for DeadLetter { level, offset, .. } in finished {
             self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
         }
-        if begin_to_wait {
+        if is_first_failure {
             tracing::warn!(
                 topic = &*self.partition.id().topic,
                 "dead letters wait for a queue that is full, unavailable or not bound; they count as unacknowledged"
@@ -603,10 +605,14 @@ impl Dispatcher {
 
 /// Frees all held records, because the queue engine outlives the dispatcher.
 impl Drop for Dispatcher {
+    /// Makes the records that members hold, and those that wait to become dead letters, ready again.
     fn drop(&mut self) {
         for holder in self.members.remove_where(|_| true) {
-            self.put_back(&holder, true);
+            let counts_as_failure = true;
+            self.put_back(&holder, counts_as_failure);
         }
-        self.put_back(&self.dead_letter_holder.clone(), false);
+
+        let counts_as_failure = false;
+        self.put_back(&self.dead_letter_holder.clone(), counts_as_failure);
     }
 }

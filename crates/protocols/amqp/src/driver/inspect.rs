@@ -93,13 +93,13 @@ impl Inspect for QueueInspector {
         Box::pin(async { all })
     }
 
+    /// A test for the records of the priority level that `pending` names. `None` if its reader is no known queue, or it names no level.
     fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
-        let level: u8 = pending
-            .selector
-            .first()
-            .filter(|_| pending.reader.backlog.kind == "queue")?
-            .parse()
-            .ok()?;
+        if pending.reader.backlog.kind != "queue" {
+            return None;
+        }
+
+        let level: u8 = pending.selector.first()?.parse().ok()?;
         let queue =
             self.0.node().image().topology().queue_of(pending.partition.topic_id())?.clone();
         Some(Box::new(move |record| {
@@ -146,9 +146,9 @@ impl QueueInspector {
         reader.backlog.waiting = depth.as_ref().map(|it| it.ready);
         reader.backlog.in_flight = depth.as_ref().map(|it| it.unacknowledged);
 
-        // Each consumer is a member at every partition.
+        // Each consumer is a member at every partition, so only the first partition counts the consumers.
         reader.backlog.consumers =
-            depth.as_ref().filter(|_| number == 0).map(|it| it.consumers.len());
+            if number == 0 { depth.as_ref().map(|it| it.consumers.len()) } else { None };
         if depth.is_some_and(|it| it.ready + it.unacknowledged > 0) {
             reader.heads.push((PartitionId::of(topic, number), self.start(queue, number).0));
         }
@@ -171,17 +171,21 @@ impl QueueInspector {
 
     /// Finds the state of one message in the queue of its topic, and the consumer that holds it. `None` if the topic has no queue, or this
     /// node does not lead the partition.
-    async fn standing(&self, here: &Inspector, spot: &MessageLocation) -> Option<DeliveryStatus> {
+    async fn standing(
+        &self,
+        here: &Inspector,
+        location: &MessageLocation,
+    ) -> Option<DeliveryStatus> {
         let image = self.0.node().image();
-        let number = spot.partition.number;
+        let number = location.partition.number;
         let until = self.0.now() + COUNT_WAIT;
-        let topic = image.topic_by_id(spot.partition.topic_id())?;
+        let topic = image.topic_by_id(location.partition.topic_id())?;
         let queue = image.topology().queue_of(topic.id)?;
-        let partition = here.led(spot.partition)?;
+        let partition = here.led(location.partition)?;
         let reader = self.count(&image, queue, topic, number, Some(until)).await;
 
         let mut level = 0;
-        if spot.offset.is_none()
+        if location.offset.is_none()
             && let Some(Ok(Some(capacity))) =
                 timeout(COUNT_WAIT, FreeCapacity::of(&self.0, queue)).await
             && capacity.is_full()
@@ -194,8 +198,8 @@ impl QueueInspector {
         }
 
         // Each priority has its own progress.
-        if let Some(offset) = spot.offset.filter(|_| queue.rules.level_of(u8::MAX) > 0).map(Offset)
-        {
+        let has_priorities = queue.rules.level_of(u8::MAX) > 0;
+        if has_priorities && let Some(offset) = location.offset.map(Offset) {
             let window = self
                 .0
                 .remote
@@ -208,7 +212,7 @@ impl QueueInspector {
         }
 
         let mut standing =
-            here.in_queue(reader, &progress_names(queue).nth(level.into())?, spot).await;
+            here.in_queue(reader, &progress_names(queue).nth(level.into())?, location).await;
         if let Some(holder) = standing.holder.take() {
             let Ok(member) = holder.parse() else {
                 return Some(DeliveryStatus::new(
@@ -268,20 +272,22 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
     let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
     let name = question.exchange.as_deref().unwrap_or_default();
     #[cfg(feature = "stomp")]
-    let destination = crate::stomp::destination::Destination::parse(key)
-        .ok()
-        .filter(|_| question.protocol == "stomp");
+    let destination = if question.protocol == "stomp" {
+        crate::stomp::destination::Destination::parse(key).ok()
+    } else {
+        None
+    };
     #[cfg(feature = "stomp")]
     let (name, key) = destination.as_ref().map_or((name, key), |it| it.route());
     check_keys(&[key])?;
 
     let connection = AmqpAgent::new(agent.clone()).operate(host)?;
-    let first = match image.topology().exchange(host, name).filter(|_| name.is_empty()) {
+    let first = match image.topology().exchange(host, name) {
         // The default exchange needs the permission on the queue that the key names, as it does for a publisher.
-        Some(default) => {
+        Some(default) if name.is_empty() => {
             connection.require_on_queue(Action::Describe, key).map(|()| default.clone())?
         }
-        None => connection.exchange(name, Action::Describe)?,
+        _ => connection.exchange(name, Action::Describe)?,
     };
 
     Kind::Invalid.unless(
@@ -289,10 +295,11 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
         "The name of a header has at most 255 bytes.",
     )?;
     if first.is_internal {
+        let gets_message = false;
         let steps = vec![Step::new(
             "exchange",
             &first.name.local,
-            false,
+            gets_message,
             "it is internal, so only exchanges can send to it",
         )];
         return Ok(RoutePlan { steps, topics: Vec::new() });
@@ -313,7 +320,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
 
     let matched = matched.into_inner();
     let queues = route(topology, &first, &[key], &properties, Jms::default());
-    let sees = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
+    let may_describe = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
     let mut steps = Vec::new();
     let mut reached = vec![&*first];
     for at in 0.. {
@@ -324,7 +331,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
             .bindings_from(&exchange.name, "")
             .map(|it| &**it)
             .partition(|it| matched.contains(&std::ptr::from_ref(*it)));
-        let alternate = exchange.alternate().filter(|_| hits.is_empty());
+        let alternate = if hits.is_empty() { exchange.alternate() } else { None };
         let mut exchange_steps = Vec::from_iter(alternate.map(|it| {
             let exists = topology.exchange(host, it).is_some();
             (
@@ -356,44 +363,52 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
                     (exchange_resource(host, target), Step::new("exchange", target, is_hit, why))
                 }
                 Target::Queue(target) => {
-                    let gets = is_hit && queues.iter().any(|it| it.declared.name.local == *target);
-                    let why = if is_hit && !gets {
+                    let gets_message =
+                        is_hit && queues.iter().any(|it| it.declared.name.local == *target);
+                    let why = if is_hit && !gets_message {
                         format!("{why}, but its selector does not")
                     } else {
                         why
                     };
                     (
                         topic_of(host, target),
-                        Step::new("queue", &shown(&Name::new(host, target.clone())), gets, why),
+                        Step::new(
+                            "queue",
+                            &shown(&Name::new(host, target.clone())),
+                            gets_message,
+                            why,
+                        ),
                     )
                 }
             });
         }
 
         if name.is_empty() {
-            let gets = !queues.is_empty();
+            let gets_message = !queues.is_empty();
             let name = shown(&Name::new(host, key));
-            let why = if gets {
+            let why = if gets_message {
                 "the default exchange sends to the queue that the key names"
             } else {
                 "there is no such queue"
             };
-            exchange_steps.push((topic_of(host, key), Step::new("queue", &name, gets, why)));
+            exchange_steps
+                .push((topic_of(host, key), Step::new("queue", &name, gets_message, why)));
         } else if hits.len() + misses.len() == 0 {
+            let gets_message = false;
             exchange_steps.insert(
                 0,
                 (
                     exchange_resource(host, name),
-                    Step::new("exchange", name, false, "it has no binding"),
+                    Step::new("exchange", name, gets_message, "it has no binding"),
                 ),
             );
         }
 
-        if name.is_empty() || sees(exchange_resource(host, name)) {
+        if name.is_empty() || may_describe(exchange_resource(host, name)) {
             steps.extend(
                 exchange_steps
                     .into_iter()
-                    .filter_map(|(resource, step)| sees(resource).then_some(step)),
+                    .filter_map(|(resource, step)| may_describe(resource).then_some(step)),
             );
         }
 
@@ -408,15 +423,13 @@ fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
         .iter()
         .filter_map(|it| Some((image.topic_by_id(it.topic)?.name.clone(), Some(key.into()))));
     let config = agent.gateway().config();
-    let shared = config
-        .mqtt
-        .name_of_key(key)
-        .filter(|_| (host, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE));
-    let named = shared.map(|name| {
+    let is_shared_with_mqtt = (host, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE);
+    let mqtt_name = if is_shared_with_mqtt { config.mqtt.name_of_key(key) } else { None };
+    let mqtt_topic = mqtt_name.map(|name| {
         let rule = config.mqtt.rule_for(&name);
         (rule.topic.clone(), name.strip_prefix(&*rule.prefix).map(Into::into))
     });
-    Ok(RoutePlan { steps, topics: topics.chain(named).collect() })
+    Ok(RoutePlan { steps, topics: topics.chain(mqtt_topic).collect() })
 }
 
 /// Says why a binding of an exchange matches a message, or why it does not.

@@ -107,7 +107,7 @@ impl Routing {
         ask: QueueRequest,
     ) -> Result<QueueReply> {
         let task = DispatcherRequest((queue.topic, queue.id, partition), ask);
-        let patience =
+        let deadlines =
             RequestDeadlines { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
         let mut pause = Duration::from_millis(1);
         loop {
@@ -120,9 +120,9 @@ impl Routing {
                     .name
                     .clone()
             };
-            match self.remote.router.at_leader(&(name, partition), &task, patience).await {
+            match self.remote.router.at_leader(&(name, partition), &task, deadlines).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) if self.now() >= patience.until => return Err(error),
+                Err(error) if self.now() >= deadlines.until => return Err(error),
                 Err(_) => sleep(pause).await,
             }
             pause = RETRY_PAUSE.min(2 * pause);

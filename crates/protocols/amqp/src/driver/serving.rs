@@ -196,8 +196,8 @@ fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request
     // A queue on an existing topic has to store where it begins, so that it can count what is deleted from there on.
     let may_stay_idle = !needs_running_dispatcher(&queue)
         && (queue.owns_topic || queue.rules.is_stream() || summary.is_some());
-    match (request, idle_depth(routing, &partition, summary.as_ref()).filter(|_| may_stay_idle)) {
-        (Some((QueueRequest::Count { .. }, reply)), Some(ready)) => {
+    match (request, idle_depth(routing, &partition, summary.as_ref())) {
+        (Some((QueueRequest::Count { .. }, reply)), Some(ready)) if may_stay_idle => {
             drop(reply.send(QueueReply::Counted(Depth { ready, ..Depth::default() })));
         }
         (request, _) => {

@@ -99,6 +99,7 @@ impl Request {
         Vec::from_iter((open >= max).then(|| format!("The connections have reached {limit}.")))
     }
 
+    /// The health check that passes if this node listens on `port`.
     fn check_port(&self, port: &str) -> Result<CheckResult> {
         let port: u16 = port.parse().map_err(|_| invalid("Invalid port"))?;
         let open =
@@ -113,6 +114,7 @@ impl Request {
         })
     }
 
+    /// The health check that passes if this node has a listener for each protocol in `names`, which commas separate.
     fn check_protocols(&self, names: &str) -> CheckResult {
         let wanted = Vec::from_iter(names.split(',').map(protocol_named));
         let open =

@@ -38,6 +38,7 @@ fn queue_totals(queues: &[&Json]) -> Json {
 }
 
 impl Request {
+    /// Answers `GET /api/overview`: the versions, the listeners, and the totals of objects and messages.
     pub(super) async fn overview(&self) -> Result<Response> {
         let gateway = self.agent.gateway();
         let (queues, connections, clients, totals, mut processes) = tokio::join!(

@@ -179,7 +179,8 @@ impl Request {
             ("GET", None) => Ok(ok(Vec::from_iter(between.iter().map(binding)))),
             ("GET", Some(_)) => self.found(named.map(binding)),
             ("POST", None) => {
-                self.agent.set_binding(&given, true).await?;
+                let is_wanted = true;
+                self.agent.set_binding(&given, is_wanted).await?;
                 let mut response = done(true);
                 let key = escaped(&properties_key(&given)).replace("%7E", "~");
                 http::response::set(
@@ -191,7 +192,8 @@ impl Request {
             }
             ("DELETE", Some(_)) => {
                 let named = named.ok_or_else(missing)?;
-                Ok(self.agent.set_binding(named, false).await.map(|_| done(false))?)
+                let is_wanted = false;
+                Ok(self.agent.set_binding(named, is_wanted).await.map(|_| done(false))?)
             }
             _ => Err(Code::WrongMethod.says("The route has no such method.")),
         }
@@ -247,7 +249,9 @@ impl Request {
         self.agent.require_host(host)?;
         let mut file = self.body.clone();
         // If the path names a virtual host, every entry goes into it, and no user or other host changes.
-        if let Some(sections) = file.as_object_mut().filter(|_| host.is_some()) {
+        if host.is_some()
+            && let Some(sections) = file.as_object_mut()
+        {
             sections.retain(|name, _| {
                 ["parameters", "policies", "exchanges", "queues", "bindings"].contains(&&**name)
             });

@@ -97,7 +97,8 @@ impl AmqpAgent {
             self.may_enter(host),
             format_args!("access to vhost '{host}' refused for user '{user}'"),
         )?;
-        self.connect_as(host, false).inspect(|it| broker::activity::note_host(it.host()))
+        let is_operator = false;
+        self.connect_as(host, is_operator).inspect(|it| broker::activity::note_host(it.host()))
     }
 
     /// Registers a connection to a virtual host, without checking that the user may enter it.
@@ -477,7 +478,9 @@ impl HostConnection {
             Box::pin(self.routing().store_dead_letters(queue)).await?;
             self.routing().delete(queue).await
         } else {
-            self.delete_queue(&queue.declared.name.local, false, false).await.map(drop)
+            let if_unused = false;
+            let if_empty = false;
+            self.delete_queue(&queue.declared.name.local, if_unused, if_empty).await.map(drop)
         }
     }
 

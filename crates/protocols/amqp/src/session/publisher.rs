@@ -219,7 +219,7 @@ pub(crate) fn route_into<'a>(
     )?;
     flow.require_tenure()?;
 
-    let reply = parse_reply_address(message.key).filter(|_| message.exchange.is_empty());
+    let reply = if message.exchange.is_empty() { parse_reply_address(message.key) } else { None };
     let mut queues = route(image.topology(), exchange, &keys, &properties, message.jms);
     let is_on_compacted_topic = |queue: &Queue| {
         !queue.owns_topic
@@ -244,7 +244,7 @@ pub(crate) fn route_into<'a>(
     }
 
     // Consumers must not see BCC. Its keys stay with the message only if a dead letter may need them.
-    let routes_letter =
+    let keeps_routing_keys =
         |it: &QueueArguments| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
     let (shown, blind, without_blind);
     let (message, properties) = match properties.header("BCC") {
@@ -258,7 +258,8 @@ pub(crate) fn route_into<'a>(
             blind = Properties { headers: Some(headers(true).table()), ..Properties::default() }
                 .encode();
 
-            let blind_keys = queues.iter().any(|it| routes_letter(&it.rules)).then_some(&*blind);
+            let blind_keys =
+                queues.iter().any(|it| keeps_routing_keys(&it.rules)).then_some(&*blind);
             let properties = Properties { headers: Some(shown.table()), ..properties };
             without_blind =
                 Message { properties: properties.encode().into(), blind_keys, ..message.clone() };
@@ -267,13 +268,15 @@ pub(crate) fn route_into<'a>(
     };
 
     let delay = Delay::split(image.topology(), exchange, &keys, message, &properties, &mut queues);
-    let is_prompt = !queues.is_empty() || reply.is_some();
+    let has_undelayed_target = !queues.is_empty() || reply.is_some();
     let round = round(
-        usize::from(is_prompt) + usize::from(delay.is_some()) + usize::from(for_mqtt.is_some()),
+        usize::from(has_undelayed_target)
+            + usize::from(delay.is_some())
+            + usize::from(for_mqtt.is_some()),
     );
     let now = Timestamp(gateway.env().clock.latest_ms());
 
-    if is_prompt {
+    if has_undelayed_target {
         let number = round.add(message, now, &properties, &[]);
         if let Some(address) = reply {
             round.reply_to(number, address);
@@ -313,9 +316,13 @@ fn mqtt_copy(
     let name = config.mqtt.name_of_key(message.key)?;
     let rule = config.mqtt.rule_for(&name);
     let who = (agent.caller().principal(), agent.caller().address(), "");
-    let found = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
-    let topic =
-        image.topic(&rule.topic).filter(|_| !matches!(found, Decision::Rule(it) if !it.allows))?;
+    let decision = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
+    let is_denied = matches!(decision, Decision::Rule(acl) if !acl.allows);
+    if is_denied {
+        return None;
+    }
+
+    let topic = image.topic(&rule.topic)?;
 
     let declared = Declaration {
         name: connection.name(""),

@@ -44,10 +44,10 @@ impl HostConnection {
         keys: &[&str],
     ) -> Result<()> {
         let permission = topology.parameters().topic_permission(self.user(), &exchange.name);
-        let Some(permission) = permission.filter(|_| exchange.routing() == ExchangeKind::Topic)
-        else {
+        let Some(permission) = permission else { return Ok(()) };
+        if exchange.routing() != ExchangeKind::Topic {
             return Ok(());
-        };
+        }
 
         match keys.iter().find(|key| !permission.may_write(key)) {
             None => Ok(()),

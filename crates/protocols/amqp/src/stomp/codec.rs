@@ -137,6 +137,7 @@ impl FrameSplitter {
     }
 }
 
+/// Resolves the backslash escapes in the name or value of a header. STOMP 1.0 has none.
 fn unescaped(text: &str, version: Version) -> Result<Cow<'_, str>, Error> {
     if version == Version::V10 || !text.contains('\\') {
         return Ok(text.into());
@@ -259,6 +260,7 @@ impl<'a> Writer<'a> {
     }
 }
 
+/// Appends an `ERROR` frame, with the summary as its `message` header and the details as its body.
 pub(crate) fn put_error(
     output: &mut Output,
     version: Version,

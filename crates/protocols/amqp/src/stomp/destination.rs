@@ -17,6 +17,7 @@ pub(crate) enum Destination {
 }
 
 impl Destination {
+    /// Parses a `destination` header, such as `/queue/NAME` or `/exchange/NAME/KEY`. `%2F` stands for a slash in a name.
     pub(crate) fn parse(text: &str) -> Result<Destination, Error> {
         let name = |it: &str| it.replace("%2F", "/").replace("%2f", "/");
         let (kind, rest) = match text.strip_prefix("/amq/queue") {

@@ -313,6 +313,7 @@ fn begin(out: &mut Vec<u8>, kind: u8, channel: u16, size: usize) {
     out.extend([kind, high, low, a, b, c, d]);
 }
 
+/// Appends a method frame with `fields` as its arguments. A text is cut to the 255 bytes of a short string.
 pub(super) fn put_method(output: &mut Output, channel: u16, id: Id, fields: &[Field<'_>]) {
     let out = output.tail();
     let start = out.len();
@@ -332,6 +333,7 @@ pub(super) fn put_method(output: &mut Output, channel: u16, id: Id, fields: &[Fi
     }
 
     out.push(END);
+    // The size is known only now. It follows the frame's type (1 byte) and channel (2 bytes).
     let size = u32::try_from(out.len() - start - OVERHEAD).unwrap_or(u32::MAX);
     out[start + 3..start + 7].copy_from_slice(&size.to_be_bytes());
 }

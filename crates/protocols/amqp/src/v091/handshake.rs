@@ -137,7 +137,7 @@ async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup,
     let outlet = guest.duplex.outlet().clone();
     let start_ok = expect(guest, (10, 11)).await?;
     let reader = &mut Reader(&start_ok);
-    let client = Table::read(reader)?;
+    let client_properties = Table::read(reader)?;
     let mechanism = reader.text()?;
     let response = reader.long()?;
     let (user, password) = credentials(mechanism, response).unzip();
@@ -173,7 +173,7 @@ async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup,
     Code::NOT_ALLOWED.unless(is_agreed, format_args!("channel_max is at most {CHANNELS_MAX}, and frame_max is {FRAME_BYTES_MIN} to {FRAME_BYTES_MAX}"))?;
 
     let opening = expect(guest, (10, 40)).await?;
-    let name = client.get("connection_name").and_then(Value::as_text).unwrap_or("amqp");
+    let name = client_properties.get("connection_name").and_then(Value::as_text).unwrap_or("amqp");
     if let Some(reason) = guest.counts.refusal_of(&caller) {
         return Err(Code::NOT_ALLOWED.because(reason).caused_by((10, 40)).into());
     }
@@ -183,11 +183,12 @@ async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup,
         _ => error.into(),
     })?;
 
-    let claimed_user = user.filter(|_| guest.gateway.guard().is_open());
+    // A broker without authentication takes the client's word for its user name.
+    let claimed_user = if guest.gateway.guard().is_open() { user } else { None };
     let greeting = Greeting {
         protocol: "AMQP 0-9-1".to_owned(),
         user: claimed_user.map_or(connection.user(), shortened).into(),
-        properties: kept_properties(client),
+        properties: kept_properties(client_properties),
         tuning: Some(Tuning {
             listener: guest.listener,
             has_tls: guest.has_tls,
@@ -204,7 +205,8 @@ async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup,
     outlet.write(|it| put_method(it, 0, (10, 41), &[Field::Text("")]));
     guest.duplex.beat(codec::HEARTBEAT, heartbeat / 2, 2 * heartbeat);
 
-    let knows = |name| matches!(client.get("capabilities"), Some(Value::Table(it)) if it.get(name) == Some(Value::Bool(true)));
+    let capabilities = client_properties.get("capabilities");
+    let has_capability = |name| matches!(&capabilities, Some(Value::Table(it)) if it.get(name) == Some(Value::Bool(true)));
     Ok(ConnectionSetup {
         connection,
         outlet,
@@ -213,8 +215,8 @@ async fn negotiate(guest: &mut UnauthenticatedClient) -> Result<ConnectionSetup,
             .then_some(guest.entrance),
         channels_max: if channels_max == 0 { CHANNELS_MAX } else { channels_max },
         frame_bytes_max: frame_bytes_max as usize,
-        knows_blocked: knows("connection.blocked"),
-        knows_cancel: knows("consumer_cancel_notify"),
-        changes_prefetch: client.get("product") == Some(Value::text("py-amqp")),
+        knows_blocked: has_capability("connection.blocked"),
+        knows_cancel: has_capability("consumer_cancel_notify"),
+        changes_prefetch: client_properties.get("product") == Some(Value::text("py-amqp")),
     })
 }

@@ -44,6 +44,7 @@ pub(super) fn encoded(text: &str, plain: &[u8]) -> String {
 }
 
 impl Address {
+    /// Parses the address of a link: `/queues/NAME`, `/exchanges/NAME/KEY` or a bare name. `is_topic` makes a bare name that of a topic.
     pub(super) fn parse(text: &str, is_topic: bool) -> Result<Address, Failure> {
         let address = if let Some(name) = text.strip_prefix(QUEUES) {
             decoded(name).filter(|it| !it.is_empty() && !name.contains('/')).map(Address::Queue)

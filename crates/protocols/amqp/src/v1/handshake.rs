@@ -77,8 +77,9 @@ async fn sasl(guest: &mut UnauthenticatedClient) -> io::Result<Option<Caller>> {
 
     let body = next(guest).await?;
     let init = read(&body, SASL_INIT)?;
-    let (user, password) =
-        init.at(1).binary().filter(|_| init.at(0).has("PLAIN")).and_then(plain).unzip();
+    let is_plain = init.at(0).has("PLAIN");
+    let initial_response = if is_plain { init.at(1).binary() } else { None };
+    let (user, password) = initial_response.and_then(plain).unzip();
     let caller = guest.log_in(user, password.unwrap_or_default()).await;
     send(guest, &Value::composite(SASL_OUTCOME, [Value::Unsigned(caller.is_none().into(), 1)]));
     Ok(if caller.is_some() && guest.header().await? == HEADER { caller } else { None })

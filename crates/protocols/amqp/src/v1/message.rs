@@ -304,8 +304,9 @@ fn put_annotations<'a>(
         ("x-routing-key", Value::Text(message.key)),
     ];
 
-    // A broker must not change the publisher's own sections.
-    let derived = properties.message_id.filter(|_| message.has_derived_id && sections.is_some());
+    // A broker must not change the publisher's own sections, so an id that it has derived becomes an annotation.
+    let annotates_id = message.has_derived_id && sections.is_some();
+    let derived = if annotates_id { properties.message_id } else { None };
     let derived = derived.and_then(|it| str::from_utf8(it).ok());
     ours.extend(derived.map(|it| ("x-message-id", Value::Text(it))));
 
@@ -332,11 +333,10 @@ fn put_annotations<'a>(
             let mut map =
                 Reader(content.get(if kind == 0xc1 { 1 } else { 4 }..).unwrap_or_default());
             while let (start, Ok(key), Ok(_)) = (map.0, Value::read(&mut map), skip(&mut map)) {
-                entries.extend(
-                    start
-                        .get(..start.len() - map.0.len())
-                        .filter(|_| ours.iter().all(|it| key.text() != Some(it.0))),
-                );
+                let is_replaced = ours.iter().any(|(name, _)| key.text() == Some(*name));
+                if !is_replaced {
+                    entries.extend(start.get(..start.len() - map.0.len()));
+                }
             }
             Some(reader.0)
         }

@@ -20,6 +20,7 @@ use crate::shared::Shared;
 /// The first version that knows `ProducerFenced`.
 const FENCED_SINCE: i16 = 2;
 
+/// Adds the group's partition of the offsets topic to a transaction, so that the producer can commit offsets in it.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AddOffsetsToTxnRequest) -> Reply {
     let broker = shared.broker.clone();
     let transactional_id = request.transactional_id.to_string();

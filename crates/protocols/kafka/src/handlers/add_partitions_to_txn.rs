@@ -33,6 +33,7 @@ const FENCED_SINCE: i16 = 2;
 /// The first version that knows `TransactionAbortable`.
 const ABORTABLE_SINCE: i16 = 5;
 
+/// Adds partitions to a producer's transaction. From `LEADERS_SINCE`, a partition's leader asks, for several transactions at once.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

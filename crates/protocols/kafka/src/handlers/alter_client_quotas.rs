@@ -14,6 +14,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Changes the quotas of each entity in the request, or only validates the changes. Each entity has its own result.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterClientQuotasRequest) -> Reply {
     let broker = shared.broker.clone();
     let mut items: Vec<Item> = request.entries.iter().map(|entry| item(&broker, entry)).collect();

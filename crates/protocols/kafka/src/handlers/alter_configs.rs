@@ -17,6 +17,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Replaces the settings of each resource, or only validates them. A resource that is named twice is refused.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequest) -> Reply {
     let named = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
     let duplicates = duplicates(named);

@@ -14,6 +14,7 @@ use crate::call::Call;
 use crate::errors::{HasErrorCode, text};
 use crate::shared::Shared;
 
+/// Starts or cancels the reassignment of each requested partition, and answers for each in the order of the request.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

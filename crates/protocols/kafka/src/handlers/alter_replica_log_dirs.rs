@@ -18,6 +18,7 @@ use crate::answer::Reply;
 use crate::call::Call;
 use crate::shared::Shared;
 
+/// Starts to move replicas to other data directories of this node, and answers after saving the moves.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -19,6 +19,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Resets a share group's start offsets in the requested partitions. An unknown partition gets its own error.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -26,6 +26,7 @@ struct Alteration<'a> {
     upsertion: Option<&'a ScramCredentialUpsertion>,
 }
 
+/// Sets and deletes SCRAM credentials, with one result for each user.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -18,6 +18,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Describes each requested consumer group, with its assignor and its members.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -40,6 +41,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts a member's description for the response. Its type is 0 if it uses the classic protocol, and otherwise 1.
 fn show(image: &Image, member: &MemberDescription) -> Member {
     let profile = &member.profile;
     Member {

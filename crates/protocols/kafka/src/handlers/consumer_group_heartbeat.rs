@@ -19,6 +19,8 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Passes a member's heartbeat to its coordinator, and answers with its epoch and any assignment. In version 0, the broker chooses the id
+/// of a joining member that brings none.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -11,6 +11,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Adds the requested ACLs, with one result for each.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateAclsRequest) -> Reply {
     let broker = shared.broker.clone();
     let items = request.creations.iter().map(|creation| {

@@ -16,6 +16,7 @@ use crate::shared::Shared;
 /// The first version that tells the requester from the owner.
 pub(super) const REQUESTER_SINCE: i16 = 3;
 
+/// Creates a delegation token, and answers with its id, its times and its secret.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

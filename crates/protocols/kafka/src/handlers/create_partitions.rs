@@ -2,7 +2,9 @@
 //!
 //! A topic that is named twice is refused once and not changed.
 //!
-//! Gaps: no quota (KIP-599); the timeout is ignored, as in [`super::create_topics`].
+//! The mutation quota (KIP-599) is charged in [`crate::table`], before the handler runs.
+//!
+//! Gap: the timeout is ignored, as in [`super::create_topics`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,6 +21,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Adds partitions to each requested topic, or only validates that. Each topic has its own result.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitionsRequest) -> Reply {
     let mut seen = HashSet::new();
     let names = request.topics.iter().map(|topic| &topic.name);

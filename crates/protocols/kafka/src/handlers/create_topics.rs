@@ -4,7 +4,9 @@
 //! that occurs twice gets one error. Whether a topic exists is checked before anything else, its settings included. From version
 //! 5 the response has the topic's settings, also if it was only validated (KIP-525). Version 7 adds its id (KIP-516).
 //!
-//! Gaps: no quota (KIP-599); the timeout is ignored, because a creation takes only as long as one write of the metadata.
+//! The mutation quota (KIP-599) is charged in [`crate::table`], before the handler runs.
+//!
+//! Gap: the timeout is ignored, because a creation takes only as long as one write of the metadata.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -28,6 +30,7 @@ const DETAILS_SINCE: i16 = 5;
 /// The topic in which Kafka stores its metadata. Nobody may create a topic with this name.
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
+/// Creates each requested topic, or only validates it. Each topic has its own result.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequest) -> Reply {
     let mut seen = HashSet::new();
     let names = request.topics.iter().map(|topic| &topic.name);
@@ -148,7 +151,7 @@ fn with_details(
     let configs =
         config.describe_topic(overrides).into_iter().map(|config| CreatableTopicConfigs {
             name: Str::from_static(config.name),
-            value: config.value.filter(|_| !config.sensitive).map(Str::from),
+            value: if config.sensitive { None } else { config.value.map(Str::from) },
             read_only: config.read_only,
             config_source: config.source.kafka_number(),
             is_sensitive: config.sensitive,

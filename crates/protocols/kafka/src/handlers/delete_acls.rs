@@ -14,6 +14,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Deletes the ACLs that each filter selects, and lists them. An ACL that several filters select is listed under the first.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsRequest) -> Reply {
     let broker = shared.broker.clone();
     let filters = request.filters.iter().map(|it| {
@@ -28,13 +29,15 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteAclsReques
     Reply::later(async move {
         // Read the newest policy, so that an ACL that was just added through another node does not survive.
         let policy = broker.accounts().newest_policy().await.map_err(|error| Fault::of(&error));
-        let mut left: Vec<&Acl> = policy.iter().flat_map(|policy| policy.acls().iter()).collect();
+        let mut unselected: Vec<&Acl> =
+            policy.iter().flat_map(|policy| policy.acls().iter()).collect();
         let mut items = Vec::new();
         let mut shown = Vec::new();
         for filter in filters {
             let filter = policy.clone().and(filter);
-            let selected = filter
-                .map(|it| left.extract_if(.., |acl| it.selects(acl)).cloned().collect::<Vec<_>>());
+            let selected = filter.map(|it| {
+                unselected.extract_if(.., |acl| it.selects(acl)).cloned().collect::<Vec<_>>()
+            });
             shown.push(selected.iter().flatten().map(show).collect());
             items.push(selected.map(|acls| acls.into_iter().map(Change::RemoveAcl).collect()));
         }

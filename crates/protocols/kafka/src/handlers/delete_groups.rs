@@ -15,6 +15,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Deletes each requested group. A group that is named twice gets one result.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteGroupsRequest) -> Reply {
     let mut seen = HashSet::new();
     let names = request.groups_names.iter().filter(|name| seen.insert(name.as_str()));

@@ -25,6 +25,7 @@ use crate::shared::Shared;
 /// The offset in a request that means the high watermark.
 const HIGH_WATERMARK: i64 = -1;
 
+/// Deletes the requested records on a thread that may block, and answers with the new log start offsets.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, mut request: DeleteRecordsRequest) -> Reply {
     for topic in &mut request.topics {
         topic.name = topic.name.detach();

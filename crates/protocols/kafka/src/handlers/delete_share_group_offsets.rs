@@ -15,6 +15,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Deletes a share group's state for the requested topics.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -3,7 +3,9 @@
 //! From version 6 each topic is given either by name or by id (KIP-516). A name or id that occurs twice gets one error, and its
 //! topic is not deleted. A topic that is given once by name and once by id is deleted once.
 //!
-//! Gaps: no quota (KIP-599); the timeout is ignored, because a deletion takes only as long as one write of the metadata.
+//! The mutation quota (KIP-599) is charged in [`crate::table`], before the handler runs.
+//!
+//! Gap: the timeout is ignored, because a deletion takes only as long as one write of the metadata.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -39,6 +41,7 @@ struct TopicToDelete {
     id: TopicId,
 }
 
+/// Deletes each requested topic, or refuses them all if the broker's settings forbid deletion.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequest) -> Reply {
     let mut results = Vec::new();
     let named = named(call.version, request, &mut results);

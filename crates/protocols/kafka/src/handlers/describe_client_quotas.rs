@@ -18,6 +18,7 @@ const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
 
+/// Lists the quotas of the entities that match every component of the filter. A strict filter excludes entities with further parts.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -3,7 +3,7 @@
 //! Requests for controllers (endpoint type 2, KIP-919) get MismatchedEndpointType, as from Kafka's
 //! brokers. From version 2 the response includes fenced brokers on request (KIP-1073).
 //!
-//! Gap: without an authorizer, the authorized operations (KIP-430) are always all.
+//! The handler reports all authorized operations (KIP-430), and [`crate::table`] removes those that the client may not perform.
 
 use std::sync::Arc;
 
@@ -22,6 +22,7 @@ use crate::shared::Shared;
 const BROKERS: i8 = 1;
 const CONTROLLERS: i8 = 2;
 
+/// Answers with the cluster's id, its controller, and its brokers as this listener's clients reach them.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeClusterRequest) -> Reply {
     if let Err(fault) = check(request.endpoint_type) {
         let (error_code, error_message) = Fault::fields(Err(fault));

@@ -111,17 +111,18 @@ fn answer(
 
 /// Converts one setting for the response. Leaves out sensitive values.
 fn show(config: DescribedConfig, options: DescribeOptions) -> DescribeConfigsResourceResult {
-    let synonyms = config.synonyms.into_iter().filter(|_| options.synonyms);
+    let synonyms = if options.synonyms { config.synonyms } else { Vec::new() };
     DescribeConfigsResourceResult {
         name: Str::from_static(config.name),
-        value: config.value.filter(|_| !config.sensitive).map(Str::from),
+        value: if config.sensitive { None } else { config.value.map(Str::from) },
         read_only: config.read_only,
         config_source: config.source.kafka_number(),
         is_sensitive: config.sensitive,
         synonyms: synonyms
+            .into_iter()
             .map(|synonym| DescribeConfigsSynonym {
                 name: Str::from_static(synonym.name),
-                value: synonym.value.filter(|_| !config.sensitive).map(Str::from),
+                value: if config.sensitive { None } else { synonym.value.map(Str::from) },
                 source: synonym.source.kafka_number(),
             })
             .collect(),

@@ -16,6 +16,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Lists the delegation tokens that the caller may see. If the request names owners, only the tokens of those principals are listed.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -40,6 +41,7 @@ pub(crate) fn handle(
     }))
 }
 
+/// Converts a token and its secret for a response of this version.
 fn show(token: &Token, secret: &Secret, version: i16) -> DescribedDelegationToken {
     let (principal_type, principal_name) = split(&token.owner);
     let requester = split(if version >= REQUESTER_SINCE { &token.requester } else { "" });

@@ -5,7 +5,7 @@
 //!
 //! Unlike Kafka, it also describes consumer groups (KIP-848), so that older tools show their members.
 //!
-//! Gap: without an authorizer, the authorized operations (KIP-430) are always all.
+//! The handler reports all authorized operations (KIP-430), and [`crate::table`] removes those that the client may not perform.
 
 use std::sync::Arc;
 
@@ -25,6 +25,7 @@ use crate::shared::Shared;
 /// First version with an error for a group that does not exist.
 const NOT_FOUND_SINCE: i16 = 6;
 
+/// Asks the coordinator for the state and the members of each requested group, one group after another.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeGroupsRequest) -> Reply {
     let names: Vec<String> = request.groups.iter().map(|name| name.to_string()).collect();
     let operations = request.include_authorized_operations;

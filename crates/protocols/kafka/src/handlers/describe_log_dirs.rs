@@ -21,6 +21,7 @@ use crate::answer::Reply;
 use crate::call::Call;
 use crate::shared::Shared;
 
+/// Describes this node's data directories, with the requested replicas in each, or all. An offline directory gets an error.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeLogDirsRequest) -> Reply {
     let broker = &shared.broker;
     let log_dirs = broker.log_dirs();

@@ -1,6 +1,6 @@
 //! DescribeProducers (61), version 0: the active producers of a partition (KIP-664).
 //!
-//! Gap: without transactions, no producer has an open one.
+//! A producer with an open transaction is listed with the offset at which that began.
 
 use std::sync::Arc;
 
@@ -19,6 +19,7 @@ use crate::shared::Shared;
 /// The value of a producer's field that is not set.
 const NONE: i32 = -1;
 
+/// Lists the active producers of each requested partition.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeProducersRequest) -> Reply {
     let topics = request.topics.into_iter().map(|asked| {
         let topic = shared.broker.topic(TopicRef::Name(&asked.name));

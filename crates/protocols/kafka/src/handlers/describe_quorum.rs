@@ -25,13 +25,14 @@ const METADATA_TOPIC: &str = "__cluster_metadata";
 /// The first version that names the addresses of the nodes.
 const NODES_SINCE: i16 = 2;
 
+/// Describes the metadata quorum as this node sees it. Any partition other than that of the metadata gets an error.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeQuorumRequest) -> Reply {
     let status = shared.broker.member().quorum_status();
     let now = shared.broker.env().clock.wall_ms();
     let topics = request.topics.into_iter().map(|topic| {
-        let is_known = *topic.topic_name == *METADATA_TOPIC;
+        let is_metadata_topic = *topic.topic_name == *METADATA_TOPIC;
         let describe = |asked: RequestPartitionData| match asked.partition_index {
-            0 if is_known => partition(&status, now),
+            0 if is_metadata_topic => partition(&status, now),
             partition_index => ResponsePartitionData {
                 partition_index,
                 error_code: ErrorCode::UnknownTopicOrPartition.number(),

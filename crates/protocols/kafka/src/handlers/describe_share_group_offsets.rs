@@ -21,6 +21,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Describes the start offsets of each requested share group. A group that is named twice gets one result.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -43,6 +44,8 @@ pub(crate) fn handle(
     })
 }
 
+/// The start offset and the lag of one share group in the requested partitions, or in all that it has if no topics are given. A requested
+/// partition without state has the start offset -1.
 async fn describe(broker: &Broker, asked: &Asked) -> Result<Vec<Topic>, Fault> {
     let image = broker.image();
     let id_of = |name: &str| image.topic(name).map_or(Uuid::nil(), |topic| topic.id.0);

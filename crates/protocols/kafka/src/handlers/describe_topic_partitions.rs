@@ -34,6 +34,8 @@ struct Page<'a> {
     next: Option<Cursor>,
 }
 
+/// Answers with one page of partitions, in the order of the topics' names, and a cursor if more follow. A request without topics means
+/// all that the client may see.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -54,10 +56,10 @@ pub(crate) fn handle(
         next: None,
     };
 
-    let begin = request.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
+    let first_name = request.cursor.as_ref().map_or("", |cursor| cursor.topic_name.as_str());
     if request.topics.is_empty() {
         // The image is sorted by name.
-        let topics = image.topics().skip_while(|topic| &*topic.name < begin);
+        let topics = image.topics().skip_while(|topic| &*topic.name < first_name);
         for topic in topics.filter(|it| call.rights.as_ref().is_none_or(|may| may.see(&it.name))) {
             if !page.add(topic) {
                 break;
@@ -65,12 +67,12 @@ pub(crate) fn handle(
         }
     } else {
         let names: BTreeSet<&str> = request.topics.iter().map(|topic| &*topic.name).collect();
-        for name in names.range(begin..) {
-            let goes_on = match image.topic(name) {
+        for name in names.range(first_name..) {
+            let has_room = match image.topic(name) {
                 Some(topic) => page.add(topic),
                 None => page.add_unknown(name),
             };
-            if !goes_on {
+            if !has_room {
                 break;
             }
         }
@@ -165,6 +167,7 @@ impl Page<'_> {
     }
 }
 
+/// Converts one partition for the response: its leader, and its replicas by their state.
 fn describe_partition(
     broker: &Broker,
     image: &Image,
@@ -188,6 +191,7 @@ fn describe_partition(
     }
 }
 
+/// The response that gives every requested topic the same error.
 fn refused(
     request: &DescribeTopicPartitionsRequest,
     error: ErrorCode,

@@ -14,6 +14,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Asks the coordinator for the state, the producer and the partitions of each requested transactional id.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

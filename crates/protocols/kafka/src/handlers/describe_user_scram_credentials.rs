@@ -13,6 +13,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Lists the mechanisms and iteration counts of the requested users' credentials, or of all users if none is named.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

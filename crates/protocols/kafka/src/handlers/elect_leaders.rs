@@ -22,6 +22,7 @@ const UNCLEAN: i8 = 1;
 /// The first version with an error for the whole response.
 const ERROR_SINCE: i16 = 1;
 
+/// Holds a preferred or an unclean election for the requested partitions, or for all if the list is null.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequest) -> Reply {
     if ![PREFERRED, UNCLEAN].contains(&request.election_type) {
         return Reply::Now(call.answer(&failed(&call, ErrorCode::InvalidRequest)));

@@ -24,6 +24,7 @@ const EPOCH_SINCE: i16 = 5;
 /// The first version that knows `ProducerFenced`.
 const FENCED_SINCE: i16 = 2;
 
+/// Asks the coordinator to commit or abort a transaction, and answers with the producer's id and epoch after that.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -> Reply {
     let producer = Producer {
         id: ProducerId(request.producer_id),

@@ -13,6 +13,8 @@ use crate::answer::{Reply, Upgrade};
 use crate::call::Call;
 use crate::shared::Shared;
 
+/// Serves what an envelope carries: an administrative request or a question about recovery on any listener, and messages between nodes
+/// only on the listener for nodes.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest) -> Reply {
     if let Some(request) = request.request_data.strip_prefix(broker::ADMINISTERED)
         && let Some(answer) = shared.broker.inbox().administer(call.caller(&shared.broker), request)

@@ -11,6 +11,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Sets when the token with the given secret expires, and answers with that time.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

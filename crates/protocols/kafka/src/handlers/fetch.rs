@@ -72,6 +72,8 @@ pub(super) fn note_reads<'a>(broker: &Broker, topics: impl Iterator<Item = Topic
     }
 }
 
+/// Serves the fetch of a consumer, and passes that of a follower on. It answers at once if a first pass without the disk finds enough or
+/// the client does not wait, and otherwise reads until there is enough or the wait ends.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) -> Reply {
     if let Some(node) = follower::node(&request) {
         return follower::handle(shared, call, &request, node);
@@ -133,6 +135,7 @@ fn refuse_request(call: &Call, error: ErrorCode) -> Reply {
     Reply::Now(call.answer(&response))
 }
 
+/// The sizes, the isolation level and the version's options that apply to a fetch. The broker's setting caps the size.
 fn limits_of(broker: &Broker, version: i16, request: &FetchRequest) -> Limits {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
     Limits {

@@ -35,6 +35,7 @@ pub(crate) const GROUP: i8 = 0;
 pub(crate) const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
+/// Names the coordinator of each key. If the coordinators' internal topic is missing, it is created first.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FindCoordinatorRequest) -> Reply {
     let keys =
         if call.version >= BATCHED_SINCE { request.coordinator_keys } else { vec![request.key] };

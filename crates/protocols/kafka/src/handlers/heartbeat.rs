@@ -13,6 +13,8 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Passes the heartbeat of a classic group's member to the coordinator. After a success, it notes that this connection holds the
+/// membership.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: HeartbeatRequest) -> Reply {
     let beat = groups::HeartbeatRequest {
         group_id: request.group_id.to_string(),

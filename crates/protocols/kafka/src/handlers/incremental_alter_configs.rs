@@ -3,7 +3,7 @@
 //! Each resource is changed as a whole or not at all, and has its own result. A broker accepts changes for itself, and under the
 //! empty name for all brokers.
 //!
-//! Gaps: loggers, client metrics (KIP-714) and groups (KIP-848) have no settings here and are refused.
+//! Gaps: loggers and client metrics (KIP-714) have no settings here and are refused.
 
 use std::sync::Arc;
 
@@ -26,6 +26,7 @@ const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 
+/// Edits the settings of each resource, or only validates the edits. A resource that is named twice is refused.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -23,6 +23,7 @@ const NONE: i16 = -1;
 /// The first version that knows `ProducerFenced`.
 const FENCED_SINCE: i16 = 4;
 
+/// Gives a producer its id and epoch: from the transaction coordinator if it has a transactional id, and otherwise a new id.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: InitProducerIdRequest) -> Reply {
     if let Err(error) = check(&request) {
         return Reply::Now(call.answer(&refused(error)));

@@ -30,6 +30,7 @@ const NULL_PROTOCOL_SINCE: i16 = 7;
 /// First version with `skip_assignment`.
 const SKIP_ASSIGNMENT_SINCE: i16 = 9;
 
+/// Passes a member's request to join a classic group to the coordinator, and waits for the outcome.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest) -> Reply {
     let instance = request.group_instance_id.as_deref();
     if let Err(error) = check_names(&request.group_id, &request.member_id, instance) {
@@ -82,6 +83,7 @@ fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest 
     }
 }
 
+/// The response to a successful join, with the fields that this version has.
 fn accepted(version: i16, joined: &Joined) -> JoinGroupResponse {
     let members = joined.members.iter().map(|member| JoinGroupResponseMember {
         member_id: text(&member.member_id),

@@ -22,6 +22,7 @@ use crate::shared::Shared;
 /// First version that names several members.
 const MEMBERS_SINCE: i16 = 3;
 
+/// Removes members from a classic group. Before `MEMBERS_SINCE`, a request has one member, whose error is that of the response.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupRequest) -> Reply {
     let members: Vec<_> = if call.version >= MEMBERS_SINCE {
         let members = request.members.into_iter().map(|member| LeavingMember {
@@ -56,12 +57,12 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: LeaveGroupReques
             error = left.first().map_or(ErrorCode::None, |member| member.error.code());
         }
 
-        let members =
-            left.iter().filter(|_| call.version >= MEMBERS_SINCE).map(|member| MemberResponse {
-                member_id: text(&member.member_id),
-                group_instance_id: member.instance_id.as_deref().map(text),
-                error_code: member.error.code().number(),
-            });
+        let listed = if call.version >= MEMBERS_SINCE { left } else { Vec::new() };
+        let members = listed.iter().map(|member| MemberResponse {
+            member_id: text(&member.member_id),
+            group_instance_id: member.instance_id.as_deref().map(text),
+            error_code: member.error.code().number(),
+        });
 
         call.answer(&LeaveGroupResponse {
             error_code: error.number(),

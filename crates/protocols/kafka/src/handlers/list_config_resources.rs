@@ -17,6 +17,8 @@ use crate::shared::Shared;
 
 const TYPES: [i8; 5] = [GROUP, CLIENT_METRICS, BROKER_LOGGER, BROKER, TOPIC];
 
+/// Lists the resources with settings that have one of the requested types, or any type if none is given. Version 0 asks only for client
+/// metrics, of which there are none.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -15,6 +15,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Lists the groups of this node's coordinator that pass the filters for state and type.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListGroupsRequest) -> Reply {
     let words = |words: &[Str]| words.iter().map(|word| word.to_string()).collect();
     let filter = ListFilter {

@@ -37,6 +37,8 @@ const BUCKET_WAIT: Duration = Duration::from_secs(30);
 /// Partitions of one request that are searched in the bucket at the same time.
 const SEARCHES_AT_ONCE: usize = 16;
 
+/// Looks up the offset for each partition's timestamp. Searches that need the bucket run concurrently, and those that do not end in time
+/// get `RequestTimedOut`.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsRequest) -> Reply {
     let duplicates = duplicates(&request.topics);
     let isolation = super::fetch::isolation(request.isolation_level);
@@ -80,7 +82,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
     }
 
     let replicas = shared.broker.replicas().clone();
-    let asked = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
+    let timeout_ms = u64::try_from(request.timeout_ms).ok().filter(|it| *it > 0);
     Reply::later(async move {
         let searches = Vec::from_iter(searches.into_iter().map(|(position, partition, at)| {
             let replicas = replicas.clone();
@@ -95,7 +97,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListOffsetsReque
         };
 
         env::clock::timeout(
-            asked.map_or(BUCKET_WAIT, Duration::from_millis).min(BUCKET_WAIT),
+            timeout_ms.map_or(BUCKET_WAIT, Duration::from_millis).min(BUCKET_WAIT),
             searching,
         )
         .await;
@@ -149,11 +151,10 @@ fn answer(
         Ok(found) => ListOffsetsPartitionResponse {
             timestamp: found.timestamp.map_or(-1, |time| time.0),
             offset: found.offset.map_or(-1, |offset| offset.0),
-            leader_epoch: found
-                .leader_epoch
-                .filter(|_| version >= EPOCHS_SINCE)
-                .unwrap_or(LeaderEpoch::NONE)
-                .0,
+            leader_epoch: match found.leader_epoch {
+                Some(epoch) if version >= EPOCHS_SINCE => epoch.0,
+                _ => LeaderEpoch::NONE.0,
+            },
             ..empty
         },
         Err(error) => ListOffsetsPartitionResponse {

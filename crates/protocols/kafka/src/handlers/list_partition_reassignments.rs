@@ -14,6 +14,7 @@ use crate::answer::Reply;
 use crate::call::Call;
 use crate::shared::Shared;
 
+/// Lists the running reassignments of the requested partitions, or of all if the list is null.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -19,6 +19,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Lists the transactions of this node's coordinator that pass the filters. The pattern has to match a whole transactional id.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ListTransactionsRequest) -> Reply {
     let pattern = request.transactional_id_pattern.as_deref().filter(|text| !text.is_empty());
     let pattern = match pattern.map(|text| Regex::new(&format!("^(?:{text})$"))).transpose() {

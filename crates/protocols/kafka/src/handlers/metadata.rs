@@ -51,6 +51,7 @@ struct DescribeOptions {
 /// Why topics could not be created, by name.
 type NotCreated = HashMap<Str, ErrorCode>;
 
+/// Describes the brokers and the requested topics. Missing topics are created first, if both the client and the broker allow that.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: MetadataRequest) -> Reply {
     let options = DescribeOptions {
         cluster_operations: request.include_cluster_authorized_operations,
@@ -248,6 +249,7 @@ fn look_up(
     }
 }
 
+/// Converts an existing topic, with all its partitions, for the response.
 fn describe(
     broker: &Broker,
     image: &Image,
@@ -267,6 +269,7 @@ fn describe(
     }
 }
 
+/// Converts one partition for the response: its leader, and its replicas by their state.
 fn describe_partition(
     broker: &Broker,
     image: &Image,

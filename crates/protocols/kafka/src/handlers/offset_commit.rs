@@ -40,6 +40,7 @@ pub(super) struct CommitDraft {
     open: Vec<(usize, usize)>,
 }
 
+/// Commits a group's offsets at its coordinator. Partitions that are refused beforehand are not passed on.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetCommitRequest) -> Reply {
     let image = shared.broker.image();
     let mut draft = CommitDraft::default();

@@ -18,6 +18,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Deletes a group's committed offsets in the requested partitions. Unknown partitions are answered without the coordinator.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetDeleteRequest) -> Reply {
     let image = shared.broker.image();
     let topics =

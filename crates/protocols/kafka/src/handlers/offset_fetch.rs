@@ -44,6 +44,7 @@ struct GroupFetchDraft {
     open: Vec<usize>,
 }
 
+/// Answers with the committed offsets of each requested group. Before `GROUPS_SINCE`, a request has only one group.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: OffsetFetchRequest) -> Reply {
     let by_id = call.version >= IDS_SINCE;
     let image = shared.broker.image();

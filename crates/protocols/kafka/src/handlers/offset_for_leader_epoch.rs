@@ -21,6 +21,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Looks up where the requested leader epoch ends in each partition, from which a client can tell whether the log was truncated.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

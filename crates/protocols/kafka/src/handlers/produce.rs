@@ -71,6 +71,7 @@ struct PendingProduce {
     timer: Option<Timer>,
 }
 
+/// Appends the batches of a request. If schemas have to be verified, or partitions have to join a transaction, that comes first.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) -> Reply {
     let acks = match request.acks {
         0 => Acks::None,

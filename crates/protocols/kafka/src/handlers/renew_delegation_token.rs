@@ -11,6 +11,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Renews the token with the given secret for the requested period. The broker's token lifetime is the default and the maximum.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

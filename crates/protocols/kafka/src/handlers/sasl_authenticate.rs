@@ -13,6 +13,7 @@ use crate::errors::Fault;
 use crate::session::{LoginState, Peer};
 use crate::shared::Shared;
 
+/// Runs one step of the SASL exchange, and answers with the broker's next message and the lifetime of the session.
 pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateRequest) -> Reply {
     // A longer message fails as a malformed one.
     let message = if request.auth_bytes.len() <= LOGIN_REQUEST_BYTES_MAX {

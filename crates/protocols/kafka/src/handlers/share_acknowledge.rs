@@ -19,6 +19,7 @@ use crate::errors::Fault;
 use crate::share_sessions::{CLOSING, OPENING};
 use crate::shared::Shared;
 
+/// Applies a share consumer's acknowledgements, and answers once they are stored. The closing epoch also ends its session.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareAcknowledgeRequest) -> Reply {
     let group = request.group_id.as_deref();
     let member = request.member_id.as_deref();

@@ -35,6 +35,8 @@ use crate::shared::Shared;
 const BATCH_OPTIMIZED: i8 = 0;
 const RECORD_LIMIT: i8 = 1;
 
+/// Applies a share consumer's acknowledgements, and then acquires records for it. A request that closes the session or renews locks
+/// acquires none.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchRequest) -> Reply {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
     let demand = Demand {

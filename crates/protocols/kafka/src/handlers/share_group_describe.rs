@@ -16,6 +16,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Describes each requested share group, with its assignor and its members.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -15,6 +15,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Passes the heartbeat of a share group's member to its coordinator, and answers with its epoch and any assignment.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

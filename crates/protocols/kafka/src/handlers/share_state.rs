@@ -9,6 +9,7 @@ use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
 /// if it is invalid, and `result` translates the state for the response.
 macro_rules! handler {
     ($operation:ident: $request:ident => $response:ident, $topic:ident) => {
+        /// Carries out the operation on the state of each requested share partition, and answers in the order of the request.
         pub(crate) fn handle(
             shared: &std::sync::Arc<crate::shared::Shared>,
             call: crate::call::Call,

@@ -22,6 +22,7 @@ use crate::shared::Shared;
 const NOT_REQUESTED: i8 = 0;
 const NOT_STORED: i8 = 1;
 
+/// Describes each requested streams group, with its topology and its members.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -43,6 +44,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts the coordinator's topology of a group for the response.
 fn topology(topology: &managed::Topology) -> Topology {
     let topic = |topic: &InternalTopic| TopicInfo {
         name: text(&topic.name),
@@ -60,6 +62,7 @@ fn topology(topology: &managed::Topology) -> Topology {
     Topology { epoch: topology.epoch, subtopologies: Some(subtopologies.collect()) }
 }
 
+/// Converts a member's description for the response.
 fn member(member: &MemberDescription) -> Member {
     let profile = &member.profile;
     let process = &member.profile.process;

@@ -23,6 +23,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Passes the heartbeat of a streams group's member to its coordinator, and answers with the outcome and the group's settings.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -91,6 +92,7 @@ fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Units>, Refuse
     }
 }
 
+/// Converts the topology in a request to the coordinator's form.
 fn topology(topology: &Topology) -> managed::Topology {
     let topic = |topic: &TopicInfo| InternalTopic {
         name: copy(&topic.name),
@@ -129,6 +131,7 @@ fn offsets(offsets: &[TaskOffset]) -> TaskOffsets {
     offsets.iter().map(|at| (task(at), at.offset)).collect()
 }
 
+/// The response to an accepted heartbeat, without the member's id and the group's settings. It never has warm-up tasks.
 fn response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
     let ids = |subtopology_id, partitions| TaskIds { subtopology_id, partitions };
     let (active_tasks, standby_tasks) = accepted.assignment.map(|units| tasks(&units, ids)).unzip();

@@ -18,6 +18,7 @@ use crate::shared::Shared;
 /// First version that names the protocol.
 const PROTOCOL_SINCE: i16 = 5;
 
+/// Passes a member's sync, with any assignments, to the coordinator of its classic group, and answers with its own assignment.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SyncGroupRequest) -> Reply {
     let is_named = request.protocol_type.is_some() && request.protocol_name.is_some();
     if call.version >= PROTOCOL_SINCE && !is_named {

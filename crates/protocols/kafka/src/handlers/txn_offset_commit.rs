@@ -32,6 +32,7 @@ const IDS_SINCE: i16 = 6;
 /// The first version whose clients can handle `CoordinatorLoadInProgress`.
 const LOADING_SINCE: i16 = 2;
 
+/// Commits a group's offsets as part of a transaction. Partitions that are refused beforehand are not passed on.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: TxnOffsetCommitRequest) -> Reply {
     let image = shared.broker.image();
     let mut draft = CommitDraft::default();

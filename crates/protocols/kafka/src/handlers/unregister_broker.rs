@@ -10,6 +10,7 @@ use crate::call::Call;
 use crate::errors::{HasErrorCode, text};
 use crate::shared::Shared;
 
+/// Asks the controller to remove a broker's registration.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UnregisterBrokerRequest) -> Reply {
     let broker = shared.broker.clone();
     Reply::later(async move {

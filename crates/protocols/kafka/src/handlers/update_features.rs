@@ -22,12 +22,14 @@ const UPGRADE: i8 = 1;
 const SAFE_DOWNGRADE: i8 = 2;
 const UNSAFE_DOWNGRADE: i8 = 3;
 
+/// Updates the levels of all requested features, or of none. Only a successful response lists them.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UpdateFeaturesRequest) -> Reply {
     let broker = shared.broker.clone();
     Reply::later(async move {
         let outcome = update(&broker, &request).await;
-        let updated = request.feature_updates.into_iter().filter(|_| outcome.is_ok());
+        let updated = if outcome.is_ok() { request.feature_updates } else { Vec::new() };
         let results = updated
+            .into_iter()
             .map(|update| UpdatableFeatureResult {
                 feature: update.feature,
                 error_code: 0,
@@ -56,15 +58,18 @@ async fn update(broker: &Broker, request: &UpdateFeaturesRequest) -> Result<(), 
         let checked = match update.upgrade_type {
             _ if !seen.insert(name) => Err("The request names it twice.".to_owned()),
             UPGRADE => Feature::check_update(&image, name, level, update.allow_downgrade),
-            SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => Feature::check_update(&image, name, level, true),
+            SAFE_DOWNGRADE | UNSAFE_DOWNGRADE => {
+                let may_lower = true;
+                Feature::check_update(&image, name, level, may_lower)
+            }
             other => Err(format!("There is no upgrade type {other}.")),
         };
 
-        let changes = checked.map_err(|reason| {
+        let changes_level = checked.map_err(|reason| {
             let message = format!("Nothing was updated: {name:.100} cannot be {level}. {reason}");
             Fault::new(ErrorCode::InvalidUpdateVersion, message)
         })?;
-        if changes {
+        if changes_level {
             levels.insert(name.to_owned(), level);
         }
     }

@@ -19,6 +19,7 @@ use crate::call::Call;
 use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Writes each commit or abort marker to its partitions, and answers with each partition's result, grouped by topic.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: WriteTxnMarkersRequest) -> Reply {
     let broker = shared.broker.clone();
     let markers: Vec<(Marker, Vec<TopicPartition>)> =

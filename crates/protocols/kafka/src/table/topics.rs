@@ -78,10 +78,11 @@ rows! {
         },
     );
     CreateTopicsRequest(it, may) => {
-        let is_real = usize::from(!it.validate_only);
+        // A request that only validates costs no quota.
+        let cost_per_partition = usize::from(!it.validate_only);
         let verdict = each!(
             it.topics => topics,
-            |topic| may.create(&topic.name).and_then(|()| may.charge_mutations(is_real * new_partitions(may, topic), 6)),
+            |topic| may.create(&topic.name).and_then(|()| may.charge_mutations(cost_per_partition * new_partitions(may, topic), 6)),
             refusal!([name])
         );
         showing(unless_dry(verdict, it.validate_only, may), |may, response| {
@@ -95,12 +96,13 @@ rows! {
         })
     };
     CreatePartitionsRequest(it, may) => {
-        let is_real = usize::from(!it.validate_only);
+        // A request that only validates costs no quota.
+        let cost_per_partition = usize::from(!it.validate_only);
         let verdict = each!(
             it.topics => results,
             |topic| {
                 let added = count(topic.count).saturating_sub(partitions(may, &topic.name, Uuid::nil()));
-                may.topic(Alter, &topic.name).and_then(|()| may.charge_mutations(is_real * added, 3))
+                may.topic(Alter, &topic.name).and_then(|()| may.charge_mutations(cost_per_partition * added, 3))
             },
             refusal!([name])
         );

@@ -190,6 +190,7 @@ fn shown(RetainedMessage { timestamp, message, .. }: RetainedMessage, bytes: usi
     MqttMessage { name, qos, timestamp, bytes, payload: text.map(str::to_owned), payload_base64 }
 }
 
+/// Answers with the numbers of sessions and retained messages, and with the topic mappings.
 async fn show(call: Call, (): ()) -> Result<Json<Mqtt>> {
     let Census { sessions, connected, shares, retained, retained_bytes } =
         agent(&call).count_sessions().await?;
@@ -208,12 +209,13 @@ async fn show(call: Call, (): ()) -> Result<Json<Mqtt>> {
     }))
 }
 
+/// Lists one page of sessions. The cursor is the client id of the last one, if more follow.
 async fn sessions(call: Call, Query(wanted): Query<Clients>) -> Result<Json<Part<MqttSession>>> {
     let count = limit(wanted.limit, 100)?;
     let mut all = agent(&call).sessions(&wanted.prefix, &wanted.cursor, count + 1).await?;
     let has_more = all.len() > count;
     all.truncate(count);
-    let cursor = all.last().filter(|_| has_more).map(|it| it.client.to_string());
+    let cursor = if has_more { all.last().map(|it| it.client.to_string()) } else { None };
     Ok(Json(Part { items: all.into_iter().map(MqttSession::from).collect(), cursor }))
 }
 
@@ -237,6 +239,7 @@ async fn disconnect(call: Call, (): ()) -> Result<()> {
     Ok(agent(&call).disconnect(call.name("client")).await?)
 }
 
+/// Lists one level of the tree of retained messages: the messages directly under a prefix, and the longer prefixes.
 async fn names(
     call: Call,
     Query(PrefixQuery { prefix }): Query<PrefixQuery>,
@@ -268,6 +271,7 @@ async fn retained(call: Call, Query(wanted): Query<Selection>) -> Result<Json<Pa
     Ok(Json(Part { items: items.collect(), cursor: page.resume }))
 }
 
+/// Publishes one message, whose payload is given as text or as Base64. The default QoS is 1.
 async fn publish(call: Call, Json(new): Json<NewMqttMessage>) -> Result<()> {
     let payload = match (new.payload, new.payload_base64) {
         (Some(text), None) => text.into_bytes(),

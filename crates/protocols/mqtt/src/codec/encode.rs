@@ -162,8 +162,10 @@ pub(crate) fn suback(out: &mut Vec<u8>, version: Version, id: u16, reasons: &[Re
     );
 }
 
+/// Appends an UNSUBACK packet. Only MQTT 5 has reason codes in it.
 pub(crate) fn unsuback(out: &mut Vec<u8>, version: Version, id: u16, reasons: &[Reason]) {
-    let codes = reasons.iter().map(|it| it.0).filter(|_| version == Version::V5);
+    let reasons = if version == Version::V5 { reasons } else { &[] };
+    let codes = reasons.iter().map(|it| it.0);
     put_packet(out, 0xB0, version, [&id.to_be_bytes(), &[], &Vec::from_iter(codes)]);
 }
 

@@ -98,7 +98,8 @@ impl Client {
             self.hold_output();
         }
 
-        let is_sent = !has_expired && self.write_publish(&message, &sent, false, now_ms);
+        let is_repeated = false;
+        let is_sent = !has_expired && self.write_publish(&message, &sent, is_repeated, now_ms);
         if is_sent && qos > 0 {
             self.window.in_flight.push_back(InFlight {
                 sent,
@@ -150,8 +151,9 @@ impl Client {
             let found = ready!(reread.message.poll_unpin(context));
             self.window.rereading = None;
 
+            let is_repeated = true;
             if let Some(message) = found?
-                && self.write_publish(&message, &sent, true, self.now_ms())
+                && self.write_publish(&message, &sent, is_repeated, self.now_ms())
             {
                 self.window.unsent -= 1;
                 return Poll::Ready(Ok(()));

@@ -97,7 +97,8 @@ impl ShardClient {
             configs: limit.into_iter().collect(),
             ..CreateTopic::default()
         };
-        self.ensure(&rule.topic, self.replicas.create_topics(vec![new], false)).await
+        let validate_only = false;
+        self.ensure(&rule.topic, self.replicas.create_topics(vec![new], validate_only)).await
     }
 
     /// Creates the topic of the session shards if it is missing. Fails until all nodes of the cluster are upgraded.

@@ -176,7 +176,8 @@ impl Fanout {
             return false;
         }
 
-        inbox.move_to(partition, cursor, false);
+        let is_behind = false;
+        inbox.move_to(partition, cursor, is_behind);
         true
     }
 
@@ -240,6 +241,7 @@ impl Fanout {
         state.feeds.insert(mapped.id, RunningFeed { feed, task, wanted_ms: self.remote.now_ms() });
     }
 
+    /// Reads a feed's partition and passes its records to the sessions' inboxes, without end. After a failure, it pauses and retries.
     async fn follow(self: Arc<Fanout>, feed: Arc<Feed>, since_ms: i64) {
         loop {
             if let Err(error) = self.step(&feed, since_ms).await {

@@ -73,25 +73,32 @@ impl Inspect for Sessions {
         })
     }
 
+    /// The state of one message for each session and shared subscription whose shard this node leads. For a message without an offset, it
+    /// also lists the sessions whose filters nearly match.
     fn standings<'a>(
         &'a self,
         here: &'a Inspector,
-        spot: &'a MessageLocation,
+        location: &'a MessageLocation,
     ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move {
-            let Some(mapped) = mapping::find(self.0.node(), spot.partition) else {
+            let Some(mapped) = mapping::find(self.0.node(), location.partition) else {
                 return Vec::new();
             };
 
-            let name =
-                name_of(&mapped.rule, &Record { key: spot.key.as_deref(), ..Record::default() });
+            let name = name_of(
+                &mapped.rule,
+                &Record { key: location.key.as_deref(), ..Record::default() },
+            );
             let mut all = Vec::new();
             let mut shares = Vec::new();
             self.0.drivers.look(|shard: &SessionShard| {
                 let standings = shard.sessions().filter_map(|view| {
-                    let standing = standing(view, &name, spot)?;
-                    if self.0.guard.permits_names(view.owner(), Action::Read, (&name, &spot.topic))
-                    {
+                    let standing = standing(view, &name, location)?;
+                    if self.0.guard.permits_names(
+                        view.owner(),
+                        Action::Read,
+                        (&name, &location.topic),
+                    ) {
                         return Some(standing);
                     }
 
@@ -103,23 +110,25 @@ impl Inspect for Sessions {
                 });
 
                 all.extend(standings.take(STANDINGS_MAX));
-                let others = shard.sessions().filter(|_| spot.offset.is_none());
-                all.extend(others.filter_map(|it| near_miss(it, &name, spot)).take(MISSES_MAX));
-                let own = shard.shares().filter(|it| names::matches(filter_of(it.0), &name));
-                shares.extend(
-                    own.map(|(name, it)| (share(name, &spot.topic), queue_of(it, spot.partition))),
-                );
+                if location.offset.is_none() {
+                    let misses = shard.sessions().filter_map(|it| near_miss(it, &name, location));
+                    all.extend(misses.take(MISSES_MAX));
+                }
+                let matching = shard.shares().filter(|it| names::matches(filter_of(it.0), &name));
+                shares.extend(matching.map(|(name, it)| {
+                    (share(name, &location.topic), queue_of(it, location.partition))
+                }));
             });
 
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
-                if spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
+                if location.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
                     DeliveryStatus::new(
                         reader,
                         State::Skipped,
                         "the share began after this message",
                     )
                 } else {
-                    DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, spot).await }
+                    DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, location).await }
                 }
             });
             let shared: Vec<_> =

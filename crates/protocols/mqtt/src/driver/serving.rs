@@ -143,8 +143,12 @@ impl ShardClient {
         let subscription = subscription.map_err(|error| Kind::Busy.because(error))?;
 
         loop {
-            let lease = Lease::new(token, self.router.now() + SHARED_LEASE, false);
-            let leased = subscription.lease(&partitions, true, &lease, count, &selection).await?;
+            let is_sequential = false;
+            let lease = Lease::new(token, self.router.now() + SHARED_LEASE, is_sequential);
+            let waits_for_loading_queue = true;
+            let leased = subscription
+                .lease(&partitions, waits_for_loading_queue, &lease, count, &selection)
+                .await?;
             let left = until.saturating_sub(self.router.now());
             match leased {
                 Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),

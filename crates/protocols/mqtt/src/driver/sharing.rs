@@ -319,14 +319,14 @@ impl Share {
             let mut renewal = Deadline::after(SHARED_LEASE / 4);
             while !is_over.load(Ordering::Acquire) || !leases.is_empty() {
                 timeout(SHARED_LEASE / 4, leases.changed.notified()).await;
-                let renews = renewal.has_passed();
-                if renews {
+                let is_renewal_due = renewal.has_passed();
+                if is_renewal_due {
                     renewal = Deadline::after(SHARED_LEASE / 4);
                 }
 
-                let dispositions = leases.take(renews);
+                let dispositions = leases.take(is_renewal_due);
                 if let Some(mapped) = mapping::find(remote.node(), queue.partition)
-                    .filter(|_| !dispositions.is_empty())
+                    && !dispositions.is_empty()
                 {
                     // After a failure, the leases run out and their messages come again.
                     let _ = remote

@@ -167,6 +167,8 @@ impl Index {
         self.scanned = ScanState { epochs, ..scanned };
     }
 
+    /// Replaces the index entry of a filter by its record in the log, or removes it for a tombstone. A span without a stored count gets
+    /// the count 1.
     pub(super) fn replay_filter(&mut self, filter: &str, value: Option<&[u8]>) {
         type Stored = (Vec<(PartitionId, Matches)>, Vec<Vec<u64>>);
         let tracked = value.and_then(decode_with_trailer).map(|(mut matches, counts): Stored| {

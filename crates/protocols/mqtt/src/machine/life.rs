@@ -61,7 +61,9 @@ impl SessionTable {
         {
             session.progress.epochs = epochs;
             let client = Arc::<str>::from(client);
-            if let Some(now_ms) = self.restored_ms.filter(|_| session.ends_ms().is_some()) {
+            if let Some(now_ms) = self.restored_ms
+                && session.ends_ms().is_some()
+            {
                 session.since_ms = session.since_ms.max(now_ms);
                 self.renewed.insert(client.clone());
             }
@@ -143,7 +145,8 @@ impl SessionTable {
             let is_due = existing.next_timer_ms().is_some_and(|it| it <= now_ms);
             if existing.holder.is_some() || is_due || claim.is_clean || is_other_user {
                 self.change(client, changes, |table, session| {
-                    table.detach(session, now_ms, true);
+                    let is_sudden = true;
+                    table.detach(session, now_ms, is_sudden);
                     if claim.is_clean || is_other_user {
                         table.end(session);
                     }
@@ -266,7 +269,8 @@ impl SessionTable {
             if let Some(Release { keeps_will, expiry_seconds }) = release {
                 session.will.take_if(|_| !keeps_will);
                 session.expiry_seconds = expiry_seconds;
-                table.detach(session, now_ms, false);
+                let is_sudden = false;
+                table.detach(session, now_ms, is_sudden);
             }
         });
         Reply::Done
@@ -314,7 +318,10 @@ impl SessionTable {
 
         let due = self.timers.due(now_ms).take(CHANGED_AT_ONCE);
         for client in due.chain(lost.iter().map(|it| &it.0)).cloned().collect::<Vec<_>>() {
-            self.change(&client, changes, |table, session| table.detach(session, now_ms, true));
+            let is_sudden = true;
+            self.change(&client, changes, |table, session| {
+                table.detach(session, now_ms, is_sudden);
+            });
         }
         lost.into_iter().map(|it| it.1).chain(std::mem::take(&mut self.orphans)).collect()
     }
@@ -340,7 +347,8 @@ impl SessionTable {
             self.change(client, changes, |table, session| {
                 table.orphans.extend(session.holder);
                 session.will = None;
-                table.detach(session, now_ms, true);
+                let is_sudden = true;
+                table.detach(session, now_ms, is_sudden);
                 table.end(session);
             });
         }

@@ -146,18 +146,19 @@ impl Retained {
 
         let value = (!new.message.payload.is_empty()).then(|| pack(new));
         let size = |value: &[u8]| ENTRY_BYTES + name.len() + value.len();
-        let before = stored.map(|it| size(it));
-        let more = value.as_deref().map_or(0, size).saturating_sub(before.unwrap_or(0));
+        let stored_bytes = stored.map(|it| size(it));
+        let added_bytes =
+            value.as_deref().map_or(0, size).saturating_sub(stored_bytes.unwrap_or(0));
         let has_room = match accounts {
-            _ if more == 0 => true,
+            _ if added_bytes == 0 => true,
             Some(it) => {
-                share::admits((self.bytes, bytes_max), more, || self.bytes_in_scope(new, it))
+                share::admits((self.bytes, bytes_max), added_bytes, || self.bytes_in_scope(new, it))
             }
-            None => self.bytes + more <= bytes_max,
+            None => self.bytes + added_bytes <= bytes_max,
         };
 
-        let value = value.filter(|_| has_room);
-        if value.is_some() || before.is_some() {
+        let value = if has_room { value } else { None };
+        if value.is_some() || stored_bytes.is_some() {
             self.replay(name, value.as_deref());
             changes.put_encoded(RETAINED, name, value);
         }

@@ -69,7 +69,10 @@ impl Scopes {
         };
 
         let mut levels = name.split('/');
-        let bound = pattern.split('/').map(|it| levels.next().filter(|_| it == "%u").unwrap_or(it));
+        let bound = pattern.split('/').map(|pattern_level| match levels.next() {
+            Some(user) if pattern_level == "%u" => user,
+            _ => pattern_level,
+        });
         Vec::from_iter(bound).join("/")
     }
 }

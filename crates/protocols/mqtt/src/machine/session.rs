@@ -207,9 +207,9 @@ impl Subscription {
 }
 
 impl Session {
-    /// When it ends, unless its client comes back.
+    /// When the session expires, unless its client comes back. `None` if it is connected, is over already, or never expires.
     pub(super) fn ends_ms(&self) -> Option<i64> {
-        self.after(self.expiry_seconds).filter(|_| self.expiry_seconds != FOR_EVER)
+        if self.expiry_seconds == FOR_EVER { None } else { self.after(self.expiry_seconds) }
     }
 
     pub(super) fn will_due_ms(&self) -> Option<i64> {

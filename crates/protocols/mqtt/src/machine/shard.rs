@@ -302,24 +302,24 @@ impl SessionShard {
 
         let records = &records[records.partition_point(|it| it.offset < next)..];
         self.table.index.absorb(partition, records, offsets.end);
-        let accounts = self.table.owners.accounts.as_deref().filter(|_| limits.has_logins);
+        let accounts = if limits.has_logins { self.table.owners.accounts.as_deref() } else { None };
         let mut unretained = 0;
-        let mut has_early = false;
+        let mut has_future_record = false;
         for &Retainable { ref kept, now_ms, .. } in
             records.iter().filter_map(|it| it.kept.as_deref()).filter(|it| it.shard == number)
         {
             // A record from the future must not outrank those that follow it.
-            let early = (kept.timestamp > now_ms)
+            let restamped = (kept.timestamp > now_ms)
                 .then(|| RetainedMessage { timestamp: now_ms, ..kept.clone() });
-            let new = early.as_ref().unwrap_or(kept);
+            let new = restamped.as_ref().unwrap_or(kept);
             if !self.retained.keep(new, now_ms, limits.retained_bytes, accounts, changes) {
                 unretained += 1;
             }
-            has_early |= early.is_some();
+            has_future_record |= restamped.is_some();
         }
 
         // A second scan would give such a record a later time, and so bring back a message that was replaced.
-        if has_early {
+        if has_future_record {
             self.table.index.checkpoint(changes);
         }
         unretained

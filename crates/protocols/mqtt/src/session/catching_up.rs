@@ -162,7 +162,8 @@ impl Session {
         match mapped {
             Some(_) if from >= online_from && fanout.rejoin(&self.inbox, partition, from) => {}
             Some(mapped) => {
-                self.inbox.move_to(partition, from, true);
+                let is_behind = true;
+                self.inbox.move_to(partition, from, is_behind);
                 let room = self.agent.room(&mapped.rule.topic);
                 let response = AbortOnDrop::new(async move {
                     // While the log is in doubt, the result would be dropped and the next read would begin at once. So pause first.
@@ -202,7 +203,8 @@ impl Session {
 
         let backlog = self.catch_up.get_or_insert_default().backlog_of(mapped.id);
         let online_from = backlog.map_or(0, |it| it.online_from);
-        self.inbox.move_to(mapped.id, read.offset, true);
+        let is_behind = true;
+        self.inbox.move_to(mapped.id, read.offset, is_behind);
         self.current = Some(CurrentChunk { chunk: Arc::new(chunk), hits, online_from });
     }
 

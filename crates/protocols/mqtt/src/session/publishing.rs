@@ -131,8 +131,10 @@ impl Packer<'_> {
             return Ok(None);
         };
 
-        let copies =
-            queues.into_iter().map(|it| batches.place(it, routing_key, message, size, false));
+        let is_copy_delayed = false;
+        let copies = queues
+            .into_iter()
+            .map(|it| batches.place(it, routing_key, message, size, is_copy_delayed));
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for at in &copies {
             batches.push(*at, routing_key, message, Some((EXCHANGE, SHARED_EXCHANGE)));

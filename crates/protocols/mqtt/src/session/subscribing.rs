@@ -337,7 +337,8 @@ impl Session {
         self.birth = birth;
         self.restore_subscriptions(subscriptions);
         for (partition, cursor) in &cursors {
-            self.inbox.move_to(*partition, *cursor, true);
+            let is_behind = true;
+            self.inbox.move_to(*partition, *cursor, is_behind);
         }
         fanout.add(&self.inbox, self.filters(), &partitions, &ends);
         self.check_epochs(&partitions, &progress.epochs);

@@ -124,12 +124,16 @@ impl Shard {
     /// In how many milliseconds [`Shard::tick`] has something to do.
     #[must_use]
     pub fn next_tick(&self, now_ms: i64, wall_ms: i64) -> Option<i64> {
+        if self.store.is_unreadable {
+            return None;
+        }
+
         let times = [
             (!self.has_begun).then_some(0),
             self.timers.first().map(|it| it.0.saturating_sub(now_ms)),
             self.store.next_expiry_ms().map(|it| it.saturating_sub(wall_ms)),
         ];
-        times.into_iter().flatten().min().filter(|_| !self.store.is_unreadable)
+        times.into_iter().flatten().min()
     }
 
     /// Puts a call into its actor's mailbox.

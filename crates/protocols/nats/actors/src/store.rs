@@ -74,6 +74,7 @@ pub(crate) struct Store {
 }
 
 impl StoredActor {
+    /// The bytes that an actor's state and reminders count for. An empty entry counts for none.
     pub(crate) fn size(&self, id: &Id) -> usize {
         let reminders = self
             .reminders
@@ -156,6 +157,7 @@ impl Store {
         }
     }
 
+    /// Replaces or removes the stored reply to a call, and updates the count of bytes and the expiries.
     fn set_reply(&mut self, call_key: Arc<CallKey>, reply: Option<Reply>) {
         // Replies of the same second expire together, in one write.
         let expiry =

@@ -70,7 +70,11 @@ impl Call {
     #[must_use]
     pub fn failure(&self, code: u16, text: &str) -> Option<Owned> {
         let Owned { reply, headers, .. } = &self.message;
-        let headers = headers::failure(headers, code, text).filter(|_| !reply.is_empty())?;
+        if reply.is_empty() {
+            return None;
+        }
+
+        let headers = headers::failure(headers, code, text)?;
         Some(Owned { subject: reply.clone(), headers: headers.into(), ..Owned::default() })
     }
 }

@@ -181,6 +181,7 @@ impl From<Mode> for Declaration {
     }
 }
 
+/// Lists the declared services, with their workers and their counts of calls.
 async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
     let show = |Service {
                     pattern,
@@ -228,6 +229,7 @@ async fn instances(call: Call, (): ()) -> Result<Json<All<Instance>>> {
     Ok(Json(All { items: agent(&call).service_instances().await? }))
 }
 
+/// Sends the body as a request to a subject, and answers with the reply. An idempotency key becomes the message's id.
 async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Result<Response> {
     let wait_ms = Some(wait_ms.unwrap_or(10_000)).filter(|it| (1..=WAIT_MS_MAX).contains(it));
     let within = Duration::from_millis(
@@ -296,6 +298,7 @@ fn respond(Reply { headers: block, payload }: Reply) -> Response {
     response
 }
 
+/// Streams the messages that match a filter as server-sent events. The stream ends with the first failure.
 async fn subscribe(call: Call, (): ()) -> Result<Response> {
     let state = (stream_place(&call)?, agent(&call).watch(call.name("filter")).await?);
     let events = stream::unfold(Some(state), |state| async move {

@@ -162,7 +162,10 @@ async fn open(
     };
 
     // The client gets `INFO` again if the first was incomplete, or came before TLS and so could be forged.
-    if listener_info.has_tls || info != listener_info.info(address, options.payload_max, true) {
+    let is_admitted = true;
+    if listener_info.has_tls
+        || info != listener_info.info(address, options.payload_max, is_admitted)
+    {
         outbox.notify(Notice::Changed);
     }
 

@@ -146,6 +146,7 @@ impl Session {
         Ok(())
     }
 
+    /// Publishes a message, and reports a refusal with `-ERR`. Only a pedantic client is told of an invalid subject.
     fn publish(&mut self, message: Message<'_>) {
         let Message { subject, reply, .. } = message;
         match self.client.publish(message) {
@@ -161,6 +162,7 @@ impl Session {
         }
     }
 
+    /// Adds the subscription `sid`, in the queue group `queue` if there is one, or reports the refusal with `-ERR`.
     fn subscribe(&mut self, sid: &[u8], filter: &str, queue: Option<&str>) {
         match self.client.subscribe(sid, filter, queue) {
             Ok(pause) => {

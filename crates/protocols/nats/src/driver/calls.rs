@@ -32,15 +32,18 @@ impl World for SubjectRouter {
         }
     }
 
+    /// Chooses the worker for a call: `current` if it can still serve the subject, and otherwise the next in turn. It takes `suspect` or
+    /// a silent worker only if there is no other.
     fn worker(&self, subject: &str, current: Option<Peer>, suspect: Option<Peer>) -> Option<Peer> {
         let table = self.table.read();
         let selection = table.router.select(subject);
-        let can_work = |it: &&Member| self.may_serve(it, subject, "", true);
+        let is_work = true;
+        let can_work = |it: &&Member| self.may_serve(it, subject, "", is_work);
         let is_current = |it: &&Member| Some(it.client(self.here)) == current;
-        let stays = current.and_then(|it| {
+        let unchanged = current.and_then(|it| {
             selection.members(None, Some(it.node), 0).filter(is_current).find(can_work)
         });
-        let others = || {
+        let replacement = || {
             let mut all = selection.members(None, None, self.turn()).filter(can_work);
             let first = all.next()?;
             [first]
@@ -53,7 +56,7 @@ impl World for SubjectRouter {
                 })
                 .or(Some(first))
         };
-        stays.or_else(others).map(|it| it.client(self.here))
+        unchanged.or_else(replacement).map(|it| it.client(self.here))
     }
 
     fn note_timeout(&self, worker: Peer) {
@@ -83,8 +86,9 @@ impl SubjectRouter {
     /// Routes the call of a local connection to the leader of its shard, or refuses it if that is not possible.
     pub(crate) fn call(&self, call: Call, round: &mut Round) {
         // A node that wakes from a freeze must not forward calls, because their caller may have made newer ones elsewhere.
-        let is_admitted = !self.node().is_cut_off() && self.node().image().is_alive(self.node().id);
-        let number = self.actors().partition_of(&call.actor).filter(|_| is_admitted);
+        let is_in_cluster =
+            !self.node().is_cut_off() && self.node().image().is_alive(self.node().id);
+        let number = if is_in_cluster { self.actors().partition_of(&call.actor) } else { None };
         match number.and_then(|it| Some((it, self.leader_of(it)?))) {
             Some((number, node)) if node == self.here => self.call_here(number, call, round),
             Some((number, node)) if self.send(node, &Signal::Call(number, call.clone()), round) => {

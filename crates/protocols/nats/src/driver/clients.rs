@@ -105,9 +105,9 @@ impl Grants {
     /// Starts a new generation if `newer` is full or old enough. That forgets the grants in `older`.
     fn age(&mut self) {
         if self.newer.len() >= GRANTS_MAX || self.until[0].has_passed() {
-            let older =
-                Some(std::mem::take(&mut self.newer)).filter(|_| !self.until[1].has_passed());
-            self.older = older.unwrap_or_default();
+            let newer = std::mem::take(&mut self.newer);
+            let has_expired = self.until[1].has_passed();
+            self.older = if has_expired { HashSet::new() } else { newer };
             self.until = Grants::terms();
         }
     }

@@ -115,6 +115,7 @@ impl SubjectRouter {
         timeout(SPREAD_WAIT, waiting).await;
     }
 
+    /// Reads a feed's partition for the subscribers of its subjects, without end. After a failure, it pauses and retries.
     async fn follow(self: Arc<SubjectRouter>, feed: Arc<Feed>) {
         loop {
             if let Err(error) = self.step(&feed).await {
@@ -249,7 +250,8 @@ impl SubjectRouter {
             BuildHasherDefault::<DefaultHasher>::new().hash_one((subject, it.client(self.here)))
         };
         let members = table.router.select(subject).members(Some(group), None, 0);
-        members.filter(|it| self.may_serve(it, subject, topic, false)).min_by_key(rank)?.local()
+        let is_work = false;
+        members.filter(|it| self.may_serve(it, subject, topic, is_work)).min_by_key(rank)?.local()
     }
 
     /// Reads the log from `cursor` for a subscription that has fallen behind, until it reaches the feed's position or ends.

@@ -20,12 +20,15 @@ const MISSES_MAX: usize = 20;
 pub(crate) struct Subjects(pub Arc<SubjectRouter>);
 
 impl Inspect for Subjects {
+    /// One reader for each service with reminders in this node's shards, which counts them as running, due or delayed. Without `all`,
+    /// there are none.
     fn readers<'a>(&'a self, here: &'a Inspector, all: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
             let now_ms = here.remote.now_ms();
             let mut services = BTreeMap::<String, Reader>::new();
             here.remote.drivers.look(|HostedActors { shard, .. }| {
-                for (service, due_ms, runs) in all.then(|| shard.reminders()).into_iter().flatten()
+                for (service, due_ms, is_running) in
+                    all.then(|| shard.reminders()).into_iter().flatten()
                 {
                     if !services.contains_key(service) {
                         services.insert(
@@ -36,9 +39,9 @@ impl Inspect for Subjects {
 
                     let Some(Reader { backlog, .. }) = services.get_mut(service) else { continue };
                     let is_due = due_ms <= now_ms;
-                    *backlog.in_flight.get_or_insert(0) += i64::from(runs);
-                    *backlog.waiting.get_or_insert(0) += i64::from(is_due && !runs);
-                    backlog.delayed += i64::from(!is_due && !runs);
+                    *backlog.in_flight.get_or_insert(0) += i64::from(is_running);
+                    *backlog.waiting.get_or_insert(0) += i64::from(is_due && !is_running);
+                    backlog.delayed += i64::from(!is_due && !is_running);
                     backlog.oldest =
                         backlog.oldest.into_iter().chain(is_due.then_some(due_ms)).min();
                 }
@@ -67,18 +70,17 @@ impl Subjects {
         let selection = table.router.select(subject);
         let service = table.services.of(subject);
         let has_workers = !selection.groups().is_empty();
-        routed.steps.extend(service.map(|(pattern, mode)| match mode {
-            Mode::Bound(topic) => {
-                routed.topics.push((topic.clone(), Some(subject.into())));
-                Step::new("service", pattern, true, "it stores its events")
-            }
-            _ if has_workers => {
-                Step::new("service", pattern, true, "one of its workers gets the call")
-            }
-            _ => {
-                Step::new("service", pattern, false, "no worker subscribes to it in a queue group")
-            }
-        }));
+        if let Some((pattern, mode)) = service {
+            let (gets_message, why) = match mode {
+                Mode::Bound(topic) => {
+                    routed.topics.push((topic.clone(), Some(subject.into())));
+                    (true, "it stores its events")
+                }
+                _ if has_workers => (true, "one of its workers gets the call"),
+                _ => (false, "no worker subscribes to it in a queue group"),
+            };
+            routed.steps.push(Step::new("service", pattern, gets_message, why));
+        }
 
         let all = selection.plain().chain(selection.members(None, None, 0)).take(NAMED_MAX);
         routed.steps.extend(all.map(|member| {
@@ -104,10 +106,11 @@ impl Subjects {
         }));
 
         if routed.steps.is_empty() {
+            let gets_message = false;
             routed.steps.push(Step::new(
                 "subject",
                 subject,
-                false,
+                gets_message,
                 "nobody subscribes to it, and no service stores it",
             ));
         }
@@ -120,10 +123,11 @@ impl Subjects {
         });
         routed.steps.extend(misses.take(MISSES_MAX).map(|it| {
             let who = format!("{} at {}", it.who.principal, it.who.address);
+            let gets_message = false;
             Step::new(
                 "subscriber",
                 &who,
-                false,
+                gets_message,
                 format!("its filter '{}' does not match", it.filter),
             )
         }));

@@ -108,7 +108,8 @@ impl SubjectRouter {
             .others
             .keys()
             .for_each(|node| self.tell(*node, &Signal::Add(table.version, interest.clone())));
-        self.count_own(table, &interest, true);
+        let is_added = true;
+        self.count_own(table, &interest, is_added);
         table.own.insert(interest.id, interest);
     }
 
@@ -117,7 +118,8 @@ impl SubjectRouter {
         let Some(interest) = table.own.remove(&id) else { return };
         table.version += 1;
         table.others.keys().for_each(|node| self.tell(*node, &Signal::Remove(table.version, id)));
-        self.count_own(table, &interest, false);
+        let is_added = false;
+        self.count_own(table, &interest, is_added);
     }
 
     fn count_own(self: &Arc<SubjectRouter>, table: &mut Table, interest: &Interest, comes: bool) {
@@ -291,8 +293,8 @@ impl SubjectRouter {
         let Some(other) = table.others.get_mut(&node) else { return };
         let known_version = other.version;
         let was_silent = std::mem::take(&mut other.is_silent);
-        other.version =
-            Some(version).filter(|_| known_version.is_some_and(|it| it + step == version));
+        let is_in_sequence = known_version.is_some_and(|it| it + step == version);
+        other.version = is_in_sequence.then_some(version);
         match other.version {
             Some(_) => apply(&mut table),
             None if known_version.is_some() || was_silent => self.tell(node, &Signal::Resend),
@@ -305,21 +307,25 @@ impl SubjectRouter {
         ids.into_iter().flatten().for_each(|id| self.remove_remote(table, node, id));
     }
 
+    /// Adds an interest of another node, so that matching messages are routed there.
     fn add_remote(&self, table: &mut Table, node: i32, interest: Arc<Interest>) {
         let id = interest.id;
         let member = Member::Remote(node, interest.clone());
         table.router.insert(&interest.filter, interest.queue.as_deref(), Peer { node, id }, member);
         if !self.guard().is_open() {
-            table.inboxes.count(&interest, true);
+            let is_added = true;
+            table.inboxes.count(&interest, is_added);
         }
         table.others.entry(node).and_modify(|it| drop(it.interests.insert(id, interest)));
     }
 
+    /// Removes an interest of another node, if it is known.
     fn remove_remote(&self, table: &mut Table, node: i32, id: u64) {
         if let Some(interest) = table.others.get_mut(&node).and_then(|it| it.interests.remove(&id))
         {
             table.router.remove(&interest.filter, interest.queue.as_deref(), Peer { node, id });
-            table.inboxes.count(&interest, false);
+            let is_added = false;
+            table.inboxes.count(&interest, is_added);
         }
     }
 }

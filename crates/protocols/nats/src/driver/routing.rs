@@ -172,7 +172,8 @@ impl SubjectRouter {
             is_received |=
                 self.hand_to_member(&selection, group, &delivery, eligibility, &mut hops, round);
         }
-        self.forward(message, hops, false, round) || is_received
+        let is_passed_on = false;
+        self.forward(message, hops, is_passed_on, round) || is_received
     }
 
     /// Delivers a message that another node has routed here: to the subscribers outside of groups if `is_plain`, and to one member of
@@ -201,7 +202,8 @@ impl SubjectRouter {
 
         // A group's last member here may have left meanwhile, as in a drain. The message is then passed on, but only once.
         if !is_passed_on {
-            self.forward(message, hops, true, round);
+            let is_now_passed_on = true;
+            self.forward(message, hops, is_now_passed_on, round);
         }
     }
 

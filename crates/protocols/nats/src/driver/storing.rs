@@ -220,10 +220,14 @@ impl Backlog {
             // The prefix keeps these ids apart from the idempotency keys of HTTP, whose records have another content.
             Some(id) => {
                 let key = self.agent.idempotency_key(&[b"nats\n", id].concat(), 0);
-                let write = |patience| self.agent.append_keyed(partition, batch, &key, 0, patience);
+                let write =
+                    |deadlines| self.agent.append_keyed(partition, batch, &key, 0, deadlines);
                 flow.write((&partition.0.name, partition.1), write).await
             }
-            None => flow.append(&self.agent.router.remote.producer, partition, batch, false).await,
+            None => {
+                let is_delayed = false;
+                flow.append(&self.agent.router.remote.producer, partition, batch, is_delayed).await
+            }
         };
         Ok(done?.offset)
     }

@@ -137,7 +137,9 @@ impl SubjectRouter {
 
         subscription.most.store(0, Relaxed);
         table.router.remove(filter, queue.as_deref(), Peer { node: self.here, id: *id });
-        match table.plain.get_mut(filter).filter(|_| queue.is_none()) {
+        // Outside of queue groups, the subscriptions with the same filter share one interest, which counts them.
+        let shared_interest = if queue.is_none() { table.plain.get_mut(filter) } else { None };
+        match shared_interest {
             None => self.withdraw(table, *id),
             Some((_, count @ 2..)) => {
                 *count -= 1;

@@ -153,7 +153,9 @@ impl SubjectRouter {
         interest: &Interest,
         round: &mut Round,
     ) {
-        if let Some(last) = last_of(table, &interest.filter).filter(|_| interest.queue.is_none()) {
+        if let Some(last) = last_of(table, &interest.filter)
+            && interest.queue.is_none()
+        {
             self.send(node, &Signal::Last(last.view()), round);
         }
     }
@@ -237,7 +239,10 @@ impl SubjectRouter {
         let worker = {
             let table = self.table.read();
             let mut members = table.router.select(subject).members(None, None, self.turn());
-            members.find(|it| self.may_serve(it, subject, "", true)).map(|it| it.client(self.here))
+            let is_work = true;
+            members
+                .find(|it| self.may_serve(it, subject, "", is_work))
+                .map(|it| it.client(self.here))
         };
         let reply = format!("{RESULTS}{}.{TICK}.{}", self.here, ticking.1);
         let headers = Block::default().with(headers::SERVICE, &*timer.pattern).finish();
@@ -264,7 +269,8 @@ impl SubjectRouter {
     fn push(&self, message: Message<'_>) {
         let mut round = Round::default();
         let table = self.table.read();
-        self.push_here(&table, message, false, &mut round);
+        let is_old = false;
+        self.push_here(&table, message, is_old, &mut round);
         let mut nodes =
             Vec::from_iter(table.router.select(message.subject).plain().filter_map(Member::remote));
         nodes.sort_unstable();

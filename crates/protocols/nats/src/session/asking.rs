@@ -219,9 +219,9 @@ impl NatsAgent {
         // Only the replies of actors and of stored events pass through the broker, which reserves these two codes.
         let is_from_broker = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
         let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
-        match headers::get(&headers, headers::ERROR_CODE).filter(|_| is_from_broker) {
-            Some("503") => Err(Kind::Unavailable.because(reason)),
-            Some("504") => Err(Kind::TimedOut.because(reason)),
+        match headers::get(&headers, headers::ERROR_CODE) {
+            Some("503") if is_from_broker => Err(Kind::Unavailable.because(reason)),
+            Some("504") if is_from_broker => Err(Kind::TimedOut.because(reason)),
             _ => Ok(Reply { headers, payload }),
         }
     }

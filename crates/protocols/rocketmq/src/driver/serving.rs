@@ -21,6 +21,7 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
+    /// Carries out a request that a node's RocketMQ front end has sent to this node.
     pub(crate) async fn answer(self: Arc<Driver>, ask: NodeRequest) -> Result<NodeReply> {
         Ok(match ask {
             NodeRequest::MemberList(group, call) => {
@@ -51,6 +52,7 @@ impl Driver {
         Err(unavailable("no producer"))
     }
 
+    /// Passes a call about a classic group's member list to the coordinator, and words its refusals for RocketMQ's clients.
     async fn call_member_list(&self, group: Arc<str>, call: Call) -> Result<NodeReply> {
         let request =
             GroupRequest::MemberList { group_id: group.to_string(), call: Box::new(call) };
@@ -68,6 +70,7 @@ impl Driver {
         })
     }
 
+    /// The log start offset, the last stable offset and the size of a partition that this node leads.
     async fn bounds(&self, place: TopicAndPartition) -> Result<NodeReply> {
         let partition = self.remote.led(&place)?;
         Kind::Unavailable

@@ -110,10 +110,16 @@ async fn append(remote: &Remote, batch: &BatchBuilder) -> Result<()> {
     if remote.topic(TRACE_TOPIC).is_err() {
         let configs = [("retention.ms".to_owned(), (3 * 24 * 3_600_000).to_string())].into();
         let topic = CreateTopic { name: TRACE_TOPIC.to_owned(), configs, ..CreateTopic::default() };
-        remote.replicas.create_topics(vec![topic], false).await;
+        let validate_only = false;
+        remote.replicas.create_topics(vec![topic], validate_only).await;
     }
     let topic = remote.topic(TRACE_TOPIC)?;
-    let place = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));
+    let partition = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));
     let batch = batch.build().map_err(unavailable)?;
-    remote.producer.append(place, batch, false, remote.router.within(CALL_TIME_MAX)).await.map(drop)
+    let is_delayed = false;
+    remote
+        .producer
+        .append(partition, batch, is_delayed, remote.router.within(CALL_TIME_MAX))
+        .await
+        .map(drop)
 }

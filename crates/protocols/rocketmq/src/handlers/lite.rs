@@ -41,7 +41,9 @@ pub(crate) async fn handle(call: &Call, request: LiteRequest) -> Result<()> {
         call.subscription(&mut session.lock(), &group, &topic.name)?.marked = generation;
     }
 
-    if let Some(start) = start(&request.start)?.filter(|_| request.action == ADD) {
+    if let Some(start) = start(&request.start)?
+        && request.action == ADD
+    {
         for key in &names {
             call.agent
                 .seek_key(group.clone(), &topic, key.clone(), start, call.time_left())

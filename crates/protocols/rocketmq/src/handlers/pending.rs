@@ -12,6 +12,7 @@ use crate::status::{Code, Result};
 const COMMIT: i32 = 1;
 const ROLLBACK: i32 = 2;
 
+/// Commits or rolls back the half message that a transaction id names. Any other resolution leaves it pending.
 pub(crate) async fn end_transaction(call: &Call, request: EndTransactionRequest) -> Result<()> {
     let topic = call.topic(&request.topic, Action::Write)?.name.clone();
     let hidden = HiddenHandle::parse(&request.transaction_id)

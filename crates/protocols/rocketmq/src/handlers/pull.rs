@@ -9,6 +9,7 @@ use crate::message::to_message;
 use crate::proto::{PullRequest, PullResponse};
 use crate::status::{Code, Result, Status};
 
+/// Reads a queue from an offset, with long polling. Returns the frames of the response: a status, each message, and the next offset.
 pub(crate) async fn handle(call: &Call, request: PullRequest) -> Result<Vec<PullResponse>> {
     let PullRequest { queue, offset, .. } = request;
     call.group(&request.group)?;
@@ -19,8 +20,9 @@ pub(crate) async fn handle(call: &Call, request: PullRequest) -> Result<Vec<Pull
     let count = batch_size(request.batch_size)?;
     let times = (request.long_poll.duration().min(LONG_POLL_MAX), call.time_left());
     let done = call.agent.pull((topic.clone(), queue.id), offset, count, filter, times).await?;
+    let all_keys = false;
     let messages =
-        done.messages.iter().map(|stored| Some(to_message(stored, &topic, &queue.topic, false)));
+        done.messages.iter().map(|stored| Some(to_message(stored, &topic, &queue.topic, all_keys)));
     let mut frames = vec![PullResponse { status: Some(Status::ok()), ..PullResponse::default() }];
     frames.extend(messages.map(|message| PullResponse { message, ..PullResponse::default() }));
     frames.push(PullResponse { next_offset: Some(done.offset), ..PullResponse::default() });

@@ -67,6 +67,7 @@ pub(super) fn batch_size(asked: i32) -> Result<usize> {
 }
 
 impl<'a> CheckedReceive<'a> {
+    /// Checks the permissions and limits of a receive request, and combines it with the settings of its group.
     async fn new(call: &'a Call, request: &'a ReceiveRequest) -> Result<CheckedReceive<'a>> {
         let group = call.group(&request.group)?;
         let topic = call.topic(&request.queue.topic, Action::Read)?;

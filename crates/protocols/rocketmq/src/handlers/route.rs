@@ -61,6 +61,7 @@ fn queue(topic: &Name, endpoints: Bytes) -> Result<MessageQueue> {
     })
 }
 
+/// Creates a missing topic. Any failure other than a denial is reported as a topic that does not exist.
 async fn create(call: &Call, name: &str, is_for_dead_letters: bool) -> Result<()> {
     let created = if is_for_dead_letters {
         call.agent.create_dead_letter_topic(name).await

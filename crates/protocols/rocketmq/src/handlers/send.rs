@@ -14,6 +14,7 @@ use crate::message::{Kind, to_batch};
 use crate::proto::{Message, SendRequest, SendResponse, SendResultEntry, Time, count_messages};
 use crate::status::{Code, Result, Status};
 
+/// Stores the messages of a request one after another. Returns the overall status, and a result for each message.
 pub(crate) async fn handle(call: &Call, request: SendRequest) -> Result<(Status, SendResponse)> {
     Code::BadRequest.unless(!request.messages.is_empty(), "the request has no message")?;
     let mut entries = Vec::new();

@@ -24,6 +24,7 @@ struct SettleScope<'a> {
     topic: Arc<str>,
 }
 
+/// Acknowledges the messages of a request concurrently. Returns the overall status, and a result for each message.
 pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Status, AckResponse)> {
     Code::BadRequest.unless(
         request.entries.len() <= BATCH_MAX,
@@ -31,11 +32,11 @@ pub(crate) async fn acknowledge(call: &Call, request: AckRequest) -> Result<(Sta
     )?;
 
     let scope = &SettleScope::new(call, &request.group, &request.topic)?;
-    let one = |AckTarget { message_id, receipt_handle }| async move {
+    let acknowledge_one = |AckTarget { message_id, receipt_handle }| async move {
         let outcome = scope.apply(&receipt_handle, &message_id, Disposition::Accept).await;
         AckEntry { message_id, receipt_handle, status: outcome.err().unwrap_or_else(Status::ok) }
     };
-    let entries = join_all(request.entries.into_iter().map(one)).await;
+    let entries = join_all(request.entries.into_iter().map(acknowledge_one)).await;
     Ok((Status::of_all(entries.iter().map(|entry| &entry.status)), AckResponse { entries }))
 }
 

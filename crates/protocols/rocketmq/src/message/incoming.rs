@@ -88,7 +88,8 @@ pub(crate) fn to_batch<'a>(
         Kind::Priority(priority) => Some((PRIORITY_HEADER, priority.to_string())),
     };
 
-    let owner = sender.filter(|_| matches!(kind, Kind::Half | Kind::Delayed(_))).map(owner_of);
+    let needs_owner = matches!(kind, Kind::Half | Kind::Delayed(_));
+    let owner = if needs_owner { sender.map(owner_of) } else { None };
     let own = [
         (OWNER_HEADER, owner.as_deref()),
         (ID_HEADER, Some(&*system.message_id)),

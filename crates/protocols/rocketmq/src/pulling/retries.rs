@@ -119,8 +119,10 @@ impl RocketAgent {
             configured.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
         self.require_not_denied(Action::Write, &name)?;
         let replicas = &self.driver.remote.replicas;
-        let topic =
-            insist(|| async { replicas.dead_letter_topic(&name, true).await.map_err(unavailable) });
+        let is_required = true;
+        let topic = insist(|| async {
+            replicas.dead_letter_topic(&name, is_required).await.map_err(unavailable)
+        });
         let config = Box::pin(topic).await?.config();
         let bytes_max = config
             .log
@@ -147,7 +149,8 @@ impl RocketAgent {
         let topic = self.await_topic(&name).await?;
         let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
         self.driver.remote.node().protect_copies(source, &name).await?;
-        self.store_for_group((&topic, partition), batch, false, within).await
+        let is_delayed = false;
+        self.store_for_group((&topic, partition), batch, is_delayed, within).await
     }
 
     /// Deletes the retry topic of a group, if it has one.
@@ -159,6 +162,7 @@ impl RocketAgent {
         self.audit("DeleteTopics", &topic.name, outcome.map(drop).map_err(Into::into))
     }
 
+    /// Creates a group's retry topic, with one partition and delayed delivery. It succeeds if the topic exists already.
     async fn create_retry_topic(&self, name: &str) -> Result<()> {
         let bytes_max = RETRY_BYTES_MAX.to_string();
         let configs = [
@@ -174,7 +178,9 @@ impl RocketAgent {
             ..CreateTopic::default()
         };
 
-        let mut outcomes = self.driver.remote.replicas.create_topics(vec![topic], false).await;
+        let validate_only = false;
+        let mut outcomes =
+            self.driver.remote.replicas.create_topics(vec![topic], validate_only).await;
         match outcomes.pop().transpose().map_err(Error::from) {
             // Another call was faster.
             Err(error) if error.is(Kind::Conflict) => Ok(()),

@@ -190,7 +190,10 @@ pub(crate) fn spelled_topic(gateway: &Gateway, name: &str) -> String {
         (gateway.config().dead_letter_topic_of(""), DEAD_LETTER_PREFIX),
     ];
     let special = prefixes.iter().find_map(|(ours, theirs)| {
-        Some((*theirs, name.strip_prefix(ours).filter(|_| !ours.is_empty())?))
+        if ours.is_empty() {
+            return None;
+        }
+        Some((*theirs, name.strip_prefix(ours)?))
     });
     let (prefix, rest) = special.unwrap_or(("", name));
     [prefix, &crate::names::spelled(rest)].concat()

@@ -108,7 +108,9 @@ pub(crate) fn decode(mut frame: Bytes) -> Option<Request> {
     Some(Request { body: frame.slice(len..), ..request })
 }
 
+/// Parses a header in RocketMQ's binary encoding into a request without a body. `None` if it is malformed.
 fn binary_header(mut header: &[u8]) -> Option<Request> {
+    /// Takes a string of bytes that follows its length, which has `len_len` bytes.
     fn take<'a>(bytes: &mut &'a [u8], len_len: usize) -> Option<&'a [u8]> {
         let len = bytes.try_get_uint(len_len).ok()?.try_into().ok()?;
         bytes.split_off(..len)
@@ -276,10 +278,11 @@ impl Frame {
     fn write(&self, head: Head, out: &mut Vec<u8>) {
         let start = out.len();
         out.put_u64(0);
-        match head.is_binary {
-            true => self.write_binary(head, out),
+        if head.is_binary {
+            self.write_binary(head, out);
+        } else {
             // Writing to a vector cannot fail.
-            false => drop(self.write_json(head, out)),
+            drop(self.write_json(head, out));
         }
 
         let header_len =
@@ -292,6 +295,7 @@ impl Frame {
         }
     }
 
+    /// Appends the header in RocketMQ's binary encoding. Each field takes 6 bytes for the lengths of its name (2) and its value (4).
     fn write_binary(&self, head: Head, out: &mut Vec<u8>) {
         out.put_i16(self.code);
         out.put_u8(0);
@@ -312,6 +316,7 @@ impl Frame {
         }
     }
 
+    /// Appends the header as JSON. The names of the fields are written without escaping.
     fn write_json(
         &self,
         Head { opaque, flag, .. }: Head,

@@ -132,6 +132,7 @@ impl IncomingSend {
         Ok((topic, self.queue.rem_euclid(count)))
     }
 
+    /// Creates the missing topic of a send, if the broker creates topics automatically. The client proposes the number of queues.
     async fn create_topic(&self, call: &Call) -> Result<Arc<TopicImage>> {
         let gateway = call.gateway();
         let name: &str = &self.topic.name;
@@ -328,15 +329,16 @@ fn push(
             let is_whole = has_id && (1..=ID_BYTES_MAX).contains(&group.len());
             Code::Illegal
                 .unless(is_whole, "a transactional message needs an id and a producer group")?;
-            call.client.note_producer(&call.agent, group, true)?;
+            let is_proven = true;
+            call.client.note_producer(&call.agent, group, is_proven)?;
             headers
                 .extend([(TRANSACTION_HEADER, "".into()), (PRODUCER_GROUP_HEADER, group.into())]);
         }
         Kind::Normal | Kind::Retry => {}
     }
 
-    let sender =
-        call.agent.sender().filter(|_| matches!(kind, Kind::Half { .. } | Kind::Delayed(_)));
+    let needs_owner = matches!(kind, Kind::Half { .. } | Kind::Delayed(_));
+    let sender = if needs_owner { call.agent.sender() } else { None };
     headers.extend(sender.map(|it| (OWNER_HEADER, owner_of(it).into())));
     let headers: Vec<_> =
         headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))).collect();

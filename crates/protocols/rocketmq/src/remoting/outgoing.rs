@@ -80,7 +80,7 @@ impl Source<'_> {
         let mut id = None;
         let mut keys = String::new();
         let mut due = None;
-        let mut plain = None;
+        let mut decompressed = None;
 
         // The partition and the offset of its first delivery, and what a client has said about that.
         let mut first_partition = None;
@@ -107,8 +107,8 @@ impl Source<'_> {
                 }
                 FLAG_HEADER => message.flag = value.parse().unwrap_or(0),
                 TRACE_HEADER => properties.add("TRACE_CONTEXT", &value),
-                GZIP_HEADER if plain.is_none() => {
-                    plain =
+                GZIP_HEADER if decompressed.is_none() => {
+                    decompressed =
                         Some(records::codec::decompress(Codec::Gzip, message.body, BODY_BYTES_MAX));
                 }
                 TRANSACTION_HEADER => is_transactional = true,
@@ -163,11 +163,11 @@ impl Source<'_> {
 
         // A responder finds the topic for its reply by the cluster.
         properties.add("CLUSTER", BROKER);
-        if let Some(Ok(plain)) = &plain {
-            message.body = plain;
+        if let Some(Ok(decompressed)) = &decompressed {
+            message.body = decompressed;
         }
 
-        let due = timer.or(due.filter(|_| !is_transactional && !is_retry));
+        let due = if is_transactional || is_retry { timer } else { timer.or(due) };
         let origin = origin.or_else(|| {
             let partition = first_partition?;
             let offset = first_offset.filter(|it| *it >= 0)?;
@@ -245,9 +245,10 @@ pub(crate) fn sent(call: &Call, message: &IncomingSend, partition: i32, first: i
     let mut frame = Frame { fields: vec![("msgId", ids)], ..Frame::default() }
         .with("queueId", partition)
         .with("queueOffset", first);
-    let Some(id) =
-        property(Field::PROPERTIES.text(call), "UNIQ_KEY").filter(|_| message.count == 1)
-    else {
+    if message.count != 1 {
+        return frame;
+    }
+    let Some(id) = property(Field::PROPERTIES.text(call), "UNIQ_KEY") else {
         return frame;
     };
 

@@ -141,6 +141,7 @@ pub(crate) struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
+    /// Appends the message in the binary layout in which classic clients receive it.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         /// All but the body, the topic and the properties.
         const FIXED_LEN: usize = 91;

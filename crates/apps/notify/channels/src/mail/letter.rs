@@ -19,6 +19,7 @@ pub(super) struct MailSettings {
 }
 
 impl MailSettings {
+    /// Reads the sender and the base URLs of links from a mail channel's settings. An error is a text for the operator.
     pub(super) fn read(table: &Table<'_>) -> Result<MailSettings, String> {
         const SENDER: &str = "the sender, as in \"School <no-reply@school.example>\"";
         let from = Some(table.required("from", SENDER)?)

@@ -299,10 +299,10 @@ impl<'a> LevelPass<'a> {
         }
 
         let level = self.level;
-        let is_single = self.rules.has_single_consumer;
+        let has_single_consumer = self.rules.has_single_consumer;
         let ids: Vec<u64> = self
             .members
-            .served(is_single)
+            .served(has_single_consumer)
             .filter(|(_, member)| !member.cursors.is_empty())
             .map(|(_, member)| member.id)
             .collect();
@@ -332,14 +332,14 @@ impl<'a> LevelPass<'a> {
                     continue;
                 }
 
-                let is_alive = found.is_some_and(|(entry, info)| {
+                let is_unexpired = found.is_some_and(|(entry, info)| {
                     self.expiry(entry, info).is_none_or(|it| it > self.now_ms)
                 });
                 let owner = found.and_then(|(entry, info)| self.members.owner(entry, info.group));
                 let dispatched = found
                     .map(|(entry, _)| self.to_dispatched(entry, failures, at >= progress.end()));
                 let member = self.members.find_receiver(id)?;
-                let is_wanted = is_alive && found.is_some_and(|(entry, _)| member.wants(entry));
+                let is_wanted = is_unexpired && found.is_some_and(|(entry, _)| member.wants(entry));
                 let is_for_other = !is_browser && owner.is_some_and(|it| it != id);
                 if is_wanted
                     && (is_for_other || found.is_some_and(|(entry, _)| !member.makes_room(entry)))
@@ -359,7 +359,8 @@ impl<'a> LevelPass<'a> {
 
                 if is_wanted && (is_browser || progress.hold(at, &member.holder)) {
                     member.send(dispatched);
-                    self.members.assign_group(info.group.filter(|_| !is_browser), id);
+                    let group = if is_browser { None } else { info.group };
+                    self.members.assign_group(group, id);
                     if !is_browser && let Some(backlog) = &mut self.backlog {
                         backlog.remove_returned(at..at.next());
                     }
@@ -408,6 +409,7 @@ impl<'a> LevelPass<'a> {
             .min()
     }
 
+    /// Packs a record for a member, with its priority level and the number of its failed deliveries.
     fn to_dispatched(&self, entry: &Entry, failures: i16, is_first: bool) -> DispatchedRecord {
         let offset = entry.offset.0;
         let timestamp = entry.timestamp.0;
@@ -425,11 +427,12 @@ impl<'a> LevelPass<'a> {
 
     /// Whether the queue exceeds a length or byte limit, and so has to drop the record at its head.
     fn is_overflowing(&self, progress: &Progress) -> bool {
-        let backlog = self
-            .backlog
-            .as_ref()
-            .filter(|_| self.rules.is_limited() && self.rules.overflow == Overflow::DropHead);
-        backlog.map(Backlog::total).is_some_and(|(count, bytes)| {
+        let drops_head = self.rules.is_limited() && self.rules.overflow == Overflow::DropHead;
+        if !drops_head {
+            return false;
+        }
+
+        self.backlog.as_ref().map(Backlog::total).is_some_and(|(count, bytes)| {
             let count = count + self.others_ready + progress.open_counts().0;
             self.rules.length_max.is_some_and(|it| count > it)
                 || self.rules.bytes_max.is_some_and(|it| bytes > it)

@@ -307,8 +307,11 @@ impl Members {
         &mut self,
         has_single_consumer: bool,
     ) -> impl Iterator<Item = (usize, &mut Member)> {
-        let active =
-            self.all.iter().position(|it| !it.options.is_transient).filter(|_| has_single_consumer);
+        let active = if has_single_consumer {
+            self.all.iter().position(|it| !it.options.is_transient)
+        } else {
+            None
+        };
         let next = self.next.min(self.all.len());
         let is_handing_over = self.is_handing_over;
         let (before, after) = self.all.split_at_mut(next);
@@ -375,7 +378,8 @@ impl Members {
 
         let (chosen, _) = best?;
         let Member { sent, settled, .. } = self.all.get(chosen)?;
-        self.next = chosen + usize::from(!keeps_turn(sent.cast_signed() - settled, *sent));
+        let unsettled = sent.cast_signed() - settled;
+        self.next = if keeps_turn(unsettled, *sent) { chosen } else { chosen + 1 };
         self.assign_group(group, self.all.get(chosen)?.id);
         self.all.get_mut(chosen)
     }

@@ -309,8 +309,10 @@ impl Dispatcher {
         if update.leaves {
             self.members.remove_where(|it| it.id == id);
             // The member has settled all that its client has seen, so the other records do not count as failed deliveries.
-            self.put_back(&holder, false);
+            let counts_as_failure = false;
+            self.put_back(&holder, counts_as_failure);
         }
+
         Some(sent)
     }
 
@@ -389,7 +391,8 @@ impl Dispatcher {
             .members
             .remove_where(|it| is_gone(it.node) || now > it.heard_at + MEMBER_SILENCE_MAX)
         {
-            self.put_back(&holder, true);
+            let counts_as_failure = true;
+            self.put_back(&holder, counts_as_failure);
         }
     }
 }

@@ -52,6 +52,7 @@ fn stream_start(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
 }
 
 impl Session {
+    /// Handles `SUBSCRIBE`: declares and binds a queue if the destination calls for that, and starts to consume from it.
     pub(super) async fn subscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let destination = destination_of(frame)?;
         let id = frame.get("id");
@@ -113,9 +114,12 @@ impl Session {
         )?;
         self.connection.exchange(exchange, broker::access::Action::Read)?;
 
-        let made_up =
-            frame.get("id").filter(|_| is_durable).map(|id| durable_name(id, exchange, key));
-        let name = frame.get("x-queue-name").or(made_up.as_deref()).unwrap_or_default();
+        let derived_name = if is_durable {
+            frame.get("id").map(|id| durable_name(id, exchange, key))
+        } else {
+            None
+        };
+        let name = frame.get("x-queue-name").or(derived_name.as_deref()).unwrap_or_default();
         let is_exclusive = name.is_empty() || frame.flag("exclusive") == Some(true);
         let is_auto_delete = frame.flag("auto-delete").unwrap_or(!is_durable);
         let (queue, _) = self
@@ -130,12 +134,14 @@ impl Session {
             .await?;
 
         let name = &queue.declared.name.local;
+        let is_wanted = true;
         self.connection
-            .set_binding(exchange, key, Target::Queue(name.clone()), Table::default(), true)
+            .set_binding(exchange, key, Target::Queue(name.clone()), Table::default(), is_wanted)
             .await?;
         Ok(name.clone())
     }
 
+    /// Handles `UNSUBSCRIBE`. The queue of a durable subscription is deleted only if this frame is marked as durable too.
     pub(super) async fn unsubscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let name = frame.get("id").or(frame.get("destination"));
         let name = name.ok_or_else(|| {
@@ -159,8 +165,12 @@ impl Session {
         if self.ended.len().is_power_of_two() {
             self.ended.retain(|it| !self.receiver.tags_of(*it).is_empty());
         }
-        if let Some(queue) = subscriber.durable.filter(|_| is_durable(frame)) {
-            self.connection.delete_queue(&queue, false, false).await?;
+        if let Some(queue) = subscriber.durable
+            && is_durable(frame)
+        {
+            let if_unused = false;
+            let if_empty = false;
+            self.connection.delete_queue(&queue, if_unused, if_empty).await?;
         }
         Ok(())
     }
@@ -223,6 +233,7 @@ impl Session {
         Ok(self.receiver.poll_timers(context)?)
     }
 
+    /// Writes a delivery to the client as a `MESSAGE` frame.
     fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {
         let message = delivery.message();
         let id = format!("{}{}", self.id_prefix, delivery.tag);
@@ -244,7 +255,7 @@ impl Session {
                 frame.header("ack", &id);
             }
 
-            // The destination of such a message names only its queue.
+            // For a message of the default exchange, the destination names only the queue. So a different key needs its own header.
             if message.exchange.is_empty()
                 && message.key != queue
                 && message.parsed().header("x-routing-key").is_none()

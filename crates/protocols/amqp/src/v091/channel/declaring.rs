@@ -101,6 +101,8 @@ impl Channel {
         Ok(())
     }
 
+    /// Handles `queue.declare`, and answers with the queue's name and its numbers of ready messages and consumers. With `is_passive`, it
+    /// only looks the queue up.
     async fn declare_queue(
         &mut self,
         new: NewQueue<'_>,

@@ -194,18 +194,18 @@ impl Session {
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
         let connection = &self.setup.connection;
-        Ok(match terminus.at(DYNAMIC).is_true() {
-            false => terminus.at(0).text().map(str::to_owned),
-            true if is_topic => {
-                Some(format!("temporary-{}", random_text(connection.agent().gateway().env())))
-            }
-            true => {
-                let (queue, _) = connection
-                    .declare_queue(NewQueue { is_exclusive: true, ..NewQueue::default() })
-                    .await?;
-                Some(link.temporary.insert(queue).declared.name.local.to_string())
-            }
-        })
+        if !terminus.at(DYNAMIC).is_true() {
+            return Ok(terminus.at(0).text().map(str::to_owned));
+        }
+        if is_topic {
+            let env = connection.agent().gateway().env();
+            return Ok(Some(format!("temporary-{}", random_text(env))));
+        }
+
+        let (queue, _) = connection
+            .declare_queue(NewQueue { is_exclusive: true, ..NewQueue::default() })
+            .await?;
+        Ok(Some(link.temporary.insert(queue).declared.name.local.to_string()))
     }
 
     /// Declares the queue of a bare name, unless it exists. A temporary queue that is gone stays gone.
@@ -346,10 +346,13 @@ impl Session {
             }
         }
 
-        let deleted = match (&link.temporary, link.durable.filter(|_| is_closed)) {
+        let closed_durable = if is_closed { link.durable } else { None };
+        let deleted = match (&link.temporary, closed_durable) {
             (Some(queue), _) => self.setup.connection.discard(queue).await,
             (None, Some(queue)) => {
-                self.setup.connection.delete_queue(&queue, true, false).await.map(drop)
+                let if_unused = true;
+                let if_empty = false;
+                self.setup.connection.delete_queue(&queue, if_unused, if_empty).await.map(drop)
             }
             (None, None) => Ok(()),
         };

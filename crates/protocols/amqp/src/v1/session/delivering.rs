@@ -54,7 +54,8 @@ impl Session {
 
         let wants_echo = frame.at(9).is_true();
         if wants_echo && !drains {
-            self.send_flow(handle, false);
+            let is_drained = false;
+            self.send_flow(handle, is_drained);
         }
         Ok(())
     }

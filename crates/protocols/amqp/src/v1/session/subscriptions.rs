@@ -111,15 +111,18 @@ impl Session {
                 LOCKED,
                 "the subscription has consumers with another topic or selector",
             )?;
-            connection.delete_queue(new.name, true, false).await?;
+            let if_unused = true;
+            let if_empty = false;
+            connection.delete_queue(new.name, if_unused, if_empty).await?;
             queue = connection.declare_queue(new).await?.0;
         }
 
         let name = queue.declared.name.local.clone();
         link.durable = is_durable.then(|| name.clone());
         link.temporary = (!is_named).then_some(queue);
+        let is_wanted = true;
         connection
-            .set_binding(exchange, key, Target::Queue(name.clone()), arguments.table(), true)
+            .set_binding(exchange, key, Target::Queue(name.clone()), arguments.table(), is_wanted)
             .await
             .inspect_err(|_| link.durable = None)?;
         options.is_exclusive = is_durable && !capabilities.has("shared");

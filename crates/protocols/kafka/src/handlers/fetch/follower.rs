@@ -29,6 +29,7 @@ pub(super) fn node(request: &FetchRequest) -> Option<i32> {
     [request.replica_state.replica_id, request.replica_id].into_iter().find(|id| *id >= 0)
 }
 
+/// Serves the fetch of the follower `node`. It is refused except on the listener for nodes, in a version with topic ids.
 pub(super) fn handle(shared: &Arc<Shared>, call: Call, request: &FetchRequest, node: i32) -> Reply {
     if *shared.listener != *shared.broker.config().node_listener || call.version < IDS_SINCE {
         return Reply::Now(call.answer(&refused(ErrorCode::ClusterAuthorizationFailed)));
@@ -110,6 +111,7 @@ fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
     call.answer_with(&response, &files)
 }
 
+/// Converts the replicator's answer for one partition, with its records, for the response.
 fn partition_data(part: AnswerPart, records: Option<Records>) -> PartitionData {
     let partition_index = part.position.partition;
     match part.outcome {

@@ -107,7 +107,7 @@ impl Shard {
             && let Some(call_key) = call.key()
         {
             if let Some(reply) = self.store.replies.get(&call_key).cloned() {
-                return self.reply(call, reply, true, &mut turn.effects);
+                return self.reply(call, reply, is_durable, &mut turn.effects);
             }
             if let Err(refusal) = turn.effects.require_room(
                 self.store.reply_bytes.has_room(call.owners(), turn.limits.stored_bytes),
@@ -150,8 +150,8 @@ impl Shard {
             turn.effects.add(is_durable, activation.notice(id, "activated"));
         }
 
-        let message =
-            work.message(id, activation, self.store.states.get(id).filter(|_| is_durable));
+        let state = if is_durable { self.store.states.get(id) } else { None };
+        let message = work.message(id, activation, state);
         turn.effects.add(is_durable, Effect::Call(worker, ticket, message));
         let until_ms = turn.now_ms.saturating_add_unsigned(options.timeout_ms);
         actor.running =
@@ -181,8 +181,8 @@ impl Shard {
             actor.mailbox.shrink_to_fit();
         }
 
-        let peers =
-            [actor.activation.map(|it| it.worker), actor.session.filter(|_| due_ms.is_some())];
+        let session = if due_ms.is_some() { actor.session } else { None };
+        let peers = [actor.activation.map(|it| it.worker), session];
         self.index(&id, std::mem::replace(&mut actor.indexed, peers), peers);
         if due_ms.is_some() {
             self.actors.insert(id, actor);
@@ -251,9 +251,11 @@ impl Shard {
         }
     }
 
+    /// Ends a call as failed, and sends the refusal to its caller if that expects a reply.
     pub(super) fn fail(&mut self, call: &Call, refusal: Refusal, effects: &mut Effects) {
         effects.now.extend(call.failure(refusal.code, refusal.text).map(Effect::Reply));
-        self.end(call, true);
+        let has_failed = true;
+        self.end(call, has_failed);
     }
 
     /// Ends a call, and sends its reply if it has a reply subject. The reply of a durable actor waits for the commit.

@@ -39,6 +39,7 @@ struct LockRequest {
 }
 
 impl LockRequest {
+    /// Parses and checks the body of a request about queue locks. Leaves out the queues that are invalid or that the caller may not read.
     fn read(call: &Call) -> Result<LockRequest> {
         let Body { consumer_group, client_id, mq_set } = call.json()?;
         let group = call.group(&consumer_group, Action::Read)?;

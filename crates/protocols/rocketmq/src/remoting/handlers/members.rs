@@ -74,7 +74,8 @@ pub(crate) fn note_heartbeat(call: &Call) -> Result<Vec<Result<Arc<str>>>> {
         .unless(is_plain, "the client id is missing, too long, or has control characters")?;
     for group in producer_data_set.iter().flatten().filter(|it| it.group_name.len() <= ID_BYTES_MAX)
     {
-        call.client.note_producer(&call.agent, &group.group_name, false)?;
+        let is_proven = false;
+        call.client.note_producer(&call.agent, &group.group_name, is_proven)?;
     }
 
     let mut groups: Vec<_> =
@@ -165,9 +166,10 @@ fn known_word(given: Option<&str>, usual: &'static str, others: &[&'static str])
 
 /// Answers a heartbeat once the coordinators have its client.
 pub(crate) async fn confirm(call: &Call, groups: Vec<Result<Arc<str>>>) -> Result<Frame> {
-    let attending = groups
-        .into_iter()
-        .map(|group| async { attend(&call.client, &group?, false, call.time_left()).await });
+    let attending = groups.into_iter().map(|group| async {
+        let is_renewal = false;
+        attend(&call.client, &group?, is_renewal, call.time_left()).await
+    });
     let outcomes: Vec<_> =
         stream::iter(attending.collect::<Vec<_>>()).buffered(PARALLEL_MAX).collect().await;
     outcomes.into_iter().collect::<Result<()>>().map(|()| Frame::default())
@@ -252,7 +254,9 @@ pub(crate) async fn renew(client: Arc<Client>) {
 
     depart_all(&client, silent, RENEWAL_PERIOD / 4).await;
     let client = &client;
-    let renew = |group| async move { drop(attend(client, &group, true, RENEWAL_PERIOD / 4).await) };
+    let is_renewal = true;
+    let renew =
+        |group| async move { drop(attend(client, &group, is_renewal, RENEWAL_PERIOD / 4).await) };
     stream::iter(groups).for_each_concurrent(PARALLEL_MAX, renew).await;
 }
 
@@ -308,7 +312,8 @@ pub(crate) async fn list(call: &Call) -> Result<Frame> {
 
     let mut members = ask_members().await?.members;
     if own_id.is_some_and(|id| members.iter().all(|member| member.id != id)) {
-        attend(&call.client, &group, false, call.time_left()).await?;
+        let is_renewal = false;
+        attend(&call.client, &group, is_renewal, call.time_left()).await?;
         members = ask_members().await?.members;
     }
 

@@ -92,7 +92,8 @@ pub(crate) async fn view(call: &Call) -> Result<Frame> {
     let topic = call.topic(asked, Action::Read)?;
     let position = Position::from_number(call.number("offset")?);
     let found = read_one(call, &topic.place(position.partition)?, position.offset).await?;
-    let found = found.filter(|_| topic.is_retry == position.is_retry);
+    let is_id_of_topic = topic.is_retry == position.is_retry;
+    let found = if is_id_of_topic { found } else { None };
     let found =
         found.ok_or_else(|| Code::Failed.because("the topic has no visible message with this id; find a delayed or transactional one by its unique key"))?;
     deliver(call, &topic.name, asked, &[found]).await

@@ -52,14 +52,15 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     let entry = stored.entry();
     let record = entry.record();
     let id = id_of(&record, (&place.0, place.1), stored.offset, stored.timestamp);
-    let is_meant = call
+    let has_expected_id = call
         .request
         .fields
         .get("originMsgId")
         .is_none_or(|it| it == id || it == position.id(call.client.endpoint.host));
-    Code::Failed.unless(is_meant, "the queue has another message at this offset")?;
+    Code::Failed.unless(has_expected_id, "the queue has another message at this offset")?;
 
-    let earlier = text(&record, RETRY_HEADER).and_then(Retry::parse).filter(|_| position.is_retry);
+    let earlier =
+        if position.is_retry { text(&record, RETRY_HEADER).and_then(Retry::parse) } else { None };
     let earlier = earlier.unwrap_or_else(|| Retry {
         failures: 0,
         place: (first, place.1),
@@ -111,7 +112,8 @@ pub(crate) async fn send(call: &Call, message: &IncomingSend) -> Result<Frame> {
     let retry = Retry { failures, place: (first.name, 0), offset: -1, asked: asked.clone() };
     let record = first_record(&message.batch)?;
     let id = property(properties, "UNIQ_KEY").unwrap_or_default();
-    let offset = store(call, group, &record, id, &retry, Some(level).filter(|_| !is_dead)).await?;
+    let delay_level = if is_dead { None } else { Some(level) };
+    let offset = store(call, group, &record, id, &retry, delay_level).await?;
     Ok(sent(call, message, 0, offset))
 }
 
