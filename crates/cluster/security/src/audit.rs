@@ -1,7 +1,7 @@
 //! The audit log: logins, refusals and changes, one JSON object on each line.
 //!
-//! Nobody waits for it. Lines collect in memory, and a blocking thread appends them. A line that cannot be kept
-//! is counted, and the next one has that count in `lost`. A loss of power may take the last lines.
+//! Callers never wait for the disk. Lines collect in memory, and a blocking thread appends them. A line that is dropped is counted, and the
+//! next line has that count in `lost`. A loss of power may take the last lines.
 //!
 //! Lock order: `writing`, then `pending`.
 
@@ -21,7 +21,7 @@ use crate::limits::{
 };
 use crate::meter::Meters;
 
-/// Longer names are cut. Strangers choose some of them.
+/// Longer texts are truncated, because unauthenticated clients choose some of them.
 const TEXT_BYTES_MAX: usize = 512;
 
 /// What happened.
@@ -39,17 +39,17 @@ pub(crate) struct Audit {
     env: Env,
     path: PathBuf,
     pending: Mutex<Pending>,
-    /// Held for a write. Says whether the last one failed.
+    /// Locked during a write. True if the last write failed.
     writing: Mutex<bool>,
 }
 
 #[derive(Debug, Default)]
 struct Pending {
     text: String,
-    /// The events that `text` has or counts.
+    /// The number of lines in `text`, plus the lost events that they report.
     events: u64,
     lost: u64,
-    /// The node has made its folder. Other nodes log in before that, while it waits for its cluster.
+    /// The node has created its `security` directory. Other nodes log in before that, while it waits for its cluster.
     has_folder: bool,
     meters: Meters<Event>,
 }
@@ -59,6 +59,8 @@ impl Audit {
         Arc::new(Audit { env, path, pending: Mutex::default(), writing: Mutex::default() })
     }
 
+    /// Queues one line for the audit log. Drops and counts it if too much is queued, or if events of its kind exceed their rate limit.
+    /// Changes have no rate limit.
     pub(crate) fn record(
         self: &Arc<Audit>,
         event: Event,
@@ -68,6 +70,7 @@ impl Audit {
     ) {
         let now = self.env.clock.monotonic();
         let mut pending = self.pending.lock();
+        // An event is over the limit if the meter demands any pause for it.
         let is_flood = event != Event::Change
             && !pending
                 .meters
@@ -106,7 +109,7 @@ impl Audit {
         pending.events += 1 + lost;
     }
 
-    /// Writes the lines that wait.
+    /// Writes the queued lines. On a new node, they stay queued until the log's directory exists.
     pub(crate) fn flush(&self) {
         let mut has_failed = self.writing.lock();
         let can_write = self.path.parent().is_none_or(|it| self.env.disk.exists(it));
@@ -132,13 +135,13 @@ impl Audit {
         *has_failed = written.is_err();
     }
 
-    /// Writes the lines that have waited for the folder.
+    /// Notes that the log's directory has been created, and writes the lines that were queued until then.
     pub(crate) fn settle(&self) {
         self.pending.lock().has_folder = true;
         self.flush();
     }
 
-    /// Opens the file each time, so that another program may move it away.
+    /// Appends lines to the file, and rotates it once it is full. Opens the file each time, so that another program may move it away.
     fn append(&self, lines: &[u8]) -> io::Result<()> {
         let disk = &self.env.disk;
         let mode = if disk.exists(&self.path) { OpenMode::Write } else { OpenMode::CreateSecret };
@@ -159,6 +162,7 @@ impl Audit {
     }
 }
 
+/// Truncates a text to [`TEXT_BYTES_MAX`].
 fn cut(text: &str) -> &str {
     text.get(..text.floor_char_boundary(TEXT_BYTES_MAX)).unwrap_or_default()
 }

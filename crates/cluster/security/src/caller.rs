@@ -1,4 +1,4 @@
-//! Who sends requests.
+//! The identity of a client or node that sends requests.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -30,7 +30,7 @@ pub(crate) enum Proof {
     Token(Arc<str>),
 }
 
-/// Names one credential of one user.
+/// Identifies the stored password that a user has logged in with, so that a later change or deletion can be detected.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Password {
     pub hash: Hash,
@@ -54,7 +54,7 @@ impl Caller {
         &self.principal
     }
 
-    /// The name alone.
+    /// The user name, without `User:`.
     #[must_use]
     pub fn name(&self) -> &str {
         self.principal.strip_prefix("User:").unwrap_or_default()
@@ -66,7 +66,7 @@ impl Caller {
         self.address
     }
 
-    /// Its principal and its address, by which rules select it.
+    /// Its principal and its address, which ACLs are matched against.
     #[must_use]
     pub fn who(&self) -> (&str, IpAddr) {
         (self.principal(), self.address)
@@ -90,7 +90,7 @@ impl Caller {
         !matches!(self.proof, Proof::None | Proof::Node)
     }
 
-    /// Its principal, if it has logged in as a user. Only such a caller has shares.
+    /// Its principal, if it has logged in as a user. Per-user limits apply only to such a caller.
     #[must_use]
     pub fn user(&self) -> Option<&Arc<str>> {
         self.is_user().then_some(&self.principal)

@@ -1,4 +1,4 @@
-//! What people and rules need to know about a certificate.
+//! The fields of an X.509 certificate that operators and access checks need.
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -32,7 +32,8 @@ pub struct Certificate {
     pub is_authority: bool,
     /// The first 128 bits of the SHA-256 hash of its public key (the whole SubjectPublicKeyInfo), in hexadecimal.
     ///
-    /// A revocation names this. A hash of the certificate would not do, because anybody can change an ECDSA signature and keep it valid.
+    /// Revocations refer to this id. A hash of the certificate would not do, because anybody can change an ECDSA signature and keep it
+    /// valid.
     pub key_id: String,
 }
 
@@ -48,6 +49,7 @@ impl Certificate {
         contents.certificates.iter().map(|der| Certificate::parse(der)).collect()
     }
 
+    /// Parses a certificate in DER. Does not verify it.
     pub(crate) fn parse(der: &[u8]) -> Result<Certificate, SetupError> {
         let (_, parsed) = x509_parser::parse_x509_certificate(der)
             .map_err(because("a certificate is malformed"))?;
@@ -74,6 +76,7 @@ impl Certificate {
     }
 }
 
+/// The DNS name or IP address in a subject alternative name. `None` for other kinds of names.
 fn host(name: &GeneralName<'_>) -> Option<String> {
     match *name {
         GeneralName::DNSName(name) => Some(name.to_owned()),
@@ -85,6 +88,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
+/// Formats a distinguished name as in RFC 2253, such as `CN=shop,O=acme`.
 fn text(name: &X509Name<'_>) -> String {
     let mut parts: Vec<_> =
         name.iter().map(|part| part.iter().map(attribute).collect::<Vec<_>>().join("+")).collect();
@@ -92,6 +96,7 @@ fn text(name: &X509Name<'_>) -> String {
     parts.join(",")
 }
 
+/// Formats one attribute of a distinguished name, such as `CN=shop`. The value is in hexadecimal if its type is unknown or it is no text.
 fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
     let id = attribute.attr_type().to_id_string();
     let short = match id.as_str() {

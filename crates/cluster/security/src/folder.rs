@@ -51,7 +51,7 @@ impl Folder {
         self.0.join("ca-location")
     }
 
-    /// A copy of the revoked keys in the metadata, for the time in which a starting node has not read that yet.
+    /// A copy of the revoked keys in the metadata. A starting node uses it until it has read the metadata.
     pub(crate) fn revoked_keys(&self) -> PathBuf {
         self.0.join("revoked-keys")
     }
@@ -70,7 +70,7 @@ pub(crate) enum Readers {
     Everybody,
 }
 
-/// Writes a file, unless it has this content already. So a node also starts on a full disk.
+/// Writes a file, unless it has this content already. Skipping the write lets a node start on a full disk.
 pub(crate) fn update(
     env: &Env,
     path: &Path,

@@ -34,21 +34,21 @@ impl Authority {
         format!("{PREFIX}{}@{address}", URL_SAFE_NO_PAD.encode(ticket))
     }
 
-    /// The member's side. Returns whether the ticket was valid.
+    /// Reads the ticket of a joining node, and answers a valid one with the authority's key and certificates. Returns whether it was valid.
     pub(crate) async fn hand_out(&self, env: &Env, mut stream: Stream) -> io::Result<bool> {
         let mut ticket = [0; TICKET_BYTES];
         stream.read_exact(&mut ticket).await?;
         let (sealed, seal) = ticket.split_at(SEALED_BYTES);
         let expires_ms = sealed.last_chunk().map_or(0, |bytes| i64::from_be_bytes(*bytes));
         let is_valid = self.seal(sealed).matches(seal) && env.clock.wall_ms() < expires_ms;
-        // The audit log has to know of a valid ticket even if the peer leaves early.
+        // Write errors are ignored: the audit log has to know of a valid ticket even if the peer leaves early.
         let answer = if is_valid { self.secret_pem() } else { Secret::default() };
         let _ = stream.write_all(answer.expose()).await;
         let _ = stream.shutdown().await;
         Ok(is_valid)
     }
 
-    /// The new node's side. Waits a while for a member that is just starting.
+    /// Fetches the cluster's authority from one of `members` with a join token. Retries for a while, because a member may be starting.
     pub(crate) async fn fetch(
         env: &Env,
         token: &Secret,
@@ -83,6 +83,7 @@ impl Authority {
     }
 }
 
+/// Sends a ticket to a member, and returns the authority in PEM. The answer is empty if the member refuses the ticket.
 async fn ask(env: &Env, member: &str, ticket: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = tls::connect(env, member).await?;
     stream.write_all(ticket).await?;

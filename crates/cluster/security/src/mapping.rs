@@ -18,6 +18,7 @@ struct Rule {
 }
 
 impl Mapping {
+    /// Parses the value of `ssl.principal.mapping.rules`. `DEFAULT` becomes a rule that keeps the whole subject.
     pub(crate) fn parse(text: &str) -> Result<Mapping, SetupError> {
         let regex = |text: &str| Regex::new(text).map_err(because("ssl.principal.mapping.rules"));
         let syntax =
@@ -35,7 +36,7 @@ impl Mapping {
             };
 
             let part = |number, default| found.get(number).map_or(default, |it| it.as_str());
-            // In Java, letters may follow the number of a group.
+            // In Java, letters may follow the number of a group. Here they would be part of its name, so `$1` becomes `${1}`.
             let replacement = group.replace_all(part(2, "$0"), "$${$1}");
             rules.push(Rule {
                 pattern: regex(&format!("^(?:{})$", part(1, ".*")))?,
@@ -51,7 +52,7 @@ impl Mapping {
         Ok(Mapping(rules))
     }
 
-    /// `None` if no rule gives the subject a name.
+    /// The user name for a certificate's subject, by the first matching rule. `None` if no rule matches, or the name is empty.
     pub(crate) fn user(&self, subject: &str) -> Option<String> {
         let rule = self.0.iter().find(|rule| rule.pattern.is_match(subject))?;
         Some((rule.case)(&rule.pattern.replace(subject, &rule.replacement)))

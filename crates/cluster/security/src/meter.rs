@@ -29,7 +29,7 @@ impl Bucket {
 /// One bucket for each key that has used something lately.
 #[derive(Debug)]
 pub(crate) struct Meters<K> {
-    /// `None` is for all keys above the limit.
+    /// Once the table is full, all further keys share the bucket of `None`.
     buckets: HashMap<Option<K>, Bucket>,
     swept_at: Duration,
 }
@@ -57,10 +57,12 @@ impl<K: Hash + Eq> Meters<K> {
 
         let key = Some(key);
         let has_room = self.buckets.len() < METERED_MAX || self.buckets.contains_key(&key);
-        let bucket = self.buckets.entry(key.filter(|_| has_room)).or_default();
+        // Once the table is full, all further keys share one bucket.
+        let key = if has_room { key } else { None };
+        let bucket = self.buckets.entry(key).or_default();
         let level = bucket.level_at(now) + amount;
 
-        // A rate below one still lets one through.
+        // The burst is at least 1, so that a rate below 1 per second still lets a single unit through.
         let over = level - (rate * BURST_SECONDS).max(1.0);
         let pause =
             Duration::try_from_secs_f64((over / rate).min(PAUSE_SECONDS_MAX)).unwrap_or_default();

@@ -39,6 +39,7 @@ enum Place {
 }
 
 impl Issuer {
+    /// Checks the URL of the issuer's keys. A file is read at once, and a server only when the first token is checked.
     pub(crate) async fn open(
         env: &Env,
         settings: &OauthSettings,
@@ -77,7 +78,8 @@ impl Issuer {
         Ok(issuer)
     }
 
-    /// The user of a valid token, and its expiry.
+    /// Checks a token, and returns its user and its expiry in milliseconds. If no known key has signed it, reads the keys again and
+    /// retries, because the issuer may have a new one.
     pub(crate) async fn check(&self, token: &str) -> Result<(String, i64), Rejected> {
         let check = || self.keys.load().check(token, &self.settings, self.env.clock.wall_ms());
         // While another login reads the keys, the known ones will do.
@@ -89,18 +91,20 @@ impl Issuer {
             Err(Rejected::Signature) => {
                 let asked_at = self.env.clock.monotonic();
                 let mut read_at = self.read_at.lock().await;
-                // Without any keys, only an attempt that began meanwhile stands in for this one.
-                let pause = match self.keys.load().is_empty() {
-                    true => self.env.clock.monotonic().saturating_sub(asked_at),
-                    false => KEYS_READ_PAUSE,
+                // Without any keys, read them now, unless another login has begun to read them while this one waited.
+                let age_max = if self.keys.load().is_empty() {
+                    self.env.clock.monotonic().saturating_sub(asked_at)
+                } else {
+                    KEYS_READ_PAUSE
                 };
-                self.refresh(&mut read_at, pause).await;
+                self.refresh(&mut read_at, age_max).await;
             }
             decided => return decided,
         }
         check()
     }
 
+    /// Reads the keys again, unless the last attempt at `read_at` is younger than `age_max`. After a failure, the known keys stay.
     #[env::boxed]
     async fn refresh(&self, read_at: &mut Option<Duration>, age_max: Duration) {
         let now = self.env.clock.monotonic();
@@ -108,15 +112,16 @@ impl Issuer {
             return;
         }
 
-        let is_news =
+        let may_warn =
             read_at.replace(now).is_none_or(|at| now.saturating_sub(at) >= KEYS_READ_PAUSE);
         if let Err(error) = self.read().await
-            && is_news
+            && may_warn
         {
             tracing::warn!(url = self.settings.keys_url, %error, "cannot read the keys of the token issuer");
         }
     }
 
+    /// Reads the key set from its file or server, and replaces the known keys. Skips a byte order mark.
     async fn read(&self) -> Result<(), Failure> {
         let json = match &self.place {
             Place::File(path) => self.env.disk.read(path, STORE_BYTES_MAX)?.into(),
@@ -134,7 +139,7 @@ impl Issuer {
     }
 }
 
-/// The `host:port` of a URL from which keys may be read.
+/// The `host:port` of a URL from which keys may be read. `None` for plain HTTP to another machine, unless `allows_insecure`.
 fn address(url: &Uri, allows_insecure: bool) -> Option<String> {
     let is_local = |address: &String| {
         Listener::parse(&format!("http://{address}")).is_some_and(|it| it.is_loopback())
@@ -157,6 +162,7 @@ fn redirected(url: &Uri, location: &str) -> Option<Uri> {
     whole.parse().ok().filter(|next: &Uri| next.scheme() == url.scheme())
 }
 
+/// Downloads the key set, and follows up to [`REDIRECTS_MAX`] redirects. Each URL has to pass the check in [`address`].
 async fn get(env: &Env, mut url: Uri, allows_insecure: bool) -> Result<Bytes, Failure> {
     for _ in 0..=REDIRECTS_MAX {
         address(&url, allows_insecure).ok_or_else(|| format!("{url} has no TLS"))?;

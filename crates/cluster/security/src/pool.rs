@@ -7,11 +7,11 @@ use parking_lot::Mutex;
 
 use crate::caller::Caller;
 
-/// One shared thing. Clones share it.
+/// Counts the use of one limited resource, in total and by user. Clones share the counts.
 #[derive(Clone, Debug, Default)]
 pub struct Pool(Arc<Mutex<Holdings>>);
 
-/// A part of a pool, until it is dropped.
+/// An amount taken from a pool. Dropping it returns the amount.
 #[derive(Debug)]
 pub struct Portion {
     pool: Pool,
@@ -20,21 +20,21 @@ pub struct Portion {
 }
 
 impl Pool {
-    /// `None` if that would pass `max`, or the caller's share. Callers without a login have no share.
+    /// Takes `amount` for a caller. `None` if that would exceed `max` in total, or the per-user limit. Callers without a login have no
+    /// per-user limit.
     #[must_use]
     pub fn take(&self, caller: &Caller, amount: usize, max: usize) -> Option<Portion> {
         self.take_for(caller.user().cloned(), amount, max)
     }
 
-    /// Takes `amount` for `owner`. `None` if that would pass `max`, or the owner's share.
+    /// Takes `amount` for `owner`. `None` if that would exceed `max` in total, or the per-user limit.
     #[must_use]
     pub fn take_for(&self, owner: Option<Arc<str>>, amount: usize, max: usize) -> Option<Portion> {
         let mut portion = Portion { pool: self.clone(), owner, amount: 0 };
         portion.resize(amount, max).then_some(portion)
     }
 
-    /// Like [`Pool::take_for`], but an owner that holds nothing always gets its `amount`. This suits a pool that
-    /// stands before another limit.
+    /// Like [`Pool::take_for`], but an owner that holds nothing always gets its `amount`. Use it where another limit is checked afterwards.
     #[must_use]
     pub fn take_at_least_once(
         &self,
@@ -51,7 +51,7 @@ impl Pool {
 }
 
 impl Portion {
-    /// Returns false, and changes nothing, if it cannot grow so much.
+    /// Changes the portion to `amount`. Returns false, and changes nothing, if the pool's `max` or the per-user limit forbids that.
     pub fn resize(&mut self, amount: usize, max: usize) -> bool {
         let mut all = self.pool.0.lock();
         let owner = self.owner.as_deref();

@@ -11,15 +11,16 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use crate::error::{SetupError, because};
 use crate::limits::STORE_BYTES_MAX;
 
-/// What a store has.
+/// The key and the certificates in a keystore or truststore.
 #[derive(Debug, Default)]
 pub(crate) struct Contents {
     pub(crate) key: Option<PrivateKeyDer<'static>>,
-    /// Never empty. That of the key comes first.
+    /// Never empty. The key's own certificate comes first.
     pub(crate) certificates: Vec<CertificateDer<'static>>,
 }
 
 impl Contents {
+    /// Reads a store in PEM, DER or PKCS#12, and detects the format from its content. Fails if it has no certificate.
     pub(crate) fn load(
         env: &Env,
         store: &Store,
@@ -34,6 +35,7 @@ impl Contents {
             (_, der) if x509_parser::parse_x509_certificate(der).is_ok() => {
                 Ok(Contents { key: None, certificates: vec![der.to_vec().into()] })
             }
+            // PKCS#12 begins with an ASN.1 sequence whose length is in the long or the indefinite form.
             (Store::File(_, password), der @ [0x30, 0x80..=0x84, ..]) => {
                 Contents::of_pkcs12(der, password)
             }
@@ -50,6 +52,7 @@ impl Contents {
         Ok(contents)
     }
 
+    /// Parses the certificates and the private key in PEM text. `password` decrypts an encrypted key.
     fn of_pem(text: &[u8], password: &Secret) -> Result<Contents, String> {
         // Without the zero bytes, PEM in UTF-16 is ASCII.
         let text: Vec<u8> = text.iter().copied().filter(|byte| *byte != 0).collect();
@@ -72,6 +75,7 @@ impl Contents {
         Ok(contents)
     }
 
+    /// Parses a PKCS#12 file. The key's certificate chain comes before the trusted certificates.
     fn of_pkcs12(der: &[u8], password: &Secret) -> Result<Contents, String> {
         let store = KeyStore::from_pkcs12(der, password.expose_text(), Pkcs12ImportPolicy::Relaxed)
             .map_err(|error| format!("its password is wrong, or it is damaged ({error})"))?;

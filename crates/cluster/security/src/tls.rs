@@ -65,6 +65,7 @@ pub(crate) struct Material {
 }
 
 impl Material {
+    /// Reads the keystore and the truststore, and selects the enabled versions and cipher suites. An empty list enables all.
     pub(crate) fn load(env: &Env, settings: &TlsSettings) -> Result<Material, SetupError> {
         let is_on =
             |list: &[String], name: &str| list.is_empty() || list.iter().any(|it| it == name);
@@ -111,7 +112,7 @@ impl Material {
         Ok(material)
     }
 
-    /// The server's side.
+    /// Builds the server's configuration for clients. `client_auth` says whether it asks for their certificates.
     pub(crate) fn server(&self, client_auth: ClientAuth) -> Result<Arc<ServerConfig>, SetupError> {
         let verifier =
             WebPkiClientVerifier::builder_with_provider(self.named_roots(), self.provider.clone());
@@ -123,7 +124,7 @@ impl Material {
         self.server_with(verifier.map_err(because("the truststore cannot be used"))?)
     }
 
-    /// The server's side for other nodes.
+    /// Builds the server's configuration for other nodes, which have to present a certificate.
     pub(crate) fn server_for_nodes(&self) -> Result<Arc<ServerConfig>, SetupError> {
         let algorithms = self.provider.signature_verification_algorithms;
         self.server_with(Arc::new(NodeVerifier { roots: self.named_roots(), algorithms }))
@@ -161,6 +162,7 @@ impl Material {
         self.roots.clone().unwrap_or_else(|| Arc::new(RootCertStore::empty()))
     }
 
+    /// Builds a server's configuration that checks client certificates with `verifier`, and never resumes a session.
     fn server_with(
         &self,
         verifier: Arc<dyn ClientCertVerifier>,
@@ -180,12 +182,14 @@ impl Material {
         Ok(Arc::new(config))
     }
 
-    /// The client's side. Without a truststore it trusts the authorities of the operating system.
+    /// Builds the client's configuration, which offers `purpose` by ALPN. Without a truststore it trusts the authorities of the operating
+    /// system.
     pub(crate) fn client(&self, purpose: Option<&[u8]>) -> Result<Arc<ClientConfig>, SetupError> {
         let roots = self.roots.clone().unwrap_or_else(|| Arc::new(system_roots()));
         self.client_that(Trust::Roots(roots), purpose)
     }
 
+    /// Builds a client's configuration that checks servers against `trust`, and offers `purpose` by ALPN.
     fn client_that(
         &self,
         trust: Trust,

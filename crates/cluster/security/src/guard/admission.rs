@@ -14,7 +14,7 @@ use crate::error::SetupError;
 use crate::keyring::Keyring;
 use crate::tls::{self, Incoming, PeerRole};
 
-/// A connection that may go on.
+/// A connection that has passed the rate limits and the TLS handshake.
 #[derive(Debug)]
 pub struct Admitted {
     /// The connection, with TLS if the listener has it.
@@ -26,7 +26,7 @@ pub struct Admitted {
 }
 
 impl Guard {
-    /// Admits a connection to a listener. `None` if it is over. The caller limits the time.
+    /// Admits a connection to a listener. `None` if it is refused, or needs nothing more. The calling code must apply a timeout.
     #[env::boxed]
     pub async fn admit(&self, listener: &str, stream: Stream, address: IpAddr) -> Option<Admitted> {
         let mut caller = self.anonymous(address);
@@ -36,7 +36,7 @@ impl Guard {
 
         if let Some(keyring) = &gate.keyring {
             let admitted = Box::pin(self.admit_with_tls(gate, keyring, stream, address)).await;
-            // A probe that only opens the port is not worth a line.
+            // Only TLS errors are logged, and not health probes that just open the port.
             if let Some(error) =
                 admitted.as_ref().err().filter(|it| it.kind() == io::ErrorKind::InvalidData)
             {
@@ -54,6 +54,8 @@ impl Guard {
         Some(Admitted { stream, caller, needs_login: gate.settings.protocol.has_sasl() })
     }
 
+    /// Runs the TLS handshake, and identifies the peer by its certificate unless it has to log in with SASL. Returns `None` if the
+    /// connection exceeds the rate limit, or if a joining node has only fetched the cluster's authority.
     async fn admit_with_tls(
         &self,
         gate: &Gate,
@@ -64,12 +66,10 @@ impl Guard {
         let invalid = |what: String| io::Error::new(io::ErrorKind::InvalidData, what);
         let incoming = Incoming::read(stream).await?;
         let keys = keyring.current.load_full();
-        let for_nodes = keys
-            .for_nodes
-            .as_ref()
-            .filter(|_| gate.is_for_nodes && incoming.has_purpose(tls::NODE));
+        let claims_to_be_node = gate.is_for_nodes && incoming.has_purpose(tls::NODE);
+        let for_nodes = if claims_to_be_node { keys.for_nodes.as_ref() } else { None };
 
-        // Quotas must not keep nodes from each other.
+        // Connection quotas do not apply to nodes, which must always be able to reach each other.
         if for_nodes.is_none() && !self.wait_for_turn(gate.settings.has_login(), address).await {
             return Ok(None);
         }
@@ -88,17 +88,18 @@ impl Guard {
             Some(nodes) => (&nodes.accepting, PeerRole::Node),
             None => (&keys.for_clients, PeerRole::Client),
         };
-        let (stream, shown) = keyring.admit(incoming.accept(config.clone()).await?, role)?;
+        let (stream, certificate) = keyring.admit(incoming.accept(config.clone()).await?, role)?;
         let needs_login = gate.settings.protocol.has_sasl() && for_nodes.is_none();
-        let Some(shown) = shown.filter(|_| !needs_login) else {
+        // With SASL, a certificate is no login.
+        let Some(certificate) = certificate.filter(|_| !needs_login) else {
             return Ok(Some(Admitted { stream, caller: self.anonymous(address), needs_login }));
         };
 
-        let subject = &shown.subject;
-        let user = keyring.mapping.user(&shown.subject);
+        let subject = &certificate.subject;
+        let user = keyring.mapping.user(&certificate.subject);
         let mut caller = Caller::new(user.as_ref().unwrap_or(subject), address, Proof::External);
         if for_nodes.is_some() {
-            self.admit_node(gate, keyring, &shown).map_err(invalid)?;
+            self.admit_node(gate, keyring, &certificate).map_err(invalid)?;
             caller.proof = Proof::Node;
         } else if user.is_none() {
             return Err(invalid(format!(
@@ -106,11 +107,12 @@ impl Guard {
             )));
         }
 
-        self.record_certificate(&caller, &gate.settings.name, &shown);
+        self.record_certificate(&caller, &gate.settings.name, &certificate);
         Ok(Some(Admitted { stream, caller, needs_login }))
     }
 
-    /// Whether the operator has declared a listener without any protection to be for nodes, the way Kafka has it.
+    /// Whether every peer on this listener counts as a node. As in Kafka, that is so if the listener for nodes has neither TLS nor a login,
+    /// and `User:ANONYMOUS` is a super user.
     fn trusts_everybody(&self, gate: &Gate) -> bool {
         let is_bare = gate.keyring.is_none() && !gate.settings.has_login();
         gate.is_for_nodes && is_bare && !self.is_open() && self.is_super_user("User:ANONYMOUS")

@@ -14,7 +14,7 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    /// Counts a failure. Returns the number of earlier ones.
+    /// Counts a failed login. Returns the number of earlier recent ones from that address, or `u32::MAX` if the table is full.
     pub(super) fn count(&mut self, address: IpAddr, now: Duration) -> u32 {
         if now.saturating_sub(self.swept_at) > FAILURES_REMEMBERED / 10 {
             self.by_address.retain(|_, (_, at)| now.saturating_sub(*at) < FAILURES_REMEMBERED);
@@ -23,7 +23,10 @@ impl Failures {
         if self.by_address.len() >= METERED_MAX {
             return u32::MAX;
         }
-        let known = self.by_address.entry(address).or_default();
-        std::mem::replace(known, (known.0.saturating_add(1), now)).0
+        let (failures, last_at) = self.by_address.entry(address).or_default();
+        let earlier = *failures;
+        *failures = earlier.saturating_add(1);
+        *last_at = now;
+        earlier
     }
 }

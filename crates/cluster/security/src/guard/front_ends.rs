@@ -1,4 +1,4 @@
-//! TLS for the front ends beside Kafka's, and the rule that they ask for no less than its listeners.
+//! TLS for the protocols other than Kafka (the front ends). Their logins must be at least as strong as those on the Kafka listeners.
 
 use std::io;
 use std::net::IpAddr;
@@ -32,7 +32,7 @@ impl Entrance {
     }
 }
 
-/// A login shows less than a Kafka client has to. The text tells the client what is missing.
+/// A login is weaker than the Kafka listeners require. The text tells the client what is missing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("This broker demands {lacks}.{}", setting.map(|it| format!(" Its operator can lift that with {it}=true.")).unwrap_or_default())]
 pub struct TooWeak {
@@ -41,9 +41,9 @@ pub struct TooWeak {
 }
 
 impl Guard {
-    /// Runs the server's side of TLS, and notes a valid client certificate in `entrance`. It shows the certificate of
-    /// the listener that demands one, else that of the first with TLS, else one that nobody has reason to trust. The
-    /// caller limits the time.
+    /// Runs the server's side of TLS, and notes a valid client certificate in `entrance`. The server presents the certificate of the
+    /// listener that demands client certificates, else that of the first listener with TLS, else a throwaway one that no client trusts. The
+    /// calling code must apply a timeout.
     #[env::boxed]
     pub async fn accept_tls(
         &self,
@@ -52,8 +52,8 @@ impl Guard {
         entrance: &mut Entrance,
     ) -> io::Result<Stream> {
         let demands = &self.config.demands;
-        let demanding =
-            demands.certificate.as_ref().filter(|_| !demands.exempt.contains(&entrance.front_end));
+        let is_exempt = demands.exempt.contains(&entrance.front_end);
+        let demanding = if is_exempt { None } else { demands.certificate.as_ref() };
         let demanding = demanding.and_then(|name| self.gate(name)?.keyring.as_deref());
         let (stream, _) = self.shake_hands(demanding, stream, alpn, entrance).await?;
         Ok(stream)
@@ -71,17 +71,19 @@ impl Guard {
         let Some(keyring) = listener.and_then(|name| self.gate(name)?.keyring.as_deref()) else {
             return Ok((self.accept_tls(stream, alpn, entrance).await?, None));
         };
-        let (stream, shown) = self.shake_hands(Some(keyring), stream, alpn, entrance).await?;
-        let Some(shown) = shown else { return Ok((stream, None)) };
+        let (stream, certificate) = self.shake_hands(Some(keyring), stream, alpn, entrance).await?;
+        let Some(certificate) = certificate else { return Ok((stream, None)) };
 
-        let user = keyring.mapping.user(&shown.subject);
+        let user = keyring.mapping.user(&certificate.subject);
         let caller = user.map(|user| Caller::new(&user, entrance.address, Proof::External));
         if let Some(caller) = &caller {
-            self.record_certificate(caller, "", &shown);
+            self.record_certificate(caller, "", &certificate);
         }
         Ok((stream, caller))
     }
 
+    /// Runs the server's side of TLS, and returns the client's certificate if there is one. `demanding` has the keys of the listener that
+    /// checks client certificates. Without it, the client is not asked for one.
     async fn shake_hands(
         &self,
         demanding: Option<&Keyring>,
@@ -108,35 +110,39 @@ impl Guard {
                 None => Ok((connection.into_stream(None), None)),
             }
         };
-        let (stream, shown) = Box::pin(handshake).await?;
-        entrance.has_certificate = shown.is_some();
-        Ok((stream, shown))
+        let (stream, certificate) = Box::pin(handshake).await?;
+        entrance.has_certificate = certificate.is_some();
+        Ok((stream, certificate))
     }
 
-    /// Checks a connection before a login is used on it, also one that a front end remembers.
+    /// Fails if the connection lacks a required client certificate. Call it before any login is used, including a cached one.
     pub fn check_entrance(&self, entrance: Entrance) -> Result<(), TooWeak> {
-        let lacks = self.config.demands.certificate.is_some() && !entrance.has_certificate;
-        self.refuse_if(lacks, entrance, "TLS with a client certificate")
+        let lacks_certificate =
+            self.config.demands.certificate.is_some() && !entrance.has_certificate;
+        self.refuse_if(lacks_certificate, entrance, "TLS with a client certificate")
     }
 
-    /// Checks a connection before it logs in with a password, or with a key that follows from one.
+    /// Like [`Guard::check_entrance`], and also fails if the broker demands bearer tokens. Call it before a login with a password, or with
+    /// a key derived from one.
     pub(super) fn check_entrance_with_password(&self, entrance: Entrance) -> Result<(), TooWeak> {
         self.check_entrance(entrance)?;
         self.refuse_if(self.config.demands.token, entrance, "a bearer token")
     }
 
+    /// Fails if a requirement `is_missing`, unless the operator has exempted the front end. `lacks` names the requirement.
     fn refuse_if(
         &self,
         is_missing: bool,
         entrance: Entrance,
         lacks: &'static str,
     ) -> Result<(), TooWeak> {
-        match is_missing && !self.config.demands.exempt.contains(&entrance.front_end) {
-            true => Err(TooWeak { lacks, setting: entrance.front_end.exemption() }),
-            false => Ok(()),
+        if is_missing && !self.config.demands.exempt.contains(&entrance.front_end) {
+            return Err(TooWeak { lacks, setting: entrance.front_end.exemption() });
         }
+        Ok(())
     }
 
+    /// Builds a TLS configuration with a certificate from a new, temporary authority, for a node that has no listener with TLS.
     fn make_throwaway(&self) -> Result<Arc<rustls::ServerConfig>, SetupError> {
         let keys = Some(Store::Text(
             Authority::create(&self.env)?.issue_for_node(&self.env, &self.hosts)?,

@@ -1,4 +1,4 @@
-//! Keeps dead letters from showing a user the records that others have read, and from taking its records where it may not write.
+//! Checks that dead-letter topics do not bypass ACLs, neither for reading a topic's records nor for writing to a denied topic.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,7 +9,8 @@ use config::SecurityConfig;
 use super::permissions::Decision;
 
 impl Decision {
-    /// Whether a user who may not read `source` can have chosen `target` for the dead letters of a group, and can read that.
+    /// Whether dead letters could leak the records of `source`: some user may not read it, but may configure `group`, and may write and
+    /// read its dead-letter topic `target`.
     #[must_use]
     pub fn reveals_letters(
         config: &SecurityConfig,
@@ -32,7 +33,8 @@ impl Decision {
         })
     }
 
-    /// A rule that denies `target` to a user who may write to `source`. Records do not name their writer, so any may be that user's.
+    /// Finds an ACL that denies writing `target` to a user who may write to `source`. Records do not name their writer, so any record in
+    /// `source` may be that user's.
     #[must_use]
     pub fn denied_writer<'a>(
         config: &SecurityConfig,
@@ -44,7 +46,7 @@ impl Decision {
         let target = Resource::topic(target);
         let denials = Vec::from_iter(acls.covering(target).filter(|acl| !acl.allows));
 
-        // Either rule may be the one that names the user or the address.
+        // Either ACL may be the one that names the user or the address.
         denials.into_iter().find_map(|denial| {
             acls.covering(source).chain([denial]).find_map(|acl| {
                 let named = if denial.principal == "User:*" { acl } else { denial };
@@ -58,7 +60,7 @@ impl Decision {
         })
     }
 
-    /// Whether some user has a permission, and may not write to the topic `source`.
+    /// Whether some user may do `action` on `resource`, but may not write to the topic `source`.
     #[must_use]
     pub fn has_outsider(
         config: &SecurityConfig,
@@ -67,10 +69,10 @@ impl Decision {
         source: &str,
     ) -> bool {
         let source = Resource::topic(source);
-        let rules = || acls.covering(resource).chain(acls.covering(source));
-        // The last ones stand for the users and the addresses that no rule names.
-        let principals = BTreeSet::from_iter(rules().map(|it| &*it.principal).chain(["User:*"]));
-        let addresses = BTreeSet::from_iter(rules().map(address_of).chain([[0; 4].into()]));
+        let covering = || acls.covering(resource).chain(acls.covering(source));
+        // `User:*` and `0.0.0.0` stand for the users and the addresses that no ACL names.
+        let principals = BTreeSet::from_iter(covering().map(|it| &*it.principal).chain(["User:*"]));
+        let addresses = BTreeSet::from_iter(covering().map(address_of).chain([[0; 4].into()]));
         principals.into_iter().any(|principal| {
             addresses.iter().any(|address| {
                 let may = |action, resource| {
@@ -82,7 +84,7 @@ impl Decision {
     }
 }
 
-/// An address that a rule applies to.
+/// A sample address that an ACL applies to. `0.0.0.0` if it applies to any host.
 fn address_of(acl: &Acl) -> IpAddr {
     acl.host.split('/').next().and_then(|it| it.parse().ok()).unwrap_or([0; 4].into())
 }

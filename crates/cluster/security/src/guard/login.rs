@@ -22,18 +22,18 @@ use crate::limits::FAILED_LOGIN_DELAY_MAX;
 #[error("Authentication failed: the credentials are not valid.")]
 pub struct LoginFailed;
 
-/// Why a front end beside Kafka's does not let a client in.
+/// Why a protocol other than Kafka refuses a login.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TurnedAway {
-    /// Its credentials were not even looked at.
+    /// The connection or the kind of login is too weak. The credentials were not checked.
     #[error(transparent)]
     TooWeak(#[from] TooWeak),
-    /// They are wrong.
+    /// The credentials are wrong.
     #[error(transparent)]
     Failed(#[from] LoginFailed),
 }
 
-/// The user that a client claimed to be, and why it is not believed.
+/// The user that a client claimed to be, and why the login failed.
 #[derive(Debug)]
 pub(super) struct Refused(String, String);
 
@@ -53,14 +53,14 @@ impl Guard {
         entrance @ Entrance { address, .. }: Entrance,
     ) -> Result<Caller, TurnedAway> {
         self.check_entrance_with_password(entrance)?;
-        let checked = match self.wait_for_turn(true, address).await {
-            true => {
-                // Devices reconnect by the thousand, and each check takes a core for about a millisecond.
-                let is_device = !matches!(entrance.front_end, FrontEnd::Http | FrontEnd::RocketMq);
-                let _turn = if is_device { self.device_logins.acquire().await.ok() } else { None };
-                self.check_password(None, user, password, address).await
-            }
-            false => Err(Refused::new(user, "too many attempts in a second")),
+        let has_login = true;
+        let checked = if self.wait_for_turn(has_login, address).await {
+            // Devices reconnect by the thousand, and each check takes a core for about a millisecond. So only a few run at once.
+            let is_device = !matches!(entrance.front_end, FrontEnd::Http | FrontEnd::RocketMq);
+            let _permit = if is_device { self.device_logins.acquire().await.ok() } else { None };
+            self.check_password(None, user, password, address).await
+        } else {
+            Err(Refused::new(user, "too many attempts in a second"))
         };
         Ok(self.conclude("password", "", address, checked).await?)
     }
@@ -76,8 +76,10 @@ impl Guard {
         let demands = &self.config.demands;
         let is_exempt = demands.exempt.contains(&entrance.front_end);
         let mut issuing = self.gates.iter().filter(|gate| gate.issuer.is_some());
-        let any = issuing.clone().next().filter(|_| is_exempt);
-        let gate = issuing.find(|it| demands.issuer.as_ref() == Some(&it.settings.name)).or(any);
+        // An exempt front end may fall back to the issuer of any listener.
+        let fallback = if is_exempt { issuing.clone().next() } else { None };
+        let gate =
+            issuing.find(|it| demands.issuer.as_ref() == Some(&it.settings.name)).or(fallback);
         let checked = check_bearer(gate.map(Arc::as_ref), token, address).await;
         Ok(self.conclude("bearer token", "", address, checked).await?)
     }
@@ -112,7 +114,8 @@ impl Guard {
         Some(Hash::Sha512.sign(self.config.token_key.as_ref()?, id.as_bytes()))
     }
 
-    /// A user's credential and the caller that it proves; or a decoy and nobody.
+    /// Returns a user's credential, and the caller that a correct password proves. An unknown user gets a decoy credential and no caller,
+    /// so that the login takes the same course.
     pub(super) fn look_up(
         &self,
         user: &str,
@@ -129,12 +132,14 @@ impl Guard {
         (found.clone(), Some(Caller::new(user, address, Proof::Password(password))))
     }
 
+    /// Makes up a credential for an unknown user. Its salt is the same at each attempt, like that of a real one.
     pub(super) fn decoy(&self, user: &str, hash: Hash) -> Credential {
         let key = self.decoy_key.load();
         let salt = Hash::Sha256.sign(&key, user.as_bytes());
         Credential::new(hash, &key, &salt.expose()[..16], *ITERATIONS.start())
     }
 
+    /// Checks a password against the users in the settings of the listener `gate`, and then against the user's strongest stored credential.
     pub(super) async fn check_password(
         &self,
         gate: Option<&Gate>,
@@ -156,7 +161,7 @@ impl Guard {
         judge(user, caller, is_right.unwrap_or(false))
     }
 
-    /// Writes the outcome of a login to the audit log, and delays a failure.
+    /// Writes the outcome of a login to the audit log. Delays a failure, twice as long for each recent failure from that address.
     pub(super) async fn conclude(
         &self,
         how: &str,
@@ -187,11 +192,13 @@ impl Guard {
     }
 }
 
+/// The outcome of a password check. `caller` is `None` for an unknown user, and `is_right` says that the password matched.
 pub(super) fn judge(user: &str, caller: Option<Caller>, is_right: bool) -> Result<Caller, Refused> {
     let caller = caller.ok_or_else(|| Refused::new(user, "no such user or token"))?;
     is_right.then_some(caller).ok_or_else(|| Refused::new(user, "wrong password"))
 }
 
+/// Checks a bearer token with the issuer of the listener `gate`. The returned caller expires with the token.
 pub(super) async fn check_bearer(
     gate: Option<&Gate>,
     token: &str,

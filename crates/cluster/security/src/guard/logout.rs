@@ -1,6 +1,6 @@
 //! The end of a login: its user is deleted, its logins are ended, or its token expires or is revoked.
 //!
-//! A new policy is stored before the count of revocations rises, and that before anybody is woken.
+//! The order matters: a new policy is stored first, then the count of revocations rises, and then the connections are woken.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -33,27 +33,30 @@ struct Watched {
 }
 
 impl Guard {
-    /// When a login ends, or has ended. `connections.max.reauth.ms` does not count.
+    /// The time at which a login expires. `i64::MIN` if it is revoked, and `None` if it has no end. `connections.max.reauth.ms` does not
+    /// count.
     pub(super) fn end_ms(&self, caller: &Caller) -> Option<i64> {
         match &caller.proof {
             Proof::None | Proof::Node | Proof::External => None,
             Proof::Bearer(expires_ms) => Some(*expires_ms),
-            Proof::Password(it) => (self.policy.load().incarnation(caller.name())
-                != Some(it.incarnation))
-            .then_some(i64::MIN),
+            Proof::Password(password) => {
+                let incarnation = self.policy.load().incarnation(caller.name());
+                let is_revoked = incarnation != Some(password.incarnation);
+                is_revoked.then_some(i64::MIN)
+            }
             Proof::Token(id) => {
                 Some(self.policy.load().tokens().get(&**id).map_or(i64::MIN, |it| it.expires_ms))
             }
         }
     }
 
-    /// Whether a person has ended a login. Such a caller has no permission left.
+    /// Whether a login is revoked, for example because its user or token was deleted. Such a caller has no permission left.
     #[must_use]
     pub fn is_revoked(&self, caller: &Caller) -> bool {
         self.revocations.count.load(Ordering::Acquire) > 0 && self.end_ms(caller) == Some(i64::MIN)
     }
 
-    /// Whether a caller's login still holds.
+    /// Whether a caller's login has neither expired nor been revoked.
     #[must_use]
     pub fn is_valid(&self, caller: &Caller) -> bool {
         let end_ms = caller.expires_ms.into_iter().chain(self.end_ms(caller)).min();
@@ -71,7 +74,7 @@ impl Guard {
 }
 
 impl Logout {
-    /// For a connection with one login.
+    /// Watches the login of a connection that has only one.
     #[must_use]
     pub fn of(guard: &Arc<Guard>, caller: &Caller) -> Logout {
         let mut logout = Logout::default();
@@ -79,7 +82,7 @@ impl Logout {
         logout
     }
 
-    /// Adds a login, unless it has that. It has to be polled afterwards.
+    /// Starts to watch a login, unless it is watched already. Call [`Logout::poll`] afterwards.
     pub fn watch(&mut self, guard: &Arc<Guard>, caller: &Caller) {
         if !self.covers(caller) {
             let watched = self.0.get_or_insert_with(|| {
@@ -95,7 +98,7 @@ impl Logout {
         }
     }
 
-    /// Whether it has this login, or the login cannot end.
+    /// Whether this login is watched already, or cannot end.
     #[must_use]
     pub fn covers(&self, caller: &Caller) -> bool {
         let mut known = self.0.iter().flat_map(|it| &it.callers);
@@ -103,34 +106,36 @@ impl Logout {
             || known.any(|it| it.proof == caller.proof && it.principal() == caller.principal())
     }
 
-    /// Ready once a login has ended, which goes to the audit log.
+    /// Ready once one of the watched logins has ended. Writes that to the audit log.
     #[inline]
     pub fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         self.0.as_mut().map_or(Poll::Pending, |it| it.poll(context))
     }
 
-    /// Waits for that.
+    /// Waits until one of the watched logins has ended.
     pub async fn ended(mut self) {
         poll_fn(|context| self.poll(context)).await;
     }
 }
 
 impl Watched {
+    /// Ready once one of the logins has ended. Checks them again only after a revocation, or when the expiry timer fires.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
         let Watched { guard, callers, checked, expiry } = self;
         let Revocations { count, raised } = &guard.revocations;
-        while checked.as_ref().is_none_or(|it| it.0 != count.load(Ordering::SeqCst))
+        while checked.as_ref().is_none_or(|(seen, _)| *seen != count.load(Ordering::SeqCst))
             || expiry.as_mut().is_some_and(|it| it.poll(context).is_ready())
         {
             let (seen, mut next) = {
                 let raised = raised.lock();
                 (count.load(Ordering::SeqCst), Box::pin(raised.clone().notified_owned()))
             };
+            // Polling registers the waker. If a revocation has come meanwhile, the loop runs again.
             *checked = next.as_mut().poll(context).is_pending().then_some((seen, next));
 
             let ends = callers.iter().filter_map(|it| Some((guard.end_ms(it)?, it)));
             *expiry = None;
-            if let Some((end_ms, caller)) = ends.min_by_key(|it| it.0) {
+            if let Some((end_ms, caller)) = ends.min_by_key(|(end_ms, _)| *end_ms) {
                 let Ok(left @ 1..) =
                     u64::try_from(end_ms.saturating_sub(guard.env.clock.wall_ms()))
                 else {

@@ -13,7 +13,7 @@ pub(super) struct Members {
     /// The hosts of this node and of those that it joins.
     at_start: Vec<String>,
     pub(super) known: OnceLock<Addresses>,
-    /// The last refusal in the log. A refused node tries again and again.
+    /// The refusal that was logged last. It is not logged again, because a refused node keeps retrying.
     pub(super) told: Mutex<String>,
 }
 
@@ -41,6 +41,7 @@ fn host_of(address: &str) -> String {
     normal(address.rsplit_once(':').map_or(address, |(host, _)| host))
 }
 
+/// Normalizes a host for comparison: a name to lower case, and an IP address to its standard form without brackets.
 pub(super) fn normal(host: &str) -> String {
     let host = host.trim_matches(['[', ']']);
     host.parse::<IpAddr>().map_or_else(|_| host.to_lowercase(), |it| it.to_string())

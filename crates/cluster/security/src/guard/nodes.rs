@@ -1,12 +1,13 @@
-//! Which valid certificates are those of nodes.
+//! Decides which valid certificates belong to nodes.
 //!
 //! The cluster's own authority gives the nodes' subject to nobody else. Another authority may give one subject to many
 //! services, so a certificate needs more:
 //!
 //! - With `cluster.node.hosts`, it names one of those hosts. Nothing else counts.
-//! - Without, it has this node's subject and names the host of a member. This node trusts it as that member anyway when
-//!   it dials. Wildcards and `localhost` say nothing, because other services have them too.
-//! - Or it is for clients, and its user is a super user. With SASL, where a certificate is no login, not if nodes share that subject.
+//! - Without that setting, it has this node's subject and names the host of a member. This node trusts it as that member
+//!   anyway when it dials. Wildcards and `localhost` prove nothing, because other services have them too.
+//! - Or it is for clients, and its user is a super user. On a SASL listener, where a certificate is no login, this does not
+//!   apply to this node's own subject.
 
 use access::principal_of;
 
@@ -25,24 +26,25 @@ impl Guard {
         let _ = self.members.known.set(Box::new(addresses));
     }
 
-    /// Returns why the holder of a certificate is no node, and logs that.
+    /// Checks that a peer's certificate is that of a node. Otherwise returns the reason, and logs it unless it is a repetition.
     pub(super) fn admit_node(
         &self,
         gate: &Gate,
         keyring: &Keyring,
-        shown: &Certificate,
+        peer: &Certificate,
     ) -> Result<(), String> {
-        if self.is_node(gate, keyring, shown) {
+        if self.is_node(gate, keyring, peer) {
             return Ok(());
         }
 
-        let subject = shown.subject.escape_debug();
-        let hosts = shown.hosts.join(",");
-        let refusal = match gate.settings.is_managed() {
-            true => format!("{subject} is not a node"),
-            false => format!(
+        let subject = peer.subject.escape_debug();
+        let hosts = peer.hosts.join(",");
+        let refusal = if gate.settings.is_managed() {
+            format!("{subject} is not a node")
+        } else {
+            format!(
                 "'{subject}' for {hosts:?} is not a node; if it should be, cover its host with cluster.node.hosts on every node"
-            ),
+            )
         };
         if std::mem::replace(&mut *self.members.told.lock(), refusal.clone()) != refusal {
             tracing::warn!("the certificate of {refusal}");
@@ -50,7 +52,7 @@ impl Guard {
         Err(refusal)
     }
 
-    /// Nodes share their settings. So if this one would refuse its own certificate, the others do.
+    /// Fails if this node would not accept its own certificate as a node's. Nodes share their settings, so the others would refuse it too.
     pub(super) fn check_own_certificate(
         &self,
         gate: &Gate,
@@ -68,49 +70,57 @@ impl Guard {
         )))
     }
 
-    fn is_node(&self, gate: &Gate, keyring: &Keyring, shown: &Certificate) -> bool {
+    /// Whether a verified certificate belongs to a node of this cluster, by the rules at the top of this file.
+    fn is_node(&self, gate: &Gate, keyring: &Keyring, peer: &Certificate) -> bool {
         let keys = keyring.current.load();
         let Some(own) = keys.material.chain.first() else { return false };
         if gate.settings.is_managed() {
-            return shown.subject == own.subject;
+            return peer.subject == own.subject;
         }
         if !self.config.node_hosts.is_empty() {
-            return is_listed(shown, &self.config.node_hosts);
+            return is_listed(peer, &self.config.node_hosts);
         }
 
-        let user = keyring.mapping.user(&shown.subject).unwrap_or_else(|| shown.subject.clone());
-        let is_login = !gate.settings.protocol.has_sasl() || shown.subject != own.subject;
-        (is_login && shown.is_for_clients && self.is_super_user(&principal_of(&user)))
-            || is_member(shown, own, &self.members.hosts())
+        let user = keyring.mapping.user(&peer.subject).unwrap_or_else(|| peer.subject.clone());
+        let is_login = !gate.settings.protocol.has_sasl() || peer.subject != own.subject;
+        (is_login && peer.is_for_clients && self.is_super_user(&principal_of(&user)))
+            || is_member(peer, own, &self.members.hosts())
     }
 }
 
-fn is_listed(shown: &Certificate, patterns: &[String]) -> bool {
+/// Whether the certificate names a host that matches one of `patterns`. A leading `*.` matches one label.
+fn is_listed(peer: &Certificate, patterns: &[String]) -> bool {
     let covers = |pattern: &str, host: &str| match pattern.strip_prefix("*.") {
         Some(domain) => host.split_once('.').is_some_and(|(_, rest)| rest == domain),
         None => pattern == host,
     };
-    hosts_of(shown).iter().any(|host| patterns.iter().any(|pattern| covers(&normal(pattern), host)))
+    hosts_of(peer).iter().any(|host| patterns.iter().any(|pattern| covers(&normal(pattern), host)))
 }
 
-fn is_member(shown: &Certificate, own: &Certificate, members: &[String]) -> bool {
-    let hosts = hosts_of(shown);
-    let tells = |host: &String| !EVERYBODYS.contains(&host.as_str()) || hosts == hosts_of(own);
-    shown.subject == own.subject && hosts.iter().any(|host| members.contains(host) && tells(host))
+/// Whether the certificate has this node's subject and names the host of a member. A host such as `localhost` counts only if the
+/// certificate has the same hosts as this node's `own`.
+fn is_member(peer: &Certificate, own: &Certificate, members: &[String]) -> bool {
+    let hosts = hosts_of(peer);
+    let is_specific =
+        |host: &String| !EVERYBODYS.contains(&host.as_str()) || hosts == hosts_of(own);
+    peer.subject == own.subject
+        && hosts.iter().any(|host| members.contains(host) && is_specific(host))
 }
 
-/// Never suggests a name that would make nodes of other services.
+/// The end of the error message that suggests a value for `cluster.node.hosts`. Leaves out wildcards and names such as `localhost`, which
+/// would also match other services.
 fn example(own: &Certificate) -> String {
     let mut hosts = hosts_of(own);
     hosts.retain(|it| !it.contains('*') && !EVERYBODYS.contains(&it.as_str()));
-    match hosts.is_empty() {
-        true => ". This one has no host of its own, so give each node a certificate for its name"
-            .to_owned(),
-        false => format!(", such as {}", hosts.join(",")),
+    if hosts.is_empty() {
+        ". This one has no host of its own, so give each node a certificate for its name".to_owned()
+    } else {
+        format!(", such as {}", hosts.join(","))
     }
 }
 
-/// The common name is no host: the limits of an intermediate authority do not apply to it.
+/// The normalized hosts of a certificate. Leaves out the common name, because the name constraints of an intermediate authority do not
+/// apply to it.
 fn hosts_of(certificate: &Certificate) -> Vec<String> {
     certificate.hosts.iter().map(|host| normal(host)).collect()
 }

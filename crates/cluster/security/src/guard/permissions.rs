@@ -18,16 +18,16 @@ pub enum Decision {
     Open,
     /// The principal is in `super.users`.
     SuperUser,
-    /// This rule decides.
+    /// This ACL decides.
     Rule(Acl),
-    /// No rule covers the resource, and `allow.everyone.if.no.acl.found` is set.
+    /// No ACL covers the resource, and `allow.everyone.if.no.acl.found` is set.
     Uncovered,
-    /// No rule allows it.
+    /// No ACL allows it.
     NoRule,
 }
 
 impl Decision {
-    /// Decides as a broker with these settings and rules does.
+    /// Decides whether a principal may do `action` on `resource`, as a broker with these settings and ACLs does.
     #[must_use]
     pub fn of(
         config: &SecurityConfig,
@@ -40,8 +40,8 @@ impl Decision {
         found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
     }
 
-    /// Decides about a name or a filter whose records are in `topic`. A rule about names can allow it, and so can a rule
-    /// about the topic. A denial of either kind comes first.
+    /// Decides about an MQTT topic or filter whose records are in `topic`. An ACL for MQTT topics can allow it, and so can an ACL for
+    /// `topic`. A denial of either kind wins. `who` is the principal, its address and its client id.
     #[must_use]
     pub fn of_names(
         config: &SecurityConfig,
@@ -54,7 +54,8 @@ impl Decision {
         found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
     }
 
-    /// Decides about a subject or a filter of subjects. `topic` is empty unless their messages are stored.
+    /// Decides about a NATS subject or filter. `what` is that subject and the topic that stores its messages, which is empty if there is
+    /// none. `who` is the principal and its address.
     #[must_use]
     pub fn of_subjects(
         config: &SecurityConfig,
@@ -67,7 +68,7 @@ impl Decision {
             .map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
     }
 
-    /// Whether a principal may publish or read any name of MQTT.
+    /// Whether a principal may publish to or read at least one MQTT topic.
     #[must_use]
     pub fn may_use_names(
         config: &SecurityConfig,
@@ -108,7 +109,7 @@ impl fmt::Display for Decision {
     }
 }
 
-/// The deciding rule without a copy, or the decision if no rule makes it.
+/// Like [`Decision::of`], without cloning the deciding ACL. `Err` is no failure: it has the decision if no ACL makes it.
 fn decide<'a>(
     config: &SecurityConfig,
     acls: &'a Acls,
@@ -124,6 +125,7 @@ fn decide<'a>(
     }
     acls.deciding(principal, address, action, resource).ok_or_else(|| {
         let needs_rule = resource.reaches_all(action) || resource.reveals_copies(action);
+        // A topic that holds copies of another topic's records is not open to a user who is kept from reading that source.
         let is_closed = |source| {
             let source = Resource::topic(source);
             acls.cover(source) && acls.deciding(principal, address, action, source).is_none()
@@ -144,6 +146,7 @@ fn decide<'a>(
     })
 }
 
+/// Like [`Decision::of_names`], without cloning the deciding ACL. `Err` has the decision if no ACL makes it.
 fn decide_names<'a>(
     config: &SecurityConfig,
     acls: &'a Acls,
@@ -159,7 +162,8 @@ fn decide_names<'a>(
     }
 }
 
-/// Only a rule about all topics covers the empty name.
+/// Like [`Decision::of_subjects`], without cloning the deciding ACL. `Err` has the decision if no ACL makes it. An empty `topic` is covered
+/// only by an ACL for all topics.
 fn decide_subjects<'a>(
     config: &SecurityConfig,
     acls: &'a Acls,
@@ -205,7 +209,7 @@ impl Guard {
         Decision::of_subjects(&self.config, self.policy.load().acls(), who, action, what)
     }
 
-    /// Whether a principal may publish or read a name, given its address and client id: [`Decision::of_names`].
+    /// Whether a principal may publish or read an MQTT topic, given its address and client id: [`Decision::of_names`].
     #[must_use]
     pub fn permits_names(
         &self,
@@ -231,11 +235,10 @@ impl Guard {
     pub fn allows(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         let is_allowed = self.permits(caller, action, resource);
         if !is_allowed {
-            let reason = match self.is_revoked(caller) {
-                true => "the login has ended".to_owned(),
-                false => {
-                    self.explain(caller.principal(), caller.address, action, resource).to_string()
-                }
+            let reason = if self.is_revoked(caller) {
+                "the login has ended".to_owned()
+            } else {
+                self.explain(caller.principal(), caller.address, action, resource).to_string()
             };
             let topic = (resource.kind == ResourceKind::Topic).then_some(resource.name);
             self.deny(caller, topic, [action.name(), &resource.to_string(), &reason]);
@@ -243,7 +246,7 @@ impl Guard {
         is_allowed
     }
 
-    /// Like [`Guard::allows`], without a trace. For filtering lists.
+    /// Like [`Guard::allows`], but writes nothing to the audit log. Use it to filter lists.
     #[must_use]
     pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         self.is_open()
@@ -260,7 +263,7 @@ impl Guard {
             .map_or_else(|other| other.is_allowed(), |rule| rule.allows)
     }
 
-    /// Whether any denial applies to a principal. Most have none, which spares the checks of each step of a route.
+    /// Whether any denying ACL applies to a principal. Most have none, so the steps of their AMQP routes need no checks.
     #[must_use]
     pub fn has_denials(&self, principal: &str) -> bool {
         !self.is_open()
@@ -268,8 +271,8 @@ impl Guard {
             && !self.is_super_user(principal)
     }
 
-    /// The rule that denies a principal an action on a topic. What the broker does for a user needs no rule that allows it, but
-    /// obeys this one.
+    /// The ACL that denies a principal an action on a topic. What the broker does on a user's behalf needs no allowing ACL, but obeys a
+    /// denying one.
     #[must_use]
     pub fn denial(&self, who: (&str, IpAddr), action: Action, topic: &str) -> Option<Acl> {
         let (principal, address) = who;
@@ -314,7 +317,7 @@ impl Guard {
         )
     }
 
-    /// Decides whether a principal may publish or read a name of MQTT, and gives the reason.
+    /// Decides whether a principal may publish or read an MQTT topic, and gives the reason.
     #[must_use]
     pub fn explain_names(
         &self,
@@ -330,6 +333,7 @@ impl Guard {
         self.deny(caller, None, [what, subject, reason]);
     }
 
+    /// Counts a refusal among the dropped messages, and writes it to the audit log.
     fn deny(&self, caller: &Caller, topic: Option<&str>, texts @ [what, subject, _]: [&str; 3]) {
         let detail = format!("{} may not {what} {subject}", caller.principal());
         activity::drops::note("", "denied", 1, DropDetails { topic, place: None, detail: &detail });

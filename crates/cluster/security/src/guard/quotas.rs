@@ -45,6 +45,7 @@ impl Guard {
         )
     }
 
+    /// The quota that applies to a client: the entity that it is counted for, and the rate per second. Nodes have none.
     fn quota(&self, caller: &Caller, client_id: &str, kind: QuotaKind) -> Option<(Entity, f64)> {
         if !self.has_quotas() || caller.is_node() {
             return None;
@@ -56,20 +57,21 @@ impl Guard {
             .quota(&Entity { user: name(caller.name()), client: name(client_id), ip: None }, kind)
     }
 
-    /// Delays a new connection as the limits demand. Returns false if it has to be closed instead.
+    /// Delays a new connection as the rate limits of its address and of the node demand. Returns false if it has to be closed instead. With
+    /// `has_login`, a remote address without a quota gets a default limit, which slows down password guessing.
     pub(super) async fn wait_for_turn(&self, has_login: bool, address: IpAddr) -> bool {
         const KIND: QuotaKind = QuotaKind::Connections;
         let entity = Entity::address(address);
         let is_exposed = has_login && !address.to_canonical().is_loopback();
-        let own = self
+        let of_address = self
             .policy
             .load()
             .quota(&entity, KIND)
             .or(is_exposed.then_some((entity, CONNECTIONS_PER_SECOND)));
-        let shared =
+        let of_node =
             self.config.connections_per_second.map(|rate| (Entity::default(), f64::from(rate)));
 
-        for (entity, rate) in own.into_iter().chain(shared) {
+        for (entity, rate) in of_address.into_iter().chain(of_node) {
             let now = self.env.clock.monotonic();
             let pause =
                 self.meters.lock().charge((entity, KIND), 1.0, rate, now, CONNECTION_DELAY_MAX);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
-/// The policies that have ended logins.
+/// Counts the policy changes that may have ended logins.
 #[derive(Debug, Default)]
 pub(super) struct Revocations {
     pub(super) count: AtomicU64,

@@ -12,7 +12,8 @@ use metadata::topology::{Hop, Route, Target, Topology, table};
 use super::Guard;
 
 impl Guard {
-    /// The rule that keeps a message of `sender` from taking one step in a virtual host.
+    /// The ACL that keeps a message of `sender` from taking one routing step in a virtual host. For a binding or an alternate exchange, the
+    /// denial counts only if the author of that route is denied too.
     #[must_use]
     pub fn denial_of_hop(
         &self,

@@ -64,7 +64,7 @@ impl Guard {
 }
 
 impl Login {
-    /// Takes a message of the client. Returns the answer, and what comes next.
+    /// Handles one SASL message of the client. Returns the reply, and whether the login is complete.
     #[env::boxed]
     pub async fn step(mut self: Box<Login>, message: &[u8]) -> Result<(String, Step), LoginFailed> {
         let message = std::str::from_utf8(message).unwrap_or_default();
@@ -91,6 +91,7 @@ impl Login {
         Ok((answer.unwrap_or_default(), Step::Done(caller)))
     }
 
+    /// Checks a PLAIN message. The identity to act as must be empty or the user's own.
     async fn plain(&self, message: &str) -> Result<Caller, Refused> {
         let fields: Vec<_> = message.splitn(4, '\0').collect();
         match fields[..] {
@@ -103,14 +104,16 @@ impl Login {
         }
     }
 
+    /// Checks the token in an OAUTHBEARER message. The identity to act as, if there is one, must be the token's user.
     async fn bearer(&self, message: &str) -> Result<Caller, Refused> {
         let (acts_as, rest) = split_header(message).ok_or_else(malformed)?;
         let pairs = rest.strip_prefix('\x01').and_then(|it| it.strip_suffix("\x01\x01"));
         let given = pairs.and_then(|pairs| {
             pairs.split('\x01').find_map(|it| it.strip_prefix("auth=")?.split_once(' '))
         });
-        let (_, token) =
-            given.filter(|it| it.0.eq_ignore_ascii_case("Bearer")).ok_or_else(malformed)?;
+        let (_, token) = given
+            .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
+            .ok_or_else(malformed)?;
         let caller = check_bearer(Some(&self.gate), token.trim(), self.address).await?;
 
         match acts_as {
@@ -121,12 +124,13 @@ impl Login {
         }
     }
 
+    /// Answers SCRAM's first message, and stores what the second round needs. An unknown user or token gets a decoy challenge.
     fn challenge(&mut self, hash: Hash, hello: ScramClientFirst) -> String {
-        let (credential, caller) = match hello.is_token {
-            true => self
-                .token(&hello.user, hash)
-                .unwrap_or_else(|| (self.guard.decoy(&hello.user, hash), None)),
-            false => self.guard.look_up(&hello.user, hash, self.address),
+        let (credential, caller) = if hello.is_token {
+            self.token(&hello.user, hash)
+                .unwrap_or_else(|| (self.guard.decoy(&hello.user, hash), None))
+        } else {
+            self.guard.look_up(&hello.user, hash, self.address)
         };
         let nonce = random_text(&self.guard.env);
         let challenge = hello.challenge(&credential, &nonce);
@@ -134,7 +138,8 @@ impl Login {
         challenge
     }
 
-    /// The password of a delegation token is its secret in Base64.
+    /// The credential of a delegation token, and the caller that it proves. `None` if the token is unknown or has expired. Its password is
+    /// its secret in Base64.
     fn token(&self, id: &str, hash: Hash) -> Option<(Credential, Option<Caller>)> {
         let policy = self.guard.policy();
         let token =

@@ -12,19 +12,21 @@ use crate::limits::STRANGERS_PER_ADDRESS_MAX;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Strangers(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One such connection. It counts until this is dropped.
+/// A connection that has not logged in yet. It counts towards its address's limit until this is dropped.
 #[derive(Debug)]
 pub struct Stranger(Strangers, IpAddr);
 
 impl Strangers {
-    /// Counts a connection, unless its address is at the limit. An open node has no limit.
+    /// Counts a connection, unless its address is at the limit. There is no limit if the node `is_open`, that is, checks no permissions.
     pub(super) fn count(&self, address: IpAddr, is_open: bool) -> Option<Stranger> {
         let mut counts = self.0.lock();
         let count = counts.entry(address).or_default();
-        (is_open || *count < STRANGERS_PER_ADDRESS_MAX).then(|| {
-            *count += 1;
-            Stranger(self.clone(), address)
-        })
+        if !is_open && *count >= STRANGERS_PER_ADDRESS_MAX {
+            return None;
+        }
+
+        *count += 1;
+        Some(Stranger(self.clone(), address))
     }
 }
 

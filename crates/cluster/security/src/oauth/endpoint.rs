@@ -20,7 +20,7 @@ use crate::limits::{LOGIN_WITHIN, STORE_BYTES_MAX};
 use crate::tls;
 use crate::web::{self, Connection, Failure};
 
-/// What a form escapes.
+/// The characters that are percent-encoded in a form.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'*');
 /// The lifetime of a token whose issuer states none.
 const ASSUMED_LIFETIME: Duration = Duration::from_secs(60);
@@ -43,9 +43,9 @@ pub struct OauthClient {
 /// Why there is no token.
 #[derive(Debug)]
 pub struct NoToken {
-    /// For a person.
+    /// The message for an operator.
     pub reason: String,
-    /// Whether the issuer has refused the client, and is not only away.
+    /// Whether the issuer has refused the client, as opposed to being unavailable.
     pub is_refused: bool,
 }
 
@@ -98,7 +98,7 @@ impl TokenEndpoint {
         Ok(TokenEndpoint { env, origin: Origin::Server { url, client: Box::new(client) }, last })
     }
 
-    /// A token that has at least a fifth of its lifetime left.
+    /// Returns the cached token while it has a fifth of its lifetime left, and otherwise requests a new one. A file is read each time.
     #[env::boxed]
     pub async fn token(&self) -> Result<Secret, NoToken> {
         let (url, client) = match &self.origin {
@@ -133,6 +133,7 @@ impl TokenEndpoint {
         Ok(token)
     }
 
+    /// Reads a token from a file, without a byte order mark and surrounding white space.
     async fn read(&self, path: PathBuf) -> Result<Secret, NoToken> {
         let disk = self.env.disk.clone();
         let reading = env::blocking(move || {
@@ -145,12 +146,13 @@ impl TokenEndpoint {
     }
 }
 
-/// Returns the status and the JSON of the answer. Any other body counts as null.
+/// Requests a token with the client's credentials. Returns the status and the JSON of the answer. Any other body counts as null.
 async fn post(env: &Env, url: &Uri, client: &OauthClient) -> Result<(StatusCode, Value), Failure> {
     let escaped = |text| utf8_percent_encode(text, ESCAPED);
-    let login = match client.escapes {
-        true => format!("{}:{}", escaped(&client.id), escaped(client.secret.expose_text())),
-        false => format!("{}:{}", client.id, client.secret.expose_text()),
+    let login = if client.escapes {
+        format!("{}:{}", escaped(&client.id), escaped(client.secret.expose_text()))
+    } else {
+        format!("{}:{}", client.id, client.secret.expose_text())
     };
     let authorization = format!("Basic {}", STANDARD.encode(login));
     let headers = [

@@ -39,7 +39,7 @@ impl Keys {
         self.keys.is_empty()
     }
 
-    /// The user of a valid token, and the time from which it is rejected.
+    /// Checks a token's signature, times, issuer and audience. Returns its user, and the time from which it is rejected.
     pub(super) fn check(
         &self,
         token: &str,
@@ -89,6 +89,7 @@ fn decode(part: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(part.trim_end_matches('=')).ok()
 }
 
+/// Verifies a token's signature with one JSON Web Key. `None` if the key does not fit the token's `header`, or the signature is wrong.
 fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Option<()> {
     let agree = |field: &str| {
         key[field].is_null() || header[field].is_null() || key[field] == header[field]
@@ -109,6 +110,7 @@ fn verify(key: &Value, header: &Value, signed: &[u8], signature: &[u8]) -> Optio
     let curve = |algorithm: &'static dyn VerificationAlgorithm, key: Vec<u8>| {
         UnparsedPublicKey::new(algorithm, key).verify(signed, signature).ok()
     };
+    // The prefix 4 marks an uncompressed point.
     let point = || Some([vec![4], field("x")?, field("y")?].concat());
     match (header["alg"].as_str()?, key["crv"].as_str().or(key["kty"].as_str())?) {
         ("RS256", "RSA") => rsa(&algorithms::RSA_PKCS1_2048_8192_SHA256),

@@ -35,6 +35,7 @@ pub(crate) struct Peer {
 pub(crate) struct Peers(Mutex<Vec<Weak<Peer>>>);
 
 impl Peers {
+    /// Adds a peer. Removes those of closed connections whenever the list would have to grow.
     pub(crate) fn add(&self, peer: &Arc<Peer>) {
         let mut peers = self.0.lock();
         if peers.len() == peers.capacity() {

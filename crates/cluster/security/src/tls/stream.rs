@@ -149,7 +149,7 @@ impl AsyncRead for Encrypted {
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match ready!(Pin::new(&mut self.below).poll_read(context, into)) {
-            // Many clients close without a goodbye. Frames have lengths, so a cut one is noticed anyway.
+            // Many clients close without TLS's `close_notify`. Frames have lengths, so a truncated one is noticed anyway.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Poll::Ready(Ok(())),
             read => Poll::Ready(read),
         }

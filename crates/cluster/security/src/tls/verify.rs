@@ -42,7 +42,8 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// rustls would refuse most self-signed certificates, because `openssl req -x509` marks them as authorities.
+    /// Checks the expiry and the host of a certificate that is itself in the truststore. rustls would refuse most self-signed certificates,
+    /// because `openssl req -x509` marks them as authorities.
     fn check_trusted(
         &self,
         der: &CertificateDer<'_>,
@@ -128,8 +129,8 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Checks a node that dials this one. Its certificate has to be one for servers: every node has such a one, and public
-/// authorities issue no others.
+/// Checks a node that dials this one. It has to present a server certificate, because every node has one, and public authorities issue no
+/// client certificates.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
     pub(super) roots: Arc<RootCertStore>,
