@@ -76,10 +76,12 @@ impl Acl {
             && !self.name.contains(['@', ':'])
     }
 
+    /// Whether the ACL's pattern matches a resource name.
     fn covers(&self, name: &str) -> bool {
-        match self.is_prefix {
-            true => name.starts_with(&self.name),
-            false => self.name == name || self.name == WILDCARD,
+        if self.is_prefix {
+            name.starts_with(&self.name)
+        } else {
+            self.name == name || self.name == WILDCARD
         }
     }
 
@@ -486,10 +488,15 @@ impl Acls {
     /// ACL has exactly this literal name, or if none covers the resource.
     #[must_use]
     pub fn scope<'a>(&self, resource: Resource<'a>) -> Option<&'a str> {
-        let reach = |acl: &Acl| match acl.is_prefix {
-            true => acl.name.len(),
-            false if acl.name == WILDCARD => 0,
-            false => usize::MAX,
+        let reach = |acl: &Acl| {
+            if acl.is_prefix {
+                acl.name.len()
+            } else if acl.name == WILDCARD {
+                0
+            } else {
+                // Out of range, so that the result is `None`.
+                usize::MAX
+            }
         };
         resource.name.get(..self.covering(resource).filter(|it| it.allows).map(reach).max()?)
     }

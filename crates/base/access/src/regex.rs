@@ -31,6 +31,7 @@ impl Regex {
             || self.compiled().as_ref().is_ok_and(|it| it.is_match(name).unwrap_or(false))
     }
 
+    /// The compiled expression, or why it is invalid or too large. It is compiled at the first call.
     fn compiled(&self) -> &Result<fancy_regex::Regex, String> {
         self.0.1.get_or_init(|| {
             let text = self.as_str();

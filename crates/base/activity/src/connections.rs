@@ -300,17 +300,20 @@ pub fn note_host(host: &Arc<str>) {
 
 /// Records that the current task's connection reads a topic.
 pub fn note_topic(name: &str) {
-    note(|it| remember(&mut it.reads, name, true));
+    let is_topic = true;
+    note(|it| remember(&mut it.reads, name, is_topic));
 }
 
 /// Records that the current task's connection subscribes to a filter.
 pub fn note_filter(filter: &str) {
-    note(|it| remember(&mut it.reads, filter, false));
+    let is_topic = false;
+    note(|it| remember(&mut it.reads, filter, is_topic));
 }
 
 /// Records that the current task's connection writes to a topic or an exchange.
 pub fn note_write(topic: &str) {
-    note(|it| remember(&mut it.writes, topic, true));
+    let is_topic = true;
+    note(|it| remember(&mut it.writes, topic, is_topic));
 }
 
 /// Adds a name to the list unless it is there, and evicts the oldest if the list is full.

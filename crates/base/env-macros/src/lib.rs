@@ -20,6 +20,7 @@ pub fn boxed(argument: TokenStream, function: TokenStream) -> TokenStream {
     expand(argument.into(), function.into()).unwrap_or_else(Error::into_compile_error).into()
 }
 
+/// Rewrites an `async fn` into a plain function that returns its body as a boxed future.
 fn expand(argument: Tokens, function: Tokens) -> syn::Result<Tokens> {
     let send = send_bound(argument)?;
     let ItemFn { attrs, vis, mut sig, block, .. } = syn::parse2(function)?;

@@ -59,10 +59,11 @@ impl<'a> Properties<'a> {
             cluster_id: has(13).then(|| reader.short()).transpose()?,
         };
 
-        match reader.0.is_empty() && !has(14) && !has(15) {
-            true => Ok(properties),
-            false => Err(Malformed("a message has unknown properties")),
+        // Bits 14 and 15 announce properties that AMQP 0-9-1 does not define.
+        if !reader.0.is_empty() || has(14) || has(15) {
+            return Err(Malformed("a message has unknown properties"));
         }
+        Ok(properties)
     }
 
     /// The inverse of [`Properties::parse`].

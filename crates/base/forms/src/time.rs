@@ -46,7 +46,7 @@ pub fn of_date(text: &str) -> Option<i64> {
     if text.as_bytes().get(4) != Some(&b'-') {
         return None;
     }
-    // The name of a zone would be ignored.
+    // A zone name in brackets would be ignored, so a text that has one is refused.
     let in_utc = || text.parse::<DateTime>().ok().filter(|_| !text.contains('['));
     let time = text.parse().ok().or_else(|| TimeZone::UTC.to_timestamp(in_utc()?).ok());
     time.map(Timestamp::as_millisecond)

@@ -179,7 +179,7 @@ impl Cleaner {
 
         match result {
             Ok(done) => {
-                let cleaned_end = chosen.log.cleaned_end().filter(|_| is_in_use);
+                let cleaned_end = if is_in_use { chosen.log.cleaned_end() } else { None };
                 if chosen.log.has_skipped_damage() {
                     // After its next opening, all of the log counts as dirty.
                     state.ends.remove(&key);
@@ -253,10 +253,12 @@ impl Cleaner {
             };
 
             let is_quiet = candidate.is_sealed_early && self.is_due_as_quiet(&key, &candidate.log);
-            let trigger = match plan.is_due(candidate.log.dirty_ratio_min()) {
-                true => Trigger::NewRecords,
-                false if is_quiet => Trigger::QuietLog,
-                false => continue,
+            let trigger = if plan.is_due(candidate.log.dirty_ratio_min()) {
+                Trigger::NewRecords
+            } else if is_quiet {
+                Trigger::QuietLog
+            } else {
+                continue;
             };
             let dirty_ratio = plan.dirty_ratio();
             if best.as_ref().is_none_or(|so_far| dirty_ratio > so_far.dirty_ratio) {

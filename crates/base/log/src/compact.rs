@@ -365,7 +365,7 @@ impl Log {
                     for record in records.by_ref().take(LOOKED_UP_TOGETHER) {
                         let record = record.map_err(|error| damaged(error.to_string()))?;
                         let offset = header.base_offset.plus(i64::from(record.offset_delta));
-                        let key = record.key.filter(|_| offset >= from);
+                        let key = if offset >= from { record.key } else { None };
                         looked_up.extend(key.map(|key| (map.hashed(key), offset)));
                     }
                     map.fetch(looked_up.iter().map(|(key, _)| *key));

@@ -435,6 +435,7 @@ fn snapshot(bytes: &[u8]) -> Vec<Entry> {
     }
 }
 
+/// Lists the entries of a leader epoch file, or one entry of damage if it cannot be decoded.
 fn epochs(bytes: &[u8]) -> Vec<Entry> {
     match Epochs::decode(bytes) {
         Some(epochs) => epochs

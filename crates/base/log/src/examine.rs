@@ -111,11 +111,12 @@ pub(crate) fn examine(
             None => false,
         };
         progress.add_damage(position, fault.what, next_base);
-        position = if let Some(end) = fault.end_position.filter(|_| length_is_right) {
-            end
-        } else {
-            progress.is_searched = true;
-            window.search(position + 1, progress.end, &mut tries)?.unwrap_or(segment.size)
+        position = match fault.end_position {
+            Some(end) if length_is_right => end,
+            _ => {
+                progress.is_searched = true;
+                window.search(position + 1, progress.end, &mut tries)?.unwrap_or(segment.size)
+            }
         };
     }
     Ok(progress.finish())
@@ -156,8 +157,9 @@ impl Window<'_, '_> {
         let left = to_usize(self.segment.size.saturating_sub(position));
         let wanted = wanted.min(left);
         let skip = position.checked_sub(self.at).map(to_usize);
-        let is_there = skip.is_some_and(|skip| skip + wanted <= self.bytes.len());
-        if let Some(skip) = skip.filter(|_| is_there) {
+        if let Some(skip) = skip
+            && skip + wanted <= self.bytes.len()
+        {
             return Ok(self.bytes.get(skip..).unwrap_or_default());
         }
 

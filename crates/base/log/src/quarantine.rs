@@ -172,6 +172,7 @@ impl Quarantine {
     }
 }
 
+/// Parses one line of the quarantine file into a damaged range. `None` if it is malformed.
 fn parse_line(line: &str) -> Option<Damage> {
     let mut words = line.splitn(7, ' ');
     let range = Damage {

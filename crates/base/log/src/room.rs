@@ -64,6 +64,7 @@ pub(crate) struct FreeSpace {
 }
 
 impl FreeSpace {
+    /// Starts to track the free space of the directory `path`, and measures it once.
     pub fn new(env: &Env, path: PathBuf) -> FreeSpace {
         let room = FreeSpace {
             env: env.clone(),

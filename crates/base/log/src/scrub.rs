@@ -177,6 +177,7 @@ fn encode(pass: &Pass) -> String {
     format!("0\n{began_ms}\n{place}\n{logs} {bytes} {found}\n")
 }
 
+/// Parses the saved progress of a scrub pass. `None` if it is malformed, or its first line is not the format version 0.
 fn decode(bytes: &[u8]) -> Option<Pass> {
     let mut lines = std::str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split('\n');
     if lines.next()? != "0" {
@@ -184,13 +185,13 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
     }
 
     let began_ms = lines.next()?.parse().ok()?;
-    let place = lines.next()?;
-    let after = match place.strip_prefix("after ") {
+    let stage = lines.next()?;
+    let after = match stage.strip_prefix("after ") {
         Some(key) => {
             let (id, number) = key.split_once(' ')?;
             Some((names::parse_id(id)?, number.parse().ok()?))
         }
-        None if place == "over" || place == "begun" => None,
+        None if stage == "over" || stage == "begun" => None,
         None => return None,
     };
 
@@ -199,7 +200,7 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
     let logs = count()?;
     let bytes = count()?;
     let found = count()?;
-    Some(Pass { began_ms, after, is_over: place == "over", logs, bytes, found })
+    Some(Pass { began_ms, after, is_over: stage == "over", logs, bytes, found })
 }
 
 #[cfg(test)]

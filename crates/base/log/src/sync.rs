@@ -126,6 +126,7 @@ impl Syncer {
         Syncer::start_with(dir, notifier, |name, work| supervisor.spawn_thread(name, work))
     }
 
+    /// Starts the threads for commits, checkpoints and segment syncs. `spawn` starts one thread with a given name.
     fn start_with(
         dir: Arc<LogDir>,
         notifier: impl Notifier + 'static,

@@ -233,6 +233,7 @@ fn decompressed<'a>(batch: &Batch<'a>, config: &LogConfig) -> Result<Section<'a>
     Section::of(batch, cap).map_err(|error| codec_error(&error, cap))
 }
 
+/// Compresses a batch's uncompressed records, `section`, with the topic's codec. Fails if the new batch is too large.
 fn recompress<'a>(
     batch: &Batch<'_>,
     codec: Codec,
@@ -302,6 +303,7 @@ fn check_header(header: &BatchHeader, origin: Origin) -> Result<(), AppendError>
     Ok(())
 }
 
+/// Converts the error of a malformed batch into a refusal, which names the faulty record if one is to blame.
 fn record_error(error: &RecordError) -> AppendError {
     let index = match error {
         RecordError::TooFew { .. }
@@ -319,6 +321,7 @@ fn record_error(error: &RecordError) -> AppendError {
     AppendError::InvalidRecord { message, records }
 }
 
+/// The refusal of a batch for a compacted topic. It lists the first records that have no key.
 fn missing_keys(batch: &Batch<'_>, section: &[u8]) -> AppendError {
     let records = batch
         .records(section)

@@ -95,17 +95,16 @@ impl<T, S: Syntax> Trie<T, S> {
         hidden: usize,
         found: &mut impl FnMut(&'a T),
     ) {
-        let is_wild = hidden == 0;
-        self.rest
-            .iter()
-            .filter(|_| is_wild && (S::REST_MAY_BE_EMPTY || path.is_some()))
-            .for_each(&mut *found);
+        let wildcards_match = hidden == 0;
+        if wildcards_match && (S::REST_MAY_BE_EMPTY || path.is_some()) {
+            self.rest.iter().for_each(&mut *found);
+        }
 
         let Some((level, path)) = path.map(split::<S>) else {
             return self.value.iter().for_each(found);
         };
 
-        let any = self.any.as_deref().filter(|_| is_wild);
+        let any = if wildcards_match { self.any.as_deref() } else { None };
         for child in any.into_iter().chain(self.children.get(level)) {
             child.select_below(path, hidden.saturating_sub(1), found);
         }

@@ -193,6 +193,7 @@ impl<'a> Records<'a> {
         self.rest
     }
 
+    /// Reads the next record, which begins with its length as a varint.
     fn read(&mut self) -> Result<Record<'a>, RecordError> {
         let index = self.index;
         if self.rest.is_empty() {

@@ -32,6 +32,7 @@ pub fn read_u64(bytes: &mut &[u8]) -> Option<u64> {
     read_bounded(bytes, MAX_LEN_I64)
 }
 
+/// Reads an unsigned varint of at most `len_max` bytes, and advances `bytes`. `None` if it is truncated or too long.
 fn read_bounded(bytes: &mut &[u8], len_max: usize) -> Option<u64> {
     let mut number = 0_u64;
     for index in 0..len_max {

@@ -46,7 +46,10 @@ impl Holdings {
     /// Counts an amount, whether or not it fits.
     pub fn add(&mut self, owner: Option<&str>, amount: usize) {
         self.total += amount;
-        let Some(owner) = owner.filter(|_| amount > 0) else { return };
+        if amount == 0 {
+            return;
+        }
+        let Some(owner) = owner else { return };
         match self.by_owner.get_mut(owner) {
             Some(own) => *own += amount,
             None => _ = self.by_owner.insert(owner.into(), amount),

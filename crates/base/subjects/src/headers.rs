@@ -95,9 +95,10 @@ pub fn checked(block: &[u8]) -> Cow<'_, [u8]> {
     // Some clients read a header on the line of the version, so a block with a colon there is rebuilt too.
     let mut lines = block.split(|it| matches!(it, b'\r' | b'\n'));
     let is_plain = lines.all(|it| !it.starts_with(VERSION.as_bytes()) || !it.contains(&b':'));
-    match is_plain && all(block).all(|it| is_allowed(it.0)) {
-        true => block.into(),
-        false => Block::default().with_those(block, is_allowed).finish().into(),
+    if is_plain && all(block).all(|it| is_allowed(it.0)) {
+        block.into()
+    } else {
+        Block::default().with_those(block, is_allowed).finish().into()
     }
 }
 

@@ -197,6 +197,7 @@ impl Mode {
         }
     }
 
+    /// Checks the options of a service with the subject pattern `pattern`. The error is a message for the user.
     fn check(&self, pattern: &str) -> Result<(), String> {
         match self {
             Mode::Keyed(Keyed { per, is_durable, idle_ms, timeout_ms, mailbox }) => {

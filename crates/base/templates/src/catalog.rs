@@ -246,9 +246,12 @@ impl Catalog {
             definition: definition.clone(),
         };
 
-        let below = |count: usize, limit: usize, what: &str| match count < limit {
-            true => Ok(()),
-            false => Err(format!("There are {limit} {what}, which is the limit.")),
+        let below = |count: usize, limit: usize, what: &str| {
+            if count < limit {
+                Ok(())
+            } else {
+                Err(format!("There are {limit} {what}, which is the limit."))
+            }
         };
         if let Some(existing) = existing {
             if existing.latest.kind != definition.kind {

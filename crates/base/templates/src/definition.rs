@@ -104,7 +104,7 @@ impl From<String> for BadField {
 }
 
 impl Definition {
-    /// Checks it, and fills in the types of its fields.
+    /// Validates the definition, normalizes its text, and fills in the types of its fields.
     pub fn complete(mut self) -> Result<Definition, BadField> {
         check_line("The title", &self.title, TITLE_CHARS_MAX)?;
         self.category.iter().try_for_each(|it| check_name("The category", it))?;
@@ -129,10 +129,12 @@ impl Definition {
         let of_field = |it: &TemplateField| {
             it.label().len() + it.values.iter().map(|it| it.len() + 1).sum::<usize>()
         };
-        match self.text.as_ref().map_or(0, String::len) + self.fields.iter().map(of_field).sum::<usize>() > DEFINITION_BYTES_MAX {
-            true => Err(format!("The text, the labels and the values have more than {DEFINITION_BYTES_MAX} bytes together.").into()),
-            false => Ok(self),
+        let bytes = self.text.as_ref().map_or(0, String::len)
+            + self.fields.iter().map(of_field).sum::<usize>();
+        if bytes > DEFINITION_BYTES_MAX {
+            return Err(format!("The text, the labels and the values have more than {DEFINITION_BYTES_MAX} bytes together.").into());
         }
+        Ok(self)
     }
 
     /// Checks a list of channels, and returns it sorted and without duplicates. Leaves out the inbox, which gets every message anyway.
@@ -193,12 +195,12 @@ impl Definition {
             let value = data.remove(&field.name).ok_or_else(|| refuse("It is missing."))?;
             field.check(&value).map_err(|it| refuse(&it))?;
             bytes += value.len();
-            match bytes > VALUES_BYTES_MAX {
-                true => Err(refuse(&format!(
+            if bytes > VALUES_BYTES_MAX {
+                return Err(refuse(&format!(
                     "With it, the values have more than {VALUES_BYTES_MAX} bytes."
-                ))),
-                false => Ok(value),
+                )));
             }
+            Ok(value)
         };
         self.fields.iter().map(take).collect()
     }

@@ -64,6 +64,7 @@ pub struct TemplateField {
 }
 
 impl FieldType {
+    /// Describes the values that this type accepts, for error messages.
     fn demand(self) -> &'static str {
         match self {
             FieldType::Thing => "up to 20 characters",
@@ -164,12 +165,12 @@ impl TemplateField {
 /// Checks the name of an application, a template, a field or a channel. It can stand in a URL as it is.
 pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
-    match is_plain && name.len() <= NAME_BYTES_MAX && name.contains(|it| it != '.') {
-        true => Ok(()),
-        false => Err(format!(
-            "{what} needs 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' or '-', and not only dots."
-        )),
+    if is_plain && name.len() <= NAME_BYTES_MAX && name.contains(|it| it != '.') {
+        return Ok(());
     }
+    Err(format!(
+        "{what} needs 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' or '-', and not only dots."
+    ))
 }
 
 /// Checks one line of text for people.

@@ -28,9 +28,10 @@ fn after_date(text: &str) -> Option<&str> {
     let is_year = first >= 1000;
     let plain = ['-', '/', '.'].into_iter().find(|it| rest.starts_with(*it));
     let (marks, end) = plain.map_or((['年', '月'], "日"), |it| ([it; 2], ""));
-    let (year, (month, rest)) = match is_year {
-        true => (first, number(rest.strip_prefix(marks[0])?, 2)?),
-        false => (LEAP_YEAR, number(text, 2)?),
+    let (year, (month, rest)) = if is_year {
+        (first, number(rest.strip_prefix(marks[0])?, 2)?)
+    } else {
+        (LEAP_YEAR, number(text, 2)?)
     };
     let Some((day, rest)) = rest.strip_prefix(marks[1]).and_then(|it| number(it, 2)) else {
         let is_whole = rest == if plain.is_some() { "" } else { "月" };
@@ -44,7 +45,7 @@ fn after_date(text: &str) -> Option<&str> {
         1..=12 => 31,
         _ => return None,
     };
-    rest.strip_prefix(end).filter(|_| (1..=days).contains(&day))
+    if (1..=days).contains(&day) { rest.strip_prefix(end) } else { None }
 }
 
 /// Whether a text is a time of day such as `15:01` or `15:01:30`.
@@ -64,5 +65,8 @@ fn is_clock(text: &str) -> bool {
 fn number(text: &str, digits_max: usize) -> Option<(u32, &str)> {
     let (digits, rest) =
         text.split_at_checked(text.bytes().take_while(u8::is_ascii_digit).count())?;
-    Some((digits.parse().ok().filter(|_| digits.len() <= digits_max)?, rest))
+    if digits.len() > digits_max {
+        return None;
+    }
+    Some((digits.parse().ok()?, rest))
 }

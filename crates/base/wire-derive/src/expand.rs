@@ -77,6 +77,7 @@ fn tagged(schema: &Schema) -> Vec<(u32, &Member)> {
     tagged
 }
 
+/// Generates the `Default` implementation of a message, from the defaults of its fields.
 fn default_impl(schema: &Schema) -> TokenStream {
     let name = &schema.name;
     let fields = schema.members.iter().map(|member| {

@@ -17,6 +17,7 @@ pub(crate) struct Range {
 impl Range {
     pub(crate) const ALL: Range = Range { min: 0, max: i16::MAX };
 
+    /// Parses a range of versions: `3`, `3-5` or `3+`.
     fn read(text: &LitStr) -> Result<Self> {
         let value = text.value();
         let number = |part: &str| {
@@ -62,6 +63,7 @@ pub(crate) struct Schema {
 }
 
 impl Schema {
+    /// Reads the schema of a message from its struct and attributes. Fails if two fields have the same tag.
     pub(crate) fn read(input: &DeriveInput) -> Result<Self> {
         if !input.generics.params.is_empty() {
             return Err(Error::new_spanned(
@@ -95,6 +97,7 @@ impl Schema {
     }
 }
 
+/// Parses the `#[message(..)]` attribute of a struct.
 fn read_top(attribute: &syn::Attribute) -> Result<TopLevel> {
     let mut api = None;
     let mut versions = None;
@@ -119,6 +122,7 @@ fn read_top(attribute: &syn::Attribute) -> Result<TopLevel> {
     Ok(TopLevel { api, versions, flexible })
 }
 
+/// Parses a field of a message with its `#[field(..)]` attributes.
 fn read_member(field: &Field) -> Result<Member> {
     let name = field
         .ident

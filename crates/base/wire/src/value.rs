@@ -244,6 +244,8 @@ impl Width {
         }
     }
 
+    /// Writes the length of a string, byte string or array, where `None` means null. Flexible versions write the length plus 1 as a varint.
+    /// `what` names the value in an error.
     fn put<S: Sink>(
         self,
         len: Option<usize>,
@@ -275,6 +277,7 @@ impl Width {
         Ok(())
     }
 
+    /// Reads the length of a string, byte string or array. `None` means null.
     fn get(self, reader: &mut Reader<'_>, version: Version) -> Result<Option<usize>, DecodeError> {
         let len = match (version.flexible(), self) {
             (true, _) => match reader.uvarint()?.checked_sub(1) {

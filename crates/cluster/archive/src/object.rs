@@ -75,7 +75,9 @@ impl Draft {
             if self.epochs.last().is_none_or(|(last, _)| *last != header.leader_epoch) {
                 self.epochs.push((header.leader_epoch, header.base_offset));
             }
-            if let Some(id) = header.producer_id.filter(|_| header.attributes.is_transactional()) {
+            if header.attributes.is_transactional()
+                && let Some(id) = header.producer_id
+            {
                 let is_open = !header.attributes.is_control();
                 self.transactions.insert(id, is_open.then_some(header.producer_epoch));
             }

@@ -25,8 +25,9 @@ pub fn seal(mut content: Vec<u8>, kind: Kind) -> (Bytes, String) {
 pub fn open(name: &str, stored: &Bytes, kind: Kind) -> Result<Bytes, BucketError> {
     let checked = stored.split_last_chunk().and_then(|(sealed, crc)| {
         let crc = u32::from_be_bytes(*crc);
-        let is_named = name.rsplit_once('.')?.0.ends_with(&format!("-{crc:08x}"));
-        sealed.strip_suffix(&kind).filter(|_| is_named && crc32c(sealed) == crc)
+        let name_has_crc = name.rsplit_once('.')?.0.ends_with(&format!("-{crc:08x}"));
+        let content = sealed.strip_suffix(&kind)?;
+        (name_has_crc && crc32c(sealed) == crc).then_some(content)
     });
     checked.map(|it| stored.slice_ref(it)).ok_or_else(|| BucketError::Damaged(name.to_owned()))
 }

@@ -62,6 +62,8 @@ impl Drop for Shared {
 }
 
 impl Connections {
+    /// Creates an empty connection pool with its own runtime. A file of `authorities` is read at once, so that a wrong path fails here.
+    /// Otherwise TLS is set up at its first use.
     pub(crate) fn new(env: &Env, authorities: Option<&Path>) -> Result<Connections, String> {
         let with_tls = match authorities {
             Some(_) => OnceLock::from(Ok(trusting(env, authorities)?)),

@@ -139,6 +139,8 @@ pub(crate) struct Address {
 }
 
 impl Address {
+    /// Determines the region, the endpoint and the addressing style of a bucket. Settings come before AWS's environment variables, which
+    /// `variable` reads.
     pub(crate) fn of(
         config: &BucketConfig,
         bucket: &str,

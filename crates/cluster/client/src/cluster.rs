@@ -248,20 +248,23 @@ impl Cluster {
 
     /// A topic, from the cache if it is fresh. Fails if the topic does not exist.
     pub async fn topic(&self, name: &str) -> Result<Arc<Topic>, ClientError> {
-        self.lookup(name, false).await
+        let create = false;
+        self.lookup(name, create).await
     }
 
     /// A topic. Creates it if it does not exist and the cluster allows that.
     pub async fn topic_or_create(&self, name: &str) -> Result<Arc<Topic>, ClientError> {
-        self.lookup(name, true).await
+        let create = true;
+        self.lookup(name, create).await
     }
 
     /// All topics, read from the cluster and not from the cache.
     #[env::boxed]
     pub async fn topics(&self) -> Result<Vec<Arc<Topic>>, ClientError> {
+        let create = false;
         let mut backoff = self.backoff();
         loop {
-            match self.ask_metadata(None, false).await {
+            match self.ask_metadata(None, create).await {
                 Err(error) if error.is_retriable() && backoff.wait().await => {}
                 Err(error) => return Err(error),
                 Ok(response) => {

@@ -117,7 +117,7 @@ impl GroupConsumer {
         self.membership.is_member() && self.consumer.is_at_end()
     }
 
-    /// See [`Consumer::held_up`].
+    /// Like [`Consumer::held_up`], but `None` while this consumer is not a member of its group.
     #[must_use]
     pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         self.consumer.held_up().filter(|_| self.membership.is_member())

@@ -136,6 +136,7 @@ impl Partition {
 }
 
 impl ClusterInfo {
+    /// Extracts the cluster's id, its controller and its brokers, sorted by id, from a Metadata response.
     pub(crate) fn from_wire(wire: &MetadataResponse) -> ClusterInfo {
         let mut brokers: Vec<_> = wire
             .brokers

@@ -255,6 +255,7 @@ async fn ask_node(
     Ok(asked.iter().map(answer).collect())
 }
 
+/// Converts the ListOffsets answer for the partition `place`. Kafka's -1 for a missing value becomes `None`.
 fn listed(
     answer: &ListOffsetsPartitionResponse,
     place: &TopicPartition,

@@ -167,6 +167,7 @@ fn to_open(queue: &QueueState) -> read::PartitionData {
     read::PartitionData { partition: queue.id.partition, leader_epoch: queue.leader_epoch.0 }
 }
 
+/// Converts a queue's state into one partition of a WriteShareGroupState request.
 fn to_write(queue: &QueueState) -> write::PartitionData {
     write::PartitionData {
         partition: queue.id.partition,

@@ -27,6 +27,7 @@ pub struct BalanceConfig {
 }
 
 impl BalanceConfig {
+    /// Reads the settings for balancing. Kafka's throttled rates, where set, override `balance.bytes.per.second`.
     pub(crate) fn read(read: Reader<'_>) -> BalanceConfig {
         let rate = |name: &str| match read.settings.explicit(name) {
             [] => read.parsed("balance.bytes.per.second"),

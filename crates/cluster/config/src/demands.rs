@@ -77,8 +77,8 @@ impl Demands {
         let needs_certificate = |it: &&ListenerSecurity| {
             it.client_auth == ClientAuth::Required || !it.protocol.has_sasl()
         };
-        let certificate =
-            reachable().next().filter(|_| reachable().all(|it| needs_certificate(&it)));
+        let all_need_certificate = reachable().all(|it| needs_certificate(&it));
+        let certificate = if all_need_certificate { reachable().next() } else { None };
 
         // A client's credentials must satisfy one listener completely. What different listeners accept is not combined.
         let usable = || with_sasl().filter(|it| certificate.is_some() || !needs_certificate(it));

@@ -123,7 +123,9 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
     };
 
     let names = list::items(&value).map(short).collect::<Option<Vec<_>>>().unwrap_or_default();
-    if let Some(setting) = read.settings.explicit(key).first().filter(|_| names.is_empty()) {
+    if names.is_empty()
+        && let Some(setting) = read.settings.explicit(key).first()
+    {
         let expected = "uniform, range or both".to_owned();
         let at = At::source(setting.source.clone());
         errors.push(ConfigError::Value { key, value, expected, at });
@@ -132,6 +134,7 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
 }
 
 impl QueueSettings {
+    /// Builds the typed settings of a share group from their values.
     fn resolve(values: &Values<'_>) -> QueueSettings {
         let ms = |name: &str| Duration::from_millis(values.get(name));
         let text = |name: &str| values.get::<String>(name);

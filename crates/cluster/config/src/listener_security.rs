@@ -94,8 +94,8 @@ impl ListenerSecurity {
 
         // As in Kafka, a SASL listener asks for certificates only by a setting of its own.
         let is_own = settings.explicit(CLIENT_AUTH) != all.explicit(CLIENT_AUTH);
-        let asked =
-            text(CLIENT_AUTH).filter(|_| protocol.has_tls() && (is_own || !protocol.has_sasl()));
+        let may_ask = protocol.has_tls() && (is_own || !protocol.has_sasl());
+        let asked = text(CLIENT_AUTH).filter(|_| may_ask);
         let client_auth = match asked.map(|it| it.to_ascii_lowercase()).as_deref() {
             None | Some("none") => ClientAuth::None,
             Some("requested") => ClientAuth::Requested,

@@ -197,7 +197,7 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
             (false, false) => Some("neither encryption nor login"),
         };
 
-        let lack = lack.filter(|_| !allows_insecure);
+        let lack = if allows_insecure { None } else { lack };
         resolved.security.push(security);
         if lack.is_some() && listener.host.is_empty() {
             resolved.kept_local.push(listener.clone());

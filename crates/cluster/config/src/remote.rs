@@ -75,6 +75,7 @@ pub struct RemoteConfig {
 }
 
 impl RemoteConfig {
+    /// Reads the settings of tiered storage. There is a bucket only if `remote.storage.url` is set.
     pub(crate) fn read(read: Reader<'_>) -> RemoteConfig {
         let text =
             |name: &str| read.text(&format!("remote.storage.{name}")).filter(|it| !it.is_empty());

@@ -59,6 +59,8 @@ pub struct SecurityConfig {
 }
 
 impl SecurityConfig {
+    /// Reads the security settings of the whole node, and adds invalid values to `errors`. Permissions are enforced if any listener has a
+    /// login, or an authorizer is set.
     pub(crate) fn read(
         settings: &Settings,
         listeners: Vec<ListenerSecurity>,

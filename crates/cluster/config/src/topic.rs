@@ -114,9 +114,10 @@ impl TopicConfig {
         let delivery_delay = text("delivery.delay") == "true";
         let tiering = (text("remote.storage.enable") == "true").then(|| {
             let is_uploading = text("remote.log.copy.disable") != "true";
-            let local = |own: &str, whole: &str| {
-                let own = limit(own).filter(|_| is_uploading);
-                own.into_iter().chain(limit(whole)).min()
+            // Without uploads, the local limit does not apply.
+            let local = |local_key: &str, total_key: &str| {
+                let local_limit = if is_uploading { limit(local_key) } else { None };
+                local_limit.into_iter().chain(limit(total_key)).min()
             };
             Tiering {
                 local_ms: local("local.retention.ms", "retention.ms"),
@@ -147,9 +148,10 @@ impl TopicConfig {
             log: LogConfig {
                 segment_bytes: bytes("segment.bytes"),
                 // Only closed segments are compacted.
-                segment_ms: match compact {
-                    true => ms("segment.ms").min(max_compaction_lag_ms),
-                    false => ms("segment.ms"),
+                segment_ms: if compact {
+                    ms("segment.ms").min(max_compaction_lag_ms)
+                } else {
+                    ms("segment.ms")
                 },
                 segment_index_bytes: bytes("segment.index.bytes"),
                 index_interval_bytes: bytes("index.interval.bytes"),

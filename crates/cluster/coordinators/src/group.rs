@@ -242,7 +242,9 @@ impl Group {
     ) -> Result<(), GroupError> {
         // After a session timeout, librdkafka sends an empty member id with its instance id. Nobody has replaced that member, and
         // `FencedInstanceId` would be fatal for it, so it gets `UnknownMemberId`.
-        if let Some(instance_id) = instance_id.filter(|_| !member_id.is_empty()) {
+        if !member_id.is_empty()
+            && let Some(instance_id) = instance_id
+        {
             let current = self.statics.get(instance_id).ok_or(GroupError::UnknownMemberId)?;
             if **current != *member_id {
                 return Err(GroupError::FencedInstanceId);

@@ -212,6 +212,7 @@ impl GroupMembers {
         queues
     }
 
+    /// Releases those of `queues` that `client` has locked, and adds the removals to `records`.
     pub(crate) fn unlock(
         &mut self,
         group: &str,
@@ -234,6 +235,7 @@ impl GroupMembers {
         records.extend(ended.map(|(queue, _)| remove(group, &Entry::Lock(queue))));
     }
 
+    /// Applies a stored member or lock while the shard loads. A missing `value` is a tombstone, which removes the entry.
     pub(crate) fn replay(&mut self, entry: Entry, value: Option<&[u8]>) -> Result<(), Malformed> {
         let until = Duration::ZERO;
         match (entry, value) {

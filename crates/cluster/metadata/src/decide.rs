@@ -71,7 +71,8 @@ pub fn decide(
             Outcome::Bootstrapped
         }
         Operation::CreateTopics { topics, .. } => {
-            Outcome::TopicsCreated(topics::create(&mut draft, topics, false, random))
+            let is_for_queue = false;
+            Outcome::TopicsCreated(topics::create(&mut draft, topics, is_for_queue, random))
         }
         Operation::AdoptTopics { node, topics, next_producer_id } => {
             Outcome::TopicsAdopted(adopt::adopt(&mut draft, *node, topics, *next_producer_id))
@@ -80,7 +81,8 @@ pub fn decide(
             Outcome::TopicsDeleted(draft.each(ids, |image, id| topics::delete(image, *id)))
         }
         Operation::CreatePartitions { topics, .. } => {
-            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, false, random))
+            let is_for_mirror = false;
+            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, is_for_mirror, random))
         }
         Operation::AlterConfigs { alterations, .. } => {
             let results = draft.each(alterations, configs::alter);
@@ -222,8 +224,9 @@ pub fn decide(
                 _ => None,
             };
             let create = |topic: &crate::new_topic::NewTopic| {
+                let is_for_queue = true;
                 let mut created =
-                    topics::create(&mut draft, std::slice::from_ref(topic), true, random);
+                    topics::create(&mut draft, std::slice::from_ref(topic), is_for_queue, random);
                 created.remove(0).map(|it| it.id)
             };
             let decision = crate::decide::topology::decide(image, request, create);

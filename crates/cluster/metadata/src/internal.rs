@@ -119,9 +119,9 @@ impl InternalTopic {
         INTERNAL_TOPICS.iter().find(|row| row.name == name)
     }
 
-    /// The row of a topic. A topic that a user created under an earlier release has none, whatever its name.
+    /// The definition of an internal topic. A topic that a user created under an earlier release has none, whatever its name.
     pub(crate) fn of(topic: &TopicImage) -> Option<&'static InternalTopic> {
-        InternalTopic::named(&topic.name).filter(|_| topic.internal)
+        if topic.internal { InternalTopic::named(&topic.name) } else { None }
     }
 
     fn fixed(&self) -> impl Iterator<Item = Setting> {

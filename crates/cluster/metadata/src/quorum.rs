@@ -235,6 +235,7 @@ impl Quorum {
         Box::pin(self.get_ready())
     }
 
+    /// Opens the metadata files in `dir`, decides whether this node leads alone or needs others, and starts Raft and the quorum's tasks.
     async fn open_now(
         env: Env,
         dir: PathBuf,
@@ -242,10 +243,12 @@ impl Quorum {
         config: QuorumConfig,
     ) -> Result<Quorum, QuorumError> {
         let mut opened = OpenedFiles::open(&env, &dir, &config)?;
-        let content = match opened.log_store_is_empty {
-            false => Content::Entries { has_company: !is_alone(id, &opened.members) },
-            true if config.join.is_empty() || config.address.is_none() => Content::Founding,
-            true => Content::Joining(config.identity.clone()),
+        let content = if !opened.log_store_is_empty {
+            Content::Entries { has_company: !is_alone(id, &opened.members) }
+        } else if config.join.is_empty() || config.address.is_none() {
+            Content::Founding
+        } else {
+            Content::Joining(config.identity.clone())
         };
         let begun = DataDirectory::open(&env, &dir, id, content).and_then(|folder| {
             let found = opened.members.nodes().map(|(member, _)| *member).collect();
@@ -525,6 +528,8 @@ impl Quorum {
         Box::pin(self.shut_down())
     }
 
+    /// Stops the controller, Raft and the writer thread, in this order. A member of a cluster records the orderly stop. A second call does
+    /// nothing.
     async fn shut_down(&self) {
         let Some(running) = self.inner.running.lock().take() else {
             return;
@@ -547,7 +552,8 @@ impl Quorum {
         if !self.is_alone() {
             let folder = &node.folder;
             let saved = if folder.is_confirmed() {
-                folder.advance(false).await
+                let is_in_use = false;
+                folder.advance(is_in_use).await
             } else {
                 folder.save(|_| {}).await
             };

@@ -340,8 +340,10 @@ impl Image {
                 demotions.remove(node);
                 demotions.extend(symptom.map(|symptom| (*node, symptom)));
             }
-            MetadataRecord::FenceBroker { node } => self.fence(*node, true, touched)?,
-            MetadataRecord::UnfenceBroker { node } => self.fence(*node, false, touched)?,
+            MetadataRecord::FenceBroker { node } | MetadataRecord::UnfenceBroker { node } => {
+                let is_fenced = matches!(record, MetadataRecord::FenceBroker { .. });
+                self.fence(*node, is_fenced, touched)?;
+            }
             MetadataRecord::ProducerIds { next } => {
                 if *next < self.next_producer_id {
                     return Err(format!("the next producer id would go back to {next}"));
@@ -355,6 +357,7 @@ impl Image {
         Ok(())
     }
 
+    /// Adds a topic without partitions. Fails if its name or its id is taken.
     fn add_topic(&mut self, id: TopicId, name: &str, internal: bool) -> Result<(), String> {
         let name: Arc<str> = name.into();
         let topic = TopicImage {
@@ -448,6 +451,7 @@ impl Image {
         Ok(Arc::make_mut(topic))
     }
 
+    /// Sets whether a broker is fenced. Fails if it is not registered.
     fn fence(
         &mut self,
         node: NodeId,

@@ -95,6 +95,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         chunk.get_mut(index).map(|(_, value)| value)
     }
 
+    /// Inserts a value, and returns the one that it replaces. Of the chunks that clones share, only the changed one is copied.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let at = self.chunk_of(&key);
         let chunks = Arc::make_mut(&mut self.chunks);
@@ -122,6 +123,7 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         }
     }
 
+    /// Removes a key, and returns its value. Copies nothing if the key is absent.
     pub(crate) fn remove<Q: Ord + ?Sized>(&mut self, key: &Q) -> Option<V>
     where
         K: Borrow<Q>,

@@ -205,6 +205,7 @@ impl Registry {
         Ok(Schema { digest, guid, body: Some(body) })
     }
 
+    /// Deletes all versions of a subject, softly or permanently. A permanent deletion needs a soft one first.
     pub(crate) fn delete_subject(
         &mut self,
         subject: &str,
@@ -232,6 +233,7 @@ impl Registry {
         self.delete(subject, &targets, permanent)
     }
 
+    /// Deletes one version of a subject, softly or permanently. A permanent deletion needs a soft one first.
     pub(crate) fn delete_version(
         &mut self,
         subject: &str,
@@ -281,9 +283,7 @@ impl Registry {
                 (!permanent).then_some(Value::Version(Entry { is_deleted: true, ..*entry }));
             self.write(Key::Version(subject.to_owned(), *number), value);
             let is_unused = self.uses_of(entry.id).next().is_none();
-            if let Some(&Schema { digest, guid, .. }) =
-                self.schemas.get(&entry.id).filter(|_| is_unused)
-            {
+            if is_unused && let Some(&Schema { digest, guid, .. }) = self.schemas.get(&entry.id) {
                 self.write(
                     Key::Schema(entry.id),
                     Some(Value::Schema(Schema { digest, guid, body: None })),

@@ -63,6 +63,7 @@ impl Registry {
         if exists { Ok(numbers) } else { Err(no_subject(subject)) }
     }
 
+    /// Finds a numbered or the latest version of a subject. `shown` says whether soft-deleted versions count.
     pub(crate) fn find(
         &self,
         subject: &str,
@@ -146,6 +147,7 @@ impl Registry {
         })
     }
 
+    /// Builds the reply for one version of a subject, with the definition of its schema.
     pub(crate) fn version(
         &self,
         subject: &str,

@@ -49,6 +49,7 @@ impl Registry {
         Ok(Config { compatibility_level: Some(self.level(subject)), normalize: own.normalize })
     }
 
+    /// Updates the configuration of a subject, or with `None` of the registry. Fields that `config` leaves out keep their values.
     pub(crate) fn set_config(
         &mut self,
         subject: Option<String>,
@@ -88,21 +89,23 @@ impl Registry {
         )
     }
 
+    /// The mode of a subject or of the registry. Without `default_to_global`, fails for a subject that has none of its own.
     pub(crate) fn mode(
         &self,
         subject: Option<&str>,
         default_to_global: bool,
     ) -> Result<Mode, Refusal> {
-        match subject.filter(|_| !default_to_global) {
-            None => Ok(self.mode_in_force(subject)),
-            Some(name) => self.own_settings(subject).mode.ok_or_else(|| {
+        match subject {
+            Some(name) if !default_to_global => self.own_settings(subject).mode.ok_or_else(|| {
                 Code::NO_MODE.because(format_args!(
                     "Subject '{name}' does not have subject-level mode configured."
                 ))
             }),
+            _ => Ok(self.mode_in_force(subject)),
         }
     }
 
+    /// Sets the mode of a subject, or with `None` of the registry. Starting an import where live versions exist needs `force`.
     pub(crate) fn set_mode(
         &mut self,
         subject: Option<String>,

@@ -55,8 +55,12 @@ impl<'a> RoundedNumbers<'a> {
         self.text_of(number).is_some_and(|text| text.parse().is_ok_and(|it: T| shows(it, &text)))
     }
 
+    /// Looks up a JSON number by the bits of its float. Integers have no entry.
     fn entry(&self, number: &Number) -> Option<Option<&'a str>> {
-        self.0.get(&number.as_f64().filter(|_| number.is_f64())?.to_bits()).copied()
+        if !number.is_f64() {
+            return None;
+        }
+        self.0.get(&number.as_f64()?.to_bits()).copied()
     }
 }
 

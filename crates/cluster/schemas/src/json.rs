@@ -64,6 +64,8 @@ impl Schema {
         self.normalized().into_bytes()
     }
 
+    /// Lists why this schema cannot read what `writer` accepts. Empty if they are compatible. If a dynamic anchor overrides another, the
+    /// schemas cannot be compared, and have to be the same.
     pub(crate) fn breaks(
         &self,
         writer: &Schema,
@@ -96,6 +98,7 @@ impl Schema {
         values::parse(payload).map_err(|problem| Misfit::at("", problem))
     }
 
+    /// Validates a value against the schema, and returns it as JSON text.
     pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>, Misfit> {
         if !values::is_within(value, DEPTH_MAX) {
             return Err(Misfit::at("", values::too_deep()));

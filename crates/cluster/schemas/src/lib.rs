@@ -133,7 +133,8 @@ impl Schema {
     /// A payload as JSON text. It keeps the numbers of a JSON document as they are written, and a name that occurs twice.
     pub fn decode_to_text(&self, payload: &[u8]) -> Result<Box<RawValue>, Misfit> {
         let value = self.decode(payload)?;
-        let json = str::from_utf8(payload).ok().filter(|_| matches!(self.0, AnySchema::Json(_)));
+        let json =
+            if matches!(self.0, AnySchema::Json(_)) { str::from_utf8(payload).ok() } else { None };
         match json.filter(|it| is_respelled(it) || repeats_a_name(&value, it)) {
             Some(it) => {
                 RawValue::from_string(forms::json::compact(it.trim_start_matches('\u{feff}')))

@@ -36,6 +36,7 @@ use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 use crate::table::{Cell, Column};
 
 impl Schema {
+    /// Parses .proto text or a descriptor in Base64, and links it with its imports.
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         let source = Source::of(text)?;
         let linked = link::link(&source, imports)?;

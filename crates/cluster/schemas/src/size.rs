@@ -10,6 +10,7 @@ pub(crate) fn check_stored(text: &str) -> Result<(), Invalid> {
     check_size(text, &[])
 }
 
+/// Fails if a schema's text is too large, alone or together with its imports.
 pub(crate) fn check_size(text: &str, imports: &[Import]) -> Result<(), Invalid> {
     let all = text.len() + imports.iter().map(|it| it.text.len()).sum::<usize>();
     if text.len() > TEXT_BYTES_MAX {

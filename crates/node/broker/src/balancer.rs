@@ -185,7 +185,7 @@ impl Balancer {
 
         let is_uneven =
             state.round.is_none() && plan.moves.iter().any(|it| is_for_evenness(it.reason));
-        self.uneven_since = self.uneven_since.or(Some(self.now())).filter(|_| is_uneven);
+        self.uneven_since = if is_uneven { self.uneven_since.or(Some(self.now())) } else { None };
         self.is_round_due |=
             self.uneven_since.is_some_and(|since| self.now() >= since + UNEVEN_FOR);
         plan.moves.retain(|it| state.round.is_some() || !is_for_evenness(it.reason));

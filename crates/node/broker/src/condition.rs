@@ -66,6 +66,7 @@ impl fmt::Display for Problem {
     }
 }
 
+/// Builds a critical problem. `fix` tells the operator what to do, and `command` is a command that helps with it.
 fn critical(
     id: &'static str,
     summary: String,
@@ -104,9 +105,9 @@ impl Cluster {
             condition.problems.extend(self.bucket_problems());
             condition.problems.extend(self.read_only_bucket());
             condition.problems.extend(self.held_retention());
-            condition
-                .problems
-                .extend(not_upgraded(&image).filter(|_| !self.node.quorum.is_alone()));
+            if !self.node.quorum.is_alone() {
+                condition.problems.extend(not_upgraded(&image));
+            }
         }
         condition
     }
@@ -273,6 +274,8 @@ struct Leaderless {
 }
 
 impl Leaderless {
+    /// Counts the partitions without a leader: those that wait for nodes to return, and those that have no replica with all committed
+    /// records left. Also collects the absent nodes that they wait for.
     fn of(image: &Image) -> Leaderless {
         let mut found = Leaderless::default();
         for partition in

@@ -123,10 +123,10 @@ impl Membership {
     pub async fn hand_over(&self) {
         self.leaving.store(true, Ordering::Release);
         let image = self.node.image();
-        let Some(registered) = image.broker(self.node.id).filter(|_| !self.node.quorum.is_alone())
-        else {
+        if self.node.quorum.is_alone() {
             return;
-        };
+        }
+        let Some(registered) = image.broker(self.node.id) else { return };
 
         let leave = Operation::FenceBroker { node: self.node.id, epoch: registered.epoch };
         match env::clock::timeout(HAND_OVER_WAIT, self.node.submit(leave)).await {

@@ -93,7 +93,10 @@ impl Accounts {
         let listeners = &config.security.listeners;
         let has_passwords =
             listeners.iter().flat_map(|it| &it.mechanisms).any(|it| *it != Mechanism::OauthBearer);
-        let Some(admin) = config.security.admin().filter(|_| has_passwords) else {
+        if !has_passwords {
+            return Ok(None);
+        }
+        let Some(admin) = config.security.admin() else {
             return Ok(None);
         };
 

@@ -101,6 +101,7 @@ impl Accounts {
 
     /// The valid tokens that a caller may see. The secret is empty unless the token belongs to the caller.
     pub fn tokens(&self, caller: &Caller) -> Result<Vec<(Token, Secret)>, TokenRefusal> {
+        // Only a check: this fails if the caller may not use tokens, or tokens are off.
         self.token_secret(caller, "")?;
         let policy = self.guard.policy();
         let now_ms = self.node.env.clock.wall_ms();
@@ -108,8 +109,8 @@ impl Accounts {
             |action, kind, name: &str| self.guard.permits(caller, action, Resource { kind, name });
         let valid = policy.tokens().values().filter(|it| now_ms < it.expires_ms);
         let shown = valid.filter_map(|token| {
-            let secret =
-                self.guard.token_secret(&token.id).filter(|_| token.belongs_to(caller.principal()));
+            let is_own = token.belongs_to(caller.principal());
+            let secret = if is_own { self.guard.token_secret(&token.id) } else { None };
             let is_visible = secret.is_some()
                 || may(Action::Describe, ResourceKind::DelegationToken, &token.id)
                 || may(Action::DescribeTokens, ResourceKind::User, &token.owner);

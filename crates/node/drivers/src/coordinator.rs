@@ -426,10 +426,10 @@ impl<M: Machine> Coordinator<M> {
         let (_, wall) = self.now();
         // Records that are all tombstones are accepted on a full disk as well.
         let is_removal = records.iter().all(|record| record.value.is_none());
-        let origin = match verification.filter(|_| transaction.is_some()) {
-            Some(verification) => Origin::TransactionOffsets(verification),
-            None if is_removal => Origin::Internal,
-            None => Origin::Coordinator,
+        let origin = match verification {
+            Some(verification) if transaction.is_some() => Origin::TransactionOffsets(verification),
+            _ if is_removal => Origin::Internal,
+            _ => Origin::Coordinator,
         };
 
         let mut end = Offset::ZERO;

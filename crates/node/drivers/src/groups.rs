@@ -31,6 +31,7 @@ pub struct Groups {
 }
 
 impl Groups {
+    /// Creates the group coordinator of this node, with no shard loaded yet.
     pub(crate) fn new(replicas: Arc<Replicas>) -> Groups {
         let node = &replicas.node;
         let env = node.env.clone();
@@ -224,6 +225,7 @@ pub(crate) fn ms(ms: i32) -> Duration {
     Duration::from_millis(ms.max(0).unsigned_abs().into())
 }
 
+/// Extracts the group coordinator's settings from the broker's. Offsets never expire while `log.retention.hold` is set.
 fn group_config(config: &BrokerConfig) -> GroupConfig {
     let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
     GroupConfig {

@@ -50,7 +50,11 @@ pub(crate) fn shard_of<'a>(
 pub fn fresh_recovery(replicas: &Replicas, topic: &str, number: i32) -> Option<LeaderEpoch> {
     let topic = replicas.topic(TopicRef::Name(topic)).ok()?;
     let forced = forced_epoch(&replicas.node.image(), topic.id, number);
-    let log = topic.partition(number).ok().filter(|_| forced.0 > 0)?.log().ok()?;
+    if forced.0 <= 0 {
+        return None;
+    }
+
+    let log = topic.partition(number).ok()?.log().ok()?;
     (log.epoch_of(log.log_end() - 1) < Some(forced)).then_some(forced)
 }
 

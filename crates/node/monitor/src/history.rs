@@ -81,7 +81,12 @@ impl History {
 
         self.lags.retain(|name, values| {
             let lag = survey.group(name).map(|group| group.lag as f64);
-            values.push_back(lag.filter(|_| survey.missing.is_empty()).unwrap_or(f64::NAN));
+            // If a node did not answer, the lag may be incomplete, and the history gets a gap.
+            values.push_back(if survey.missing.is_empty() {
+                lag.unwrap_or(f64::NAN)
+            } else {
+                f64::NAN
+            });
             values.drain(..values.len().saturating_sub(self.points.len()));
             // A group may be absent only because its coordinator did not answer.
             lag.is_some() || (!survey.missing.is_empty() && values.iter().any(|it| !it.is_nan()))

@@ -68,14 +68,12 @@ impl Replicas {
         within: Duration,
     ) -> Option<T> {
         let message = postcard::to_extend(&(node, request), PREFIX.to_vec()).ok()?;
-        let answer = match node == self.node.id {
-            true => self.answer_node(&message).await?.into(),
-            false if self.node.image().is_upgraded() => {
-                env::clock::timeout(within, self.node.quorum.ask(node, message, within))
-                    .await?
-                    .ok()?
-            }
-            false => return None,
+        let answer = if node == self.node.id {
+            self.answer_node(&message).await?.into()
+        } else if self.node.image().is_upgraded() {
+            env::clock::timeout(within, self.node.quorum.ask(node, message, within)).await?.ok()?
+        } else {
+            return None;
         };
         postcard::from_bytes(&answer).ok()
     }

@@ -78,7 +78,11 @@ impl Applier {
             .map(|topic| topic.id)
             .filter(|id| image.topic_by_id(*id).is_none());
         let deleted: BTreeSet<TopicId> = image.deleted_topics().chain(gone).collect();
-        for dir in self.replicas.log_dirs.dirs().filter(|_| !deleted.is_empty()) {
+        if deleted.is_empty() {
+            return;
+        }
+
+        for dir in self.replicas.log_dirs.dirs() {
             if let Err(error) = dir.delete_topics(|id| deleted.contains(&TopicId(id))) {
                 tracing::error!(%error, "cannot delete the files of a deleted topic");
             }

@@ -309,7 +309,8 @@ impl Grant {
             }
 
             if let Some(ticket) = ticket.take() {
-                pool.lines.leave(payer, ticket, true);
+                let ends_turn = true;
+                pool.lines.leave(payer, ticket, ends_turn);
             }
             Poll::Ready(())
         });
@@ -322,18 +323,24 @@ impl Grant {
     /// Grows the grant to at least `bytes` if half of the open part stays free. For buffers that speed
     /// things up and are not required.
     pub fn try_hold(&mut self, bytes: usize) -> bool {
-        self.try_leaving(bytes, 2, false)
+        let free_divisor = 2;
+        let is_needed = false;
+        self.try_leaving(bytes, free_divisor, is_needed)
     }
 
     /// Like [`Grant::try_hold`], for memory that a client needs and keeps as long as it likes. A user may take half of what others leave.
     pub fn try_keep(&mut self, bytes: usize) -> bool {
-        self.try_leaving(bytes, 2, true)
+        let free_divisor = 2;
+        let is_needed = true;
+        self.try_leaving(bytes, free_divisor, is_needed)
     }
 
     /// Like [`Grant::try_keep`], for a request that cannot wait. Only an eighth of the open part has to stay free, so that
     /// optional buffers do not shut the request out.
     pub fn try_hold_request(&mut self, bytes: usize) -> bool {
-        self.try_leaving(bytes, 8, true)
+        let free_divisor = 8;
+        let is_needed = true;
+        self.try_leaving(bytes, free_divisor, is_needed)
     }
 
     /// Grows the grant to at least `bytes` if 1/`part` of the room stays free and no request waits. With `is_needed`, only
@@ -464,6 +471,7 @@ impl BlockedConnections {
 }
 
 impl Drop for Grant {
+    /// Returns the grant's memory to the budget, and leaves the queue if it was waiting for more.
     fn drop(&mut self) {
         let Grant { budget, payer, open, lent, ticket } = self;
         if *open == 0 && *lent == 0 && ticket.is_none() {
@@ -474,7 +482,8 @@ impl Drop for Grant {
             payer.add_requests(-*open);
             pool.spare += *lent;
             if let Some(ticket) = ticket {
-                pool.lines.leave(payer, *ticket, false);
+                let ends_turn = false;
+                pool.lines.leave(payer, *ticket, ends_turn);
             }
         });
     }

@@ -199,12 +199,14 @@ fn window(
     isolation: Isolation,
     wait: Wait,
 ) -> Result<Window, ReadRefusal> {
-    let mut fetched = match read(downloads, partition, from, READ_BYTES, true, wait, isolation) {
-        Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
-            return Ok(Window { offsets: from..start, ..Window::default() });
-        }
-        other => other?,
-    };
+    let at_least_one = true;
+    let mut fetched =
+        match read(downloads, partition, from, READ_BYTES, at_least_one, wait, isolation) {
+            Err(ReadRefusal::OutOfRange { start, .. }) if from < start => {
+                return Ok(Window { offsets: from..start, ..Window::default() });
+            }
+            other => other?,
+        };
 
     fetched.aborted.sort_unstable_by_key(|aborted| (aborted.producer_id, aborted.last));
     let mut window = Window::at(from);

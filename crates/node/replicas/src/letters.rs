@@ -43,7 +43,8 @@ impl Replicas {
             let configs =
                 size.into_iter().chain([(ENABLE.to_owned(), "true".to_owned())]).collect();
             let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
-            self.create_topics(vec![topic], false).await.pop().transpose()?;
+            let validate_only = false;
+            self.create_topics(vec![topic], validate_only).await.pop().transpose()?;
         }
 
         match self.topic(TopicRef::Name(name)) {

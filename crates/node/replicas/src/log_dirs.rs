@@ -124,7 +124,8 @@ impl ClaimedLogDirs {
             }
         }
 
-        let founded = config.cluster_id.as_deref().filter(|_| expected.is_none());
+        // The configured cluster id counts only for a directory that has no identity yet.
+        let founded = if expected.is_none() { config.cluster_id.as_deref() } else { None };
         let claim = Claim::take(env, &metadata, config.node_id, founded, None)?;
         Ok(ClaimedLogDirs { found, metadata, claim })
     }

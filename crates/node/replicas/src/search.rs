@@ -129,6 +129,7 @@ impl Search<'_> {
 
         // The bucket has no index.
         let local = all.start.max(local_start).min(all.end)..all.end;
+        // Each part is a range of offsets, and whether the index covers it.
         let mut parts = vec![(all.start..local.start, false)];
         match self.also.filter(|also| local.contains(also)) {
             Some(also) => parts.extend([
@@ -142,7 +143,7 @@ impl Search<'_> {
         let source = Source { downloads, partition, log: &log, end };
         let mut parts = parts.into_iter();
         while let Some((part, is_indexed)) = self.direction.next_of(&mut parts) {
-            let term = self.term.filter(|_| is_indexed);
+            let term = if is_indexed { self.term } else { None };
             let whole = term.is_none().then(|| part.clone());
             let candidates = term.map(|it| look_up(it, part)).into_iter().flatten();
             for candidate in candidates.chain(whole) {
@@ -250,8 +251,14 @@ impl Search<'_> {
                         window.offsets.end = start;
                         continue;
                     }
-                    let (slice, object) =
-                        tiers::reads::read(downloads, partition, from..end, bytes_max, true)?;
+                    let at_least_one = true;
+                    let (slice, object) = tiers::reads::read(
+                        downloads,
+                        partition,
+                        from..end,
+                        bytes_max,
+                        at_least_one,
+                    )?;
                     (slice, Some(object))
                 }
                 Err(error) if partition.awaits_repair(&error) => {

@@ -144,7 +144,8 @@ impl Replicas {
         names: &[String],
     ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
         let topics = names.iter().map(|name| self.topic_on_demand(name)).collect();
-        self.create_topics(topics, false).await
+        let validate_only = false;
+        self.create_topics(topics, validate_only).await
     }
 
     /// Describes a topic that is created on demand. An internal topic gets its sizes from the broker's settings, and its other settings
@@ -195,7 +196,7 @@ impl Replicas {
 
         TopicConfig::resolve(&config, &configs)?;
         let internal = is_internal(&topic.name);
-        let default_factor = config.default_replication_factor.filter(|_| !internal);
+        let default_factor = if internal { None } else { config.default_replication_factor };
         let factor = topic.replication_factor.or(default_factor);
         let fixed_factor = factor.is_some() || !topic.assignments.is_empty();
         let placement = if topic.assignments.is_empty() {

@@ -136,7 +136,8 @@ impl Upkeep {
         let mut has_retained = false;
         for topic in self.replicas.topics.topics() {
             if topic.take_due() {
-                self.retain_topic(&topic, true);
+                let opens_all = true;
+                self.retain_topic(&topic, opens_all);
                 has_retained = true;
             }
         }

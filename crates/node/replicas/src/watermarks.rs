@@ -54,12 +54,14 @@ impl WatermarkTasks {
         }
     }
 
-    /// Writes the high watermarks to their log directories. It blocks.
+    /// Writes the high watermarks to their log directories, unless this node is alone. It blocks.
     pub fn save_high_watermarks(&self) {
         let run = self.node.image().broker(self.node.id).map(|broker| broker.epoch);
-        for storage in
-            self.replicas.log_dirs.online().iter().filter(|_| !self.node.quorum.is_alone())
-        {
+        if self.node.quorum.is_alone() {
+            return;
+        }
+
+        for storage in self.replicas.log_dirs.online().iter() {
             let saved = storage.dir.save_high_watermarks(|saved| {
                 saved.run = run.or(saved.run);
                 saved.offsets = self.high_watermarks(storage).collect();

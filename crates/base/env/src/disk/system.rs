@@ -69,7 +69,8 @@ impl Disk for SystemDisk {
 
         let file = options.open(path)?;
         // A file system without support for this fails here or at the first write.
-        let direct = mode == OpenMode::Direct && os::set_direct(&file, true).is_ok();
+        let is_enabled = true;
+        let direct = mode == OpenMode::Direct && os::set_direct(&file, is_enabled).is_ok();
         Ok(Arc::new(SystemFile {
             file,
             silent: AtomicBool::new(false),
@@ -260,7 +261,8 @@ impl File for SystemFile {
                 Err(Errno::INTR) => {}
                 // The file system does not support direct writes, or needs larger pages.
                 Err(error) if is_direct && refuses_direct(error) => {
-                    os::set_direct(&self.file, false)?;
+                    let is_enabled = false;
+                    os::set_direct(&self.file, is_enabled)?;
                     self.direct.store(false, Ordering::Release);
                 }
                 Err(error) => return Err(error.into()),

@@ -188,7 +188,7 @@ impl Filter<'_> {
                     offset: header.base_offset.plus(i64::from(record.offset_delta)),
                     timestamp: record.timestamp(header),
                     is_tombstone: record.value.is_none(),
-                    key: record.key.filter(|_| !is_control).map(|key| self.map.hashed(key)),
+                    key: if is_control { None } else { record.key.map(|key| self.map.hashed(key)) },
                 });
                 at = end;
             }

@@ -24,6 +24,7 @@ pub(crate) fn hash(secret: Secret, key: &[u8]) -> (u64, u64) {
     sip128::<1, 3>(secret, key)
 }
 
+/// SipHash with a 128-bit result, `C` rounds for each word of the key, and `D` rounds for each half of the result.
 fn sip128<const C: usize, const D: usize>(secret: Secret, key: &[u8]) -> (u64, u64) {
     let mut state = State {
         v0: secret.0 ^ 0x736f_6d65_7073_6575,
@@ -70,6 +71,7 @@ impl State {
         self.v0 ^= word;
     }
 
+    /// Runs `N` rounds of SipHash's mixing function.
     #[inline]
     fn rounds<const N: usize>(&mut self) {
         for _ in 0..N {

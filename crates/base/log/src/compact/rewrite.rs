@@ -144,6 +144,7 @@ struct Output {
 }
 
 impl Output {
+    /// Creates an empty file at `path` for a compacted segment that begins at `base`.
     fn create(
         disk: &dyn Disk,
         path: &Path,

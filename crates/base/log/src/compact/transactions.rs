@@ -44,7 +44,8 @@ impl TransactionScan {
         let mut scan = Scan { limit, settled: Offset::MAX, ..Scan::default() };
         let from = *free_below;
         each_header(disk, &scan.warm(), segments, from, |segment, header, position| {
-            scan.observe(disk, segment, header, position, true)
+            let may_begin_transaction = true;
+            scan.observe(disk, segment, header, position, may_begin_transaction)
         })?;
 
         let end = segments.last().map_or(from, |last| last.extent().next);
@@ -53,7 +54,8 @@ impl TransactionScan {
             // These transactions have ended since, because nothing above an open transaction is
             // compacted.
             each_header(disk, &scan.warm(), rest, end, |segment, header, position| {
-                scan.observe(disk, segment, header, position, false)
+                let may_begin_transaction = false;
+                scan.observe(disk, segment, header, position, may_begin_transaction)
             })?;
         }
 

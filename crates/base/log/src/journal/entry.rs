@@ -235,6 +235,7 @@ pub(super) fn records_with_ends(body: &[u8]) -> impl Iterator<Item = (Option<Rec
     })
 }
 
+/// Decodes the next record of a journal entry. `None` if it is truncated or malformed.
 fn take_record<'a>(from: &mut Cursor<'a>) -> Option<Record<'a>> {
     let [kind] = from.array()?;
     Some(match kind {

@@ -72,8 +72,8 @@ impl Log {
         }
 
         self.keys.has_files.store(headers.is_some(), Ordering::Release);
-        *self.keys.seen.lock() =
-            headers.filter(|_| !matches!(outcome, Ok(true))).map(|_| log_before);
+        let has_more_work = matches!(outcome, Ok(true));
+        *self.keys.seen.lock() = (headers.is_some() && !has_more_work).then_some(log_before);
         outcome.or_else(|error| if self.is_closed() { Ok(false) } else { Err(error) })
     }
 

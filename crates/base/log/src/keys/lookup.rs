@@ -112,7 +112,11 @@ impl Lookup<'_> {
 
     /// Whether all records of the segment with this offset are older than the wanted ones.
     fn is_too_old(&self, offset: Offset) -> bool {
-        let segment = segment_of(&self.segments, offset).filter(|_| *self.times.start() > 0);
+        if *self.times.start() <= 0 {
+            return false;
+        }
+
+        let segment = segment_of(&self.segments, offset);
         let newest = segment.map(|it| it.max_timestamp(&*self.log.env.disk, &self.log.warm));
         matches!(newest, Some(Ok(Some(newest))) if newest.timestamp.0 < *self.times.start())
     }

@@ -444,7 +444,7 @@ impl Log {
             last_base: last.base,
             last_size: last.extent().size,
             bytes: self.size_bytes(),
-            oldest: oldest.filter(|_| first.extent().size > 0),
+            oldest: if first.extent().size > 0 { oldest } else { None },
             has_open_transaction: self.first_open_transaction().is_some(),
         })
     }

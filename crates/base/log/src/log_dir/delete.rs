@@ -157,7 +157,10 @@ impl LogDir {
             all.map(|(key, topic, _)| names::partition_dir(topic, key.1)).collect()
         };
         entries.into_iter().filter_map(move |entry| {
-            names::parse_partition_dir(&entry.name).filter(|_| !listed.contains(&entry.name))?;
+            if names::parse_partition_dir(&entry.name).is_none() || listed.contains(&entry.name) {
+                return None;
+            }
+
             let path = self.path.join(&entry.name);
             let metadata = self.env.disk.read(&path.join(names::PARTITION_METADATA), 1024);
             Some((parse_metadata(&metadata.ok()?)?, path))

@@ -248,6 +248,7 @@ fn identity_text(identity: &Identity) -> String {
     )
 }
 
+/// Reads the ids of the cluster, the node and the directory from the [`META`] file of the log directory `path`.
 fn read_identity(disk: &dyn Disk, path: &Path) -> Result<Identity, LogDirError> {
     let meta = path.join(META);
     let bytes = disk.read(&meta, META_MAX).map_err(|error| LogError::io(&meta, "read", error))?;

@@ -29,8 +29,10 @@ pub(super) fn rebuild(
 ) -> Result<(), LogError> {
     let mut partitions = 0_usize;
     for entry in disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))? {
-        let named = names::parse_partition_dir(&entry.name).filter(|_| entry.is_dir);
-        let Some((topic, partition)) = named else { continue };
+        if !entry.is_dir {
+            continue;
+        }
+        let Some((topic, partition)) = names::parse_partition_dir(&entry.name) else { continue };
         let dir = path.join(&entry.name);
         let metadata = dir.join(names::PARTITION_METADATA);
         if !disk.exists(&metadata) {

@@ -128,9 +128,10 @@ impl<'a> Transfer<'a> {
 
         progress.end.store(extent.next.0, Ordering::Relaxed);
         // The indexes are final once a later record is synced.
-        for kind in
-            [names::INDEX, names::TIME_INDEX].into_iter().filter(|_| extent.next < synced_end)
-        {
+        if extent.next >= synced_end {
+            return Ok(());
+        }
+        for kind in [names::INDEX, names::TIME_INDEX] {
             let name = names::segment_file(segment.base, kind);
             if !self.copied.contains_key(&name)
                 && let Some((file, len)) = open_index(log, segment, kind)
@@ -203,7 +204,8 @@ impl<'a> Transfer<'a> {
             *logs.catalogue.entry(self.key, self.topic) = listed;
         }
 
-        let installed = target.write_catalogue(next, false).and_then(|()| {
+        let covers_whole_entries = false;
+        let installed = target.write_catalogue(next, covers_whole_entries).and_then(|()| {
             disk.rename(&self.staging, &dir)
                 .map_err(|error| LogError::io(&dir, "rename", error))?;
             files::sync_dir(disk, &target.path)

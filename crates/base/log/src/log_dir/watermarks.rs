@@ -58,13 +58,15 @@ impl Watermarks {
         bytes
     }
 
-    /// Reads what [`Watermarks::encode`] wrote.
+    /// Reads what [`Watermarks::encode`] wrote. `None` if the file is damaged.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Watermarks> {
         let (covered, crc) = bytes.split_last_chunk()?;
         let (run, entries) = covered.strip_prefix(&MAGIC)?.split_first_chunk()?;
         let (entries, rest) = entries.as_chunks::<ENTRY_BYTES>();
-        (crc32c(covered).to_be_bytes() == *crc && rest.is_empty()).then_some(())?;
+        if crc32c(covered).to_be_bytes() != *crc || !rest.is_empty() {
+            return None;
+        }
 
         let entry = |entry: &[u8; ENTRY_BYTES]| {
             let (topic, rest) = entry.split_first_chunk()?;
@@ -72,6 +74,7 @@ impl Watermarks {
             let offset = Offset(i64::from_be_bytes(*offset.first_chunk()?));
             Some(((Uuid::from_bytes(*topic), i32::from_be_bytes(*partition)), offset))
         };
+        // `run` is the broker epoch of the process that wrote the file. A negative number stands for none.
         let run = Some(i64::from_be_bytes(*run)).filter(|run| *run >= 0);
         Some(Watermarks { run, offsets: entries.iter().map(entry).collect::<Option<_>>()? })
     }

@@ -42,7 +42,10 @@ impl Log {
 
         let start = self.log_start();
         let is_blank = start == self.log_end() && writer.producers.is_empty();
-        let Some(snapshot) = snapshot_in(batches, start).filter(|_| is_blank) else {
+        if !is_blank {
+            return Ok(());
+        }
+        let Some(snapshot) = snapshot_in(batches, start) else {
             return Ok(());
         };
         let Ok(mut producers) = Producers::decode(snapshot, self.env.clock.wall_ms()) else {

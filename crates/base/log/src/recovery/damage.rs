@@ -65,10 +65,12 @@ impl Opening<'_> {
         found: &SegmentFile,
         next_base: Option<Offset>,
     ) -> Result<(Arc<Segment>, Arc<dyn File>), LogError> {
-        let read = match self.read_segment(found, next_base, false) {
+        let is_examined = false;
+        let read = match self.read_segment(found, next_base, is_examined) {
             Err(LogError::Damaged { path, .. }) if path == found.path => {
                 self.examine(found, next_base)?;
-                self.read_segment(found, next_base, true)?
+                let is_examined = true;
+                self.read_segment(found, next_base, is_examined)?
             }
             read => read?,
         };

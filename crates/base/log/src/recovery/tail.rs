@@ -173,7 +173,7 @@ impl Opening<'_> {
             return;
         }
 
-        self.indexed = self.index.filter(|_| self.clean);
+        self.indexed = if self.clean { self.index } else { None };
         if let Some(index) = Index::decode(&offsets, &times, found.size) {
             self.covered = index.offsets.last().map_or(0, |last| last.position);
             resume(segment, file, index, is_known, trusted, found.size);

@@ -103,6 +103,7 @@ impl Link {
         Err(ClientError::Timeout { address: self.address.to_string(), api, after: within })
     }
 
+    /// Decodes the response to a request of type `R`. An error names the broker's address and the API.
     pub(super) fn decode<R: Request>(
         &self,
         frame: Bytes,

@@ -47,6 +47,7 @@ impl Versions {
         if highest < min || highest < *ours.start() { Err(Some(theirs)) } else { Ok(highest) }
     }
 
+    /// Collects a broker's version range for each API, and the level of each finalized feature.
     fn from_wire(response: &ApiVersionsResponse) -> Self {
         let apis = response
             .api_keys

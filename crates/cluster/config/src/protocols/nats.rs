@@ -37,6 +37,7 @@ pub struct NatsConfig {
 }
 
 impl NatsConfig {
+    /// Reads the `nats.*` and `service.*` settings.
     pub(crate) fn read(read: Reader<'_>) -> NatsConfig {
         let list =
             |name| list::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();

@@ -42,6 +42,7 @@ pub struct RocketMqConfig {
 }
 
 impl RocketMqConfig {
+    /// Reads the `rocketmq.*` settings.
     pub(crate) fn read(read: Reader<'_>) -> RocketMqConfig {
         let list =
             |name| list::items(&read.text(name).unwrap_or_default()).map(str::to_owned).collect();

@@ -89,7 +89,8 @@ pub fn hold(
     }
 
     stored.extend_from_slice(section.get(copied..).unwrap_or_default());
-    let built = assemble(batch.header, &stored, true);
+    let has_hidden = true;
+    let built = assemble(batch.header, &stored, has_hidden);
     built.map(Some).map_err(|error| (0, HoldRefusal::Unwritable(error.to_string())))
 }
 

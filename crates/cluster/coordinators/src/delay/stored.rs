@@ -204,6 +204,7 @@ fn parse(record: Record<'_>, offset: Offset, bytes: u32) -> Option<Hidden<'_>> {
     }
 }
 
+/// Parses the fields of a note, whose type is `kind`. `None` if the type is unknown or the fields are malformed.
 fn parse_note(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
     match kind {
         HALF => Some(Note::Half(Timestamp(reader.i64().ok()?))),
@@ -274,7 +275,8 @@ pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unrea
     }
 
     if record_count > 0 {
-        visible = assemble(BatchHeader { record_count, ..batch.header }, &visible, false)?;
+        let has_hidden = false;
+        visible = assemble(BatchHeader { record_count, ..batch.header }, &visible, has_hidden)?;
     }
     Ok((visible, section.len()))
 }

@@ -218,7 +218,11 @@ impl Timers {
         for index in 0..self.spans.len() {
             if let Span { start, end, count: None, .. } = self.spans[index] {
                 let mut count = 0;
-                read(start..end, &mut |timer| count += i64::from(!self.is_done(timer)))?;
+                read(start..end, &mut |timer| {
+                    if !self.is_done(timer) {
+                        count += 1;
+                    }
+                })?;
                 self.spans[index].count = Some(count);
             }
         }

@@ -7,6 +7,7 @@ use super::member::protocols_len;
 use super::state::GroupState;
 
 impl Group {
+    /// Asserts the invariants of a classic group: its counters match its members, its state is consistent, and every wait has a timer.
     pub(crate) fn check(&self) {
         let id = &self.id;
         let parked = self.members.values().filter(|m| m.join.is_some()).count();

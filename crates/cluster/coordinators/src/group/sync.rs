@@ -40,6 +40,8 @@ impl Group {
         }
     }
 
+    /// Checks that a SyncGroup request is from a member of the current generation, names the group's protocol, and comes after the joins
+    /// are complete.
     fn validate_sync(&self, request: &SyncRequest) -> Result<(), GroupError> {
         if self.state == GroupState::Empty {
             return Err(GroupError::UnknownMemberId);

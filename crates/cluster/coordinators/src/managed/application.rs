@@ -53,7 +53,11 @@ impl Application {
     /// The stateful and stateless tasks to assign. There are none while the group is not ready.
     pub(super) fn tasks(&self) -> Tasks {
         let mut tasks = Tasks::default();
-        for sub in self.topology.subtopologies.iter().filter(|_| self.is_ready) {
+        if !self.is_ready {
+            return tasks;
+        }
+
+        for sub in &self.topology.subtopologies {
             let list =
                 if sub.changelogs.is_empty() { &mut tasks.stateless } else { &mut tasks.stateful };
             list.push((Source::Active(Arc::clone(&sub.id)), sub.task_count(&self.layout.sizes)));

@@ -95,9 +95,10 @@ impl ManagedGroup {
         }
 
         let instance_id = request.instance_id.as_deref();
-        let id = match sent_id.is_empty() {
-            true => new_member_id(instance_id.unwrap_or(&request.client_id), request.random).into(),
-            false => Arc::clone(&sent_id),
+        let id = if sent_id.is_empty() {
+            new_member_id(instance_id.unwrap_or(&request.client_id), request.random).into()
+        } else {
+            Arc::clone(&sent_id)
         };
         let existing = match (sent_id.is_empty(), instance_id) {
             _ if id.len() > limits::ID_BYTES_MAX => return Err(refuse(GroupError::InvalidRequest)),
@@ -132,11 +133,13 @@ impl ManagedGroup {
 
         self.touch(context, &view.rules, &id);
         self.update_target(context, view).map_err(|refused| refuse(refused.error))?;
-        self.reconcile(context, &id, known_epoch, Some(&owned), true);
+        let target_may_have_changed = true;
+        self.reconcile(context, &id, known_epoch, Some(&owned), target_may_have_changed);
 
         // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
-        self.await_member(context, &id, false);
-        self.await_member(context, &id, true);
+        for is_awaited in [false, true] {
+            self.await_member(context, &id, is_awaited);
+        }
         context.effects.barrier = true;
         Ok(Joined {
             generation: self.roster.find(&id, None).map_err(refuse)?.progress.epoch,
@@ -220,7 +223,8 @@ impl ManagedGroup {
         let is_ready = |unit| assigned.contains_key(unit) || self.roster.is_free(member, unit);
         let can_finish = *is_waiting && member.target.iter().all(is_ready);
         if *epoch < self.target_epoch || !revoking.is_empty() || can_finish {
-            self.await_member(context, id, true);
+            let is_awaited = true;
+            self.await_member(context, id, is_awaited);
             return Err(GroupError::RebalanceInProgress);
         }
         Ok(())

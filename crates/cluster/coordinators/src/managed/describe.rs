@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ManagedGroup {
+    /// Describes the group and its members. The internal topics of a Streams topology get their computed partition counts.
     pub(crate) fn describe(&self, view: &View) -> Description {
         let mut topology = self.streams.topology.clone();
         let sizes = topology.layout(&*view.topics).sizes;

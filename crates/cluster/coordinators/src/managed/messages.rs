@@ -144,7 +144,8 @@ impl Heartbeat {
     /// The member's profile after this heartbeat.
     pub(super) fn profile(&self, known: Option<&Profile>) -> Profile {
         // A member that joins sends everything.
-        let old = known.filter(|_| !self.is_join()).cloned().unwrap_or_default();
+        let old =
+            if self.is_join() { Profile::default() } else { known.cloned().unwrap_or_default() };
         let mut subscription = old.subscription;
         let mut process = old.process;
         if let Some(topics) = &self.topics {

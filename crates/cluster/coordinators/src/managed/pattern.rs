@@ -20,6 +20,7 @@ pub(super) struct Pattern {
 }
 
 impl Pattern {
+    /// Compiles a subscription's regular expression so that it has to match a whole topic name. Fails if it is invalid or too large.
     pub(super) fn new(text: &str) -> Result<Self, Refused> {
         let invalid = |reason: String| {
             let message = format!("the regular expression `{text:.200}` is not valid: {reason}");

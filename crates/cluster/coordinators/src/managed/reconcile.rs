@@ -69,9 +69,10 @@ impl ManagedGroup {
 
     /// Stores a member's progress.
     pub(super) fn advance(&mut self, context: &mut Context<'_>, id: &str, progress: Progress) {
-        // Each revocation gets the whole timeout.
-        self.await_member(context, id, false);
-        self.await_member(context, id, !progress.revoking.is_empty());
+        // Cancel the rebalance timeout first, so that each revocation gets the whole of it.
+        for is_awaited in [false, !progress.revoking.is_empty()] {
+            self.await_member(context, id, is_awaited);
+        }
         if let Some(member) =
             self.roster.get(id).filter(|m| m.progress.assigned != progress.assigned)
         {

@@ -119,6 +119,7 @@ pub(super) fn open(value: &[u8]) -> Result<Reader<'_>, Malformed> {
     }
 }
 
+/// Encodes the record value with a member's metadata and subscription. Its fields depend on the kind of group.
 pub(super) fn encode_profile(kind: Kind, profile: &Profile) -> Vec<u8> {
     let Profile { subscription, process, rebalance_timeout_ms, .. } = profile;
     value(|out| {
@@ -141,6 +142,7 @@ pub(super) fn encode_profile(kind: Kind, profile: &Profile) -> Vec<u8> {
     })
 }
 
+/// Reads what [`encode_profile`] wrote.
 pub(super) fn decode_profile(kind: Kind, reader: &mut Reader<'_>) -> Result<Profile, Malformed> {
     let instance_id = if kind == Kind::Share { None } else { get(reader)? };
     let (rack_id, client_id, client_host) = get(reader)?;
@@ -230,6 +232,7 @@ fn states(kind: Kind) -> [i8; 3] {
     if kind == Kind::Streams { [1, 2, 3] } else { [0, 1, 2] }
 }
 
+/// Encodes the record value with a member's current assignment: its epochs, its state, and what it owns or has to give back.
 pub(super) fn encode_progress(kind: Kind, progress: &Progress) -> Vec<u8> {
     let [stable, revoking, waiting] = states(kind);
     let state = match (progress.revoking.is_empty(), progress.is_waiting) {

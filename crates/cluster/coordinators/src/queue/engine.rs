@@ -123,7 +123,10 @@ impl Queue {
     /// The first offset at or after `from` that a fetch with this allowance can acquire, if the log has a record there.
     #[must_use]
     pub fn next(&self, from: Offset, allowance: &Allowance, rules: &Rules) -> Option<Offset> {
-        let offer = self.offer(from, allowance, rules).filter(|_| allowance.left > 0)?;
+        if allowance.left <= 0 {
+            return None;
+        }
+        let offer = self.offer(from, allowance, rules)?;
         Some(offer.offsets.start)
     }
 

@@ -150,7 +150,7 @@ impl DeadLetterBatch {
         headers.extend(id.map(|it| (FIRST_ID, Some(it.as_bytes()))));
         headers.extend(dlq_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
 
-        let topic_id = self.topic_id.as_ref().filter(|_| original.is_none());
+        let topic_id = if original.is_none() { self.topic_id.as_ref() } else { None };
         headers.extend(topic_id.map(|it| ("__dlq.errors.topic.id", Some(it.as_bytes()))));
         let (key, value) = original.map_or((None, None), |record| (record.key, record.value));
         let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);

@@ -47,14 +47,17 @@ impl Lines {
         }
     }
 
-    /// Removes the records at `offsets` from their lines. Returns the records that have become the first of their lines.
+    /// Removes the records at `offsets` from their lines. A line is the open records with one ordering key. Returns the records that have
+    /// become the first of their lines.
     pub(super) fn leave(&mut self, offsets: &Range<Offset>) -> Vec<Offset> {
         self.pass(offsets);
         let mut heads = Vec::new();
         while let Some((&offset, &line)) = self.by_offset.range(offsets.start..).next()
             && offset < offsets.end
         {
-            heads.extend(self.after(offset).filter(|_| self.before(offset).is_none()));
+            if self.before(offset).is_none() {
+                heads.extend(self.after(offset));
+            }
             self.by_offset.remove(&offset);
             self.by_line.remove(&(line, offset));
         }

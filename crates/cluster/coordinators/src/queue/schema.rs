@@ -53,9 +53,11 @@ pub(super) fn decode_key(bytes: &[u8]) -> Result<(Kind, &str, QueueId), Malforme
 }
 
 impl Value {
+    /// Encodes the queue state as a snapshot or an update record. A range's hold (its lease or retry delay) is a tagged field.
     pub(super) fn record(&self, kind: Kind, group: &str) -> CoordinatorRecord {
         let state = &self.state;
         let mut out = Vec::with_capacity(SNAPSHOT_BYTES + RANGE_BYTES * state.ranges.len());
+        // The version of the format.
         out.extend(0_i16.to_be_bytes());
         out.extend(self.snapshot_epoch.to_be_bytes());
         if kind == Kind::Snapshot {
@@ -90,6 +92,7 @@ impl Value {
         CoordinatorRecord { key: key(kind, group, state.id), value: Some(out) }
     }
 
+    /// Reads what [`Value::record`] wrote as a record's value.
     pub(super) fn decode(kind: Kind, id: QueueId, bytes: &[u8]) -> Result<Value, Malformed> {
         let mut reader = Reader::new(bytes);
         match reader.i16()? {

@@ -409,25 +409,28 @@ impl StoredQueue {
         self.ledger.merge(change.start, &change.ranges);
     }
 
-    /// Whether the queue has at most `most` ranges and holds after `change`. Also refuses ranges that are out of order, because
-    /// each of them could touch every stored range.
-    fn has_room_for(&self, change: &QueueState, most: usize) -> bool {
+    /// Whether the queue's state has at most `entries_max` entries after `change`. Each range is an entry, and so is each hold: the lease
+    /// or the retry delay of a range. Also refuses ranges that are out of order, because each of them could touch every stored range.
+    fn has_room_for(&self, change: &QueueState, entries_max: usize) -> bool {
         let ranges = &change.ranges;
-        let holds = ranges.iter().filter(|it| matches!(it.progress, Progress::Failed(_, Some(_))));
-        if ranges.len() + holds.count() > most
+        let has_hold = |progress: &Progress| matches!(progress, Progress::Failed(_, Some(_hold)));
+        let holds = ranges.iter().filter(|range| has_hold(&range.progress));
+        if ranges.len() + holds.count() > entries_max
             || !ranges.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start)
         {
             return false;
         }
 
-        // Every range of the result begins at one of the ends of these ranges, and may have a hold.
-        if 4 * (self.ledger.len() + ranges.len()) <= most {
+        // Every range of the result begins at one of the two ends of these ranges, and may have a hold. If even that many entries fit, no
+        // trial merge is needed.
+        let entries_per_range_max = 4;
+        if entries_per_range_max * (self.ledger.len() + ranges.len()) <= entries_max {
             return true;
         }
 
         let mut merged = self.ledger.clone();
         merged.merge(change.start, ranges);
-        merged.len() <= most
+        merged.len() <= entries_max
     }
 
     fn bytes(&self, key: &Key) -> usize {

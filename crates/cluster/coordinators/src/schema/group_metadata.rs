@@ -114,6 +114,7 @@ impl GroupMetadata {
     }
 }
 
+/// Decodes one member in the stored metadata of a classic group. Without a rebalance timeout, it gets its session timeout.
 fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, Malformed> {
     let flexible = version >= 4;
     let member_id = string(reader, flexible)?.into();

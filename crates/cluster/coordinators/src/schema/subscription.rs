@@ -25,6 +25,7 @@ pub(crate) struct ConsumerSubscription {
     pub(crate) rack_id: Option<Arc<str>>,
 }
 
+/// Decodes the subscription that a classic consumer sends with JoinGroup: its topics, the partitions that it owns, and its rack.
 pub(crate) fn decode_subscription(metadata: &[u8]) -> Result<ConsumerSubscription, Malformed> {
     let reader = &mut Reader::new(metadata);
     let version = version(reader)?;

@@ -76,6 +76,7 @@ impl GroupShard {
         self.add_group(now, group);
     }
 
+    /// Handles SyncGroup. The reply goes to `token` through `effects`, and in a classic group may wait for the leader's assignment.
     pub(super) fn sync(
         &mut self,
         now: Duration,
@@ -102,6 +103,7 @@ impl GroupShard {
         }
     }
 
+    /// Handles a classic Heartbeat, whose member may be in a classic group or in one with server-side assignment.
     pub(super) fn heartbeat(
         &mut self,
         now: Duration,
@@ -126,6 +128,8 @@ impl GroupShard {
         }
     }
 
+    /// Handles LeaveGroup, and returns the outcome for each member. A consumer group may become a classic one if only classic members
+    /// remain.
     pub(super) fn leave(
         &mut self,
         now: Duration,
@@ -147,6 +151,8 @@ impl GroupShard {
         Ok(left)
     }
 
+    /// Describes a group for DescribeGroups. A share group, a Streams group or an unknown one is reported as not found, unless it has an
+    /// active member list.
     pub(super) fn describe(&self, group_id: String) -> GroupDescription {
         if let Some(member_list) =
             self.groups.get(group_id.as_str()).and_then(Group::active_member_list)
@@ -169,15 +175,19 @@ impl GroupShard {
         }
     }
 
+    /// Lists the groups with one of the filter's states and types. An empty list in the filter matches all.
     pub(super) fn list(&self, filter: &ListFilter) -> Vec<ListedGroup> {
         let matches_filter = |words: &[String], word: &str| {
             words.is_empty() || words.iter().any(|w| w.eq_ignore_ascii_case(word))
         };
         self.groups
             .values()
-            .map(|group| match filter.has_interests {
-                true => ListedGroup { interests: group.interests(), ..group.list() },
-                false => group.list(),
+            .map(|group| {
+                if filter.has_interests {
+                    ListedGroup { interests: group.interests(), ..group.list() }
+                } else {
+                    group.list()
+                }
             })
             .filter(|group| {
                 matches_filter(&filter.states, group.state.as_str())

@@ -55,6 +55,7 @@ impl GroupShard {
         })
     }
 
+    /// Applies `change` to the topics of the share group `id`. Only adding topics creates a missing group.
     pub(super) fn share_topics(
         &mut self,
         time: (Duration, Timestamp),
@@ -74,6 +75,7 @@ impl GroupShard {
         .map_err(|refused| refused.error)
     }
 
+    /// Describes a consumer, share or Streams group. Fails if the group is missing or of another `kind`.
     pub(super) fn describe_managed(&self, id: &str, kind: Kind) -> Result<Description, Refused> {
         if id.is_empty() {
             return Err(GroupError::InvalidGroupId.into());
@@ -86,8 +88,11 @@ impl GroupShard {
             .filter(|it| it.kind == kind && group.active_member_list().is_none());
         let managed = managed.ok_or_else(|| other_type(id, kind))?;
         let mut description = managed.describe(&View::of(&*self.cluster, id, kind));
-        let guests = group.member_list.iter().filter(|_| kind == Kind::Share);
-        description.members.extend(guests.flat_map(|member_list| self.guests(member_list)));
+        if kind == Kind::Share
+            && let Some(member_list) = &group.member_list
+        {
+            description.members.extend(self.guests(member_list));
+        }
         Ok(description)
     }
 

@@ -100,6 +100,7 @@ impl GroupShard {
         }
     }
 
+    /// Handles the timer of a group's member list: removes what has expired, and then drops the list or sets its next timer.
     pub(super) fn sweep_member_list(
         &mut self,
         id: &str,
@@ -163,6 +164,7 @@ fn perform(
     Ok(answer)
 }
 
+/// Builds a request that commits offsets for `group` from outside, without a member id or a generation.
 fn commit_request(group: &str, commits: Vec<Commit>) -> CommitOffsets {
     let topic = |Commit { queue: (topic, partition), topic_id, offset }| CommitTopic {
         topic: topic.to_string(),

@@ -199,7 +199,11 @@ impl GroupShard {
         let group_id = request.group_id.clone();
         let may_be_unstable = request.require_stable && self.unsettled.has_group(&group_id);
         let mut topics = self.fetch_settled(request);
-        for topic in topics.iter_mut().filter(|_| may_be_unstable) {
+        if !may_be_unstable {
+            return Ok(topics);
+        }
+
+        for topic in &mut topics {
             for fetched in &mut topic.partitions {
                 fetched.is_unstable =
                     self.unsettled.contains(&group_id, &topic.topic, fetched.partition);
@@ -234,6 +238,7 @@ impl GroupShard {
         }
     }
 
+    /// Handles OffsetDelete, with a result for each partition. Offsets of a topic that the group subscribes to are not deleted.
     pub(super) fn delete_offsets(
         &mut self,
         request: DeleteOffsets,
@@ -254,7 +259,8 @@ impl GroupShard {
         for topic in request.topics {
             let error =
                 group.is_subscribed(&topic.topic).then_some(GroupError::GroupSubscribedToTopic);
-            for &partition in topic.partitions.iter().filter(|_| error.is_none()) {
+            let to_delete = if error.is_none() { &topic.partitions[..] } else { &[] };
+            for &partition in to_delete {
                 let removed = group.offsets.remove(&topic.topic, partition);
                 self.offsets -= usize::from(removed);
                 if removed || self.unsettled.contains(group_id, &topic.topic, partition) {
@@ -303,7 +309,7 @@ impl GroupShard {
         let Some(group) = self.groups.get_mut(group_id) else { return };
         let mut unfinished = false;
         let has_transaction = self.unsettled.has_offsets(group_id);
-        if let Some(base) = RetentionStart::of(group).filter(|_| !has_transaction) {
+        if !has_transaction && let Some(base) = RetentionStart::of(group) {
             let mut offsets = std::mem::take(&mut group.offsets);
             let topics = self.cluster.topics();
             let (removed, stopped) = offsets.remove_where(

@@ -107,7 +107,7 @@ impl PendingOffsets {
             let Some(entries) = commits.get_mut(&key) else { continue };
             if let Some(at) = entries.iter().position(|entry| entry.producer == producer) {
                 let entry = entries.remove(at);
-                if let Some(offset) = entry.offset.filter(|_| is_committed) {
+                if is_committed && let Some(offset) = entry.offset {
                     // Earlier commits of transactions that end later do not count any more.
                     entries.iter_mut().take(at).for_each(|earlier| earlier.offset = None);
                     settled.push((group_partition.clone(), offset));

@@ -9,6 +9,7 @@ use records::Timestamp;
 use std::sync::Arc;
 
 impl TransactionShard {
+    /// Describes the transaction of an id. While it ends, only the partitions that still lack their marker are listed.
     pub(super) fn describe(
         &self,
         transactional_id: &str,

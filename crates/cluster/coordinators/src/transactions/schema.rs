@@ -105,8 +105,12 @@ pub fn encode(state: &State) -> Vec<u8> {
 /// Encodes the field [`STARTS`]: where the ending transaction starts in each partition. `None` if no start is known.
 fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
     let Phase::Ending { partitions, starts, .. } = phase else { return None };
+    if starts.is_empty() {
+        return None;
+    }
+
     let mut out = Vec::new();
-    for start in partitions.iter().filter(|_| !starts.is_empty()).map(|it| starts.get(it)) {
+    for start in partitions.iter().map(|it| starts.get(it)) {
         out.extend_from_slice(&start.map_or(-1, |it| it.offset.0).to_be_bytes());
         out.extend_from_slice(&start.and_then(|it| it.epoch).map_or(-1, |it| it.0).to_be_bytes());
     }
@@ -272,6 +276,7 @@ fn previous(producer: Producer, phase: &Phase, tagged: &DecodedTags) -> Option<P
     (epoch.0 >= 0).then_some(Producer { id, epoch })
 }
 
+/// Reads the partitions of a stored transaction, which are grouped by topic. `flexible` selects Kafka's compact encoding.
 fn read_partitions(
     reader: &mut Reader<'_>,
     flexible: bool,

@@ -44,7 +44,11 @@ fn has_room(model: &Model<'_>, at: usize, from: usize, to: usize) -> bool {
 /// Moves each replica that shares its rack with others of its partition to the least loaded member in a rack with fewer of them.
 fn spread_over_racks(model: &mut Model<'_>, members: &[usize]) {
     let racks: HashSet<&str> = members.iter().map(|host| model.hosts[*host].rack).collect();
-    for &from in members.iter().filter(|_| racks.len() > 1) {
+    if racks.len() <= 1 {
+        return;
+    }
+
+    for &from in members {
         for index in 0..model.hosts[from].movable.len() {
             let at = model.hosts[from].movable[index];
             let in_same_rack = model.replicas_in_rack(at, from, Some(from));

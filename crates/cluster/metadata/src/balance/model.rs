@@ -114,6 +114,7 @@ fn parts<'a>(image: &'a Image, situation: &Situation<'_>) -> Vec<SizedPartition<
 }
 
 impl<'a> Model<'a> {
+    /// Builds the model of the nodes and their replicas in which at most `moves_max` moves are planned.
     pub fn new(image: &'a Image, situation: &'a Situation<'a>, moves_max: usize) -> Model<'a> {
         let hosts = image.brokers().map(|broker| {
             let disks = situation.usage.get(&broker.id).map(|usage| usage.disks.clone());
@@ -305,7 +306,8 @@ impl<'a> Model<'a> {
             .replicas(at)
             .iter()
             .filter_map(|node| if Some(*node) == old { new } else { Some(*node) });
-        let target: NodeList = kept.chain(new.filter(|_| old.is_none())).collect();
+        let appended = if old.is_none() { new } else { None };
+        let target: NodeList = kept.chain(appended).collect();
 
         if let Some(from) = from {
             self.spread_of(part.topic)[from] -= 1;

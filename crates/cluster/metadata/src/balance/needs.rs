@@ -106,7 +106,9 @@ pub(super) fn replace_and_resize(model: &mut Model<'_>) {
             factor == part.image.replicas.len()
                 && hosts_of(model, at).iter().all(|host| eviction(model, at, *host).is_none())
         };
-        model.plan.blocked += usize::from(!is_done);
+        if !is_done {
+            model.plan.blocked += 1;
+        }
     }
 }
 

@@ -129,7 +129,8 @@ pub(super) fn fence(view @ View { image, .. }: View<'_>, node: NodeId, epoch: i6
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::FenceBroker { node }];
-    records.extend(partition_changes(view, &BrokerChange::unharmed(node, false)));
+    let is_alive = false;
+    records.extend(partition_changes(view, &BrokerChange::unharmed(node, is_alive)));
     Ok((records, ()))
 }
 
@@ -143,7 +144,8 @@ pub(super) fn unfence(
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::UnfenceBroker { node }];
-    records.extend(partition_changes(view, &BrokerChange::unharmed(node, true)));
+    let is_alive = true;
+    records.extend(partition_changes(view, &BrokerChange::unharmed(node, is_alive)));
     Ok((records, ()))
 }
 
@@ -152,7 +154,8 @@ pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> D
     if image.broker(node).is_none() {
         return Err(Refusal::UnknownBroker { node });
     }
-    let mut records = partition_changes(view, &BrokerChange::unharmed(node, false));
+    let is_alive = false;
+    let mut records = partition_changes(view, &BrokerChange::unharmed(node, is_alive));
     records.extend(crate::shared_settings::outlast(image, |other| *other != node));
     records.push(MetadataRecord::UnregisterBroker { node });
     if image.balancing().is_awake {

@@ -10,6 +10,7 @@ use crate::image::topic::{PartitionImage, TopicImage};
 use crate::limits::IN_SYNC_WITHOUT_DEMOTED_MIN;
 use crate::record::MetadataRecord;
 
+/// Returns the records that take demoted nodes out of the in-sync sets, wherever a partition can do without them.
 pub(super) fn shrink_in_sync_sets(view: View<'_>) -> Vec<MetadataRecord> {
     let mut records = Vec::new();
     let demoted = view.image.demotions.keys().copied();

@@ -159,8 +159,10 @@ pub(super) fn dispute(
     led: PartitionAtEpoch,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let (topic, partition) = in_epoch(view, led)?;
-    let deposed = partition.leader.filter(|_| partition.replicas.contains(&witness));
-    let Some(node) = deposed else { return Ok(Vec::new()) };
+    if !partition.replicas.contains(&witness) {
+        return Ok(Vec::new());
+    }
+    let Some(node) = partition.leader else { return Ok(Vec::new()) };
     let broker_change = BrokerChange { node, alive: true, harm: &|_, _| DataLoss::Lost };
     Ok(partition_change_in(view, topic, led.partition, partition, &broker_change))
 }

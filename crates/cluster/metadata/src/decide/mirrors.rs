@@ -21,6 +21,7 @@ use crate::operation::NewPartitions;
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 
+/// Decides a change of mirroring, and writes its records to `draft`. Of several partition steps, a refused one is left out.
 pub(super) fn decide(
     draft: &mut Draft,
     mirroring: &Mirroring,
@@ -244,9 +245,11 @@ fn adopt(
     let total = i32::try_from(adoption.partitions.len()).unwrap_or(i32::MAX);
     let (id, known) = match draft.image().topic(topic).cloned() {
         None => {
-            let id = topics::create(draft, std::slice::from_ref(&adoption.topic), false, random)
-                .remove(0)?
-                .id;
+            let is_for_queue = false;
+            let id =
+                topics::create(draft, std::slice::from_ref(&adoption.topic), is_for_queue, random)
+                    .remove(0)?
+                    .id;
             let mirror = name.to_owned();
             let settings = adoption.settings.clone();
             let mirror = Some(Box::new(MirroredTopic {
@@ -265,7 +268,8 @@ fn adopt(
                 .is_some_and(|own| own.mirror == name && own.is_of(adoption.source_id)) =>
         {
             let more = NewPartitions { name: topic.clone(), total, assignments: None };
-            topics::grow(draft, &[more], true, random).remove(0)?;
+            let is_for_mirror = true;
+            topics::grow(draft, &[more], is_for_mirror, random).remove(0)?;
             (known.id, known.partitions.len())
         }
         Some(_) => return Err(Refusal::TopicExists { name: topic.clone() }),

@@ -187,8 +187,9 @@ pub(super) fn partition_change_in(
     if is_last && matches!(harm, DataLoss::Unsynced) {
         // The loss is noted for the epoch of the partition's next leader.
         let is_elected = next.leader.is_some() && next.leader_epoch > partition.leader_epoch;
-        next.safety.losses = next.safety.losses.and(next.leader_epoch.0 + i32::from(!is_elected));
-        if let leader @ Some(_) = next.leader.filter(|_| !is_elected) {
+        let loss_epoch = if is_elected { next.leader_epoch.0 } else { next.leader_epoch.0 + 1 };
+        next.safety.losses = next.safety.losses.and(loss_epoch);
+        if !is_elected && let leader @ Some(_) = next.leader {
             lead(&mut next, leader);
         }
     }
@@ -217,9 +218,9 @@ pub(super) fn elect(
     may_lead: impl Fn(NodeId) -> bool,
     takes_any: impl Fn() -> bool,
 ) {
-    let is_open = !partition.safety.awaits_longest;
+    let may_elect = !partition.safety.awaits_longest;
     let candidates =
-        || partition.replicas.iter().copied().filter(|node| is_open && may_lead(*node));
+        || partition.replicas.iter().copied().filter(|node| may_elect && may_lead(*node));
     let leader = candidates()
         .find(|node| partition.isr.contains(node))
         .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)))

@@ -18,6 +18,8 @@ use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 use crate::steering::{Balancing, Move, Placing, Reason, Round, Service, Steer};
 
+/// Decides a command that manages nodes or the balancing of replicas, such as draining a node or starting moves, and writes its records to
+/// `draft`. Fails until all nodes are upgraded.
 pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
     let view @ View { image, .. } = draft.view();
     if !image.is_upgraded() {
@@ -42,7 +44,8 @@ pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
         Steer::End => {
             let is_off = balancing.round == Some(Round::Due) && !view.defaults.balances(image);
             let is_over = is_off || tend::tend(view).is_empty();
-            set(image, Balancing { round: balancing.round.filter(|_| !is_over), ..balancing })
+            let round = if is_over { None } else { balancing.round };
+            set(image, Balancing { round, ..balancing })
         }
         Steer::Move(wanted) => {
             // A move that has become void is left out. The next plan knows why.

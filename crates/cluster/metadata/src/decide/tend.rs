@@ -71,7 +71,8 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
                 }
             }
 
-            let moving = topic.reassignments.get(&number).filter(|_| partition.leader.is_some());
+            let moving =
+                if partition.leader.is_some() { topic.reassignments.get(&number) } else { None };
             if moving.is_some_and(|moving| super::moves::finish(image, &mut next, moving)) {
                 records.push(MetadataRecord::Reassignment {
                     topic: topic.id,

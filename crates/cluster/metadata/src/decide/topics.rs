@@ -109,7 +109,7 @@ pub(super) fn settings(
     wanted: &BTreeMap<String, String>,
 ) -> impl Iterator<Item = MetadataRecord> {
     let mut all = wanted.clone();
-    if let Some(row) = InternalTopic::named(name).filter(|_| is_internal) {
+    if is_internal && let Some(row) = InternalTopic::named(name) {
         row.complete(&mut all);
     }
     let resource = ConfigResource::Topic(name.to_owned());

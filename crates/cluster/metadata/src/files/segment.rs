@@ -57,6 +57,7 @@ pub(crate) fn sequence(name: &str) -> Option<u64> {
 }
 
 impl Header {
+    /// Encodes the header of a metadata log segment, followed by its checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(HEADER_LEN);
         bytes.extend(MAGIC);

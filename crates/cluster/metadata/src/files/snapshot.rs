@@ -37,6 +37,7 @@ impl Snapshot {
         meta_of(self.last, self.voters.clone())
     }
 
+    /// Encodes the snapshot file: the last log id, the voters, the image as records, and a checksum.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         bytes.extend(MAGIC);

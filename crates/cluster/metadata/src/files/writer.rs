@@ -170,6 +170,7 @@ impl WriterThread {
         queue.recv_timeout(Duration::MAX).ok()
     }
 
+    /// The loop of the writer thread: carries out the jobs in order and reports each result, until it is stopped.
     fn run(mut self, queue: &Receiver<Job>) {
         while let Some(job) = self.next(queue) {
             match job {

@@ -95,7 +95,9 @@ impl Quorum {
         }
 
         if node.folder.trust() != Trust::Lost {
-            return self.lead(false, false).await;
+            let is_new = false;
+            let led_before = false;
+            return self.lead(is_new, led_before).await;
         }
 
         node.alone.store(false, Ordering::Release);

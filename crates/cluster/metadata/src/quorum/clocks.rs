@@ -249,8 +249,8 @@ impl ClusterClock {
 impl State {
     /// Stores which nodes have clocks that are far off, and warns when this node becomes one of them.
     fn report(&mut self, own_id: NodeId, far_off: BTreeMap<NodeId, i64>) {
-        if let Some(ahead_ms) = far_off.get(&own_id).filter(|_| !self.far_off.contains_key(&own_id))
-        {
+        let was_far_off = self.far_off.contains_key(&own_id);
+        if !was_far_off && let Some(ahead_ms) = far_off.get(&own_id) {
             tracing::warn!(
                 ahead_ms,
                 "this machine's clock differs from those of the other nodes, so the node uses their time; set the clock"

@@ -76,6 +76,7 @@ impl Default for QuorumConfig {
 /// ([`super::network`]), so this only has to be long. Its disabled tick runs at the same pace.
 const NEVER_MS: u64 = 3_600_000;
 
+/// Builds openraft's configuration. Its own timers are off, because the quorum triggers heartbeats and elections itself.
 pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, QuorumError> {
     let checked = openraft::Config {
         cluster_name: "metadata".to_owned(),

@@ -96,6 +96,7 @@ fn ms(time: Duration) -> u64 {
 }
 
 impl Contact {
+    /// Starts without contact to a leader. A node that `needs_nobody`, because it leads alone, always counts as in contact.
     pub(super) fn new(clock: Arc<dyn Clock>, needs_nobody: bool) -> Contact {
         let leader =
             Mutex::new(LeaderSighting { heard: clock.monotonic(), ..LeaderSighting::default() });
@@ -154,7 +155,8 @@ impl Contact {
         // A time that has not come yet is from the clock of this node's last process.
         let end = echo.filter(|echo| echo.clock_ms <= self.now_ms()).map_or(0, end);
         let mut seen = self.leader.lock();
-        let missed = seen.missed.or(Some(version)).filter(|_| was_cut_off && end >= self.now_ms());
+        let is_returning = was_cut_off && end >= self.now_ms();
+        let missed = if is_returning { seen.missed.or(Some(version)) } else { None };
         *seen = LeaderSighting { heard: self.now(), gone: false, version: Some(version), missed };
         drop(seen);
 

@@ -98,7 +98,11 @@ pub(super) fn welcome(node: &Arc<Node>, from: Option<NodeId>, address: &str) -> 
         // The caller introduces itself again if this fails.
         env::spawn(async move {
             tracing::info!(node = %from, host = member.host, port = member.port, "a node joins the cluster");
-            let added = env::clock::timeout(ADD_WITHIN, node.raft.add_learner(from, member, false));
+            let waits_for_catch_up = false;
+            let added = env::clock::timeout(
+                ADD_WITHIN,
+                node.raft.add_learner(from, member, waits_for_catch_up),
+            );
             if let Some(Err(error)) = added.await {
                 tracing::info!(node = %from, %error, "the node cannot join yet");
             }

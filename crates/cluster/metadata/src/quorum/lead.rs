@@ -253,9 +253,11 @@ fn wanted_change(node: &Node) -> Option<Change> {
     (!left.is_empty()).then_some(ChangeMembers::RemoveNodes(left))
 }
 
+/// Proposes a change of the quorum's members. After a failure it pauses, so that the caller does not retry at once.
 async fn change_members(node: &Node, change: Change) {
     tracing::info!(?change, "the members of the metadata quorum change");
-    if let Err(error) = node.raft.change_membership(change, true).await {
+    let keeps_removed_as_learners = true;
+    if let Err(error) = node.raft.change_membership(change, keeps_removed_as_learners).await {
         tracing::warn!(%error, "cannot change the members of the metadata quorum yet");
         env::clock::sleep(PING_EVERY).await;
     }

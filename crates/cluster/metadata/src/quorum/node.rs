@@ -219,7 +219,8 @@ impl Node {
             | Operation::Steer(crate::steering::Steer::Dismiss(node)) => Some(node),
             _ => None,
         };
-        let outcome = self.enqueue(operation, false).await?;
+        let is_forwarded = false;
+        let outcome = self.enqueue(operation, is_forwarded).await?;
         let outcome = outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0;
         if let Some(removed) = removed {
             self.take_vote(removed).await;
@@ -230,7 +231,8 @@ impl Node {
     /// Submits an operation that this node wants as the leader. It is never forwarded: if another node leads by now, that one has
     /// its own knowledge of the other nodes, so the operation fails.
     pub(super) async fn decide(&self, operation: Operation) -> Result<Outcome, QuorumError> {
-        let outcome = self.enqueue(operation, true).await?;
+        let is_forwarded = true;
+        let outcome = self.enqueue(operation, is_forwarded).await?;
         Ok(outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0)
     }
 
@@ -259,6 +261,7 @@ impl Node {
         limit * u32::from(u16::from_be_bytes([low, high])) / u32::from(u16::MAX)
     }
 
+    /// Reports the quorum as this node sees it. A follower lists the members that the leader last told it about.
     pub(super) fn status(&self) -> QuorumStatus {
         let leadership = self.leadership();
         let members =

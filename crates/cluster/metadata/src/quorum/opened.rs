@@ -40,6 +40,7 @@ pub(super) struct OpenedFiles {
 }
 
 impl OpenedFiles {
+    /// Recovers the vote, the newest snapshot and the log in `dir`, checks that they fit together, and starts the writer thread.
     pub(super) fn open(
         env: &Env,
         dir: &Path,

@@ -80,7 +80,7 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, own_vote: WireVote)
 
                 let is_first =
                     node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
-                let counted = Some(own_vote).filter(|_| node.peers.reach(peer) == Reach::Answers);
+                let counted = (node.peers.reach(peer) == Reach::Answers).then_some(own_vote);
                 if node.sessions.answered(peer, sent, node.contact.now(), &pong, counted) {
                     node.peers.give_up(peer, Lane::Log);
                 }
@@ -142,12 +142,12 @@ pub(super) fn majority_at(node: &Node) -> Option<Duration> {
 }
 
 /// When a majority of the voters last followed this leader, counting only the voters that pass `counts`.
-fn majority_among(node: &Node, counts: impl Fn(NodeId) -> bool) -> Option<Duration> {
+fn majority_among(node: &Node, is_counted: impl Fn(NodeId) -> bool) -> Option<Duration> {
     let members = node.raft.server_metrics().borrow().membership_config.clone();
     let now = node.contact.now();
     members::majority_at(members.membership().get_joint_config(), |voter| {
         let followed =
             if voter == node.id { Some(now) } else { node.sessions.get(voter)?.followed() };
-        followed.filter(|_| counts(voter))
+        followed.filter(|_| is_counted(voter))
     })
 }

@@ -166,9 +166,12 @@ impl Seeker {
 
             let refusal = seen.iter().find(|(_, seen)| matches!(seen, AddressStatus::Refusal(_)));
             let is_silent = seen.values().all(|seen| matches!(seen, AddressStatus::Silence(_)));
-            match refusal
-                .or(seen.iter().next_back().filter(|_| is_silent && !self.state.lock().is_listed))
-            {
+            let last_silent = if is_silent && !self.state.lock().is_listed {
+                seen.iter().next_back()
+            } else {
+                None
+            };
+            match refusal.or(last_silent) {
                 Some((address, seen)) if now - hopeful_at >= ASK_FOR => {
                     return Err(QuorumError::Join {
                         reason: format!("{address}: {}", seen.obstacle()),
@@ -215,7 +218,9 @@ impl Seeker {
         let mut addresses = self.members.clone();
         {
             let state = self.state.lock();
-            addresses.extend(state.callers.iter().filter(|_| state.is_listed).cloned());
+            if state.is_listed {
+                addresses.extend(state.callers.iter().cloned());
+            }
         }
 
         addresses.reverse();

@@ -302,6 +302,7 @@ impl Comparison<'_> {
         }
     }
 
+    /// Fails, with RabbitMQ's wording, if the argument `key` of a repeated declaration differs from the current one.
     fn argument(
         &self,
         key: &str,

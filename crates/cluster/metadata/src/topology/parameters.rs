@@ -250,6 +250,7 @@ impl Parameters {
         Ok(true)
     }
 
+    /// Sets a description, a limit or a topic permission. `None` or an empty description removes it.
     pub(super) fn apply(&mut self, parameter: Parameter) {
         match parameter {
             Parameter::Description(host, it) if it == Description::default() => {

@@ -212,7 +212,10 @@ impl Policy {
             QueueType::Stream => is_among(key, &NOT_STREAM) || key == b"max-length",
         };
         let key = self.keys().find(|it| is_lacked(it.0));
-        key.filter(|_| self.covers(kind)).map(|it| String::from_utf8_lossy(it.0).into_owned())
+        if !self.covers(kind) {
+            return None;
+        }
+        key.map(|it| String::from_utf8_lossy(it.0).into_owned())
     }
 
     pub(super) fn is_for_queue(&self, name: &Name, kind: QueueType) -> bool {

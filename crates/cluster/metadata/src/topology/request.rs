@@ -372,7 +372,7 @@ impl Topology {
             format_args!("The binding key must be an integer greater than 0"),
         )?;
 
-        let mode = table(arguments).get("x-match").filter(|_| kind == Kind::Headers);
+        let mode = if kind == Kind::Headers { table(arguments).get("x-match") } else { None };
         require(
             mode.is_none_or(|it| {
                 ["all", "any", "all-with-x", "any-with-x"].map(Value::text).contains(&it)

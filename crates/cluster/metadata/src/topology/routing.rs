@@ -47,10 +47,12 @@ impl Topology {
         while let Some(exchange) = next {
             let mut has_matched = false;
             let mut visit = |name: &'a str| {
-                waiting.extend(
-                    self.exchange(host, name)
-                        .filter(|_| name != &*first.name.local && seen.insert(name)),
-                );
+                if let Some(exchange) = self.exchange(host, name)
+                    && name != &*first.name.local
+                    && seen.insert(name)
+                {
+                    waiting.push(exchange);
+                }
             };
             if exchange.name.local.is_empty() {
                 let keys = message.keys.iter().filter(|key| admits(Hop::Named(key)));
@@ -157,7 +159,7 @@ impl Topology {
         key: &str,
         found: &mut dyn FnMut(&'a Binding),
     ) {
-        let words: Vec<&str> = key.split('.').filter(|_| !key.is_empty()).collect();
+        let words: Vec<&str> = if key.is_empty() { Vec::new() } else { key.split('.').collect() };
         if words.is_empty() {
             self.for_each_with_key(source, "", found);
         }

@@ -286,6 +286,8 @@ impl Topology {
         rest.take_while(move |it| (&*it.0, &it.1) == (host, target)).map(|it| &it.2)
     }
 
+    /// Applies one committed change to the AMQP topology, with what follows from it: a removed queue takes its bindings along, for example,
+    /// and a policy is applied to what it matches.
     pub(crate) fn apply(&mut self, change: &Change) {
         match change {
             Change::AddHost(host) => {

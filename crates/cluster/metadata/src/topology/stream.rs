@@ -44,7 +44,10 @@ pub fn age_ms(text: &str) -> Option<i64> {
         "s" => 1,
         _ => return None,
     };
-    let count: u32 = count.parse().ok().filter(|_| !count.starts_with('+'))?;
+    if count.starts_with('+') {
+        return None;
+    }
+    let count: u32 = count.parse().ok()?;
     i64::from(count).checked_mul(seconds * 1_000)
 }
 

@@ -62,6 +62,7 @@ pub enum Step {
 }
 
 impl Follower {
+    /// The state of a replica that begins to follow `leader`. `is_complete` says that it has all committed records.
     pub(super) fn new(
         leader: NodeId,
         safety: &Safety,

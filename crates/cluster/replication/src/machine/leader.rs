@@ -103,6 +103,7 @@ impl LogStart {
 }
 
 impl Leader {
+    /// The state of a replica that begins to lead, with the other replicas in `image` as its followers.
     pub(super) fn new(
         own_id: NodeId,
         image: &PartitionImage,
@@ -349,6 +350,7 @@ impl Leader {
 }
 
 impl FollowerProgress {
+    /// The progress of a follower that has not fetched yet.
     fn new(node: NodeId) -> FollowerProgress {
         FollowerProgress {
             node,

@@ -113,7 +113,8 @@ impl Partition {
         self.state.lock().replica.committed()
     }
 
-    /// What this replica holds. May open the log.
+    /// Summarizes this replica's log for a comparison with others: its end, what is committed, and where its last epochs end. May open the
+    /// log.
     pub fn holding(self: &Arc<Partition>) -> Result<LogSummary, LogError> {
         let (tail, epochs) = match self.tail() {
             Some(tail) if tail.last_epoch == LeaderEpoch::NONE => (tail, Vec::new()),

@@ -157,6 +157,7 @@ impl Position {
 }
 
 impl PartHeader {
+    /// The header that precedes one partition's batches in an answer to a follower.
     fn of(AnswerPart { position, outcome }: &AnswerPart) -> PartHeader {
         let outcome = outcome.as_ref().map_err(|fault| *fault).map(|records| BatchesHeader {
             high_watermark: records.high_watermark.0,

@@ -7,7 +7,7 @@ pub(super) fn blanked(text: &str) -> Vec<u8> {
     let mut depth = 0_usize;
     let mut is_quoted = false;
     loop {
-        if let Some((comment, after)) = comment(rest).filter(|_| !is_quoted) {
+        if !is_quoted && let Some((comment, after)) = comment(rest) {
             out.extend(comment.iter().map(|&it| if it == b'\n' { it } else { b' ' }));
             rest = after;
             continue;

@@ -219,7 +219,9 @@ impl<'a> Comparison<'a> {
         let mut breaks = Vec::new();
         let mut explained = HashSet::new();
         let mut waiting = vec![(Fault::Inside("", top), top, path)];
-        while let Some((fault, pair, path)) = waiting.pop().filter(|_| breaks.len() < BREAKS_MAX) {
+        while breaks.len() < BREAKS_MAX
+            && let Some((fault, pair, path)) = waiting.pop()
+        {
             let Fault::Inside(step, inner) = fault else {
                 breaks.extend(self.worded(fault, pair, path));
                 continue;

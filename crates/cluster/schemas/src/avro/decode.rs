@@ -108,6 +108,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Decodes a value without nested values to JSON. Times, decimals and UUIDs become text, and other bytes become Base64.
     fn scalar(&mut self, ty: &'a Type) -> Result<Value, Misfit> {
         Ok(match &ty.kind {
             Kind::Boolean => self.boolean()?.into(),
@@ -210,6 +211,7 @@ impl<'a> Decoder<'a> {
         }
     }
 
+    /// Reads an Avro `long`, which is a zigzag varint.
     pub(super) fn long(&mut self) -> Result<i64, Misfit> {
         let mut zigzag = 0_u64;
         for shift in (0..64).step_by(7) {

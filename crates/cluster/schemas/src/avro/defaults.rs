@@ -14,7 +14,7 @@ pub(super) const NOT_FINITE: [&str; 3] = ["NaN", "Infinity", "-Infinity"];
 
 /// Returns a field's default. For a float or a double, a finite number in a string becomes that number.
 pub(super) fn read(kind: &Kind, json: &Value) -> Value {
-    let text = json.as_str().filter(|_| matches!(kind, Kind::Float | Kind::Double));
+    let text = if matches!(kind, Kind::Float | Kind::Double) { json.as_str() } else { None };
     let number = text.and_then(|it| it.trim().parse::<f64>().ok()).filter(|it| it.is_finite());
     number.map_or_else(|| json.clone(), Value::from)
 }
@@ -99,6 +99,7 @@ impl Check<'_> {
         })
     }
 
+    /// Whether each of `values` is a valid default for the type `id`.
     fn all<'v>(
         &mut self,
         id: Id,

@@ -63,9 +63,10 @@ impl<'a> Encoder<'a> {
         let types = self.types;
         let precedence =
             |id: Id| Some((rank(types.get(id), value)?, branches.iter().position(|it| *it == id)));
-        let Some(first) = precedence(branch).filter(|_| self.spend(branches.len()).is_ok()) else {
+        let Some(first) = precedence(branch) else { return true };
+        if self.spend(branches.len()).is_err() {
             return true;
-        };
+        }
 
         // Of two named types that look alike, both get their names.
         let is_named = |id: Id| types.get(id).named.is_some();
@@ -150,7 +151,9 @@ impl<'a> Encoder<'a> {
     ) -> Result<(), Misfit> {
         self.spend(object.keys().map(|it| 1 + it.len() / 64).sum())?;
         let unknown = object.keys().find(|it| !record.positions.contains_key(*it));
-        if let Some(key) = unknown.filter(|_| !self.is_default) {
+        if !self.is_default
+            && let Some(key) = unknown
+        {
             let known = listed(record.fields.iter().map(|it| &it.name));
             return Err(Misfit::at("", format!("there is no such field; the fields are {known}"))
                 .in_field(key));
@@ -246,6 +249,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
+    /// Converts a JSON number to a finite float. NaN and the infinities have to be given as strings.
     fn float<T: Float>(&self, value: &Value) -> Option<T> {
         match (value, self.rounded.filter(|_| !self.is_default)) {
             (Value::Number(number), Some(rounded)) => rounded.nearest(number),

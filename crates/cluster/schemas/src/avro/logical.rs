@@ -14,6 +14,7 @@ pub(super) const MILLI: i64 = 1_000_000;
 pub(super) const MICRO: i64 = 1_000;
 
 impl Logical {
+    /// The logical type in a type's `properties`. `None` if it is unknown or does not fit the underlying `kind`.
     pub(super) fn of(kind: &Kind, properties: &Map<String, Value>) -> Option<Logical> {
         Some(match (properties.get("logicalType")?.as_str()?, kind) {
             ("decimal", Kind::Bytes | Kind::Fixed(_)) => {
@@ -83,7 +84,8 @@ impl Logical {
         let since = civil.duration_since(epoch()) - SignedDuration::from_secs(offset.into());
         let nanos = since.as_nanos();
         let unit = i128::from(self.unit());
-        i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0 && !is_leap_second(text))
+        let is_exact = nanos % unit == 0 && !is_leap_second(text);
+        if is_exact { i64::try_from(nanos / unit).ok() } else { None }
     }
 
     /// What a value must look like, for a message.

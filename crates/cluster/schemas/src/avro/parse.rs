@@ -151,7 +151,9 @@ impl Parser {
 
         // Java cannot copy such a number, so no Java client could read the schema.
         let too_large = properties.iter().find(|it| it.1.is_u64() && !it.1.is_i64());
-        if let Some((key, _)) = too_large.filter(|_| kind.has_parts()) {
+        if kind.has_parts()
+            && let Some((key, _)) = too_large
+        {
             return Err(in_type(format!("the property {} does not fit a long", short(key))));
         }
 
@@ -183,6 +185,7 @@ impl Parser {
         Err(format!("the type {} has two different definitions", short(name)))
     }
 
+    /// Parses the fields of a record. `is_error` says that it is declared with the type `error`.
     fn record(&mut self, object: &Object, name: &Name, is_error: bool) -> Result<Kind, String> {
         let lacks = |what| format!("the record {} needs {what}", short(&name.0));
         let list = object.get("fields").and_then(Value::as_array);
@@ -200,6 +203,7 @@ impl Parser {
         Ok(Kind::Record(Box::new(Record { is_error, first_inner, fields, positions })))
     }
 
+    /// Parses one field of a record, and checks that its default fits its type.
     fn field(&mut self, object: &Object, name: &str, namespace: &str) -> Result<Field, String> {
         check_word(name)?;
         let id = self.schema(object.get("type").ok_or("it needs a \"type\"")?, namespace)?;
@@ -233,6 +237,7 @@ fn in_field(record: &str, field: &str, problem: &str) -> String {
     format!("field {}.{}: {problem}", short(record), short(field))
 }
 
+/// Parses the symbols and the default of an enum.
 fn symbols(object: &Object) -> Result<Kind, String> {
     let list = object.get("symbols").and_then(Value::as_array);
     let mut symbols = Vec::new();

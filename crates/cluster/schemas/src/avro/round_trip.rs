@@ -42,6 +42,7 @@ impl Dice {
         }
     }
 
+    /// Appends a random Avro value of `schema` to `out`, chosen among edge cases.
     fn payload(&mut self, schema: &Value, out: &mut Vec<u8>) {
         if let Some(branches) = schema.as_array() {
             let number = self.pick(&[0_u8, 1, 2, 3]);

@@ -29,6 +29,7 @@ impl Table {
         !self.fields.is_empty()
     }
 
+    /// Decodes one value into a table row: a cell for each field of a record, or else a cell for the whole value.
     pub(super) fn row(&self, root: Id, decoder: &mut Decoder<'_>) -> Result<Vec<Cell>, Misfit> {
         if self.fields.is_empty() {
             return self.columns.iter().map(|it| cell(decoder, root, it.kind, 0)).collect();
@@ -55,6 +56,7 @@ fn without_null(types: &Types, id: Id) -> &Type {
     }
 }
 
+/// The type of the table column for an Avro type. A nullable type counts as its other branch, and nested values become JSON.
 fn kind_of(types: &Types, id: Id) -> ColumnType {
     let it = without_null(types, id);
     match (it.logical, &it.kind) {

@@ -143,6 +143,7 @@ impl Kind {
         all.into_iter().find(|it| it.word() == word)
     }
 
+    /// The name of this kind of type in an Avro schema.
     pub(super) fn word(&self) -> &'static str {
         match self {
             Kind::Null => "null",

@@ -79,8 +79,9 @@ pub(super) fn checks(written: Types, reader: &Checks, writer: &Checks, found: &m
         _ => {}
     }
 
-    if let Some(of_reader) =
-        reader.pattern.as_ref().filter(|_| types & STRING != 0 && reader.pattern != writer.pattern)
+    if types & STRING != 0
+        && reader.pattern != writer.pattern
+        && let Some(of_reader) = &reader.pattern
     {
         let rule = if writer.pattern.is_some() { "PATTERN_CHANGED" } else { "PATTERN_ADDED" };
         found.add(

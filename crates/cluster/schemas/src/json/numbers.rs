@@ -94,6 +94,7 @@ pub(super) fn is_multiple(number: &Number, of: &Number) -> bool {
 
 /// A text that is equal for equal values. The order of keys does not count, and `1.0` is `1`.
 pub(super) fn canonical(value: &Value) -> String {
+    /// Normalizes a value in place, so that equal values have equal text: sorts the keys of objects, and turns `1.0` into `1`.
     fn level(value: &mut Value) {
         match value {
             Value::Array(items) => items.iter_mut().for_each(level),

@@ -101,7 +101,12 @@ fn properties(root: NodeRef<'_>) -> (Vec<(&str, Types)>, bool) {
             Kind::Union { branches, .. } => {
                 let mut others =
                     branches.iter().map(|&id| at.to(id)).filter(|it| it.types() != NULL);
-                pending.extend(others.next().filter(|_| others.next().is_none()));
+                // Only a union with a single branch beside null has certain properties.
+                if let Some(only) = others.next()
+                    && others.next().is_none()
+                {
+                    pending.push(only);
+                }
             }
             Kind::TypeKeywords(plain) => {
                 is_open &= plain.additional != NEVER || !plain.patterns.is_empty();

@@ -195,9 +195,10 @@ impl<'a> Validator<'a> {
             return wants(type_words(ALL_TYPES & !checks.refused), value);
         }
         for (bound, limit) in BOUNDS.iter().zip(&checks.bounds) {
-            let Some(limit) = limit.as_ref().filter(|_| bound.types & type_of(value) != 0) else {
+            let Some(limit) = limit else { continue };
+            if bound.types & type_of(value) == 0 {
                 continue;
-            };
+            }
             let found = match value {
                 Value::Number(it) => it.clone(),
                 Value::String(it) => {
@@ -298,6 +299,7 @@ impl<'a> Validator<'a> {
         Ok(())
     }
 
+    /// Validates the items of an array against their subschemas, and adds the indexes of the evaluated ones to `marks`.
     fn array(
         &mut self,
         at: NodeRef<'a>,

@@ -67,6 +67,7 @@ const META: &str = r#"import "google/protobuf/descriptor.proto";
     extend google.protobuf.EnumOptions { Meta enum_meta = 1088; }
     extend google.protobuf.EnumValueOptions { Meta enum_value_meta = 1088; }"#;
 
+/// The definitions of the built-in file `google/type/NAME.proto`.
 fn google_type(name: &str) -> Option<&'static str> {
     Some(match name {
         "calendar_period" => {

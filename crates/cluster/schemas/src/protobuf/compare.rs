@@ -51,8 +51,8 @@ pub(super) fn breaks(
         }
     }
 
-    while let Some((read, written)) =
-        check.due.pop_front().filter(|_| check.found.len() < BREAKS_MAX)
+    while check.found.len() < BREAKS_MAX
+        && let Some((read, written)) = check.due.pop_front()
     {
         budget.spend(1 + read.fields().len() + written.fields().len())?;
         check.message(&read, &written);

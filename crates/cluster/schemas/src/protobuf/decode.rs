@@ -162,27 +162,34 @@ impl<'s> Decoder<'s> {
         Ok(Value::Object(object))
     }
 
+    /// Decodes one field to JSON. `wire_values` has each occurrence of the field in the message.
     pub(super) fn field(
         &mut self,
-        slot: &FieldInfo,
-        raws: &[Raw<'_>],
+        field: &FieldInfo,
+        wire_values: &[Raw<'_>],
         depth: usize,
     ) -> Result<Value, Misfit> {
-        if slot.entry.is_some() {
-            self.map(slot, raws, depth)
-        } else if slot.is_list {
-            self.list(slot, raws, depth)
+        if field.entry.is_some() {
+            self.map(field, wire_values, depth)
+        } else if field.is_list {
+            self.list(field, wire_values, depth)
         } else {
-            self.single(slot, raws, depth)
+            self.single(field, wire_values, depth)
         }
     }
 
-    fn map(&mut self, slot: &FieldInfo, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
+    /// Decodes a map field to a JSON object. Each wire value is an entry with the key as field 1 and the value as field 2.
+    fn map(
+        &mut self,
+        field: &FieldInfo,
+        wire_values: &[Raw<'_>],
+        depth: usize,
+    ) -> Result<Value, Misfit> {
         let mut object = Map::new();
-        if let (Some((key, value)), Kind::Message(entry)) = (&slot.entry, &slot.kind) {
+        if let (Some((key, value)), Kind::Message(entry)) = (&field.entry, &field.kind) {
             let key = FieldInfo::from(key);
             let value = FieldInfo::from(value);
-            for raw in raws {
+            for raw in wire_values {
                 let fields = self.fields(entry, &[bytes(*raw)?])?;
                 let name = match self.single(&key, fields.get(1), depth)? {
                     Value::String(text) => text,
@@ -198,16 +205,22 @@ impl<'s> Decoder<'s> {
         Ok(Value::Object(object))
     }
 
-    fn list(&mut self, slot: &FieldInfo, raws: &[Raw<'_>], depth: usize) -> Result<Value, Misfit> {
+    /// Decodes a repeated field to a JSON array. A wire value is one item, or several packed numbers.
+    fn list(
+        &mut self,
+        field: &FieldInfo,
+        wire_values: &[Raw<'_>],
+        depth: usize,
+    ) -> Result<Value, Misfit> {
         let mut items = Vec::new();
-        let zero = slot.zero();
+        let zero = field.zero();
         let mut push = |decoder: &mut Self, raw| {
-            let item = decoder.single(slot, &[raw], depth);
+            let item = decoder.single(field, &[raw], depth);
             items.push(item.map_err(|it| within(&format!("[{}]", items.len()), it))?);
             Ok::<_, Misfit>(())
         };
 
-        for raw in raws {
+        for raw in wire_values {
             match (*raw, zero) {
                 // A reader takes numbers packed or not, whatever the schema says.
                 (Raw::Bytes(packed), Raw::Varint(_) | Raw::Fixed32(_) | Raw::Fixed64(_)) => {
@@ -223,16 +236,18 @@ impl<'s> Decoder<'s> {
         Ok(Value::Array(items))
     }
 
+    /// Decodes a field that is not repeated to JSON. If it occurs several times in `wire_values`, the parts of a message are merged, and
+    /// the last value of a scalar counts.
     fn single(
         &mut self,
-        slot: &FieldInfo,
-        raws: &[Raw<'_>],
+        field: &FieldInfo,
+        wire_values: &[Raw<'_>],
         depth: usize,
     ) -> Result<Value, Misfit> {
-        match &slot.kind {
-            Kind::Message(message) => self.message(message, &parts(slot, raws)?, depth + 1),
+        match &field.kind {
+            Kind::Message(message) => self.message(message, &parts(field, wire_values)?, depth + 1),
             Kind::Enum(it) if it.full_name() == "google.protobuf.NullValue" => Ok(Value::Null),
-            kind => Ok(json(kind, self.scalar(slot, raws)?)),
+            kind => Ok(json(kind, self.scalar(field, wire_values)?)),
         }
     }
 
@@ -320,6 +335,7 @@ fn as_text(message: &MessageDescriptor, parts: &[&[u8]]) -> Result<Value, Misfit
     if message.name() == "FieldMask" && !round_trips() { Err(invalid()) } else { Ok(text) }
 }
 
+/// Converts a decoded scalar to Protobuf's JSON form, in which 64-bit integers are strings and bytes are Base64.
 fn json(kind: &Kind, cell: Cell) -> Value {
     match (cell, kind) {
         (Cell::Null, _) => Value::Null,

@@ -37,6 +37,7 @@ impl<'r> Encoder<'r> {
         Encoder { rounded, count: Count::default() }
     }
 
+    /// Encodes a JSON value as a message. Well-known types such as `Timestamp` have their own JSON forms.
     pub(super) fn message(
         &mut self,
         message: &MessageDescriptor,
@@ -309,6 +310,7 @@ fn enum_number(
     })
 }
 
+/// Converts JSON to the wire value of a number, boolean or string. `None` if it does not fit, and for all other kinds.
 fn scalar<'a>(kind: &Kind, value: &'a Value, rounded: &RoundedNumbers<'_>) -> Option<Raw<'a>> {
     Some(match kind {
         Kind::Bool => Raw::Varint(value.as_bool()?.into()),

@@ -28,6 +28,7 @@ pub(super) enum Source<'a> {
 }
 
 impl Source<'_> {
+    /// Detects whether a schema is .proto text or a descriptor in Base64, and decodes the latter.
     pub(super) fn of(text: &str) -> Result<Source<'_>, Invalid> {
         let text = text.trim_start_matches('\u{feff}');
         let trimmed = text.trim();
@@ -172,6 +173,7 @@ impl Linker<'_> {
         Ok(Box::new(file))
     }
 
+    /// Adds a file to the descriptor pool. A submitted descriptor is added from its original bytes.
     fn insert(
         &mut self,
         file: Box<FileDescriptorProto>,
@@ -233,6 +235,7 @@ fn parse(text: &str) -> Result<FileDescriptorProto, Invalid> {
     })
 }
 
+/// Decodes a submitted descriptor, without its source positions. Refuses one with uninterpreted options.
 fn decode(bytes: &[u8]) -> Result<FileDescriptorProto, Invalid> {
     // `prost` stops at a depth of 100, and keeps the innermost cause at the end of its message.
     let mut file = FileDescriptorProto::decode(bytes).map_err(|error| {

@@ -39,7 +39,10 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
                 value = value * radix + char::from(digit).to_digit(radix)?;
                 digits += 1;
             }
-            u8::try_from(value).ok().filter(|_| digits >= digits_min)
+            if digits < digits_min {
+                return None;
+            }
+            u8::try_from(value).ok()
         };
 
         out.push(match kind {

@@ -99,6 +99,7 @@ fn print(kind: &Kind, item: &Item<'_>, out: &mut String) -> Result<(), Invalid> 
     check_length(out.len())
 }
 
+/// Formats the value of an option as a literal in .proto text.
 fn scalar(kind: &Kind, value: &Value) -> String {
     match value {
         Value::Bool(it) => it.to_string(),

@@ -281,6 +281,7 @@ impl Printer {
             .try_for_each(|it| self.line(&format!("reserved {it};")))
     }
 
+    /// Prints the declaration of a field, a map or a group, with its default and its options.
     fn field(
         &mut self,
         field: &FieldDescriptorProto,
@@ -324,6 +325,7 @@ impl Printer {
         }
     }
 
+    /// Prints an enum with its options, values and reserved numbers and names.
     fn enumeration(&mut self, enumeration: &EnumDescriptor) -> PrintResult {
         let proto = enumeration.enum_descriptor_proto();
         self.block(&format!("enum {}", proto.name()), |out| {
@@ -340,6 +342,7 @@ impl Printer {
         })
     }
 
+    /// Prints a service with its options and methods.
     fn service(&mut self, service: &ServiceDescriptor) -> PrintResult {
         let side =
             |streams, name: &str| format!("({}{name})", if streams { "stream " } else { "" });

@@ -18,6 +18,7 @@ pub(super) fn columns(message: &MessageDescriptor) -> Vec<Column> {
         .collect()
 }
 
+/// The type of the table column for a field. A wrapper counts as its scalar. Lists and messages other than timestamps become JSON.
 fn column_type(slot: &FieldInfo) -> ColumnType {
     match &slot.kind {
         _ if slot.is_list => ColumnType::Json,
@@ -62,6 +63,7 @@ pub(super) fn has_unknown_fields(message: &MessageDescriptor, body: &[u8], depth
     })
 }
 
+/// Decodes a message into a table row, with a cell for each field. A message without fields becomes one cell of JSON.
 pub(super) fn row(
     decoder: &mut Decoder<'_>,
     message: &MessageDescriptor,

@@ -62,7 +62,7 @@ pub(super) fn declared(message: &MessageDescriptor) -> impl Iterator<Item = Fiel
 
 /// The oneof that a field is declared in. The one that the compiler makes for an `optional` field does not count.
 pub(super) fn real_oneof(field: &FieldDescriptor) -> Option<OneofDescriptor> {
-    field.containing_oneof().filter(|_| !field.field_descriptor_proto().proto3_optional())
+    if field.field_descriptor_proto().proto3_optional() { None } else { field.containing_oneof() }
 }
 
 /// The name of an enum's value. Of several aliases, it returns the first in the text, where the library would pick any.

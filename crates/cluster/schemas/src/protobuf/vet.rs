@@ -128,6 +128,7 @@ impl DescriptorChecker {
         Ok(full)
     }
 
+    /// Checks the length of each option's name, and adds the options' size and cost to the counts.
     fn options(&mut self, scope: &str, options: &[UninterpretedOption]) -> Result<(), Invalid> {
         for option in options {
             if option.name.len() > OPTION_PARTS_MAX {
@@ -142,6 +143,7 @@ impl DescriptorChecker {
         Ok(())
     }
 
+    /// Checks a message and all that is nested in it, and adds them to the counts. `depth` is 1 at the top of a file.
     fn message(
         &mut self,
         scope: &str,
@@ -198,6 +200,7 @@ impl DescriptorChecker {
         message.nested_type.iter_mut().try_for_each(|it| self.message(&name, it, depth + 1))
     }
 
+    /// Checks a field's name and type, and rewrites its default to the spelling that all clients read.
     fn field(&mut self, scope: &str, field: &mut FieldDescriptorProto) -> Result<(), Invalid> {
         let name = self.declare(scope, field.name())?;
         options!(self, &name, field);
@@ -221,6 +224,7 @@ impl DescriptorChecker {
         Ok(())
     }
 
+    /// Checks an enum's values and reservations, and adds them to the counts.
     fn enumeration(
         &mut self,
         scope: &str,

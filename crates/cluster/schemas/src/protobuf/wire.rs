@@ -62,6 +62,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    /// Reads one value with this Protobuf wire type. Groups are not read here.
     pub(super) fn value(&mut self, wire_type: u64) -> Result<Raw<'a>, Misfit> {
         Ok(match wire_type {
             0 => Raw::Varint(self.varint()?),

@@ -207,7 +207,7 @@ impl PartitionPlan {
 
         let key = (self.of.topic, self.of.partition);
         if waits.lacks_second_replica(image, key, partition, &self.absent()) {
-            return self.force_on_request(image, election.leader).filter(|_| is_wait_over);
+            return if is_wait_over { self.force_on_request(image, election.leader) } else { None };
         }
         Some(election)
     }
@@ -346,7 +346,8 @@ impl Cluster {
         partitions: Option<Vec<Key>>,
     ) -> Result<ElectionResults, QuorumUnavailable> {
         // The controller says which of them need an election, and this node has its metadata afterwards.
-        let mut results = self.elect(partitions, true).await?;
+        let unclean = true;
+        let mut results = self.elect(partitions, unclean).await?;
         let lacks_leader =
             |result: &Result<(), Refusal>| *result == Err(Refusal::EligibleLeadersNotAvailable);
         let mut open: BTreeMap<Key, _> = results

@@ -76,7 +76,7 @@ pub(super) fn replay<M: Machine>(
                 continue;
             }
 
-            let producer = producer.filter(|_| batch.header.attributes.is_transactional());
+            let producer = if batch.header.attributes.is_transactional() { producer } else { None };
             let unpacked = batch
                 .uncompressed_records(BATCH_BYTES_MAX)
                 .map_err(|error| format!("batch at {}: {error}", batch.header.base_offset))?;

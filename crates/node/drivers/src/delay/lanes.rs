@@ -150,10 +150,10 @@ impl Delays {
         delete(first)?;
 
         let log = partition.log()?;
-        let gain = log.size_below(end).saturating_sub(log.size_below(first));
-        let Some(lane) = self.lane(partition).filter(|_| gain > 0) else { return Ok(false) };
+        let freed_bytes = log.size_below(end).saturating_sub(log.size_below(first));
+        let Some(lane) = self.lane(partition).filter(|_| freed_bytes > 0) else { return Ok(false) };
         let is_moving = lane.schedule.lock().as_mut().is_some_and(|schedule| {
-            schedule.plan_move(end, gain)
+            schedule.plan_move(end, freed_bytes)
                 || schedule.has_unacknowledged_move()
                 || schedule.floor() > first
         });

@@ -245,7 +245,9 @@ impl Delays {
         checks: i16,
         topic: &str,
     ) -> Result<(), PendingRefusal> {
-        let topic = self.replicas.dead_letter_topic(topic, true).await.map_err(unavailable)?;
+        let is_required = true;
+        let topic =
+            self.replicas.dead_letter_topic(topic, is_required).await.map_err(unavailable)?;
         let id = partition.id();
         let offsets = entry.offset..entry.offset.next();
         let dead = vec![DeadRange { offsets, deliveries: checks, cause: Cause::Unresolved }];

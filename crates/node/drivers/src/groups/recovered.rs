@@ -83,9 +83,10 @@ impl Groups {
         let node = &self.replicas.node;
         let image = self.replicas.node.image();
         let recovery = last_state_recovery(&image, group).0;
-        let shard =
-            shard_of(&image, OFFSETS_TOPIC, group).filter(|_| recovery > 0 && may_ask(&image));
-        let Some(shard) = shard else { return Ok(false) };
+        if recovery <= 0 || !may_ask(&image) {
+            return Ok(false);
+        }
+        let Some(shard) = shard_of(&image, OFFSETS_TOPIC, group) else { return Ok(false) };
         let coordinator = shard.leader.ok_or("the group has no coordinator")?;
         if coordinator == node.id {
             return self.used_before_here(group, topic, recovery).await;
@@ -112,7 +113,11 @@ impl Groups {
 
 /// The leader epoch in which an offset was committed, if its partition has lost records since.
 fn outdated_epoch(image: &Image, topic: &str, fetched: &FetchedPartition) -> Option<Epoch> {
-    let stored = fetched.offset.as_ref().filter(|_| may_ask(image))?;
+    if !may_ask(image) {
+        return None;
+    }
+
+    let stored = fetched.offset.as_ref()?;
     let topic = image.topic(topic)?;
     let safety = &topic.partition(fetched.partition)?.safety;
     // Release 4a70d7a stored no epoch with a commit.

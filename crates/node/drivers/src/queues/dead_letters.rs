@@ -140,7 +140,18 @@ fn compose(
             continue;
         };
 
-        match read(downloads, source, offset, 0, true, Wait::ForDisk, Isolation::Uncommitted) {
+        // Reads exactly one batch.
+        let bytes_max = 0;
+        let at_least_one = true;
+        match read(
+            downloads,
+            source,
+            offset,
+            bytes_max,
+            at_least_one,
+            Wait::ForDisk,
+            Isolation::Uncommitted,
+        ) {
             Err(ReadRefusal::OutOfRange { start, .. }) if offset < start => letters.add_reference(),
             // The next batch of dead letters has the rest.
             Err(ReadRefusal::Downloading(_)) if Some(offset) != first => break,

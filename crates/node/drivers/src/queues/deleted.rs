@@ -147,7 +147,8 @@ impl Queues {
         }
 
         for ((name, partition), count) in &deleted.waiting {
-            report(reader_of(name, false), keyed::group_of(name), *partition, *count);
+            let is_amqp_queue = false;
+            report(reader_of(name, is_amqp_queue), keyed::group_of(name), *partition, *count);
         }
     }
 }

@@ -84,6 +84,7 @@ impl State {
 }
 
 impl LedQueue {
+    /// A queue on a partition that this node leads. Its state is not loaded yet.
     pub(super) fn new(
         id: QueueId,
         partition: Arc<Partition>,
@@ -182,8 +183,9 @@ impl LedQueue {
         rules: &Rules,
         change: impl FnOnce(&mut Queue) -> T,
     ) -> Option<T> {
+        let is_strict = true;
         let next_offer =
-            |machine: &Queue| machine.next(Offset::ZERO, &Allowance::new(1, true), rules);
+            |machine: &Queue| machine.next(Offset::ZERO, &Allowance::new(1, is_strict), rules);
         let mut state = self.state.lock();
         let is_unused = state.consumers.is_empty();
         let machine = state.machine.as_mut()?;

@@ -62,6 +62,7 @@ pub struct Queues {
 }
 
 impl Queues {
+    /// Creates the table of this node's queues, and the coordinator that stores their state. No queue is open yet.
     pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>, delays: Arc<Delays>) -> Queues {
         let node = replicas.node.clone();
         let env = node.env.clone();

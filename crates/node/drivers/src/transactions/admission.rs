@@ -187,6 +187,7 @@ impl Transactions {
     }
 }
 
+/// Converts the coordinator's error into the reason why a partition could not be verified as part of a transaction.
 fn no_member(error: TransactionError) -> NotInTransaction {
     match error {
         TransactionError::CoordinatorNotAvailable

@@ -129,8 +129,12 @@ impl Transactions {
         partitions: &[TopicPartition],
     ) -> Option<Vec<(TopicPartition, OpenTransaction)>> {
         let image = self.node.image();
+        if !may_ask(&image) {
+            return Some(Vec::new());
+        }
+
         let mut by_leader = BTreeMap::<NodeId, Vec<TopicPartition>>::new();
-        for topic_partition in partitions.iter().filter(|_| may_ask(&image)) {
+        for topic_partition in partitions {
             if let Some(partition) =
                 image.topic(&topic_partition.0).and_then(|it| it.partition(topic_partition.1))
             {

@@ -42,6 +42,7 @@ pub(crate) struct HostedShard {
 }
 
 impl Transactions {
+    /// Creates the transaction coordinator of this node, with no shard loaded yet.
     pub(crate) fn new(replicas: Arc<Replicas>, groups: Arc<Groups>) -> Transactions {
         let node = replicas.node.clone();
         let all = replicas.node.config();

@@ -66,7 +66,10 @@ impl Transactions {
 
     /// The open transactions of the partitions that this node leads, if they are a gateway's or a recovery may have touched them.
     fn suspects(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
-        let Some(state) = image.topic(TRANSACTION_STATE_TOPIC).filter(|_| may_ask(image)) else {
+        if !may_ask(image) {
+            return Vec::new();
+        }
+        let Some(state) = image.topic(TRANSACTION_STATE_TOPIC) else {
             return Vec::new();
         };
 
@@ -74,16 +77,16 @@ impl Transactions {
         let topics = self.replicas.topics.topics();
         let partitions = topics.iter().flat_map(|it| it.partitions());
         let mut suspects = Vec::new();
-        for it in partitions.filter(|it| {
+        for partition in partitions.filter(|it| {
             it.last_stable() < it.high_watermark() && it.is_leader() && !it.is_mirror()
         }) {
             let is_touched = doubts_all
-                || [forced_epoch, last_loss]
-                    .iter()
-                    .any(|of| of(image, it.id().topic_id, it.id().index).0 > 0);
-            let open = open_in(&it).into_iter();
+                || [forced_epoch, last_loss].iter().any(|epoch_of| {
+                    epoch_of(image, partition.id().topic_id, partition.id().index).0 > 0
+                });
+            let open = open_in(&partition).into_iter();
             let open = open.filter(|entry| is_touched || entry.producer_id.is_reserved());
-            suspects.extend(open.map(|entry| (it.clone(), entry)));
+            suspects.extend(open.map(|entry| (partition.clone(), entry)));
         }
         suspects
     }

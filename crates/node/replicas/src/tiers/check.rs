@@ -11,6 +11,8 @@ use records::Offset;
 use super::{Job, RoundError, Tiers, folder_name};
 
 impl Tiers {
+    /// Checks now and then that the bucket still has all objects of a partition. Starts a download at the first gap, which finds and
+    /// reports the loss.
     #[env::boxed]
     pub(super) async fn check(&self, job: &mut Job, folder: &Folder) -> Result<(), RoundError> {
         let Some(known) = job.partition.remote() else { return Ok(()) };

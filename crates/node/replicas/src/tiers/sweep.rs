@@ -258,6 +258,8 @@ impl Tiers {
         let is_all =
             garbage.partitions.len() <= PARTITIONS_AT_ONCE && garbage.generations.is_empty();
 
+        // After a failure, `cluster_folder` tells whether the whole bucket is unusable, which ends the sweep.
+        let may_create = false;
         let mut outcome = Ok(());
         for ((generation, number), bounds) in
             garbage.partitions.into_iter().take(PARTITIONS_AT_ONCE)
@@ -276,7 +278,7 @@ impl Tiers {
             match deleting.await {
                 Ok(()) => drop(sweeper.deleted.partitions.insert((generation, number), bounds)),
                 Err(error) => {
-                    self.cluster_folder(bucket, false).await?;
+                    self.cluster_folder(bucket, may_create).await?;
                     outcome = Err(error.into());
                 }
             }
@@ -284,7 +286,7 @@ impl Tiers {
 
         for generation in garbage.generations {
             if let Err(round_error) = self.discard(bucket, cluster, sweeper, generation).await {
-                self.cluster_folder(bucket, false).await?;
+                self.cluster_folder(bucket, may_create).await?;
                 outcome = Err(round_error);
             }
         }

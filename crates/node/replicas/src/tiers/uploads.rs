@@ -301,7 +301,8 @@ impl Tiers {
 
         // Check the marker again: if the bucket is a directory that was unmounted meanwhile, the objects went to the wrong place.
         if let Some(bucket) = self.replicas.downloads.bucket() {
-            self.cluster_folder(bucket, false).await?;
+            let may_create = false;
+            self.cluster_folder(bucket, may_create).await?;
         }
 
         self.commit(

@@ -161,6 +161,7 @@ impl Names {
         path.parent().map_or(Ok(()), |parent| self.check_dir(parent))
     }
 
+    /// Applies a creation, removal or rename to the current names, and remembers it as not yet synced.
     pub fn apply(&mut self, name_change: NameChange) {
         change(&mut self.now, &name_change);
         // Unsynced changes inside a directory are moved or deleted with it.
@@ -201,6 +202,7 @@ impl Names {
         }
     }
 
+    /// Lists the files and directories directly inside `dir`.
     pub fn children(&self, dir: &Path) -> Vec<DirEntry> {
         let inside = inside(dir);
         let start = inside.as_encoded_bytes();

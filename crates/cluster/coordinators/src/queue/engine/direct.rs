@@ -83,22 +83,23 @@ impl Queue {
         }
     }
 
-    /// Releases the records among `offsets` that `holder` has. If `counts` is false, their last delivery is not counted.
-    pub fn put_back(&mut self, holder: &Holder, offsets: Range<Offset>, counts: bool) {
+    /// Makes the records among `offsets` that `holder` has acquired available again. With `counts_as_delivery`, their last delivery is
+    /// stored as failed. Otherwise it is taken off their delivery count.
+    pub fn put_back(&mut self, holder: &Holder, offsets: Range<Offset>, counts_as_delivery: bool) {
+        // A run is a range of consecutive records in the same state.
         let held = self.open.since(offsets.start).take_while(|run| run.offsets.start < offsets.end);
         let held = held
             .filter(|run| holds(holder, run))
             .map(|run| run.offsets.start.max(offsets.start)..run.offsets.end.min(offsets.end));
         for offsets in held.collect::<Vec<_>>() {
             for run in self.open.take(&offsets) {
-                if counts {
+                let deliveries = if counts_as_delivery {
                     self.record(run.offsets.clone(), Progress::Failed(run.deliveries, None));
-                }
-                self.open.put(Run {
-                    phase: Phase::Ready,
-                    deliveries: run.deliveries - i16::from(!counts),
-                    ..run
-                });
+                    run.deliveries
+                } else {
+                    run.deliveries - 1
+                };
+                self.open.put(Run { phase: Phase::Ready, deliveries, ..run });
             }
         }
     }

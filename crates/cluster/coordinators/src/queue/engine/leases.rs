@@ -19,7 +19,8 @@ impl Queue {
     /// The record that the driver has to lease or skip next, if the log has one there.
     #[must_use]
     pub fn candidate(&self, rules: &Rules) -> Option<Offset> {
-        let next = self.next(Offset::ZERO, &Allowance::new(1, true), rules)?;
+        let is_strict = true;
+        let next = self.next(Offset::ZERO, &Allowance::new(1, is_strict), rules)?;
         Some(self.lines.unread.first().map_or(next, |unread| next.min(*unread)))
     }
 
@@ -53,7 +54,9 @@ impl Queue {
 
         let phase = Phase::Held { by: lease.holder.clone(), until: lease.until };
         let run = Run { offsets, deliveries: failed.saturating_add(1), phase };
-        if let Some(next) = self.lines.after(offset).filter(|_| lets_next_follow(&run)) {
+        if lets_next_follow(&run)
+            && let Some(next) = self.lines.after(offset)
+        {
             self.unblock(next);
         }
 
