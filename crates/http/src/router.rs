@@ -71,11 +71,10 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
         router = router.route(prefix, get(Redirect::temporary(&format!("{prefix}/"))));
     }
 
-    let unknown = Code::NotFound.says(match is_own {
-        true => format!("There is no such route. {prefix}/api/v1/openapi.json lists them."),
-        false => {
-            "This port serves only routes below /api. The console has a port of its own.".to_owned()
-        }
+    let unknown = Code::NotFound.says(if is_own {
+        format!("There is no such route. {prefix}/api/v1/openapi.json lists them.")
+    } else {
+        "This port serves only routes below /api. The console has a port of its own.".to_owned()
     });
 
     let app_for_method = app.clone();
@@ -163,9 +162,10 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     }
 
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
-    let caller = match is_public || is_by_token || guard.is_open() {
-        true => guard.anonymous(peer.entrance.address),
-        false => app.logins.identify(app.gateway.guard(), &head.headers, peer).await?,
+    let caller = if is_public || is_by_token || guard.is_open() {
+        guard.anonymous(peer.entrance.address)
+    } else {
+        app.logins.identify(app.gateway.guard(), &head.headers, peer).await?
     };
 
     if caller.is_user()
@@ -210,7 +210,8 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         let app = call.app.clone();
         let _held = (slot, room);
         let outcome = handle(&route, call, body).await;
-        app.gateway.surveyor().note_change(false);
+        let is_urgent = false;
+        app.gateway.surveyor().note_change(is_urgent);
         let _ = sender.send(outcome);
     });
     outcome.await.map_err(|_| internal("the request ended without an answer"))?

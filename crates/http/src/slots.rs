@@ -36,7 +36,9 @@ impl Slots {
     /// Waits until `amount` is available, both for the user and in total, and reserves it. Safe to cancel.
     pub async fn take(&self, user: Option<&Arc<str>>, amount: u32) -> Slot {
         let mut slot = Slot { permit: None, share: None };
-        while let Some(user) = user.filter(|_| slot.share.is_none()) {
+        while let Some(user) = user
+            && slot.share.is_none()
+        {
             let returned = pin!(self.returned.notified());
             match self.users.take_at_least_once(user, amount as usize, self.shared) {
                 Some(portion) => slot.share = Some((portion, self.returned.clone())),

@@ -11,6 +11,8 @@ use crate::api::{
 use crate::response::{BINARY, JSON};
 use crate::routes::{Need, Route, Routes, route};
 
+/// The table of the API's routes, including those that `more` contributes. Each has its method and path, the permission that it needs, its
+/// handler and its summary.
 #[rustfmt::skip]
 pub(crate) fn all(more: &[Routes]) -> Vec<Route> {
     use Action::{Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};

@@ -63,8 +63,9 @@ async fn serve(
 fn answer(waiting: &WaitingNode, path: &str, headers: &HeaderMap) -> Response {
     let config = waiting.config().http();
     let mut problems = waiting.condition().problems;
-    if !waiting.guard().is_open() || origin::check(headers, &config.allowed_origins, true).is_err()
-    {
+    // Only a node that requires no authentication tells the details, and only to an allowed origin.
+    let is_open = waiting.guard().is_open();
+    if !is_open || origin::check(headers, &config.allowed_origins, is_open).is_err() {
         let summary = "This node waits for its cluster. Its log says for whom.";
         problems = problems
             .into_iter()

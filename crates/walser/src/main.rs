@@ -30,6 +30,7 @@ fn main() -> ExitCode {
     }
 }
 
+/// Sets up logging, with a default level that depends on the command, and runs the command.
 fn run(cli: Cli) -> Result<(), Failure> {
     let default_level = match &cli.verb {
         Verb::Start(_) => "info",

@@ -119,11 +119,12 @@ pub(crate) struct EscapingWriter<'a> {
 
 impl Write for EscapingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        match self.is_terminal {
-            true => self.out.write_all(
+        if self.is_terminal {
+            self.out.write_all(
                 forms::text::harmless_lines(&String::from_utf8_lossy(bytes)).as_bytes(),
-            )?,
-            false => self.out.write_all(bytes)?,
+            )?;
+        } else {
+            self.out.write_all(bytes)?;
         }
         Ok(bytes.len())
     }

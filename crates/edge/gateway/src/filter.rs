@@ -64,7 +64,8 @@ impl Filter {
         if text.trim().is_empty() {
             Ok(Filter::Constant(Value::Boolean(true)))
         } else {
-            parse::sql(text, true)
+            let is_jms = true;
+            parse::sql(text, is_jms)
         }
     }
 
@@ -78,7 +79,8 @@ impl Filter {
             return Ok(Filter::Constant(Value::Boolean(true)));
         }
         if *kind == SQL {
-            return parse::sql(expression, false);
+            let is_jms = false;
+            return parse::sql(expression, is_jms);
         }
 
         let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());

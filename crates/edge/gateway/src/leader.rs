@@ -48,9 +48,12 @@ impl Leader {
         Leader { tenures: Tenures::new(node.clone()), node, replicas, drivers }
     }
 
-    /// Serves the gateway's own requests.
+    /// Registers a handler in `services` for each type of request that gateways send to this node, such as appends and reads.
     pub(crate) fn serve(self: &Arc<Leader>, services: &Services) {
-        services.add(self, |leader, request| async move { leader.perform_as(None, request).await });
+        services.add(self, |leader, request| async move {
+            let owner = None;
+            leader.perform_as(owner, request).await
+        });
         services.add(self, Leader::read);
         services.add(self, Leader::end_of_epoch);
         services.add(self, Leader::await_metadata);
@@ -85,18 +88,22 @@ impl Leader {
         match request {
             Request::Owned { owner, task } => self.perform_as(Some(owner), *task),
             Request::Append { place, batch, is_delayed } => {
+                let is_transactional = false;
                 // Release 4ae1dc5 knows no reply with a time.
-                let appending = self.append(place, None, batch, is_delayed, false);
+                let appending = self.append(place, None, batch, is_delayed, is_transactional);
                 appending.map_ok(|stored| Response { timestamp: None, ..stored }).boxed()
             }
             Request::Store { place, topic, batch, is_delayed } => {
-                self.append(place, Some(topic), batch, is_delayed, false).boxed()
+                let is_transactional = false;
+                self.append(place, Some(topic), batch, is_delayed, is_transactional).boxed()
             }
             Request::Prepare { place, batch, check_after_ms } => {
-                self.prepare(place, batch, check_after_ms, false).boxed()
+                let is_repeated = false;
+                self.prepare(place, batch, check_after_ms, is_repeated).boxed()
             }
             Request::PrepareAgain { place, batch, check_after_ms } => {
-                self.prepare(place, batch, check_after_ms, true).boxed()
+                let is_repeated = true;
+                self.prepare(place, batch, check_after_ms, is_repeated).boxed()
             }
             Request::End { place, offset, message_id, commits } => {
                 self.end(place, offset, ExpectedMessage { id: message_id, owner }, commits).boxed()

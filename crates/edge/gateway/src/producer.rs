@@ -138,7 +138,8 @@ impl Producer {
         deadlines: RequestDeadlines,
     ) -> impl Future<Output = Result<Response>> {
         let (topic, partition) = place;
-        self.append_as(topic, partition, batch, is_delayed, deadlines, false)
+        let is_sure = false;
+        self.append_as(topic, partition, batch, is_delayed, deadlines, is_sure)
     }
 
     /// Appends like [`Producer::append`], and guarantees that a refused batch is not stored.
@@ -153,7 +154,8 @@ impl Producer {
     ) -> impl Future<Output = Result<Response>> {
         let (topic, partition) = place;
         let (batch, is_delayed) = batch;
-        self.append_as(topic, partition, batch, is_delayed, deadlines, true)
+        let is_sure = true;
+        self.append_as(topic, partition, batch, is_delayed, deadlines, is_sure)
     }
 
     /// Sends a batch directly if it cannot be joined and its partition is idle. Otherwise queues it, and waits for the outcome.

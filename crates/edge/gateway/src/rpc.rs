@@ -133,7 +133,8 @@ impl<R: Reply> AnyReply for R {
 pub(crate) fn typed<R: Reply>(outcome: Outcome) -> Result<R> {
     match (outcome? as Box<dyn Any>).downcast() {
         Ok(reply) => Ok(*reply),
-        Err(other) => R::of_older_node().filter(|_| other.is::<Response>()).ok_or_else(incomplete),
+        Err(other) if other.is::<Response>() => R::of_older_node().ok_or_else(incomplete),
+        Err(_) => Err(incomplete()),
     }
 }
 

@@ -151,9 +151,10 @@ async fn run(surveyor: Arc<Surveyor>) {
             last.size.max(seen.topic_count()) <= SMALL
                 && seen.topics().map(|it| it.partitions.len()).sum::<usize>() <= SMALL
         };
-        let is_due = match is_wanted {
-            true => age >= age_max(&last) || last.taken <= times.changed,
-            false => age >= age_max(&last).max(PERIOD) && (is_watched || is_small()),
+        let is_due = if is_wanted {
+            age >= age_max(&last) || last.taken <= times.changed
+        } else {
+            age >= age_max(&last).max(PERIOD) && (is_watched || is_small())
         };
         if is_due {
             renew(&surveyor, now, last, &mut ledger).await;

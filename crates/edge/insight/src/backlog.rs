@@ -42,8 +42,8 @@ pub struct ViewQuery {
 pub async fn list(agent: &Agent, query: ViewQuery) -> Result<Listing<Backlog>> {
     let page = page(query.offset, query.limit)?;
     let text = query.q.to_lowercase();
-    let is_known = query.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
-    Kind::Invalid.unless(is_known, format_args!("The kinds are {}.", KINDS.join(", ")))?;
+    let is_valid_kind = query.kind.as_deref().is_none_or(|it| KINDS.contains(&it));
+    Kind::Invalid.unless(is_valid_kind, format_args!("The kinds are {}.", KINDS.join(", ")))?;
 
     let (answers, survey) =
         tokio::join!(ask_all(agent, &NodeRequest::Readers), agent.gateway().surveyor().survey());

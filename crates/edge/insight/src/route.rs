@@ -25,6 +25,7 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     topics.retain(|(name, _)| agent.may(Action::Describe, Resource::topic(name)));
 
     let is_for_queue = matches!(&*question.protocol, "amqp" | "stomp");
+    // The limit on the readers that are reported for one message also bounds the topics that are examined.
     let asking = Vec::from_iter(
         topics
             .into_iter()
@@ -35,13 +36,15 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     let answers: Vec<_> = stream::iter(asking).buffered(AT_ONCE).collect().await;
     for (topic_steps, silent_nodes) in answers {
         for step in topic_steps {
-            let is_same = |known: &&mut Step| {
-                known.gets && known.kind == step.kind && known.name == step.name
+            // A step's `gets` says whether its topic or reader would get the message.
+            let delivers_to_same_target = |earlier: &&mut Step| {
+                earlier.gets && earlier.kind == step.kind && earlier.name == step.name
             };
-            match steps.iter_mut().find(is_same) {
-                // The protocol has given the better reason, unless the reader refuses.
+            match steps.iter_mut().find(delivers_to_same_target) {
+                // Both steps deliver, so the earlier one stays: the protocol's reason is the better one.
                 Some(_) if step.gets => {}
-                Some(known) => *known = step,
+                // The target would not take the message after all, which overrules the earlier step.
+                Some(earlier) => *earlier = step,
                 None => steps.push(step),
             }
         }
@@ -50,7 +53,8 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
 
     missing.sort_unstable();
     missing.dedup();
-    Ok(Listing::of(agent, steps, 0..usize::MAX, missing))
+    let all_steps = 0..usize::MAX;
+    Ok(Listing::of(agent, steps, all_steps, missing))
 }
 
 /// The steps for one topic: whether it would store a message with this key, and which readers would get it.

@@ -64,7 +64,8 @@ impl Backlog {
         unsent: Option<UnsentBytes>,
     ) -> bool {
         let (budget, protocol) = of;
-        self.must_close(context, budget, protocol, unsent, false)
+        let may_be_busy = false;
+        self.must_close(context, budget, protocol, unsent, may_be_busy)
     }
 
     /// Like [`Backlog::is_in_the_way`]. With `may_be_busy`, the client is a worker of a queue and may stall for longer.

@@ -132,7 +132,8 @@ pub fn text<'a>(record: &Record<'a>, name: &str) -> Option<&'a str> {
 /// `all_keys`, since most Kafka producers ask for no order.
 #[must_use]
 pub fn message_group<'a>(record: &Record<'a>, all_keys: bool) -> Option<&'a [u8]> {
-    record.key.filter(|_| all_keys || text(record, ID_HEADER).is_some())
+    let key = record.key?;
+    (all_keys || text(record, ID_HEADER).is_some()).then_some(key)
 }
 
 /// Whether a header means something to the broker or to one of its protocols. A client's own header must not pose as one.

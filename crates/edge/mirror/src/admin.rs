@@ -26,6 +26,7 @@ use crate::status::{Status, restore_advice};
 impl AdminRequest for MirrorRequest {
     const NAME: &'static str = "mirror";
 
+    /// Performs a request about mirrors for `agent`, and returns the outcome as JSON.
     async fn handle(self, agent: Agent) -> Vec<u8> {
         let mirrors = MirrorAdmin::new(agent);
         match self {
@@ -327,9 +328,10 @@ impl MirrorAdmin {
             choice.topics.extend_from_slice(&mirror.choice.topics);
             // Keep only the exclusions that all mirrors share. So a topic that one mirror left to another is mirrored back too, and so is
             // a group that moved early.
-            match topics.is_empty() {
-                true => choice.excluded.clone_from(&mirror.choice.excluded),
-                false => choice.excluded.retain(|it| mirror.choice.excluded.contains(it)),
+            if topics.is_empty() {
+                choice.excluded.clone_from(&mirror.choice.excluded);
+            } else {
+                choice.excluded.retain(|it| mirror.choice.excluded.contains(it));
             }
 
             choice.groups.extend_from_slice(&mirror.choice.groups);

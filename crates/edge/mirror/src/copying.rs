@@ -112,11 +112,10 @@ impl Copier {
             };
             for (led, _) in topic.mirrored().filter(|it| it.1.is_read_only()) {
                 let key = (led.topic, led.partition);
-                let Some(partition) =
-                    here.partition(led.partition).ok().filter(|_| !self.busy.contains(&key))
-                else {
+                let Ok(partition) = here.partition(led.partition) else { continue };
+                if self.busy.contains(&key) {
                     continue;
-                };
+                }
 
                 let lane = match known.remove(&key) {
                     Some(lane) if lane.is_current() => lane,

@@ -150,7 +150,8 @@ async fn work(
             if mirror.stage == Stage::Promoting && is_whole && promotion::is_sealed(&round) {
                 return promotion::release(&round, cache).await;
             }
-            problems.extend(groups::follow(&round, cache, false).await.problems);
+            let is_last = false;
+            problems.extend(groups::follow(&round, cache, is_last).await.problems);
             problems
         }
         (_, Part::Rules) => rules::follow(&round).await.unwrap_or_else(|it| vec![it]),

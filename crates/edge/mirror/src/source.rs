@@ -36,14 +36,15 @@ pub(crate) struct Source {
     file: Arc<ClientFile>,
 }
 
-/// Whether a mirror or a source can have this name.
+/// Fails unless a mirror or a source can have this name.
 pub(crate) fn check_name(name: &str) -> Result<(), String> {
     let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"_-".contains(&it));
-    match is_plain && (1..=NAME_BYTES_MAX).contains(&name.len()) {
-        true => Ok(()),
-        false => Err(format!(
+    if is_plain && (1..=NAME_BYTES_MAX).contains(&name.len()) {
+        Ok(())
+    } else {
+        Err(format!(
             "The name of a mirror or a source has 1 to {NAME_BYTES_MAX} ASCII letters, digits, '_' and '-'."
-        )),
+        ))
     }
 }
 

@@ -282,6 +282,7 @@ impl Inspect for Mirrors {
         lasting.map(|((name, _), _)| name.clone()).collect()
     }
 
+    /// Reports each mirrored partition that this node leads as a reader, whose backlog is the lag behind the source.
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         let image = self.node().image();
         let mut readers = Vec::new();
@@ -296,7 +297,8 @@ impl Inspect for Mirrors {
                             && progress.lag(end) == Some(0);
                         reader.backlog.waiting =
                             progress.lag(end).filter(|it| *it > 0 || is_current);
-                        reader.backlog.oldest = progress.complete_until().filter(|_| !is_current);
+                        reader.backlog.oldest =
+                            if is_current { None } else { progress.complete_until() };
                         reader.backlog.consumers = Some((mirror.stage != Stage::Paused).into());
                         reader
                     },

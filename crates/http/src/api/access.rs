@@ -186,6 +186,7 @@ pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
     apply(&call, changes).await
 }
 
+/// Lists all ACLs.
 pub(crate) async fn acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
     let policy = call.gateway().guard().policy();
     let acls = policy.acls().iter().map(|rule| Acl {
@@ -240,6 +241,7 @@ pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Js
     Ok(Json(Decision { allowed: decision.is_allowed(), reason: decision.to_string() }))
 }
 
+/// Lists all quotas, with an item for each entity and kind.
 pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
     let policy = call.gateway().guard().policy();
     let text =

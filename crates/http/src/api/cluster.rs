@@ -129,6 +129,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
     }))
 }
 
+/// Lists the nodes, each with its role in the quorum, and with its partition counts and disks from the latest survey of the cluster.
 pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     let survey = call.gateway().surveyor().survey().await;
     let image = call.gateway().image();

@@ -160,7 +160,7 @@ fn as_text(events: Events) -> String {
     for (event, id) in events {
         let (name, data) = parts(event);
         // Records have no name, so that they reach `onmessage`.
-        let name = Some(name).filter(|_| name != "record");
+        let name = (name != "record").then_some(name);
         text.reserve(data.len() + 64);
         for (field, value) in [("event", name), ("id", id.as_deref()), ("data", Some(&data))] {
             if let Some(value) = value {

@@ -296,11 +296,13 @@ async fn append(call: &Call, drafts: Vec<Draft>) -> Result<Vec<Result<Stored>>> 
             let has_one_time =
                 is_append_time || batch.first().is_some_and(|it| it.1.timestamp.is_none());
             for (delta, (at, draft)) in (0..).zip(batch) {
-                let own = draft.timestamp.filter(|_| !is_append_time);
+                let given_time = if is_append_time { None } else { draft.timestamp };
                 let stored = done.as_ref().map_err(|it| it.clone().into()).map(|done| Stored {
                     partition,
                     offset: done.offset + delta,
-                    timestamp: own.or(done.timestamp.filter(|_| has_one_time)).unwrap_or(now),
+                    timestamp: given_time
+                        .or(done.timestamp.filter(|_| has_one_time))
+                        .unwrap_or(now),
                 });
                 outcomes.push((at, stored));
             }
@@ -331,14 +333,16 @@ fn split_into_batches(
         let partition = draft.partition.unwrap_or_else(by_key);
         let size = size_max(&draft);
         topic.partition(partition).ok_or_else(|| no_such("partition", partition))?;
-        if draft.timestamp.is_some_and(|it| it < -i64::from(draft.is_copy)) {
+        // A record that was copied from a log may have -1, which stands for no timestamp.
+        let timestamp_min = if draft.is_copy { -1 } else { 0 };
+        if draft.timestamp.is_some_and(|it| it < timestamp_min) {
             return Err(invalid("A timestamp cannot be negative."));
         }
 
         let (batches, filled) = by_partition.entry(partition).or_default();
-        match batches.last_mut().filter(|_| *filled + size <= bytes_max) {
-            Some(batch) => batch.push((at, draft)),
-            None => {
+        match batches.last_mut() {
+            Some(batch) if *filled + size <= bytes_max => batch.push((at, draft)),
+            _ => {
                 batches.push(vec![(at, draft)]);
                 *filled = BATCH_OVERHEAD;
             }

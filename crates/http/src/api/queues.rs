@@ -55,7 +55,7 @@ pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
     let name = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
     let name = name.unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
     let may_read = call.may(Action::Read, Resource::topic(&name));
-    let topic = call.topic_named(&name).ok().filter(|_| may_read);
+    let topic = if may_read { call.topic_named(&name).ok() } else { None };
     let (dead, has_all) = match &topic {
         Some(topic) => Box::pin(letters::count_by_source(&call, topic, &group.id)).await?,
         None => (Default::default(), true),

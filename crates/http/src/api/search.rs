@@ -114,7 +114,8 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let filter = Filter::All(id.into_iter().chain([filter]).collect());
     let filter = Arc::new(Selector { filter, decoder: call.decoder() });
     let key = || wanted.key.clone().or(wanted.message_key.clone()).map(|key| Term::Key(key.into()));
-    let indexed = wanted.id.clone().map(Term::Id).or_else(key).filter(|_| source.has_key_index());
+    let term = wanted.id.clone().map(Term::Id).or_else(key);
+    let indexed = if term.is_some() && source.has_key_index() { term } else { None };
 
     let limit = page::limit(wanted.limit, 50)?;
     let is_backward = origin == Origin::Lookup(END);

@@ -104,9 +104,12 @@ async fn node_settings(call: &Call, node: NodeId) -> Result<Vec<Setting>> {
     let result = call.agent.node_settings(node).await?;
     let settings = result.configs.into_iter().map(|it| {
         // What cannot be changed here is compared with Walser's default.
-        let applies = |source| match it.read_only {
-            true => source == Source::Default.kafka_number(),
-            false => source != Source::DynamicBroker.kafka_number(),
+        let applies = |source| {
+            if it.read_only {
+                source == Source::Default.kafka_number()
+            } else {
+                source != Source::DynamicBroker.kafka_number()
+            }
         };
         Setting {
             name: it.name.to_string(),
@@ -161,8 +164,11 @@ pub(crate) async fn change(
             )));
         };
 
-        let after =
-            value.as_deref().or(old.default.as_deref()).filter(|_| !old.secret).map(str::trim);
+        let after = if old.secret {
+            None
+        } else {
+            value.as_deref().or(old.default.as_deref()).map(str::trim)
+        };
         let warning =
             after.and_then(|after| warning(name, old.value.as_deref().unwrap_or_default(), after));
         changes.push(SettingChange {

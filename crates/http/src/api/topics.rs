@@ -195,6 +195,7 @@ pub(crate) async fn partitions(
     page.map(Json)
 }
 
+/// Creates a topic, and answers 201 with its description.
 pub(crate) async fn create(call: Call, Json(new): Json<NewTopic>) -> Result<(StatusCode, Topic)> {
     let NewTopic { name, partitions, replication_factor, settings: configs } = new;
     let topic = call

@@ -43,8 +43,9 @@ impl Origin {
     }
 }
 
+/// Parses a decimal number without a sign.
 fn natural(text: &str) -> Option<i64> {
-    text.parse().ok().filter(|_| !text.starts_with(['+', '-']))
+    if text.starts_with(['+', '-']) { None } else { text.parse().ok() }
 }
 
 /// Parses a cursor such as `0:15,1:7` into an offset for each partition.

@@ -105,7 +105,9 @@ impl Search {
 
         let mut scans: Vec<_> = ranges.into_iter().map(scan).collect();
         // The first window is read whatever the budget says.
-        if let Some(first) = scans.last_mut().filter(|_| self.is_backward) {
+        if self.is_backward
+            && let Some(first) = scans.last_mut()
+        {
             first.window = 1;
         }
 
@@ -203,8 +205,9 @@ impl Search {
                 let headers: Vec<_> = headers.take(HEADERS_MAX).collect();
                 let view =
                     RecordView { partition, offset, timestamp, key, value, headers: &headers };
+                let is_backward = false;
                 // The page has the order of the search and a limit of its own, so the window keeps all matches.
-                let _ = window.add(&view, &filter, usize::MAX, false);
+                let _ = window.add(&view, &filter, usize::MAX, is_backward);
             }
             Ok(window)
         });
@@ -230,9 +233,10 @@ impl Search {
     ) -> Result<usize> {
         let Range { start, end } = scan.unread.clone();
         let is_backward = self.is_backward;
-        let (start, end) = match is_backward {
-            true => (start.max(end - scan.window), end),
-            false => (start, end.min(start.saturating_add(scan.window))),
+        let (start, end) = if is_backward {
+            (start.max(end - scan.window), end)
+        } else {
+            (start, end.min(start.saturating_add(scan.window)))
         };
 
         let mut window = Window::default();
@@ -264,17 +268,20 @@ impl Search {
         if !is_backward {
             scan.unread.start = next;
         } else if next >= end {
-            scan.unread.end =
-                window.found.back().filter(|_| window.is_full).map_or(start, |it| it.offset);
+            scan.unread.end = match window.found.back() {
+                Some(oldest) if window.is_full => oldest.offset,
+                _ => start,
+            };
         } else {
             // The newest part of the window is unread, so none of it counts.
             return Ok(0);
         }
 
         scanned.records += window.records;
-        scan.window = match window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
-            true => scan.window.saturating_mul(4),
-            false => (scan.window / 2).max(1),
+        scan.window = if window.bytes < WINDOW_BYTES && !window.is_full && !window.is_slow {
+            scan.window.saturating_mul(4)
+        } else {
+            (scan.window / 2).max(1)
         };
         scan.found = window.found;
         scan.reached = window.reached.or(scan.reached);
@@ -295,7 +302,9 @@ impl Window {
         self.records += 1;
         // An empty record takes time too.
         self.bytes += view.size().max(8);
-        self.reached = self.reached.filter(|_| is_backward).or(Some(view.timestamp));
+        if !is_backward || self.reached.is_none() {
+            self.reached = Some(view.timestamp);
+        }
 
         let Some(record) = filter.select(view) else { return ControlFlow::Continue(()) };
         self.cost += record.cost();

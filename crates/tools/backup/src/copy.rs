@@ -175,8 +175,9 @@ impl<'a> PartitionCopy<'a> {
     /// dropped. So is a log whose copy has lost an object.
     async fn review(&mut self) -> Result<(), BackupError> {
         if self.saved.manifest.is_none() {
+            let is_from_earlier_run = false;
             // An empty partition costs no request to the bucket.
-            let bounds = self.source.read(&self.saved, i64::MAX, false).await?;
+            let bounds = self.source.read(&self.saved, i64::MAX, is_from_earlier_run).await?;
             let Some(bounds) = bounds.filter(|it| it.start < it.end) else { return Ok(()) };
             self.saved.start = bounds.start;
         }
@@ -216,8 +217,10 @@ impl<'a> PartitionCopy<'a> {
         let manifest = self.folder.manifest(&name).await?;
         let entries = self.folder.entries(&manifest, self.saved.start).await?;
         self.bounds.extend(entries.iter().map(|it| (it.first, it.end)));
-        let is_whole = entries.iter().all(|it| self.stored.contains(&it.name));
-        let Some((first, last)) = entries.first().zip(entries.last()).filter(|_| is_whole) else {
+        if !entries.iter().all(|it| self.stored.contains(&it.name)) {
+            return Err(BucketError::Missing(name));
+        }
+        let Some((first, last)) = entries.first().zip(entries.last()) else {
             return Err(BucketError::Missing(name));
         };
 

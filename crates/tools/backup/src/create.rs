@@ -390,9 +390,10 @@ impl Run<'_> {
     /// Makes the entry of a partition that is not selected: no records, but its end offset. A restore needs that, because the committed
     /// offsets of groups must not lie beyond the end of the log.
     async fn without_records(&self, saved: SavedPartition, moment: &Moment) -> SavedPartition {
+        let is_from_earlier_run = false;
         let end = match moment.offsets.get(&saved.key()) {
             Some(offsets) => offsets.end,
-            None => match self.source.read(&saved, i64::MAX, false).await {
+            None => match self.source.read(&saved, i64::MAX, is_from_earlier_run).await {
                 Ok(bounds) => bounds.map_or(0, |it| it.end),
                 Err(error) => return SavedPartition { failure: Some(error.to_string()), ..saved },
             },
@@ -409,12 +410,13 @@ impl Run<'_> {
                 if moment.image.is_restoring(topic.id) {
                     self.failures.insert(key, RESTORING.to_owned());
                 }
-                partitions.push(match self.options.selection.has(&topic.name) {
-                    true => SavedPartition {
+                partitions.push(if self.options.selection.has(&topic.name) {
+                    SavedPartition {
                         failure: self.failures.remove(&key),
                         ..self.last_copy(topic, number)
-                    },
-                    false => self.without_records(empty(topic, number), &moment).await,
+                    }
+                } else {
+                    self.without_records(empty(topic, number), &moment).await
                 });
             }
         }

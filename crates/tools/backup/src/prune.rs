@@ -50,11 +50,13 @@ pub async fn prune(
     progress: &Progress,
 ) -> Result<PruneReport, BackupError> {
     if is_dry || Backup::ids(bucket).await?.is_empty() {
-        return run(env, bucket, keep, true).await;
+        // Nothing will be deleted, so no lock is needed.
+        let is_dry = true;
+        return run(env, bucket, keep, is_dry).await;
     }
 
     let lock = Lock::take(env, bucket, Purpose::Prune, progress).await?;
-    let outcome = lock.hold(run(env, bucket, keep, false)).await;
+    let outcome = lock.hold(run(env, bucket, keep, is_dry)).await;
     lock.release().await;
     outcome.ok_or_else(|| {
         BucketError::Failed("the lock cannot be renewed; run the command again".to_owned())
@@ -70,11 +72,14 @@ async fn run(
 ) -> Result<PruneReport, BackupError> {
     let mut backups = Vec::new();
     for id in Backup::ids(bucket).await? {
-        let backup = Backup::read(bucket, &id).await.map_err(|error| match error.is_loss() {
-            true => BackupError::Conflict(format!(
-                "{error}, so its objects are unknown; put it back, or delete it"
-            )),
-            false => error,
+        let backup = Backup::read(bucket, &id).await.map_err(|error| {
+            if error.is_loss() {
+                BackupError::Conflict(format!(
+                    "{error}, so its objects are unknown; put it back, or delete it"
+                ))
+            } else {
+                error
+            }
         })?;
         backups.push(Backup { metadata: String::new(), ..backup });
     }

@@ -185,7 +185,8 @@ impl<'a> Reader<'a> {
             epoch: last.leader_epoch,
             time: last.max_timestamp,
         };
-        self.open.iter().try_for_each(|(id, epoch)| markers.push(*id, *epoch, false))?;
+        let committed = false;
+        self.open.iter().try_for_each(|(id, epoch)| markers.push(*id, *epoch, committed))?;
         if markers.next.0 <= offsets.end {
             return Ok(markers.bytes.into());
         }

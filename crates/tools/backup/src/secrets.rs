@@ -67,6 +67,7 @@ impl Encryption {
         Ok(())
     }
 
+    /// Derives the AES-256-GCM key from `password` with PBKDF2. Fails if the stored number of rounds is out of range.
     fn key(&self, password: &str) -> Result<LessSafeKey, BackupError> {
         let rounds = NonZeroU32::new(self.rounds).filter(|it| it.get() <= ROUNDS_MAX);
         let rounds = rounds.ok_or_else(|| malformed("the backup's encryption is not valid"))?;

@@ -122,7 +122,8 @@ impl Ledger {
             configs,
             ..NewTopic::default()
         };
-        match Admin::new(cluster).create_topic(&topic, false).await {
+        let validate_only = false;
+        match Admin::new(cluster).create_topic(&topic, validate_only).await {
             Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => Err(error.into()),
             // Waits until the node that answers knows the topic.
             _ => Ok(cluster.topic_or_create(LEDGER).await.map(drop)?),

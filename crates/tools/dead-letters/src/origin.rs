@@ -63,7 +63,8 @@ impl DeadLetter {
     pub(crate) fn proven(&self, source: Source, is_forgeable: bool) -> Option<ConsumedRecord> {
         match source {
             Source::NeverHad => None,
-            Source::Unknown => self.copy().filter(|_| !is_forgeable),
+            Source::Unknown if is_forgeable => None,
+            Source::Unknown => self.copy(),
             Source::Has(mut record) => {
                 let Some(copy) = self.copy() else { return Some(record) };
                 if copy.value.as_deref().unwrap_or_default()

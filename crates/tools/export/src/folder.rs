@@ -288,6 +288,7 @@ enum Name {
 }
 
 impl Name {
+    /// Parses the name of a data file, or of a bookmark (an empty file whose name stores a cursor). `None` for any other name.
     fn of(name: &str) -> Option<Name> {
         Some(match name.split('.').collect::<Vec<_>>()[..] {
             [first, next, check, topic, "empty"] => Name::Bookmark(

@@ -56,6 +56,7 @@ struct DiskThrottle {
 }
 
 impl Lanes {
+    /// Starts the lanes: the threads that write files into `folder`, each with its own queue of jobs. They share one limit on queued bytes.
     pub(crate) fn start(folder: &Arc<Folder>) -> Result<Lanes, ExportError> {
         let room = Arc::new(Semaphore::new(QUEUED_BYTES_MAX));
         let queues = vec![];
@@ -181,6 +182,7 @@ impl Lane {
         Ok(self.written)
     }
 
+    /// Performs one file operation for a partition: appends a chunk to its open file, completes that file, or writes or removes a bookmark.
     fn work(&mut self, partition: usize, job: Job) -> io::Result<()> {
         let Folder { disk, format, .. } = &*self.folder;
         let path = self.folder.open_file(partition);

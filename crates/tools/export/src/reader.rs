@@ -113,7 +113,7 @@ impl Reader {
             let starts = starts.map(|(((wanted, first), end), newest_ms)| {
                 let next = first.max(offset_of(end).min(*wanted));
                 // This epoch ends at `next` or later, unless the log is cut.
-                let epoch = end.leader_epoch.filter(|_| next > 0).map(|it| it.0);
+                let epoch = if next > 0 { end.leader_epoch.map(|it| it.0) } else { None };
                 Cursor { epoch, ..Cursor::at(next, newest_ms, id) }
             });
             reader.sink.folder.begin(&starts.collect::<Vec<_>>())?;
@@ -206,7 +206,9 @@ impl Reader {
             let before = self.sink.progress.offsets;
             let stepped = self.step(schemas).await;
             let has_moved = self.sink.progress.offsets > before || !self.pause().is_zero();
-            failure = failure.filter(|_| !has_moved);
+            if has_moved {
+                failure = None;
+            }
             match stepped {
                 Err(error) if error.is_retriable() => {
                     if next_warning.has_passed() {
@@ -369,7 +371,8 @@ impl Reader {
                 let cursor = self.sink.parts[index].cursor;
                 let state = &mut self.states[index];
                 state.is_compared &= state.node.replace(node) == Some(node);
-                let last_exported = cursor.last.filter(|_| !state.is_compared).map(|it| it.0);
+                let last_exported =
+                    if state.is_compared { None } else { cursor.last.map(|(offset, _)| offset) };
                 state.is_comparing = !state.is_compared;
 
                 match cursor.epoch {

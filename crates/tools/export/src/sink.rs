@@ -71,6 +71,7 @@ pub(crate) struct Sink {
 }
 
 impl Sink {
+    /// Locks the output directory, and starts the threads that write to it. The sink has no partitions until [`Sink::grow`] adds them.
     pub(crate) fn open(env: &Env, options: &Options) -> Result<Sink, ExportError> {
         let folder = Arc::new(Folder::lock(&env.disk, options)?);
         Ok(Sink {
@@ -165,10 +166,14 @@ impl Sink {
         batch.check_crc().map_err(|error| self.damaged(partition, &error))?;
         let section = batch.uncompressed_records(BATCH_BYTES_MAX);
         let section = section.map_err(|error| self.damaged(partition, &error))?;
+        if batch.header.attributes.is_control() {
+            return Ok(None);
+        }
+
         let delta = offset.saturating_sub(batch.header.base_offset.0);
         let found =
             batch.records(&section).flatten().find(|it| i64::from(it.offset_delta) == delta);
-        Ok(found.filter(|_| !batch.header.attributes.is_control()).map(|it| checksum(&batch, &it)))
+        Ok(found.map(|it| checksum(&batch, &it)))
     }
 
     /// Drops the open files, which can hold records that the log has lost. Returns the names of the files that reach beyond the
@@ -209,7 +214,8 @@ impl Sink {
                 self.decoder.prepare(&marks, schemas, now).await?;
                 decoded = self.decoder.decode(&marks);
                 if part.file.as_ref().is_some_and(|it| it.layout.generation < decoded.generation) {
-                    self.flush(partition, true).await?;
+                    let completes_file = true;
+                    self.flush(partition, completes_file).await?;
                 }
             }
 
@@ -222,7 +228,8 @@ impl Sink {
                 self.flush(partition, is_file_full).await?;
             } else if self.buffered > BUFFERED_BYTES_MAX {
                 let largest = (0..self.parts.len()).max_by_key(|it| self.parts[*it].buffered());
-                self.flush(largest.unwrap_or(partition), false).await?;
+                let completes_file = false;
+                self.flush(largest.unwrap_or(partition), completes_file).await?;
             }
             last = Some((offset, record));
         }
@@ -259,11 +266,12 @@ impl Sink {
             decoded.widen(&file.layout);
         }
 
+        let keeps_value = self.options.keeps_bytes || !decoded.replaces_value;
         let row = Row {
             offset,
             timestamp: Some(timestamp).filter(|it| (0..=TIMESTAMP_MAX).contains(it)),
             key: record.key,
-            value: record.value.filter(|_| self.options.keeps_bytes || !decoded.replaces_value),
+            value: if keeps_value { record.value } else { None },
             headers: record.headers,
             error: decoded.error.as_deref(),
             cells: &decoded.cells,
@@ -329,7 +337,8 @@ impl Sink {
         for partition in 0..self.parts.len() {
             let PartitionOutput { moved, cursor, end, .. } = self.parts[partition];
             if moved.is_some_and(|since| now.saturating_sub(since) >= age || cursor.next >= end) {
-                self.flush(partition, true).await?;
+                let completes_file = true;
+                self.flush(partition, completes_file).await?;
             }
         }
         self.lanes.check()

@@ -68,9 +68,8 @@ impl Address {
 
         let hosts = hosts(&settings, variable("PGPORT").as_deref())?;
         let is_local = hosts.iter().all(|(host, _)| is_loopback(host));
-        let server = |(host, port): (&str, u16)| match host.contains(':') {
-            true => format!("[{host}]:{port}"),
-            false => format!("{host}:{port}"),
+        let server = |(host, port): (&str, u16)| {
+            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
         };
         Ok(Address {
             config: config(&settings)?,

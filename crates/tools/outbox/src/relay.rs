@@ -154,7 +154,8 @@ impl Relay<'_> {
                 });
                 !batch.rows.is_empty()
             });
-            rounds.finish(inherited, &rows, true, Verdicts::default()).await?;
+            let is_repeated = true;
+            rounds.finish(inherited, &rows, is_repeated, Verdicts::default()).await?;
         }
 
         let mut troubled = Vec::<Arc<str>>::new();
@@ -175,7 +176,8 @@ impl Relay<'_> {
                 };
                 let (batches, verdicts) = rounds.planner.plan(producer, &rows, &topics);
                 rounds.queue.begin(&batches).await?;
-                troubled = rounds.finish(batches, &rows, false, verdicts).await?.troubled;
+                let is_repeated = false;
+                troubled = rounds.finish(batches, &rows, is_repeated, verdicts).await?.troubled;
                 if !troubled.is_empty() {
                     troubled.extend(earlier);
                 }

@@ -56,6 +56,8 @@ impl Database {
         self.transaction(self.count_rows()).await
     }
 
+    /// Counts the waiting, refused and blocked rows, up to a limit, and measures the age of the oldest waiting one. Also checks for a
+    /// relay's lock and for the trigger.
     async fn count_rows(&self) -> Result<Status, OutboxError> {
         let RelayTables { queue, round } = self.relay_tables().await?;
         let sql = format!(

@@ -56,6 +56,7 @@ pub(crate) struct Rest {
 }
 
 impl Rest {
+    /// Creates a client for the REST API of the registry that `access` describes. `option` names the source of the URL in error messages.
     pub(crate) fn new(
         env: &Env,
         option: &'static str,
@@ -235,9 +236,14 @@ fn split(url: &str) -> Option<(String, Option<String>)> {
     // Keys of cloud services have slashes, which people do not escape.
     let (login, rest) = rest.rsplit_once('@').map_or((None, rest), |(a, b)| (Some(a), b));
     let base = format!("{}://{}", scheme.to_lowercase(), rest.trim_end_matches('/'));
-    let parsed: Uri = base.parse().ok().filter(|_| !rest.contains([',', '?', '#']))?;
+    if rest.contains([',', '?', '#']) {
+        return None;
+    }
+    let parsed: Uri = base.parse().ok()?;
     let has_bad_port = parsed.port().is_none() && parsed.authority()?.as_str() != parsed.host()?;
-    web::address(&parsed).filter(|_| !has_bad_port && parsed.host() != Some(""))?;
+    if web::address(&parsed).is_none() || has_bad_port || parsed.host() == Some("") {
+        return None;
+    }
     Some((base, login.map(|it| percent_decode_str(it).decode_utf8_lossy().into_owned())))
 }
 

@@ -239,12 +239,12 @@ fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
         return Ok((ResourceKind::Topic, format!("{SCHEMAS}{subject}")));
     }
 
-    let (kind, name) = text
-        .split_once(':')
-        .filter(|_| {
-            ![broker::access::AMQP, NAMES, SUBJECTS, "@"].iter().any(|it| text.starts_with(it))
-        })
-        .unwrap_or(("topic", text));
+    let is_prefixed_topic =
+        [broker::access::AMQP, NAMES, SUBJECTS, "@"].iter().any(|it| text.starts_with(it));
+    let (kind, name) = match text.split_once(':') {
+        Some(parts) if !is_prefixed_topic => parts,
+        _ => ("topic", text),
+    };
 
     let kind = ResourceKind::named(kind).ok_or(
         "write a topic, group:NAME, transactional-id:NAME, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT",

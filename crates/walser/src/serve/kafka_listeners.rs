@@ -27,12 +27,14 @@ pub(super) struct NodeListener {
 }
 
 impl KafkaListeners {
+    /// Binds a socket for each configured Kafka listener, and notes which one is for traffic between nodes.
     pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Self, StartError> {
         let mut sockets = Vec::new();
         let mut addresses = Vec::new();
         for listener in &config.listeners {
             let failed = |error| cannot_listen(listener, &error);
-            let bound = listeners::bind::bind(env, &listener.host_and_port(), false).await;
+            let may_move_port = false;
+            let bound = listeners::bind::bind(env, &listener.host_and_port(), may_move_port).await;
             let (mut socket, _) = bound.map_err(failed)?;
             if has_default_host(config) {
                 socket = listeners::bind::on_both_loopbacks(env, socket).await;

@@ -22,8 +22,14 @@ use crate::output::Rows;
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
     match verb {
-        AclVerb::Allow(args) => add(&args, true).await,
-        AclVerb::Deny(args) => add(&args, false).await,
+        AclVerb::Allow(args) => {
+            let allows = true;
+            add(&args, allows).await
+        }
+        AclVerb::Deny(args) => {
+            let allows = false;
+            add(&args, allows).await
+        }
         AclVerb::Remove(args) => remove(&args).await,
         AclVerb::List(args) => list(&args).await,
         AclVerb::Test(args) => test(&args).await,
@@ -37,8 +43,8 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
     let mut acls = Vec::new();
     for (kind, name, is_prefix) in patterns(args)? {
         let name = name.as_str();
-        if let Some((kind, name, is_prefix)) =
-            purge_pattern(kind, name, is_prefix).filter(|_| args.no_purge)
+        if args.no_purge
+            && let Some((kind, name, is_prefix)) = purge_pattern(kind, name, is_prefix)
         {
             let principal = principal_of(&args.of.name);
             let host = args.host.as_deref().unwrap_or(WILDCARD).to_owned();
@@ -289,7 +295,8 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
     let cluster = args.cluster.then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
     let patterns = topics.chain(groups).chain(ids).chain(cluster).map(|(kind, text)| {
         // In a regular expression, stars and commas are ordinary.
-        match text.split_once('*').filter(|_| !text.starts_with(AMQP)) {
+        let around_star = if text.starts_with(AMQP) { None } else { text.split_once('*') };
+        match around_star {
             None | Some(("", "")) => Ok((kind, text.to_owned(), false)),
             Some((prefix, "")) => Ok((kind, prefix.to_owned(), true)),
             Some(_) => Err(Failure::usage(format!(
@@ -298,9 +305,12 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
         }
     });
 
-    let names = args.mqtt.iter().map(|it| match it.ends_with('*') {
-        true => Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #"))),
-        false => Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false)),
+    let names = args.mqtt.iter().map(|it| {
+        if it.ends_with('*') {
+            Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #")))
+        } else {
+            Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false))
+        }
     });
     let routed = of_queues(args);
     let subjects =

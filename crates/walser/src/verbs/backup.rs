@@ -33,6 +33,7 @@ const COLUMNS: &[&str] = &[
     "topics",
 ];
 
+/// Opens the bucket and runs a `walser backup` command on a runtime of its own. Meanwhile prints warnings about requests that are retried.
 pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
     let place = match verb {
         BackupVerb::Create(args) => &args.place,
@@ -88,6 +89,7 @@ fn report(format: OutputFormat, backup: &Backup, text: &str) -> Result<(), Failu
     Ok(output::report(format, &rows.json()[0], text)?)
 }
 
+/// Makes a backup of the selected topics and prints its summary. Fails afterwards if the backup is incomplete.
 async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     let topics = if args.topics.iter().any(|it| it == "*") { &[][..] } else { &args.topics };
     let options = Options {

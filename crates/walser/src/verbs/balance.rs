@@ -74,7 +74,8 @@ pub(super) async fn follow(
     let mut last_warning = None;
     loop {
         let begun = clock.monotonic();
-        let obstacle = match overview(remote, addresses, false).await {
+        let plans_rebalance = false;
+        let obstacle = match overview(remote, addresses, plans_rebalance).await {
             Ok(overview) if is_done(&overview).await => {
                 bar.finish_and_clear();
                 return Ok(overview);
@@ -94,12 +95,15 @@ pub(super) async fn follow(
                     running_count + planned_count,
                     output::size(bytes_left)
                 ));
-                if let Some(text) = obstacle.as_ref().filter(|_| obstacle != last_warning) {
+                if let Some(text) = &obstacle
+                    && obstacle != last_warning
+                {
                     bar.suspend(|| eprintln!("warning: {text}"));
                 }
 
                 last_warning.clone_from(&obstacle);
-                obstacle.filter(|_| !is_moving).map(|it| {
+                let blocker = if is_moving { None } else { obstacle };
+                blocker.map(|it| {
                     Failure::failed(format!("{it} The cluster goes on by itself once it can."))
                 })
             }
@@ -122,7 +126,8 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
     addresses(&Admin::new(&connect(remote).await?), Some(node)).await?;
     steer_balancer(remote, BalanceCommand::Serve(NodeId(node), service)).await?;
 
-    let nodes = overview(remote, &remote.bootstrap_server, false).await?.nodes;
+    let plans_rebalance = false;
+    let nodes = overview(remote, &remote.bootstrap_server, plans_rebalance).await?.nodes;
     let (leaders, is_alive) = nodes
         .iter()
         .find(|it| it.node.0 == node)
@@ -150,6 +155,8 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
     }?)
 }
 
+/// Starts a rebalance, pauses or resumes the balancer, or only plans, and prints the balancer's state. Waits for a rebalance that it has
+/// started, unless `--no-wait` is given.
 pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     let remote = &args.remote;
     if args.pause || args.resume {
@@ -191,6 +198,7 @@ pub(super) async fn await_factor(
     Ok(())
 }
 
+/// Prints the balancer's state: a table of the nodes, and one of the running and planned replica moves.
 fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
     let mut nodes = Rows::new(&[
         "node",
@@ -253,18 +261,18 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
     }
 
     let mut text = nodes.table();
-    text += &match moves.is_empty() {
-        true => "\nnothing to move\n".to_owned(),
-        false => format!(
+    text += &if moves.is_empty() {
+        "\nnothing to move\n".to_owned()
+    } else {
+        format!(
             "\n{}\n{running_count} moves under way, {planned_count} to follow, {} to copy\n",
             moves.table(),
             output::size(*bytes_left)
-        ),
+        )
     };
     text.extend(obstacle.iter().map(|obstacle| format!("warning: {obstacle}\n")));
-    text.extend(
-        (!is_enabled)
-            .then_some("balance.enable is false, so replicas move only when a person asks\n"),
-    );
+    if !is_enabled {
+        text += "balance.enable is false, so replicas move only when a person asks\n";
+    }
     output::print(&text)
 }

@@ -25,6 +25,7 @@ pub(crate) async fn run(verb: BenchVerb) -> Result<(), Failure> {
     }
 }
 
+/// Reads a topic from its start, up to `--records` or its present end, and prints the throughput and the latency of the fetches.
 async fn consume(args: &BenchConsumeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let topic = topics::existing(&cluster, &args.topic).await?;

@@ -104,7 +104,9 @@ async fn describe(
 
     // Without a majority, dead nodes still count as alive, and asking them would keep the command waiting.
     let log_dirs = if cut_off.is_some() { Vec::new() } else { admin.log_dirs().await? };
-    quorum.leader = quorum.leader.filter(|_| cut_off.is_none());
+    if cut_off.is_some() {
+        quorum.leader = None;
+    }
     let versions = setting_by_node(&admin, &log_dirs, "walser.version").await;
     let expiries = setting_by_node(&admin, &log_dirs, "walser.certificate.expires.ms").await;
     let mut warnings = expiring(&expiries, cluster.env().clock.wall_ms());
@@ -172,6 +174,7 @@ fn expiring(expiries: &BTreeMap<i32, String>, now_ms: i64) -> Vec<String> {
     expiries.iter().filter_map(warning).collect()
 }
 
+/// Builds the table of nodes: the state, the role in the quorum, the partition counts and the disk usage of each.
 fn node_rows(
     nodes: &ClusterNodes,
     condition: Option<&Condition>,

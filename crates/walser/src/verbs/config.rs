@@ -35,6 +35,7 @@ pub(crate) async fn run(verb: ConfigVerb) -> Result<(), Failure> {
     }
 }
 
+/// Prints the current settings of the resource that `args` name. Without a resource, prints all known settings with their defaults.
 async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
     let Some((kind, name)) = resource(&args.resource) else {
         let mut rows = Rows::new(&["setting", "scope", "type", "default", "change"]);
@@ -146,6 +147,7 @@ impl LiveValues {
         }
     }
 
+    /// Asks the cluster's first broker for its current values of the settings in `rows`.
     async fn try_ask(
         args: &ExplainArgs,
         rows: &[&'static ConfigKey],
@@ -279,7 +281,9 @@ async fn ask(
     };
 
     // Only a broker itself can describe its settings.
-    let connection = match names.first().filter(|_| kind == BROKER).and_then(|id| id.parse().ok()) {
+    let broker_id =
+        if kind == BROKER { names.first().and_then(|id| id.parse().ok()) } else { None };
+    let connection = match broker_id {
         Some(id) => cluster.node(id).await.map_err(|error| match error {
             ClientError::UnknownNode { .. } => Failure::not_found(format!(
                 "there is no broker with the number {id}; leave out --broker for all settings"
@@ -360,6 +364,7 @@ fn key_json(key: &ConfigKey) -> Value {
     })
 }
 
+/// Describes a setting for a person: its documentation, type, default, and how it can be changed.
 fn key_text(key: &ConfigKey) -> String {
     let mut lines = vec![
         format!("{} ({} setting)", key.name, key.scope.name()),
@@ -376,6 +381,7 @@ fn key_text(key: &ConfigKey) -> String {
     lines.join("\n")
 }
 
+/// Formats the current value of a setting and its source, followed by a line for each synonym.
 fn live_text(entry: &DescribeConfigsResourceResult) -> String {
     let mut text = format!(
         "is {} ({})\n",

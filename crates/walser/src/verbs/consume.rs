@@ -33,6 +33,7 @@ const TRANSACTION_WAIT: Duration = Duration::from_secs(5);
 /// How long one fetch may wait for records.
 const WAIT: Duration = Duration::from_millis(500);
 
+/// Prints the records of the selected topics: as a member of `--group`, from the `--last` records on, or from a start position.
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ConsumeArgs) -> Result<(), Failure> {
     let reset = match (args.from, &args.group) {
@@ -296,6 +297,7 @@ impl<'a> Printer<'a> {
         Ok(next)
     }
 
+    /// Writes one record: with the `--format` template, as a line of JSON, or as its value after an optional key.
     fn print_one(&mut self, record: &ConsumedRecord, decoded: Decoded) -> std::io::Result<()> {
         let mut out =
             crate::output::EscapingWriter { out: &mut self.out, is_terminal: self.is_terminal };

@@ -41,7 +41,7 @@ impl From<ClientSettingsError> for Failure {
 /// An environment that presents `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that file. `None`
 /// without `--cert`, or with `--user`.
 pub(crate) fn as_node(given: &Credentials) -> Result<Option<Env>, Failure> {
-    let Some(cert) = given.cert.as_ref().filter(|_| given.user.is_none()) else { return Ok(None) };
+    let (Some(cert), None) = (&given.cert, &given.user) else { return Ok(None) };
     let env = Env::system();
     let beside = Some(cert.with_file_name("ca.pem")).filter(|path| env.disk.exists(path));
     let store = |path: PathBuf| Store::File(path, Secret::default());

@@ -41,9 +41,10 @@ pub(crate) async fn run(verb: DlqVerb) -> Result<(), Failure> {
 async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = Node::reach(&args.remote).await?;
-    let topics = match args.topics.is_empty() {
-        true => dead_letter_topics(&cluster, &node).await?,
-        false => args.topics.clone(),
+    let topics = if args.topics.is_empty() {
+        dead_letter_topics(&cluster, &node).await?
+    } else {
+        args.topics.clone()
     };
 
     let mut rows = Rows::new(&["topic", "group", "source", "letters", "oldest", "newest"]);
@@ -98,6 +99,7 @@ async fn dead_letter_topics(cluster: &Cluster, node: &Node) -> Result<Vec<String
     Ok(names.into_iter().collect())
 }
 
+/// Prints up to `--max` dead letters of a topic, each with the key and the value of its original record.
 async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = Node::reach(&args.remote).await?;

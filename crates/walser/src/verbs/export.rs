@@ -22,6 +22,8 @@ use crate::verbs::{StopSignals, connect};
 /// A file for a bucket is in memory during its upload.
 const UPLOAD_BYTES_MAX: u64 = 512 << 20;
 
+/// Exports a topic to files in a local directory or an S3 bucket, with a progress bar, and prints a summary. Files for a bucket pass
+/// through a temporary directory.
 #[env::boxed(?Send)]
 pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     let format = format(args)?;
@@ -109,12 +111,14 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
     })?;
 
     report(args, &done, registry.source.is_absent())?;
-    match done.was_stopped && !args.follow {
-        true => Err(Failure::failed("stopped before the end; run the command again to continue")),
-        false => Ok(()),
+    if done.was_stopped && !args.follow {
+        Err(Failure::failed("stopped before the end; run the command again to continue"))
+    } else {
+        Ok(())
     }
 }
 
+/// Combines `--format` and `--compression`. Parquet uses Snappy by default, and NDJSON cannot be compressed.
 fn format(args: &ExportArgs) -> Result<Format, Failure> {
     Ok(match (args.format, args.compression) {
         (FileFormat::Ndjson, None | Some(FileCompression::None)) => Format::Ndjson,
@@ -129,6 +133,8 @@ fn format(args: &ExportArgs) -> Result<Format, Failure> {
     })
 }
 
+/// Prints the totals of an export, and warns of records that could not be decoded. `lacks_registry` says that the broker has no schema
+/// registry.
 fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<(), Failure> {
     let Progress { records, files, bytes, undecoded, skipped, .. } = *done;
     let counted =
@@ -140,11 +146,10 @@ fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<()
     }
 
     if undecoded > 0 {
-        let advice = match lacks_registry {
-            true => {
-                "The broker has no schema registry; name one with --registry URL, or give --raw"
-            }
-            false => "If the topic has no schemas, give --raw",
+        let advice = if lacks_registry {
+            "The broker has no schema registry; name one with --registry URL, or give --raw"
+        } else {
+            "If the topic has no schemas, give --raw"
         };
         let records = counted(undecoded, "record");
         eprintln!("warning: {records} could not be decoded; see the column decode_error. {advice}");

@@ -54,6 +54,7 @@ async fn list(args: &ListGroupsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// Prints the state, the members and the offsets of each named group. A failure for one group does not stop the others.
 async fn describe(args: &DescribeGroupsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let mut failures = Vec::new();
@@ -114,11 +115,13 @@ async fn describe_one(
     Ok((group, members, offsets))
 }
 
+/// Builds the table of a group's members, with their partitions, or with their tasks in a streams group.
 fn member_rows(group: &GroupDescription) -> Rows {
     let has_tasks = group.kind == GroupKind::Streams;
-    let mut rows = Rows::new(match has_tasks {
-        true => &["member", "instance", "client", "host", "active tasks", "standby tasks"],
-        false => &["member", "instance", "client", "host", "partitions"],
+    let mut rows = Rows::new(if has_tasks {
+        &["member", "instance", "client", "host", "active tasks", "standby tasks"]
+    } else {
+        &["member", "instance", "client", "host", "partitions"]
     });
 
     for it in &group.members {
@@ -152,9 +155,10 @@ async fn offset_rows(admin: &Admin, group: &GroupDescription) -> Result<Rows, Fa
     }
 
     let is_shared = group.kind == GroupKind::Share;
-    let mut rows = Rows::new(match is_shared {
-        true => &["topic", "partition", "start", "end", "lag", "members"],
-        false => &["topic", "partition", "committed", "end", "lag", "member"],
+    let mut rows = Rows::new(if is_shared {
+        &["topic", "partition", "start", "end", "lag", "members"]
+    } else {
+        &["topic", "partition", "committed", "end", "lag", "member"]
     });
 
     for (topic_partition, members) in members {
@@ -328,6 +332,8 @@ async fn positions(
     Ok(moves)
 }
 
+/// Deletes the named groups, after a warning about the messages that they have not consumed. A failure for one group does not stop the
+/// others.
 async fn delete(args: &DeleteGroupsArgs, dry_run: bool) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);

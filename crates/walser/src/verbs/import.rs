@@ -25,6 +25,7 @@ use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
 
+/// Copies the topics in Kafka's log directories into a new data directory, after it has checked the free space and the logs.
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
     crate::descriptors::raise(0);
@@ -86,6 +87,7 @@ fn count(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
+/// Prints what was imported, or would be in a dry run, and what was left out.
 fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
     let records: u64 = plan.partitions().map(|partition| partition.records).sum();
     let partitions = plan.partitions().count();

@@ -73,6 +73,7 @@ fn unless_default<T: Serialize + Default + PartialEq>(value: &T) -> Value {
     if *value == T::default() { Value::Null } else { json!(value) }
 }
 
+/// Lists a page of the open client connections, or closes one.
 #[env::boxed(?Send)]
 pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
     let ListConnectionsArgs { text, protocol, of_user: user, busiest, page } = match verb {
@@ -118,6 +119,8 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
     show_page(&page, &listing, &rows)
 }
 
+/// Prints a page of the backlogs: how many messages each consumer has not finished. With `--peek`, prints the unsettled messages of one
+/// consumer instead.
 #[env::boxed(?Send)]
 pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
     let BacklogArgs { text, kind, topic, peek, page } = args;
@@ -219,6 +222,7 @@ async fn unsettled(wanted: peek::ViewQuery, remote: &Remote) -> Result<(), Failu
     show(remote, &listing, &rows, &listing.missing_nodes)
 }
 
+/// Prints where a message would be routed, and why. Sends no message.
 #[env::boxed(?Send)]
 pub(crate) async fn route(args: RouteArgs) -> Result<(), Failure> {
     let RouteArgs { to, protocol, exchange, key, header, vhost, remote } = args;
@@ -237,6 +241,7 @@ pub(crate) async fn route(args: RouteArgs) -> Result<(), Failure> {
     show(&remote, &listing, &rows, &listing.missing_nodes)
 }
 
+/// Prints a page of the messages that were recently dropped or refused, each with the reason.
 #[env::boxed(?Send)]
 pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
     let DropsArgs { text, page } = args;

@@ -33,6 +33,7 @@ pub(crate) async fn run(verb: MessageVerb) -> Result<(), Failure> {
     }
 }
 
+/// Searches a topic for the messages that have the given key, tag and id, and prints them.
 async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     let matches = |record: &ConsumedRecord| {
         let has = |name, wanted: &str| texts(record, name).any(|it| it == wanted);
@@ -195,6 +196,7 @@ fn shown(text: &str) -> Value {
     preview(Some(&text.to_owned().into()))
 }
 
+/// Builds the JSON document of a message: its position, id, key, value and headers, together with their `decoded` form.
 fn document(record: &ConsumedRecord, decoded: Decoded) -> Document {
     let coordinates = [
         ("partition", record.partition.into()),

@@ -67,12 +67,13 @@ impl NewDataDir<'_> {
         self.check_target(disk)?;
         let unfinished = self.unfinished()?;
         let noun = self.work.noun;
-        match disk.exists(&unfinished) {
-            true => Err(Failure::usage(format!(
+        if disk.exists(&unfinished) {
+            Err(Failure::usage(format!(
                 "{} is left over from an interrupted {noun}; delete it",
                 unfinished.display()
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 

@@ -75,6 +75,7 @@ async fn open(args: &OutboxArgs) -> Result<Database, Failure> {
     Ok(Database::connect(&Env::system(), &address(args)?, &table).await?)
 }
 
+/// Sets a PostgreSQL table up as an outbox. With `--print`, only prints the SQL for that.
 async fn init(args: InitArgs) -> Result<(), Failure> {
     let table = table(&args.shown.outbox)?;
     let columns = Columns {
@@ -100,6 +101,7 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
     Ok(output::report(args.shown.output, &json!({ "table": table.outbox, "queue": queue }), &text)?)
 }
 
+/// Publishes the new rows of an outbox table to the broker, until a stop signal arrives.
 async fn relay(args: RelayArgs) -> Result<(), Failure> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
     if !args.topic_prefix.chars().all(is_allowed) {
@@ -121,6 +123,7 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
     Ok(outbox::run(&Env::system(), &options, std::pin::pin!(signals.asked())).await?)
 }
 
+/// Prints whether an outbox has a relay and a trigger, how many rows wait, and the rows that were refused.
 async fn status(args: &StatusArgs) -> Result<(), Failure> {
     let database = open(&args.shown.outbox).await?;
     let Status { has_relay, has_trigger, waiting, lag_seconds, refused, blocked } =

@@ -34,6 +34,7 @@ const SILENT_FOR: Duration = Duration::from_millis(500);
 /// How long an interrupted command waits for acknowledgements.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
+/// Sends the input to a topic, or with `--follow` the lines of a growing file.
 pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     let clock = Env::system().clock;
     if let Some(file) = &args.follow {
@@ -146,6 +147,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     }
 }
 
+/// Prints how many records were `delivered`. The JSON output also has their size and the time taken.
 fn report(args: &ProduceArgs, delivered: u64, bytes: u64, took: Duration) -> Result<(), Failure> {
     match args.remote.output {
         OutputFormat::Json => output::print_json(&json!({

@@ -37,6 +37,7 @@ const VALUE_BYTES: usize = 100;
 /// Reading the records back takes no longer than this unless the broker is broken.
 const READ_WITHIN: Duration = Duration::from_secs(60);
 
+/// Runs the quickstart demonstration with one broker, or the failover demonstration with several.
 pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     if args.nodes > 1 {
         return super::on_client_runtime(failover::run(args));
@@ -131,6 +132,7 @@ fn run_one_broker(
     shown.map(|()| None)
 }
 
+/// Builds the settings of the quickstart's broker, which has its data in `dir` and listens on `port` of the loopback address.
 fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     let mut errors = Vec::new();
@@ -170,7 +172,8 @@ async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure
     let cluster = Cluster::connect(env, address, ClientOptions::named("walser-quickstart")).await?;
     let topic =
         NewTopic { name: TOPIC.to_owned(), partitions: Some(PARTITIONS), ..NewTopic::default() };
-    let topic_line = match Admin::new(&cluster).create_topic(&topic, false).await {
+    let validate_only = false;
+    let topic_line = match Admin::new(&cluster).create_topic(&topic, validate_only).await {
         Ok(_) => format!("created topic '{TOPIC}' with {PARTITIONS} partitions"),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
             format!("found topic '{TOPIC}' from an earlier run")

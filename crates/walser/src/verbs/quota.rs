@@ -18,6 +18,8 @@ pub(crate) async fn run(verb: QuotaVerb) -> Result<(), Failure> {
     }
 }
 
+/// Sets the given quotas of a user, a client id or an IP address, and prints all quotas of that entity. The wildcard names the default
+/// entity.
 async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     let given = [("user", &args.name), ("client-id", &args.client_id), ("ip", &args.ip)];
     let parts = given.into_iter().filter_map(|(kind, name)| {
@@ -39,6 +41,7 @@ async fn set(args: &SetQuotaArgs) -> Result<(), Failure> {
     list(&admin, Some(&entity), &args.remote).await
 }
 
+/// Prints a row for each quota, of all entities or `only` of one.
 async fn list(admin: &Admin, only: Option<&Entity>, remote: &Remote) -> Result<(), Failure> {
     let mut rows = Rows::new(&["user", "client id", "ip", "quota", "per second"]);
     let name = |part: &Option<Name>| json!(part.as_ref().map(|it| it.text().unwrap_or(WILDCARD)));

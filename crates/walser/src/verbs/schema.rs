@@ -44,6 +44,7 @@ pub(crate) async fn run(verb: SchemaVerb) -> Result<(), Failure> {
     }
 }
 
+/// Prints the subjects that have the prefix, each with its latest version.
 async fn list(args: &ListArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let prefix = args.prefix.clone().unwrap_or_default();
@@ -95,6 +96,7 @@ fn state(is_deleted: bool) -> Value {
     json!(if is_deleted { "deleted" } else { "live" })
 }
 
+/// Prints a schema, which is chosen by subject and version, or by `--id`.
 async fn show(args: &ShowArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let (value, definition) = match (&args.place, args.id) {
@@ -119,6 +121,7 @@ async fn show(args: &ShowArgs) -> Result<(), Failure> {
     Ok(output::report(args.target.remote.output, &value, &text)?)
 }
 
+/// Prints a table of a subject's versions. The soft-deleted ones appear only with `--deleted`.
 async fn versions(args: &VersionsArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let mut numbers = server.numbers(&args.subject).await?;
@@ -178,9 +181,10 @@ async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let mut text = if verdict.is_compatible { "compatible\n" } else { "incompatible\n" }.to_owned();
     text.extend(verdict.messages.iter().map(|it| format!("  {}\n", harmless(it))));
     let printed = output::report(args.target.remote.output, &json!(verdict), &text);
-    match verdict.is_compatible {
-        true => Ok(printed?),
-        false => Err(Failure { meaning: ExitMeaning::Failed, lines: Vec::new() }),
+    if verdict.is_compatible {
+        Ok(printed?)
+    } else {
+        Err(Failure { meaning: ExitMeaning::Failed, lines: Vec::new() })
     }
 }
 
@@ -209,18 +213,20 @@ async fn delete(args: &DeleteArgs) -> Result<(), Failure> {
     let listed = Vec::from_iter(to_delete.keys().map(ToString::to_string)).join(", ");
     let noun = if to_delete.len() == 1 { "version" } else { "versions" };
     let what = format!("{noun} {listed} of {}", harmless(name));
-    let effect = match args.permanent {
-        true => "permanently; records with these schemas may become unreadable",
-        false => "softly; records stay readable",
+    let effect = if args.permanent {
+        "permanently; records with these schemas may become unreadable"
+    } else {
+        "softly; records stay readable"
     };
     if !args.consent.yes && !args.consent.dry_run {
         eprintln!("this deletes {what} {effect}");
     }
 
     let is_agreed = has_consent(&args.consent, "delete?")?;
-    // The API removes only what is soft-deleted.
-    let steps = [has_live.then_some(false), args.permanent.then_some(true)];
-    for permanent in steps.into_iter().flatten().filter(|_| is_agreed) {
+    // The API removes only what is soft-deleted. The value of each step is its `permanent` flag.
+    let soft_step = (is_agreed && has_live).then_some(false);
+    let permanent_step = (is_agreed && args.permanent).then_some(true);
+    for permanent in [soft_step, permanent_step].into_iter().flatten() {
         let subject = name.clone();
         let call = match only.map(Which::Number) {
             Some(which) => Call::DeleteVersion { subject, which, permanent },

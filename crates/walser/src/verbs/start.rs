@@ -27,6 +27,7 @@ pub(crate) const BUILD_NOTICE: &str = if cfg!(debug_assertions) {
     ""
 };
 
+/// Starts a broker, prints its addresses once it is ready, and serves until it stops.
 pub(crate) fn run(args: &StartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let began = env.clock.monotonic();
@@ -119,6 +120,7 @@ pub(crate) async fn until_stopped(
     Ok(())
 }
 
+/// Logs that this node was removed from its cluster, and creates the file `marker`, which keeps a restart from joining it again.
 fn note_removal(marker: Option<&Path>) {
     let Some(marker) = marker else {
         tracing::warn!("this node was removed from its cluster; starting it again joins it anew");
@@ -182,6 +184,7 @@ pub(crate) fn bootstrap(running: &Running) -> String {
     }
 }
 
+/// Builds the broker's settings from the configuration file, the environment, `--set` and the other flags, in this order.
 fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     if let Some(bytes) = monitor::process::container_memory_bytes(env) {

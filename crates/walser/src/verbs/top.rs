@@ -30,6 +30,7 @@ pub(crate) async fn run(args: &TopArgs) -> Result<(), Failure> {
     }
 }
 
+/// Samples the cluster every `--interval` and prints the rates since the last sample, `--count` times or without end.
 async fn watch(args: &TopArgs, cluster: &Cluster) -> Result<(), Failure> {
     let prefix = args.prefix.as_deref().unwrap_or_default();
     let mut before = Sample::take(cluster, prefix).await?;
@@ -65,6 +66,7 @@ struct Sample {
 }
 
 impl Sample {
+    /// Samples the offsets and sizes of the topics that begin with `prefix`, and the offsets of their groups.
     async fn take(cluster: &Cluster, prefix: &str) -> Result<Sample, Failure> {
         let admin = Admin::new(cluster);
         let mut topics = admin.list_topics().await?;
@@ -92,6 +94,7 @@ struct Update<'a> {
 }
 
 impl Update<'_> {
+    /// Formats the update as a line of JSON, or as a headline with the tables of topics and groups.
     fn text(&self, cluster: &Cluster) -> String {
         let topics = self.topics();
         let groups = self.groups();
@@ -119,6 +122,7 @@ impl Update<'_> {
         )
     }
 
+    /// Builds the table of topics with their write rates and sizes, the busiest first.
     fn topics(&self) -> Rows {
         let Update { before, now, .. } = self;
         let mut figures = Vec::new();
@@ -149,6 +153,7 @@ impl Update<'_> {
         rows
     }
 
+    /// Builds the table with each group's consumption rate and lag in each of its topics, the largest lag first.
     fn groups(&self) -> Rows {
         let Update { before, now, .. } = self;
         let earlier: BTreeMap<_, _> =

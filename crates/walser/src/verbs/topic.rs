@@ -49,6 +49,7 @@ fn print_converted(settings: &[Assignment]) {
     }
 }
 
+/// Creates a topic, and prints its partition count and durability. With `--if-not-exists`, an existing topic is no error.
 async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
@@ -60,7 +61,8 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     };
 
     print_converted(&args.config);
-    let was_new = match admin.create_topic(&topic, false).await {
+    let validate_only = false;
+    let was_new = match admin.create_topic(&topic, validate_only).await {
         Ok(_) => true,
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
             if !args.if_not_exists {
@@ -76,9 +78,10 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     };
 
     // The broker may learn of a new topic a moment later.
-    let found = match was_new {
-        true => cluster.topic_or_create(&args.name).await?,
-        false => admin.describe_topic(&args.name).await?,
+    let found = if was_new {
+        cluster.topic_or_create(&args.name).await?
+    } else {
+        admin.describe_topic(&args.name).await?
     };
     let durability = durabilities(&cluster, std::slice::from_ref(&found)).await?;
     let durability = durability.get(&args.name);
@@ -129,6 +132,7 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// Changes a topic's settings, replication factor and partition count, in this order. A dry run only validates the settings.
 async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);

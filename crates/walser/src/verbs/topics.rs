@@ -32,7 +32,8 @@ pub(super) async fn ensure(cluster: &Cluster, wanted: &NewTopic) -> Result<Arc<T
         Err(client::ClientError::UnknownTopic { .. }) => {}
         found => return Ok(found?),
     }
-    match Admin::new(cluster).create_topic(wanted, false).await {
+    let validate_only = false;
+    match Admin::new(cluster).create_topic(wanted, validate_only).await {
         Ok(_) => eprintln!("created topic {}", wanted.name),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {}
         Err(error) => return Err(error.into()),

@@ -31,7 +31,10 @@ enum Expected {
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
-        UserVerb::Create(args) => set_password(&args, Expected::New, false).await,
+        UserVerb::Create(args) => {
+            let disconnect = false;
+            set_password(&args, Expected::New, disconnect).await
+        }
         UserVerb::Password { args, disconnect, create } => {
             let expected = if create { Expected::Either } else { Expected::Existing };
             set_password(&args, expected, disconnect).await
@@ -91,11 +94,12 @@ async fn set_password(
         &format!("{done} user '{name}'\n{more}"),
     )?;
 
-    match disconnects && !has_disconnected {
-        true => Err(Failure::failed(
+    if disconnects && !has_disconnected {
+        Err(Failure::failed(
             "the user's connections stay, because this broker cannot end them; upgrade it",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -107,6 +111,7 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
     Ok(rows.print(remote.output)?)
 }
 
+/// Deletes a user's credentials, after warnings about the sessions that this drops and the permissions that remain.
 async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(), Failure> {
     let admin = Admin::new(&connect(remote).await?);
     let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;

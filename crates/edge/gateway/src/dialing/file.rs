@@ -66,10 +66,11 @@ impl ClientFile {
             }
 
             let name = keys::java_name(key);
-            let value = match keys::is_read(&name) {
-                true => providers::expand(env, value, &written, variable)
-                    .map_err(|reason| file.fault(format_args!("{key} {reason}")))?,
-                false => value.clone(),
+            let value = if keys::is_read(&name) {
+                providers::expand(env, value, &written, variable)
+                    .map_err(|reason| file.fault(format_args!("{key} {reason}")))?
+            } else {
+                value.clone()
             };
             if file.entries.get(&name).is_some_and(|earlier| *earlier != value) {
                 return Err(
@@ -131,11 +132,10 @@ impl ClientFile {
     /// Fails if the file names a Java login callback handler whose behaviour Walser does not implement.
     pub(super) fn check_handler(&self) -> Result<(), ClientSettingsError> {
         const KEY: &str = "sasl.login.callback.handler.class";
-        match self.get(KEY).is_none_or(keys::is_known_handler) {
-            true => Ok(()),
-            false => {
-                Err(self.unknown_value(KEY, "only what the OAuth handlers of Kafka and Strimzi do"))
-            }
+        if self.get(KEY).is_none_or(keys::is_known_handler) {
+            Ok(())
+        } else {
+            Err(self.unknown_value(KEY, "only what the OAuth handlers of Kafka and Strimzi do"))
         }
     }
 

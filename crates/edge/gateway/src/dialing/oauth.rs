@@ -52,10 +52,7 @@ pub(super) fn login(
         return Ok(login);
     };
 
-    let client = match url.starts_with("file:") {
-        true => OauthClient::default(),
-        false => client(file)?,
-    };
+    let client = if url.starts_with("file:") { OauthClient::default() } else { client(file)? };
     if login.user.is_empty() {
         login.user.clone_from(&client.id);
     }

@@ -5,6 +5,7 @@
 pub(crate) struct Like(Vec<Vec<Option<char>>>);
 
 impl Like {
+    /// Parses a `LIKE` pattern, in which `%` matches any text and `_` any character. The character after `escape` is literal.
     pub(super) fn new(pattern: &str, escape: Option<char>) -> Like {
         let mut pieces = Vec::new();
         let mut piece = Vec::new();

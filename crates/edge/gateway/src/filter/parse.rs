@@ -98,10 +98,12 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses a comparison with any number of `NOT`s before it. `depth` is the nesting so far, which is limited.
     fn negation(&mut self, depth: usize) -> Result<Filter> {
-        match self.take("NOT") {
-            true => Ok(negate(true, condition(self.negation(deeper(depth)?)?)?)),
-            false => self.equality(depth),
+        if self.take("NOT") {
+            Ok(negate(true, condition(self.negation(deeper(depth)?)?)?))
+        } else {
+            self.equality(depth)
         }
     }
 

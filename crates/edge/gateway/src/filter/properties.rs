@@ -39,9 +39,11 @@ impl<'a> Properties<'a> {
             "UNIQ_KEY" => {
                 Some(id_of(&record, self.place, self.entry.offset.0, self.entry.timestamp.0))
             }
-            "__SHARDINGKEY" => message_group(&record, false)
-                .filter(|_| last(LITE_HEADER).is_none())
-                .map(String::from_utf8_lossy),
+            "__SHARDINGKEY" if last(LITE_HEADER).is_some() => None,
+            "__SHARDINGKEY" => {
+                let all_keys = false;
+                message_group(&record, all_keys).map(String::from_utf8_lossy)
+            }
             "__BORNHOST" => last(HOST_HEADER),
             "BORN_TIMESTAMP" => last(BORN_HEADER),
             "TIMER_DELIVER_MS" => last(DELIVER_AT),

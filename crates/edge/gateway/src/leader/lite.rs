@@ -62,10 +62,11 @@ impl Leader {
 
             let partitions = &source.partitions;
             let left = count - leased.len();
+            let is_strict = false;
             let leasing = async {
                 Result::Ok(
                     self.subscription(&source)?
-                        .lease(partitions, false, lease, left, selector)
+                        .lease(partitions, is_strict, lease, left, selector)
                         .await?,
                 )
             };

@@ -29,8 +29,10 @@ impl Agent {
     #[env::boxed]
     pub async fn elect_preferred(&self) -> Result<usize> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let outcome = self.gateway.broker.cluster().elect_leaders(None, false).await;
-        self.gateway.surveyor().note_change(true);
+        let unclean = false;
+        let outcome = self.gateway.broker.cluster().elect_leaders(None, unclean).await;
+        let is_urgent = true;
+        self.gateway.surveyor().note_change(is_urgent);
         let outcomes = self.audit("ElectLeaders", "preferred", outcome.map_err(Into::into))?;
         Ok(outcomes.iter().filter(|it| it.2.is_ok()).count())
     }

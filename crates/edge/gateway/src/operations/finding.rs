@@ -218,9 +218,10 @@ impl Agent {
     pub(crate) async fn find_here(&self, request: FindRequest) -> Result<Option<Page>> {
         self.require(Action::Read, Resource::topic(&request.topic))?;
         let topic = self.gateway.topic(&request.topic)?;
-        match self.has_key_index(&topic) {
-            true => self.find_page(&topic, &request.sought, request.stretches).await.map(Some),
-            false => Ok(None),
+        if self.has_key_index(&topic) {
+            self.find_page(&topic, &request.sought, request.stretches).await.map(Some)
+        } else {
+            Ok(None)
         }
     }
 }

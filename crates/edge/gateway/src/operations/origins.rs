@@ -112,13 +112,15 @@ fn queue_of<'a>(image: &'a Image, topic: &str) -> Option<&'a Queue> {
 fn sends_letters(topology: &Topology, from: &Queue, to: &Queue) -> bool {
     let host = &from.declared.name.host;
     let name = &to.declared.name;
-    let first = from.rules.dead_letter_exchange.as_deref().filter(|_| name.host == *host);
+    let first = if name.host == *host { from.rules.dead_letter_exchange.as_deref() } else { None };
     let mut seen = BTreeSet::new();
     let mut waiting = Vec::from_iter(first);
     while let Some(next) = waiting.pop() {
-        let Some(exchange) = topology.exchange(host, next).filter(|_| seen.insert(next)) else {
+        let Some(exchange) = topology.exchange(host, next) else { continue };
+        let is_first_visit = seen.insert(next);
+        if !is_first_visit {
             continue;
-        };
+        }
 
         if next.is_empty()
             && from.rules.dead_letter_key.as_deref().is_none_or(|it| *it == *name.local)

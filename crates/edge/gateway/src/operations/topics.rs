@@ -27,7 +27,9 @@ impl Agent {
     pub async fn create_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = new.name.clone();
         self.require_creation(&name)?;
-        let outcome = only(self.gateway.broker.replicas().create_topics(vec![new], false).await);
+        let validate_only = false;
+        let outcome =
+            only(self.gateway.broker.replicas().create_topics(vec![new], validate_only).await);
         self.audit("CreateTopics", &name, outcome)?;
         let topic = self.gateway.topic(&name)?;
         self.pay(QuotaKind::Mutations, topic.partitions.len()).await;
@@ -56,7 +58,8 @@ impl Agent {
     #[env::boxed]
     pub async fn create_dead_letter_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         self.require_creation(name)?;
-        let outcome = self.gateway.broker.replicas().dead_letter_topic(name, true).await;
+        let is_required = true;
+        let outcome = self.gateway.broker.replicas().dead_letter_topic(name, is_required).await;
         self.audit("CreateTopics", name, outcome.map_err(|it| Kind::Invalid.because(it)))?;
         self.gateway.topic(name)
     }
@@ -76,7 +79,9 @@ impl Agent {
     pub async fn grow_topic(&self, topic: &TopicImage, total: i32) -> Result<()> {
         self.require_change(Action::Alter, &topic.name)?;
         let growth = GrowTopic { name: topic.name.to_string(), total, assignments: None };
-        let outcome = only(self.gateway.broker.replicas().grow_topics(vec![growth], false).await);
+        let validate_only = false;
+        let outcome =
+            only(self.gateway.broker.replicas().grow_topics(vec![growth], validate_only).await);
         self.audit("CreatePartitions", &topic.name, outcome)?;
         self.pay(
             QuotaKind::Mutations,

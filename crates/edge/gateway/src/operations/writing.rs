@@ -182,7 +182,10 @@ impl Agent {
         let place = (topic, partition);
         match key {
             Some((key, number)) => self.append_keyed(place, batch, key, number, deadlines).await,
-            None => self.gateway.remote().producer.append(place, batch, false, deadlines).await,
+            None => {
+                let is_delayed = false;
+                self.gateway.remote().producer.append(place, batch, is_delayed, deadlines).await
+            }
         }
     }
 
@@ -232,7 +235,9 @@ impl Agent {
         let resource = ConfigResource::Topic(topic.name.to_string());
         let request = AlterRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
 
-        match self.gateway.broker.settings().alter_configs(vec![request], false).await.pop() {
+        let validate_only = false;
+        match self.gateway.broker.settings().alter_configs(vec![request], validate_only).await.pop()
+        {
             Some(Err(AlterRefusal::Unavailable(error))) => Err(error.into()),
             Some(Err(refusal)) => Err(Kind::Conflict.because(need(&refusal.to_string()))),
             _ => self.audit("IncrementalAlterConfigs", &topic.name, Ok(())),

@@ -25,9 +25,10 @@ pub(super) async fn faults(agent: &Agent) -> Vec<(String, Fault)> {
     }
 
     let asking_incomplete = async {
-        match image.knows(Level::STREAMS) {
-            true => named(agent, NodeRequest::IncompleteMirrors).await,
-            false => Vec::new(),
+        if image.knows(Level::STREAMS) {
+            named(agent, NodeRequest::IncompleteMirrors).await
+        } else {
+            Vec::new()
         }
     };
     let (stalled, incomplete) =

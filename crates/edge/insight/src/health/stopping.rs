@@ -48,6 +48,8 @@ pub fn is_in_sync(gateway: &Gateway) -> bool {
     true
 }
 
+/// Explains why `node`, by default this one, should not stop now: the quorum would lose its majority, or partitions would have too few
+/// in-sync replicas. Returns the node's id and the reasons. With `Counted::Temporary`, it leaves out those that waiting cannot remove.
 #[env::boxed]
 async fn reasons_against_stop(
     agent: &Agent,
@@ -63,9 +65,10 @@ async fn reasons_against_stop(
     image.broker(node).ok_or_else(|| no_such("node", node))?;
 
     // The controller notices a crash only after some seconds. Earlier releases do not know this question.
-    let silent = match image.knows(Level::FRAMES) {
-        true => ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing,
-        false => Vec::new(),
+    let silent = if image.knows(Level::FRAMES) {
+        ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing
+    } else {
+        Vec::new()
     };
     let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);
 
@@ -92,9 +95,12 @@ async fn reasons_against_stop(
             if left >= needed || (counted == Counted::Temporary && has_all_others) {
                 continue;
             }
-            match reasons.len() < NAMED_MAX && agent.may(Action::Describe, Resource::topic(&topic.name)) {
-                true => reasons.push(format!("Partition {number} of '{}' would have {left} replicas in sync, and needs {needed}.", topic.name)),
-                false => others += 1,
+            if reasons.len() < NAMED_MAX
+                && agent.may(Action::Describe, Resource::topic(&topic.name))
+            {
+                reasons.push(format!("Partition {number} of '{}' would have {left} replicas in sync, and needs {needed}.", topic.name));
+            } else {
+                others += 1;
             }
         }
     }
@@ -103,7 +109,9 @@ async fn reasons_against_stop(
     }
 
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));
-    if let Some(demoted) = demoted.filter(|_| !reasons.is_empty()) {
+    if let Some(demoted) = demoted
+        && !reasons.is_empty()
+    {
         reasons.push(format!(
             "Node {} is demoted. If these partitions lack it, run 'walser cluster drain {node}', and check again with --wait.",
             demoted.id

@@ -58,9 +58,11 @@ impl Tail {
             let log = partition.log()?;
             let start = log.log_start();
             let end = log.log_end();
-            let last = match start < end {
-                true => Some(BatchHeader::parse(&log.read(end - 1, end, 0, true)?.load()?)?),
-                false => None,
+            let last = if start < end {
+                let at_least_one = true;
+                Some(BatchHeader::parse(&log.read(end - 1, end, 0, at_least_one)?.load()?)?)
+            } else {
+                None
             };
             Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Tail {
                 start: partition.log_start(),
@@ -150,7 +152,9 @@ pub(super) async fn route(
             }
         }
         ErrorCode::None => {
-            if let Some(ours) = last.filter(|_| !is_off("comparison")) {
+            if let Some(ours) = last
+                && !is_off("comparison")
+            {
                 let is_short =
                     match cluster.end_of_epoch(&id.topic, id.index, ours.leader_epoch).await? {
                         Some(theirs) => theirs < end,
@@ -221,9 +225,12 @@ fn newest_gone(lane: &Lane, end: Offset) -> Option<i64> {
         return Some(remote.max_timestamp);
     }
     let config = lane.partition.config();
-    let kept = config.retention_ms.filter(|_| config.cleanup.delete && !lane.may_skip())?;
+    let retention_ms = config.retention_ms?;
+    if !config.cleanup.delete || lane.may_skip() {
+        return None;
+    }
     // The records can be newer if the retention was shorter, or if a trim before a reversal has deleted them.
-    Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(kept).max(lane.synced_ms()))
+    Some(lane.mirrors.remote.now_ms().saturating_sub_unsigned(retention_ms).max(lane.synced_ms()))
 }
 
 /// Whether `theirs` can be the source's batch at the last offset of `ours`. Compaction may have rewritten either, or removed theirs.

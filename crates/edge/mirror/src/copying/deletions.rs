@@ -35,7 +35,7 @@ pub(super) async fn pass_gap(lane: &mut Lane) -> Result<Result<(), String>, Stri
     // The check reads no records from a bucket.
     let can_check =
         lane.mirrors.knows_marks() && lane.partition.remote().is_none_or(|it| it.start >= it.end);
-    let route = lane.route.as_ref().filter(|_| can_check);
+    let route = if can_check { lane.route.as_ref() } else { None };
     let Some(connection) = route.map(|route| route.connection.clone()) else {
         return Ok(Err(MAY_LACK.to_owned()));
     };
@@ -88,9 +88,10 @@ pub(super) async fn advance(
         comparison = Comparison::default();
     }
     comparison.skip_to(lane.partition.log_start());
-    let outcome = match comparison.next() < end {
-        true => step(lane, &connection, &mut comparison, end).await,
-        false => Ok(Ok(0)),
+    let outcome = if comparison.next() < end {
+        step(lane, &connection, &mut comparison, end).await
+    } else {
+        Ok(Ok(0))
     };
     lane.deletions.comparison = comparison;
 

@@ -261,9 +261,10 @@ async fn append(
     }
 
     let budget = lane.partition.storage().dir.budget();
-    Ok(Ok(match info.log_end < source_end {
-        true => budget.pause_after(info.bytes, now.saturating_sub(began), now),
-        false => Duration::ZERO,
+    Ok(Ok(if info.log_end < source_end {
+        budget.pause_after(info.bytes, now.saturating_sub(began), now)
+    } else {
+        Duration::ZERO
     }))
 }
 

@@ -288,9 +288,10 @@ impl Lane {
 
     /// Decides what the lane has to do next, from the partition's phase, the mirror's `stage` and the progress of the copy.
     pub(super) fn need(&mut self, stage: Stage, now: Duration) -> Need {
-        let Some((_, known)) = self.known.clone().filter(|_| now >= self.paused_until) else {
+        if now < self.paused_until {
             return Need::Nothing;
-        };
+        }
+        let Some((_, known)) = self.known.clone() else { return Need::Nothing };
         if let Some(step) = &self.step {
             return Need::Step(step.clone());
         }
@@ -341,9 +342,10 @@ impl Lane {
             known.phase == Phase::Copying && known.synced_ms == 0 && route.end.0 <= known.start;
 
         // The first sync time that is stored ends the first copy. From then on, the partition skips nothing by itself.
-        let is_due = match marks.is_first_copy || is_new {
-            true => has_caught_up,
-            false => self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced)),
+        let is_due = if marks.is_first_copy || is_new {
+            has_caught_up
+        } else {
+            self.tombstones_ms().is_some_and(|kept| is_overdue(kept, synced))
         };
 
         // An empty log has no batch to compare, so the next comparison needs the time of the last sync.

@@ -76,9 +76,10 @@ pub(super) async fn fetch(
     }
 
     let answers = wanted.iter().map(|(lane, ..)| {
-        let name = match version > BY_NAME {
-            true => (String::new(), id_of(lane)),
-            false => (lane.partition.id().topic.to_string(), uuid::Uuid::nil()),
+        let name = if version > BY_NAME {
+            (String::new(), id_of(lane))
+        } else {
+            (lane.partition.id().topic.to_string(), uuid::Uuid::nil())
         };
         answers.remove(&(name, lane.key().1))
     });

@@ -241,9 +241,10 @@ impl Groups<'_> {
             let lag = |(place, offset): (_, &Offset)| {
                 self.source_ends.get(place).map_or(0, |end| (*end - *offset).max(0))
             };
-            let effect = match ours.is_empty() {
-                true => format!("may skip its backlog of {}", theirs.iter().map(lag).sum::<i64>()),
-                false => "has other offsets here".to_owned(),
+            let effect = if ours.is_empty() {
+                format!("may skip its backlog of {}", theirs.iter().map(lag).sum::<i64>())
+            } else {
+                "has other offsets here".to_owned()
             };
             let text = format!("the group {id} is not copied, and {effect}; {}", self.advice(id));
             checks.push(Check::warning("group_not_copied", text));

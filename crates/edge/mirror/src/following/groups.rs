@@ -99,7 +99,7 @@ pub(super) async fn follow(
     let copying = groups.iter().zip(read).map(|(group, theirs)| {
         let own = Admin::new(&round.own);
         let ends = &ends;
-        let before = cache.groups.get(group).filter(|_| !is_last);
+        let before = if is_last { None } else { cache.groups.get(group) };
         async move { copy(own, group, theirs?, ends, before).await }
     });
 

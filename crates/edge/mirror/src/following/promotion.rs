@@ -40,7 +40,8 @@ pub(super) fn is_sealed(round: &Round<'_>) -> bool {
 #[env::boxed]
 pub(super) async fn release(round: &Round<'_>, cache: &mut groups::GroupCache) -> Vec<String> {
     let sealed = sealed(&round.image(), round.name);
-    let followed = groups::follow(round, cache, true).await;
+    let is_last = true;
+    let followed = groups::follow(round, cache, is_last).await;
     if !followed.is_whole {
         return followed.problems;
     }

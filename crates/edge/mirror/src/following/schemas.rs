@@ -32,7 +32,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
         let mut problems = Vec::new();
         // The other subjects go on without those that have problems.
         let plan = loop {
-            let plan = Plan::make(&contents, &own, true).await?;
+            let drops_rules = true;
+            let plan = Plan::make(&contents, &own, drops_rules).await?;
             if plan.refused.is_empty() {
                 break plan;
             }
@@ -59,9 +60,12 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
         problems.first().map_or(Ok(()), |it| Err(Failure::new(RegistryFailureKind::Failed, it)))
     };
 
-    copying.await.map_err(|error| match source.is_absent() && !round.source.names_registry() {
-        true => format!("the schemas are not copied: {NO_REGISTRY}"),
-        false => format!("not all schemas are copied: {error}"),
+    copying.await.map_err(|error| {
+        if source.is_absent() && !round.source.names_registry() {
+            format!("the schemas are not copied: {NO_REGISTRY}")
+        } else {
+            format!("not all schemas are copied: {error}")
+        }
     })
 }
 

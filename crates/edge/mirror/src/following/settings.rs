@@ -117,8 +117,9 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
 
     let own = Admin::new(&round.own);
     let resource = ConfigResource::topic(name);
+    let with_documentation = false;
     let ours = own
-        .describe_configs(&resource, Some(&RETENTION_KEYS), false)
+        .describe_configs(&resource, Some(&RETENTION_KEYS), with_documentation)
         .await
         .text()
         .map_err(failed)?;
@@ -150,7 +151,8 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
         .filter(|it| !theirs.contains_key(*it) && !RETENTION_KEYS.contains(&it.as_str()));
     changes.extend(removed.map(|it| (it.as_str(), ConfigChange::Delete)));
     if !changes.is_empty() {
-        own.alter_configs(&resource, &changes, false).await.text().map_err(failed)?;
+        let validate_only = false;
+        own.alter_configs(&resource, &changes, validate_only).await.text().map_err(failed)?;
     }
     if (&theirs, &waiting) != (&known.settings, &known.waiting) {
         round.change(MirrorChange::Settings(topic.id, theirs, waiting)).await?;

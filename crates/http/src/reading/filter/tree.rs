@@ -77,9 +77,12 @@ impl Filter {
             Filter::Any(any) => any.iter().any(|it| it.matches(record, decoded)),
             Filter::Not(filter) => !filter.matches(record, decoded),
             Filter::Anywhere(text) => {
-                let has_text = |part: &[u8]| match text.is_ascii() {
-                    true => memmem::find(&part.to_ascii_lowercase(), text.as_bytes()).is_some(),
-                    false => String::from_utf8_lossy(part).to_lowercase().contains(text),
+                let has_text = |part: &[u8]| {
+                    if text.is_ascii() {
+                        memmem::find(&part.to_ascii_lowercase(), text.as_bytes()).is_some()
+                    } else {
+                        String::from_utf8_lossy(part).to_lowercase().contains(text)
+                    }
                 };
                 let texts = [&decoded.key, &decoded.value].map(|it| Part::text(it.as_ref()));
                 record

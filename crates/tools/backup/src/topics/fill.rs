@@ -96,7 +96,7 @@ impl Plan<'_> {
     }
 
     /// Restores the records of all partitions, and returns the end offset of each. A topic with a damaged object is deleted again, so
-    /// that the others can open.
+    /// that the others can become writable. Adds a message to `self.lacks` for everything that could not be restored.
     async fn fill_all(&mut self) -> Result<HashMap<TopicPartition, i64>, BackupError> {
         let has_all = |image: &Image| self.topics.iter().all(|it| image.topic(it.name()).is_some());
         let image = self.wait_for(&has_all, "a topic was deleted meanwhile").await?;
@@ -112,17 +112,18 @@ impl Plan<'_> {
         }
 
         let mut ends = HashMap::new();
-        let mut lacks = Vec::new();
+        let mut loss_messages = Vec::new();
         let mut damaged = BTreeSet::new();
         let mut filled = futures_util::stream::iter(filling).buffer_unordered(PARTITIONS_AT_ONCE);
         while let Some((place, outcome)) = filled.next().await {
             match outcome.map_err(|error| error.of(&place.topic, place.partition)) {
                 Ok(done) => {
                     ends.insert(place, done.end);
-                    lacks.extend(done.losses);
+                    loss_messages.extend(done.losses);
                 }
                 Err(error) if error.is_loss() => {
-                    lacks.push(format!("{error}; --incomplete restores the rest of that topic"));
+                    loss_messages
+                        .push(format!("{error}; --incomplete restores the rest of that topic"));
                     damaged.insert(place.topic.to_string());
                 }
                 Err(error) => return Err(error),
@@ -131,12 +132,13 @@ impl Plan<'_> {
         drop(filled);
 
         for topic in damaged.iter().filter_map(|name| image.topic(name)) {
-            // If `prune` has deleted the backup meanwhile, the restored part is all that is left.
+            // Checks that the backup still exists. If `prune` has deleted it meanwhile, the restored part is all that is left, so the
+            // read fails before the topic is discarded.
             Backup::read(self.bucket, &self.backup).await?;
             self.send_step(Step::Discard(topic.id)).await?;
         }
         self.topics.retain(|it| !damaged.contains(it.name()));
-        self.lacks.extend(lacks);
+        self.lacks.extend(loss_messages);
         ends.retain(|place, _| !damaged.contains(&*place.topic));
         Ok(ends)
     }

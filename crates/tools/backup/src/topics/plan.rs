@@ -200,8 +200,8 @@ impl<'a> Plan<'a> {
 
         if !plan.topics.is_empty() {
             let coordinator_state = CoordinatorState::read(bucket, backup, saved).await?;
-            if let Some(lack) =
-                coordinator_state.lacks.first().filter(|_| options.on_loss == OnLoss::Fail)
+            if let Some(lack) = coordinator_state.lacks.first()
+                && options.on_loss == OnLoss::Fail
             {
                 return Err(BackupError::Conflict(format!(
                     "{lack}; positions of groups or outcomes of transactions are unknown, and --incomplete restores without them"
@@ -450,11 +450,10 @@ impl<'a> Plan<'a> {
         for PlannedPartition { saved, cut, .. } in
             self.topics.iter_mut().flat_map(|it| &mut it.partitions)
         {
-            let Some(last) =
-                saved.last.filter(|_| saved.failure.is_none() && !cut.drops_transactions)
-            else {
+            if saved.failure.is_some() || cut.drops_transactions {
                 continue;
-            };
+            }
+            let Some(last) = saved.last else { continue };
 
             let mut markers = Markers {
                 bytes: std::mem::take(&mut cut.tail),
@@ -464,7 +463,8 @@ impl<'a> Plan<'a> {
             };
 
             for producer in coordinated.commits.get(&saved.key()).into_iter().flatten() {
-                markers.push(producer.id, producer.epoch, true)?;
+                let committed = true;
+                markers.push(producer.id, producer.epoch, committed)?;
             }
 
             cut.tail = markers.bytes;

@@ -42,6 +42,8 @@ pub(super) struct CoordinatorState {
 type PendingOffsets = BTreeMap<(Group, Key), Position>;
 
 impl CoordinatorState {
+    /// Replays the internal topics of a backup to get the coordinators' state: decided transaction commits, and the offsets of consumer and
+    /// share groups.
     #[env::boxed]
     pub(super) async fn read(
         bucket: &Bucket,
@@ -82,7 +84,12 @@ impl CoordinatorState {
         })
         .await?;
 
-        for state in states.into_values().flatten().filter(|_| lacks.is_empty()) {
+        if !lacks.is_empty() {
+            self.lacks.extend(lacks);
+            return Ok(());
+        }
+
+        for state in states.into_values().flatten() {
             let Phase::Ending { committed: true, marker, partitions, .. } = state.phase else {
                 continue;
             };
@@ -93,7 +100,6 @@ impl CoordinatorState {
                 self.commits.entry(key).or_default().push(marker);
             }
         }
-        self.lacks.extend(lacks);
         Ok(())
     }
 
@@ -129,10 +135,12 @@ impl CoordinatorState {
         })
         .await?;
 
-        for producer in
-            self.commits.remove(&saved.key()).filter(|_| lacks.is_empty()).unwrap_or_default()
-        {
-            self.commit(pending.remove(&producer.id));
+        // Commits that were decided but have no marker yet count too, unless the backup lacks a part of this partition.
+        let decided = self.commits.remove(&saved.key()).unwrap_or_default();
+        if lacks.is_empty() {
+            for producer in decided {
+                self.commit(pending.remove(&producer.id));
+            }
         }
         self.lacks.extend(lacks);
         Ok(())

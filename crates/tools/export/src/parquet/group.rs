@@ -178,6 +178,7 @@ impl Group {
         Group { fixed: Default::default(), rows: 0, bytes: typed.len() * COLUMN_BYTES, typed }
     }
 
+    /// Appends a record's fixed fields, headers and decoded cells to the columns of this row group, and counts their size.
     pub(crate) fn push(&mut self, row: &Row<'_>) {
         let [offset, timestamp, key, value, names, values, error] = &mut self.fixed;
         let at = self.rows;

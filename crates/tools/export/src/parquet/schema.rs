@@ -76,10 +76,12 @@ pub(super) fn typed_columns(schema: &SchemaDescriptor) -> Vec<Column> {
     typed.collect()
 }
 
+/// Builds the Parquet type of a primitive column, with the physical and the logical type for `kind`.
 fn leaf(name: &str, kind: ColumnType, repetition: Repetition) -> Result<TypePtr> {
     let mut digits = -1;
     let mut fraction = -1;
-    let time = |unit| (Physical::INT64, Some(LogicalType::timestamp(true, unit)));
+    let is_utc = true;
+    let time = |unit| (Physical::INT64, Some(LogicalType::timestamp(is_utc, unit)));
     let (physical, logical) = match kind {
         ColumnType::Boolean => (Physical::BOOLEAN, None),
         ColumnType::Int => (Physical::INT32, None),

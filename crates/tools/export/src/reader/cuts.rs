@@ -56,8 +56,12 @@ impl Reader {
     /// truncation.
     async fn first_unseen(&self, partition: usize) -> Result<Option<i64>, ExportError> {
         let Cursor { next, mut newest_ms, .. } = self.sink.parts[partition].cursor;
+        if next <= 0 {
+            return Ok(None);
+        }
+
         for _ in 0..HIDDEN_MAX {
-            let Some(later) = newest_ms.checked_add(1).filter(|_| next > 0) else { break };
+            let Some(later) = newest_ms.checked_add(1) else { break };
             let wanted = [(self.place(partition), OffsetSpec::At(Timestamp(later)))];
             let admin = Admin::new(&self.cluster);
             let listed = admin.list_offsets(Isolation::ReadUncommitted, &wanted).await?;

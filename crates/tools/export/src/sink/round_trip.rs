@@ -61,6 +61,7 @@ impl Nest {
         }
     }
 
+    /// Builds a schema whose only field `f` has the type `it`, nested as `self` says.
     fn schema(self, language: Language, it: &str) -> Arc<Schema> {
         let text = match language {
             Language::Avro => {
@@ -279,6 +280,8 @@ fn is_narrow(row: &Exported, kind: schemas::ColumnType, wanted: &str) -> bool {
     }
 }
 
+/// Exports generated values of every type of `language`, in every nesting and both formats, and asserts that each reads back unchanged or,
+/// if its column cannot hold it, that the record's bytes are kept.
 async fn check(language: Language) {
     let mut dice = Dice(1);
     let mut faults = Vec::new();

@@ -266,7 +266,8 @@ async fn conflict(
         );
     }
 
-    if let Some(guid) = ours.guid.filter(|_| target.is_own())
+    if let Some(guid) = ours.guid
+        && target.is_own()
         && let Some(theirs) =
             target.find::<Definition>(Call::Schema { mark: Mark::Guid(guid) }).await?
         && !source.versions.values().any(|it| it.definition.id == theirs.id)
@@ -275,7 +276,7 @@ async fn conflict(
         return Ok(Some(format!("the target has given its GUID {guid} to id {}", theirs.id)));
     }
     // Another kind of registry may take what Walser cannot read.
-    Ok(parsed.err().filter(|_| target.is_own()))
+    Ok(if target.is_own() { parsed.err() } else { None })
 }
 
 /// Returns the metadata unless it is empty at every depth. Registries differ in whether they show empty metadata.

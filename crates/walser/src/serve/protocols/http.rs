@@ -47,6 +47,8 @@ mod built {
     }
 
     impl Adapter for Http {
+        /// Binds the HTTP listeners, and records the console's URL for each. If no setting names a listener, a taken port gives way to a
+        /// free one.
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
             let config = binder.config;
@@ -121,6 +123,7 @@ mod built {
         }
     }
 
+    /// Fails if the path prefix has unsafe characters, or if an allowed origin has no scheme, or has a path or a wildcard.
     fn check_settings(settings: &HttpConfig) -> Result<(), StartError> {
         let prefix = &settings.path_prefix;
         if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte)) {

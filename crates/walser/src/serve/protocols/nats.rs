@@ -73,6 +73,7 @@ mod built {
             additions.routes.push(nats::routes);
         }
 
+        /// Starts the NATS server on the bound TCP and WebSocket sockets, if there are any. It advertises the first TCP socket.
         fn serve(&mut self, node: &Node<'_>) {
             if self.tcp_sockets.is_empty() && self.websocket_sockets.is_empty() {
                 return;

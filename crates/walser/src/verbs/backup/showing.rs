@@ -46,7 +46,9 @@ pub(crate) async fn warn_of_waits<T>(bucket: &Bucket, progress: &Progress) -> T 
         sleep(POLL_INTERVAL).await;
         let of_bucket =
             bucket.traffic().waiting_for.lock().take().map(|it| format!("the bucket fails: {it}"));
-        if let Some(cause) = of_bucket.or(progress.take_wait()).filter(|_| next_line.has_passed()) {
+        if let Some(cause) = of_bucket.or(progress.take_wait())
+            && next_line.has_passed()
+        {
             eprintln!("warning: {}; trying again", output::harmless(cause.trim_end_matches('.')));
             next_line = Deadline::after(LINE_EVERY);
         }

@@ -11,6 +11,8 @@ use crate::cli::backup::RestoreArgs;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
+/// Restores the selected topics of a backup into a running cluster, after it has printed the plan. Fails if something could not be
+/// restored, which `plan.lacks` lists.
 #[env::boxed(?Send)]
 pub(super) async fn restore(
     args: &RestoreArgs,
@@ -56,6 +58,7 @@ pub(super) async fn restore(
     fail_on_problems(&plan.lacks, "the restore is incomplete")
 }
 
+/// Validates the flags of a topic restore, and converts them to its options.
 fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
     args.new_name
         .as_deref()
@@ -126,7 +129,9 @@ async fn find_of(
         }
 
         let is_after_time = options.until_ms.is_some_and(|it| backup.time_ms() >= it);
-        if let Some(later) = found.as_ref().filter(|_| !is_after_time) {
+        if let Some(later) = &found
+            && !is_after_time
+        {
             warn_of_namesakes(later, &backup, options);
             break;
         }
@@ -153,6 +158,8 @@ fn warn_of_namesakes(chosen: &Backup, earlier: &Backup, options: &TopicOptions) 
     }
 }
 
+/// Prints a restore's warnings, the offset range of each partition, and its consumer groups. The JSON also has the `lifted` settings: those
+/// that the restore changes because they would soon delete restored records.
 fn print_plan(format: OutputFormat, backup: &Backup, plan: &Plan<'_>) -> Result<(), Failure> {
     plan.warnings.iter().for_each(|it| eprintln!("warning: {}", output::harmless(it)));
 

@@ -26,6 +26,8 @@ const PENDING_MAX: usize = 1 << 16;
 /// An unacknowledged record, and the time from which its latency counts.
 type PendingRecord = (Delivery, Duration);
 
+/// Sends records with random content to a topic, which it creates if needed, and prints the throughput and the latency. The first stop
+/// signal ends the sending, and the second ends the wait for acknowledgements.
 pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let wanted = NewTopic {

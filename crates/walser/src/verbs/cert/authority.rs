@@ -61,6 +61,8 @@ fn show(authority: &Authority, format: OutputFormat) -> Result<(), Failure> {
 }
 
 impl Replacement {
+    /// Reads the node's current certificate authority and the new one from `args.file`. Fails if the node takes its authority from an
+    /// external location.
     fn read(env: Env, args: &ReplaceAuthorityArgs) -> Result<Replacement, Failure> {
         let files::NodeFiles { folder, authority } = files::open(&env, &args.local)?;
         if let Some(path) = Authority::external_location(&env, &folder) {

@@ -50,6 +50,7 @@ pub(super) fn certificates(env: &Env, file: &Path) -> Result<Vec<Certificate>, F
     Ok(Certificate::in_file(env, file, &credentials::password().unwrap_or_default())?)
 }
 
+/// Prints a row for each certificate in `file`.
 pub(super) fn show(env: &Env, file: &Path, format: OutputFormat) -> Result<(), Failure> {
     let mut rows = Rows::new(&["subject", "issuer", "hosts", "expires", "days left", "key"]);
     for certificate in certificates(env, file)? {

@@ -42,6 +42,8 @@ async fn nodes_from(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
     Ok(nodes)
 }
 
+/// Removes a node from the cluster. The replicas of a live node move away first. With `--force`, for a dead node, or in a cluster that is
+/// not known to be upgraded, the node is unregistered at once.
 async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = args.node;
@@ -111,7 +113,9 @@ async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Fail
     let only_there: Vec<_> = partitions
         .filter(|(_, it)| it.replicas.contains(&node) && it.isr.iter().all(|other| *other == node))
         .collect();
-    if let Some((topic, first)) = only_there.first().filter(|_| !args.force) {
+    if let Some((topic, first)) = only_there.first()
+        && !args.force
+    {
         return Err(Failure::failed(format!(
             "nothing was changed: no other node than {node} is in sync for {} partitions, such as {}-{}. Let other replicas catch up, \
              or move these partitions. With --force they lose their leader, and need 'walser topic recover'",

@@ -31,8 +31,11 @@ pub(crate) async fn warn(
         Some(broker) if resource.name.is_empty() => &ConfigResource::broker(broker.id),
         _ => resource,
     };
-    let entries =
-        Admin::new(cluster).describe_configs(described, None, false).await.unwrap_or_default();
+    let with_documentation = false;
+    let entries = Admin::new(cluster)
+        .describe_configs(described, None, with_documentation)
+        .await
+        .unwrap_or_default();
 
     for (key, change) in changes {
         let Some(entry) = entries.iter().find(|entry| entry.name == *key) else { continue };

@@ -9,6 +9,7 @@ use crate::failure::Failure;
 use crate::output::Rows;
 use crate::verbs::{connect, topics};
 
+/// Sets and unsets settings of a topic, a group, one broker or all brokers, and prints the old and the new value of each.
 pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
@@ -32,12 +33,13 @@ pub(super) async fn run(args: &SetArgs) -> Result<(), Failure> {
     let unset = args.unset.iter().map(|key| (key.as_str(), ConfigChange::Delete));
     let changes: Vec<_> = set.chain(unset).collect();
 
-    let before = admin.describe_configs(&resource, None, false).await?;
+    let with_documentation = false;
+    let before = admin.describe_configs(&resource, None, with_documentation).await?;
     super::risks::warn(&args.remote, &cluster, &resource, &changes).await;
     admin.alter_configs(&resource, &changes, args.dry_run).await?;
     let after = if args.broker.is_some() && !args.dry_run {
         // The change is stored, so a failed read must not fail the command.
-        admin.describe_configs(&resource, None, false).await.unwrap_or_default()
+        admin.describe_configs(&resource, None, with_documentation).await.unwrap_or_default()
     } else {
         Vec::new()
     };

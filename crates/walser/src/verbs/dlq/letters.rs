@@ -21,6 +21,7 @@ pub(super) struct Letters<'a> {
 }
 
 impl<'a> Letters<'a> {
+    /// Opens a reader for the dead letters of `target`. It skips those that `node` reports as consumed.
     pub async fn open(
         cluster: &Cluster,
         node: &Node,

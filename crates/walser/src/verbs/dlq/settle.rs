@@ -48,7 +48,7 @@ impl SettleRun<'_> {
     async fn settle_all(&mut self) -> Result<(), Failure> {
         let mut signals = StopSignals::listen()?;
         let clock = self.cluster.env().clock.clone();
-        let rate = self.args.rate.filter(|_| !self.args.dry_run);
+        let rate = if self.args.dry_run { None } else { self.args.rate };
         let interval = rate.map_or(Duration::ZERO, |rate| Duration::from_secs(1) / rate.get());
         let mut next_due = clock.monotonic();
         let mut save_at = Deadline::after(SAVE_EACH);

@@ -58,6 +58,7 @@ pub(super) fn lag_of(offset: i64, start: Option<i64>, end: i64) -> i64 {
     end.saturating_sub(offset.max(start.unwrap_or(0))).max(0)
 }
 
+/// Prints the lag of the selected groups in each of their topics, the largest first.
 pub(super) async fn run(args: &LagArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);

@@ -39,6 +39,8 @@ struct CopyPlan {
     notes: Vec<String>,
 }
 
+/// Copies the records that a promoted mirror's former source is missing back to it, along with the progress of groups. Prints the plan and
+/// asks for consent first.
 #[env::boxed(?Send)]
 pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
     let remote = &args.mirror.remote;

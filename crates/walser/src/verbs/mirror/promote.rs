@@ -84,11 +84,14 @@ fn in_words(checks: &[Check]) -> String {
         .collect()
 }
 
+/// Promotes a mirror, which makes its topics writable, and waits for that. First prints the checklist, and asks for consent if the
+/// promotion is forced or the checklist has warnings.
 pub(super) async fn run(args: &PromoteArgs) -> Result<(), Failure> {
     let mirror = &args.mirror;
     let before = status(mirror).await?;
     let checks = checklist(mirror).await?;
-    let mut shown = describe(&before, false) + &in_words(&checks);
+    let has_partitions = false;
+    let mut shown = describe(&before, has_partitions) + &in_words(&checks);
     if args.force {
         shown += &(risks(&before) + UNSEEN);
     }
@@ -149,11 +152,12 @@ async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
                 }));
 
                 output::report(mirror.remote.output, &json!(now), &(text + &short))?;
-                return match args.force || short.is_empty() || was_promoted {
-                    true => Ok(()),
-                    false => Err(Failure::failed(
+                return if args.force || short.is_empty() || was_promoted {
+                    Ok(())
+                } else {
+                    Err(Failure::failed(
                         "some records are only at the source; keep it until you have copied them",
-                    )),
+                    ))
                 };
             }
             Ok(now) if matches!(now.stage, Stage::Copying | Stage::Paused) => {

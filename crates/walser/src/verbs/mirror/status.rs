@@ -34,9 +34,10 @@ pub(super) async fn status(mirror: &MirrorArgs) -> Result<Status, Failure> {
 /// Formats a mirror's status: a heading, a table and its problems. The table has a row for each partition if `has_partitions`, and
 /// otherwise for each topic.
 pub(super) fn describe(status: &Status, has_partitions: bool) -> String {
-    let mut rows = Rows::new(match has_partitions {
-        true => &["topic", "partition", "state", "lag", "lag_seconds"],
-        false => &["topic", "partitions", "state", "lag", "lag_seconds"],
+    let mut rows = Rows::new(if has_partitions {
+        &["topic", "partition", "state", "lag", "lag_seconds"]
+    } else {
+        &["topic", "partitions", "state", "lag", "lag_seconds"]
     });
     for same in status.partitions.chunk_by(|one, other| !has_partitions && one.topic == other.topic)
     {

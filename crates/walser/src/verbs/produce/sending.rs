@@ -14,6 +14,7 @@ use crate::verbs::{record_json, similar};
 /// With `--follow`, records are retried through any outage, because their lines wait in their file.
 const FOLLOW_RETRIES_FOR: Duration = Duration::from_secs(365 * 86_400);
 
+/// Creates the producer for `walser topic produce`. It is idempotent with `acks=all`, and has a delivery timeout of its own for `--follow`.
 pub(super) fn producer(args: &ProduceArgs, cluster: &Cluster) -> Producer {
     let acks = Acks::from(args.acks);
     let defaults = ProducerOptions::default();

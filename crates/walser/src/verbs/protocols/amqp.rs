@@ -218,6 +218,7 @@ async fn all_queues(
     }
 }
 
+/// Prints a table of the AMQP queues, with their message counts, flags and policies.
 async fn queues(args: &ListQueuesArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&[
         "vhost",
@@ -258,6 +259,7 @@ async fn queues(args: &ListQueuesArgs) -> Result<(), Failure> {
     Ok(rows.print(args.of.remote.output)?)
 }
 
+/// Prints a table of the consumers of the AMQP queues.
 async fn consumers(args: &ListQueuesArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["vhost", "queue", "tag", "user", "address", "node"]);
     for QueueView { definition: queue, depth, .. } in all_queues(args).await? {
@@ -275,6 +277,7 @@ async fn consumers(args: &ListQueuesArgs) -> Result<(), Failure> {
     Ok(rows.print(args.of.remote.output)?)
 }
 
+/// Prints a table of the AMQP exchanges.
 async fn exchanges(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure> {
     let mut rows = Rows::new(&["vhost", "name", "type", "flags", "arguments"]);
     for it in Node::reach(&remote)
@@ -292,6 +295,7 @@ async fn exchanges(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure
     Ok(rows.print(remote.output)?)
 }
 
+/// Prints a table of the AMQP bindings.
 async fn bindings(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure> {
     let mut rows =
         Rows::new(&["vhost", "source", "key", "destination", "destination type", "arguments"]);
@@ -312,6 +316,7 @@ async fn bindings(HostsArgs { vhost, remote }: HostsArgs) -> Result<(), Failure>
     Ok(rows.print(remote.output)?)
 }
 
+/// Lists, sets or deletes AMQP policies. Before a change, warns of keys without effect and of messages that may be dropped.
 async fn policy(verb: PolicyVerb) -> Result<(), Failure> {
     match verb {
         PolicyVerb::List(HostsArgs { vhost, remote }) => {
@@ -448,7 +453,8 @@ fn policies_in(definitions: &Value, vhost: &str) -> Vec<PolicyDefinition> {
 async fn import(
     ImportDefinitionsArgs { file, vhost, topology_only, consent, remote }: ImportDefinitionsArgs,
 ) -> Result<(), Failure> {
-    let mut definitions: Value = serde_json::from_str(&importing::read(&file, false)?)
+    let is_lossy = false;
+    let mut definitions: Value = serde_json::from_str(&importing::read(&file, is_lossy)?)
         .map_err(|it| Failure::usage(format!("{}: the file is no JSON: {it}", file.display())))?;
     if topology_only {
         keep_topology(&mut definitions);

@@ -60,6 +60,7 @@ async fn change(remote: &Remote, request: MqttRequest, outcome: &str) -> Result<
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
 }
 
+/// Prints the counts of MQTT sessions, shared subscriptions and retained messages, and the mappings from MQTT topics to topics.
 async fn status(remote: &Remote) -> Result<(), Failure> {
     let node = Node::reach(remote).await?;
     let Census { sessions, connected, shares, retained, retained_bytes } =
@@ -88,6 +89,7 @@ fn time(ms: i64) -> Value {
     json!(jiff::Timestamp::from_second(ms / 1_000).ok().map(|it| it.to_string()))
 }
 
+/// Builds a table with a row for each MQTT session.
 fn rows_of(sessions: &[Summary]) -> Rows {
     let mut rows = Rows::new(&[
         "client",
@@ -116,6 +118,7 @@ fn rows_of(sessions: &[Summary]) -> Rows {
     rows
 }
 
+/// Prints up to `--max` MQTT sessions whose client id has the prefix. Fetches them page by page.
 async fn clients(args: &ListClientsArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
     let mut all = Vec::<Summary>::new();
@@ -140,6 +143,7 @@ fn first<T>(all: &[T], max: usize) -> &[T] {
     all.get(..max).unwrap_or(all)
 }
 
+/// Prints the session and the subscriptions of one MQTT client.
 async fn describe(args: &ClientArgs) -> Result<(), Failure> {
     let request = MqttRequest::Session(args.client.clone());
     let (summary, all): (Summary, Vec<Subscription>) =
@@ -170,11 +174,14 @@ fn payload(kept: &RetainedMessage) -> Value {
     json!(String::from_utf8_lossy(&kept.message.payload))
 }
 
+/// Prints up to `--max` retained messages that match a topic filter. Fetches them page by page.
 async fn retained(args: &RetainedArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
     let mut all = Vec::new();
     let mut resume = Some(String::new());
-    while let Some(after) = resume.filter(|_| all.len() <= args.max) {
+    while let Some(after) = resume
+        && all.len() <= args.max
+    {
         let page: Page = node.administer(MqttRequest::Retained(args.filter.clone(), after)).await?;
         all.extend(page.found);
         resume = page.resume;
@@ -187,6 +194,7 @@ async fn retained(args: &RetainedArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// Prints one level of the tree of retained MQTT topics below `prefix`, with the size and the payload of each message there.
 async fn tree(TreeArgs { prefix, remote }: &TreeArgs) -> Result<(), Failure> {
     let prefix = prefix.trim_end_matches('#');
     let prefix = if prefix.is_empty() || prefix.ends_with('/') {

@@ -21,6 +21,7 @@ use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::recover::Node;
 
+/// Runs a `walser service` command, which declares, deletes, inspects or calls services on NATS subjects.
 #[env::boxed(?Send)]
 pub(crate) async fn run_service(verb: ServiceVerb) -> Result<(), Failure> {
     match verb {
@@ -79,6 +80,7 @@ pub(crate) async fn topic_of(remote: &Remote, filter: &str) -> Result<String, Fa
     Ok(if let Some(Mode::Bound(topic)) = mode { topic.to_string() } else { String::new() })
 }
 
+/// Converts the flags of `walser service declare` to the service's mode: bound to a topic, timed, or with actors.
 fn mode_of(args: &DeclareArgs) -> Mode {
     let ms = |it: Duration| it.as_millis().try_into().unwrap_or(u64::MAX);
     let actors = |per| {
@@ -126,6 +128,7 @@ async fn change(remote: &Remote, request: NatsRequest, outcome: &str) -> Result<
     Ok(output::report(remote.output, &json!({ outcome: true }), &format!("{outcome}\n"))?)
 }
 
+/// Prints a table of the declared services and their statistics.
 async fn list(remote: &Remote) -> Result<(), Failure> {
     let mut rows = Rows::new(&[
         "pattern",
@@ -154,6 +157,7 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
     Ok(rows.print(remote.output)?)
 }
 
+/// Prints a row for each endpoint of each service instance. An instance without endpoints gets one row.
 async fn instances(remote: &Remote) -> Result<(), Failure> {
     let mut rows =
         Rows::new(&["name", "version", "id", "subject", "requests", "errors", "last error"]);
@@ -181,6 +185,7 @@ async fn instances(remote: &Remote) -> Result<(), Failure> {
     Ok(rows.print(remote.output)?)
 }
 
+/// Prints the stored state and the reminders of the actor at `subject`.
 async fn state(subject: String, remote: &Remote) -> Result<(), Failure> {
     let nats::ActorState { state, reminders } =
         Node::reach(remote).await?.administer(NatsRequest::State(subject)).await?;

@@ -131,6 +131,7 @@ fn ms(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
+/// Builds the request to send a notification. `user` is its recipient, or `None` for a broadcast.
 fn sending(user: Option<String>, args: &MessageArgs) -> Result<Box<Sending>, Failure> {
     Ok(Box::new(Sending {
         user,

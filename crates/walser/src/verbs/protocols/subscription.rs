@@ -96,6 +96,8 @@ async fn print_aside(messages: Vec<ReceivedMessage>, args: &ReceiveArgs) -> Resu
     Ok(outcome.await.map_err(|_| Failure::failed("the output has failed"))??)
 }
 
+/// Prints received messages as lines of JSON, or as their payloads. With `is_verbose`, a payload follows the name that it was published
+/// under. Escapes control characters for a terminal.
 fn print(
     messages: &[ReceivedMessage],
     format: OutputFormat,

@@ -27,6 +27,8 @@ const AFTER: Duration = Duration::from_secs(4);
 /// How long the replicas may take to be in sync, and the records to come back.
 const WITHIN: Duration = Duration::from_secs(60);
 
+/// Starts a local cluster, and demonstrates that it survives the loss of a leader. The nodes then keep serving until a stop signal arrives,
+/// unless `--exit` is given.
 pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let mut signals = StopSignals::listen()?;
@@ -68,7 +70,8 @@ async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
     let cluster = Cluster::connect(env, &nodes.addresses(), options).await?;
     let admin = Admin::new(&cluster);
     let topic = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), ..NewTopic::default() };
-    match admin.create_topic(&topic, false).await {
+    let validate_only = false;
+    match admin.create_topic(&topic, validate_only).await {
         Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => {
             return Err(error.into());
         }

@@ -19,6 +19,8 @@ const WORKS_WITHIN: Duration = Duration::from_secs(60);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Recovers a cluster that has lost its majority, on the nodes that survive. Prints the plan and asks for consent first, and then waits
+/// until the cluster works.
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
     let plan: ClusterPlan = node.ask(&Question::PlanCluster { is_forwarded: false }).await?;
@@ -95,6 +97,7 @@ fn rows(plan: &ClusterPlan) -> Rows {
     rows
 }
 
+/// Formats a cluster's recovery plan for a person: the surviving and the lost nodes, the partitions, and the consequences.
 fn text(plan: &ClusterPlan) -> String {
     let survivors = named(&plan.survivors);
     let gone = named(&plan.gone);

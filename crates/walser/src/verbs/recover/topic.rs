@@ -10,6 +10,8 @@ use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::{connect, has_consent, topics};
 
+/// Elects leaders for partitions that have none: the node `--node`, or the replica with the longest log. Prints what each may lose, and
+/// asks for consent first.
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
     let mut plans: Vec<PartitionPlan> =
@@ -17,7 +19,9 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     plans.retain(|plan| args.partition.is_none_or(|number| number == plan.of.partition));
 
     let is_json = args.remote.output == OutputFormat::Json;
-    if let Some(name) = args.name.as_ref().filter(|_| plans.is_empty()) {
+    if let Some(name) = &args.name
+        && plans.is_empty()
+    {
         let topic = topics::existing(&connect(&args.remote).await?, name).await?;
         if let Some(number) =
             args.partition.filter(|number| topic.partitions.iter().all(|it| it.id != *number))
@@ -42,7 +46,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
             }
         };
 
-        let leader = leader.filter(|_| loss.is_some());
+        let leader = if loss.is_some() { leader } else { None };
         rows.push([
             json!(plan.topic),
             json!(plan.of.partition),

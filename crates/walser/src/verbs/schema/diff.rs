@@ -31,6 +31,8 @@ struct Side {
     text: String,
 }
 
+/// Prints the differences between two versions of a subject, or between a version and `--file`. The older version defaults to the last live
+/// one before the newer.
 pub(super) async fn run(args: &DiffArgs) -> Result<(), Failure> {
     let server = &open(&args.target)?;
     let subject = &args.subject;

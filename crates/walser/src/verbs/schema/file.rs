@@ -45,6 +45,7 @@ pub(super) async fn submission(
     Ok(Submission { schema, schema_type: format.to_string(), references, ..Submission::default() })
 }
 
+/// Reads the text of a schema from a file, or from standard input for `-`. Fails if it is too large.
 fn read(file: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if file == "-" {

@@ -13,6 +13,8 @@ use crate::failure::Failure;
 use crate::output::{self, harmless};
 use crate::verbs::StopSignals;
 
+/// Copies the schemas of another registry with their ids, and prints a summary. Changes nothing if the plan has problems. Even after a
+/// failure or a stop signal, it tries to take the subjects out of the mode IMPORT again.
 pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     let user = args.from_user.as_deref();
     let ca = args.from_ca.as_deref();
@@ -66,6 +68,7 @@ pub(super) async fn run(args: &ImportArgs) -> Result<(), Failure> {
     report(args, &contents, &plan)
 }
 
+/// Prints the totals of a schema import. A dry run also lists each step.
 fn report(args: &ImportArgs, contents: &Contents, plan: &Plan<'_>) -> Result<(), Failure> {
     let count = |is: fn(&&Step<'_>) -> bool| plan.steps.iter().filter(is).count();
     let copied = count(|it| matches!(it, Step::Register(_)));

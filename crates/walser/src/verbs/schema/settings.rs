@@ -8,6 +8,7 @@ use crate::cli::schema::{LevelArgs, ModeArgs, RegistryTarget};
 use crate::failure::Failure;
 use crate::output::{self, harmless};
 
+/// Prints the compatibility level of a subject or of the registry, after it has applied `--set` or `--unset`.
 pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let subject = args.subject.clone();
@@ -32,6 +33,7 @@ pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
     report(&args.target, args.subject.as_deref(), "level", level.name(), own.is_some())
 }
 
+/// Prints the mode of a subject or of the registry, after it has applied `--set` or `--unset`.
 pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let subject = args.subject.clone();

@@ -24,6 +24,7 @@ const SIZE_LIMIT: &str = "max.message.bytes";
 /// Without these settings, a new target could refuse or expire records that the source keeps.
 const INHERITED: [&str; 4] = ["cleanup.policy", "retention.ms", "retention.bytes", SIZE_LIMIT];
 
+/// Copies a range of a topic's committed records to another topic, in this cluster or in `--target-server`.
 pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let other = match args.target_server.clone() {
@@ -56,9 +57,10 @@ pub(super) async fn run(args: &CopyArgs) -> Result<(), Failure> {
         ranges::between(&cluster, isolation, &topic_partitions, args.from..args.before).await?;
     reader.assign(extents).await?;
 
-    let target = match args.dry_run {
-        true => None,
-        false => Some(Target::open(args, &cluster, &source, &other).await?),
+    let target = if args.dry_run {
+        None
+    } else {
+        Some(Target::open(args, &cluster, &source, &other).await?)
     };
     let mut copied = 0;
     if let Err(mut failure) = copy(args, reader, target, &mut copied).await {

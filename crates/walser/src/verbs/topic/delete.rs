@@ -12,6 +12,8 @@ use crate::verbs::{agrees, connect, similar, topics};
 const LOSS: &str =
     "these consumers lose their messages, and a queue is deleted with its topic and its bindings";
 
+/// Deletes the named topics or all with `--prefix`, after a warning about their consumers. A failure for one topic does not stop the
+/// others.
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let names = match &args.prefix {

@@ -22,6 +22,7 @@ use crate::verbs::topics::names;
 use crate::verbs::waiting::Backlogs;
 use crate::verbs::{connect, similar};
 
+/// Prints a description of each named topic. A failure for one topic does not stop the others.
 pub(super) async fn run(args: &DescribeTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let mut failures = Vec::new();
@@ -76,6 +77,7 @@ impl State {
     }
 }
 
+/// Collects a topic's settings, its consumers, and the state and offsets of each partition, with the reason for each that is not online.
 async fn describe(
     remote: &crate::cli::remote::Remote,
     cluster: &Cluster,
@@ -86,7 +88,9 @@ async fn describe(
         Ok(topic) => topic,
         Err(error) => return Err(similar::explain(cluster, error).await),
     };
-    let entries = admin.describe_configs(&ConfigResource::topic(name), None, false).await?;
+    let with_documentation = false;
+    let entries =
+        admin.describe_configs(&ConfigResource::topic(name), None, with_documentation).await?;
     let value = |key: &str| entries.iter().find(|e| e.name == key).and_then(|e| e.value.clone());
     let durability = value("durability");
     let bound = |key: &str| value(key).unwrap_or_default();
@@ -125,10 +129,8 @@ async fn describe(
     }
 
     // If log directories cannot be listed, the reason only has less detail.
-    let dirs = match not_online.is_empty() {
-        true => Vec::new(),
-        false => admin.log_dirs().await.unwrap_or_default(),
-    };
+    let dirs =
+        if not_online.is_empty() { Vec::new() } else { admin.log_dirs().await.unwrap_or_default() };
     let reason = |(partition, state, refusal): (&Partition, State, Option<ClientError>)| {
         (partition.id, reason(&topic, partition, state, refusal.as_ref(), &dirs))
     };

@@ -13,6 +13,7 @@ use crate::verbs::topics::existing;
 use crate::verbs::waiting::Backlogs;
 use crate::verbs::{connect, has_consent};
 
+/// Deletes a topic's records before an offset or a time, or all of them. Works out the ranges and asks for consent first.
 pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let topic = existing(&cluster, &args.name).await?;
@@ -22,8 +23,10 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 
     let admin = Admin::new(&cluster);
     let resource = ConfigResource::topic(&args.name);
+    let with_documentation = false;
     // The right to trim does not include the right to see settings.
-    let settings = admin.describe_configs(&resource, None, false).await.unwrap_or_default();
+    let settings =
+        admin.describe_configs(&resource, None, with_documentation).await.unwrap_or_default();
     let setting = |name| settings.iter().find(|it| it.name == name)?.value.as_deref();
 
     if setting("cleanup.policy").is_some_and(|it| !it.contains("delete")) {
@@ -123,7 +126,7 @@ fn rows(plan: &Ranges) -> Rows {
 fn explain(error: ClientError, knows_policy: bool) -> Failure {
     let is_policy = error.code() == Some(ErrorCode::PolicyViolation);
     let mut failure = Failure::from(error);
-    if let Some(line) = failure.lines.first_mut().filter(|_| is_policy) {
+    if is_policy && let Some(line) = failure.lines.first_mut() {
         line.push_str(
             "; one of the records still waits for its delivery, or the topic is a mirror",
         );

@@ -59,6 +59,7 @@ pub(super) fn types(format: Format) -> Vec<(String, Class)> {
     }
 }
 
+/// The Avro types to test, each with the class of values to generate for it.
 fn avro_types() -> Vec<(String, Class)> {
     let plain = |name: &str, class| (format!(r#""{name}""#), class);
     let logical = |base: &str, name: &str, class| {
@@ -101,6 +102,7 @@ fn avro_types() -> Vec<(String, Class)> {
     all
 }
 
+/// The Protobuf types to test, each with the class of values to generate for it. A leading dot stands for `google.protobuf.`.
 fn protobuf_types() -> Vec<(String, Class)> {
     let any = &[
         r#"{"@type":"x/google.protobuf.Int64Value","value":"9007199254740993"}"#,
@@ -177,6 +179,7 @@ impl Dice {
         format!("{}{before:0>1}{point}{after}", self.pick(&["", "-"]))
     }
 
+    /// Generates a random JSON value of `class`, and notes whether the type is certain to hold it.
     pub(super) fn case(&mut self, class: Class) -> Case {
         match class {
             Class::Whole(first, last) => self.whole(first, last),
@@ -228,12 +231,13 @@ impl Dice {
         }
     }
 
-    /// A fraction has no more digits than its type, because the type rounds it.
+    /// Generates a floating-point value, of 32 bits if `is_short`. A fraction has no more digits than its type, because the type rounds it.
     fn float(&mut self, is_short: bool) -> Case {
         let bits = self.next();
-        let any = match is_short {
-            true => format!("{:e}", f32::from_bits(u32::try_from(bits >> 32).unwrap())),
-            false => format!("{:e}", f64::from_bits(bits)),
+        let any = if is_short {
+            format!("{:e}", f32::from_bits(u32::try_from(bits >> 32).unwrap()))
+        } else {
+            format!("{:e}", f64::from_bits(bits))
         };
         match self.below(5) {
             // By way of a double, the last one becomes another float.
@@ -245,6 +249,7 @@ impl Dice {
         }
     }
 
+    /// Generates a date, a time or a timestamp of `class`, including edge cases such as leap seconds, excess digits and time zones.
     fn time(&mut self, class: Class) -> Case {
         let any = i16::try_from(1 + self.below(9_999)).unwrap();
         let day =

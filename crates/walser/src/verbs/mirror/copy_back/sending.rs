@@ -37,6 +37,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
+    /// Gets a producer id from `target`, with retries, and reads the batch size limits there of the topics in `local_ranges`.
     pub(super) async fn open(
         target: &Cluster,
         local_ranges: &Ranges,

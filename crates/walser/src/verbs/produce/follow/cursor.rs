@@ -95,7 +95,9 @@ impl Cursor {
         let skipped = usize::from(self.skips || is_too_long);
         *self = moved;
         let text = bytes.get(zeros..).unwrap_or_default();
-        let text = text.strip_prefix(b"\xef\xbb\xbf").filter(|_| start == 0).unwrap_or(text);
+        let byte_order_mark = b"\xef\xbb\xbf";
+        let text =
+            if start == 0 { text.strip_prefix(byte_order_mark).unwrap_or(text) } else { text };
         let lines = text.split(|it| *it == b'\n').map(|it| it.strip_suffix(b"\r").unwrap_or(it));
         Ok(lines.skip(skipped).filter(|it| !it.is_empty()).map(<[u8]>::to_vec).collect())
     }

@@ -9,8 +9,9 @@ use super::content::{COMPRESSED, LogFile};
 
 /// The files of a log, oldest first. The current one is the last, if there is one.
 pub(super) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
+    let is_current = true;
     // The current file is opened first. A rotation in between then shows the same file twice instead of never.
-    let current = LogFile::open(disk, log, true)?;
+    let current = LogFile::open(disk, log, is_current)?;
     let mut files = Vec::new();
     let target = log.canonicalize().ok().filter(|it| it != log);
     for log in target.iter().map(AsRef::as_ref).chain([log]) {
@@ -20,7 +21,8 @@ pub(super) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
             entries => entries?,
         };
         for entry in entries.iter().filter(|it| !it.is_dir && is_rotated(&name, &it.name)) {
-            match LogFile::open(disk, &log.with_file_name(&entry.name), false) {
+            let is_current = false;
+            match LogFile::open(disk, &log.with_file_name(&entry.name), is_current) {
                 Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
                 opened => files.extend(opened?),
             }

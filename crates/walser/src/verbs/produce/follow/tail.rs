@@ -143,9 +143,10 @@ impl Tail {
                 lines => lines?,
             };
 
-            let is_at_end = match file.is_compressed() {
-                true => cursor.bytes == before,
-                false => cursor.bytes >= file.file.len()?,
+            let is_at_end = if file.is_compressed() {
+                cursor.bytes == before
+            } else {
+                cursor.bytes >= file.file.len()?
             };
             cursor.is_done = is_at_end && !file.is_current;
             cursor.modified_ms = file.file.modified_ms()?;

@@ -55,8 +55,9 @@ pub(super) async fn import(
     remote: &Remote,
 ) -> Result<(), Failure> {
     let folder = file.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let is_lossy = true;
     let Translation { accounts, settings, mut notes, needs_login, packet_bytes_max } =
-        mosquitto::translate(&importing::read(file, true)?, &mut ConfigDir(folder))
+        mosquitto::translate(&importing::read(file, is_lossy)?, &mut ConfigDir(folder))
             .map_err(|it| Failure::usage(format!("{}: {it}", file.display())))?;
     let node = Node::reach(remote).await?;
     let mut done: ImportedAccounts =
@@ -66,8 +67,9 @@ pub(super) async fn import(
     if importing::may_begin(consent, notes.iter().cloned())? {
         let all = ConfigResource { kind: client::ConfigResourceKind::Broker, name: String::new() };
         let change = ConfigChange::Set("true".to_owned());
+        let validate_only = false;
         Admin::new(&crate::verbs::connect(remote).await?)
-            .alter_configs(&all, &[("mqtt.drop.denied", change)], false)
+            .alter_configs(&all, &[("mqtt.drop.denied", change)], validate_only)
             .await.map_err(|error| {
             let mut failure = Failure::from(error);
             failure.lines.push("nothing was changed; setting mqtt.drop.denied needs 'alter-configs' on the cluster".to_owned());
@@ -103,7 +105,8 @@ async fn widen_topics(remote: &Remote, bytes: u32) -> Result<(), Failure> {
     let admin = Admin::new(&cluster);
 
     let node = ConfigResource::broker(cluster.info().brokers.first().map_or(0, |it| it.id));
-    let settings = admin.describe_configs(&node, None, false).await?;
+    let with_documentation = false;
+    let settings = admin.describe_configs(&node, None, with_documentation).await?;
     let mapped = settings.iter().flat_map(|it| {
         metadata::unmapped_topics(&it.name, it.value.as_deref().unwrap_or_default(), "")
     });
@@ -113,11 +116,12 @@ async fn widen_topics(remote: &Remote, bytes: u32) -> Result<(), Failure> {
 
     for (topic, limit) in crate::verbs::config::topic_values(&cluster, &topics, LIMIT).await? {
         if limit.parse().is_ok_and(|limit: u32| limit < bytes) {
+            let validate_only = false;
             admin
                 .alter_configs(
                     &ConfigResource::topic(&topic),
                     &[(LIMIT, ConfigChange::Set(bytes.to_string()))],
-                    false,
+                    validate_only,
                 )
                 .await?;
             eprintln!("note: the topic {topic} now has {LIMIT}={bytes}");

@@ -57,22 +57,23 @@ pub(super) async fn run(verb: TemplateVerb) -> Result<(), Failure> {
     }
 }
 
+/// Reads a template definition from a JSON file, or from standard input for `-`. Accepts a byte order mark.
 fn read(file: &Path) -> Result<Box<Definition>, Failure> {
     let refuse = |cause: &dyn std::fmt::Display| {
         Failure::usage(output::harmless(&format!("{}: {cause}", file.display())))
     };
-    let bytes = match file == Path::new("-") {
-        true => {
-            let mut bytes = Vec::new();
-            std::io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
-        }
-        false => env::Env::system().disk.read(file, FILE_BYTES_MAX),
+    let bytes = if file == Path::new("-") {
+        let mut bytes = Vec::new();
+        std::io::stdin().take(FILE_BYTES_MAX).read_to_end(&mut bytes).map(|_| bytes)
+    } else {
+        env::Env::system().disk.read(file, FILE_BYTES_MAX)
     };
     let text = String::from_utf8(bytes.map_err(|it| refuse(&it))?)
         .map_err(|_| refuse(&"save it as UTF-8"))?;
     serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|it| refuse(&it))
 }
 
+/// Formats notification templates as a table, one row each.
 fn table(templates: &[Template]) -> String {
     let mut rows = Rows::new(&["name", "version", "kind", "title", "fields", "channels", "banned"]);
     for Template { name, version, definition: it } in templates {

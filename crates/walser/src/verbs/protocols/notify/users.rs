@@ -33,6 +33,7 @@ pub(super) async fn run(verb: RecipientVerb) -> Result<(), Failure> {
     }
 }
 
+/// Formats the recipients of notifications as a table, one row each.
 fn table(users: &[Summary]) -> String {
     let mut rows = Rows::new(&["user", "enabled", "consents", "waiting", "unread"]);
     users.iter().for_each(|it| {
@@ -47,6 +48,7 @@ fn table(users: &[Summary]) -> String {
     rows.table()
 }
 
+/// Formats what is stored about a recipient: contact details, choices, consents, their history, and messages.
 fn describe(user: &Export) -> String {
     let mut facts = vec![format!("notices {}", if user.enabled { "on" } else { "off" })];
     facts.extend(user.email.iter().map(|it| format!("email {it}")));
