@@ -35,6 +35,7 @@ pub(crate) mod reference;
 pub(crate) mod schema;
 mod similar;
 pub(crate) mod start;
+mod stop_hook;
 pub(crate) mod top;
 pub(crate) mod topic;
 mod topics;

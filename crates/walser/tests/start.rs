@@ -375,6 +375,11 @@ fn only_listeners_on_a_default_host_answer_on_both_loopback_addresses() {
     assert!(default.address.starts_with("127.0.0.1:"), "{}", default.address);
     assert!(answers_on_ipv6(&default.address));
 
+    // ACLs and quotas see the same address as the list of connections.
+    let on_ipv6 = default.address.replace("127.0.0.1", "[::1]");
+    let connections = default.out(&["connection", "list", "-b", &on_ipv6]);
+    assert!(connections.contains("127.0.0.1") && !connections.contains("::1"), "{connections}");
+
     let named = sandbox.start(&[]);
     assert!(!answers_on_ipv6(&named.address));
 }

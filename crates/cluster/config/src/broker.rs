@@ -406,7 +406,10 @@ impl BrokerConfig {
             errors.push(ConfigError::Conflict { problem, fix, at });
         };
 
-        if self.queued_max_request_bytes < self.socket_request_max_bytes {
+        // A memory limit must not make valid settings invalid. A request above its lowered budget is read while no other is.
+        let is_lowered =
+            settings.lowered_defaults().any(|(key, _)| key == "queued.max.request.bytes");
+        if self.queued_max_request_bytes < self.socket_request_max_bytes && !is_lowered {
             conflict(
                 "queued.max.request.bytes",
                 format!(

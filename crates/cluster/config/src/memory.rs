@@ -3,23 +3,16 @@
 /// No lowered default is smaller. It holds several batches of the default `message.max.bytes`.
 const LOWERED_BYTES_MIN: u64 = 8 << 20;
 
-/// The budget for requests and replies. It has to hold one request of the largest size.
-pub(crate) const BUDGET: &str = "queued.max.request.bytes";
-/// The largest request.
-pub(crate) const REQUEST: &str = "socket.request.max.bytes";
-
 /// Each setting with the part of the limit that its default may take: 8 stands for an eighth.
 ///
-/// `mqtt.max.retained.bytes` is absent, because it has one value for the whole cluster.
-pub(crate) const PARTS: [(&str, u64); 8] = [
-    (BUDGET, 8),
-    (REQUEST, 16),
+/// Only budgets and caches are here. A limit that decides what the cluster accepts, such as the size of a request or of the actors' state,
+/// must not differ between nodes or shrink with an upgrade.
+pub(crate) const PARTS: [(&str, u64); 5] = [
+    ("queued.max.request.bytes", 8),
     ("fetch.max.bytes", 32),
     ("log.cleaner.dedupe.buffer.size", 16),
     ("remote.storage.cache.bytes", 8),
     ("nats.max.pending.bytes", 16),
-    ("notify.max.state.bytes", 4),
-    ("service.max.state.bytes", 8),
 ];
 
 /// The most that a setting's default may be under a memory limit. `None` if the setting does not depend on the limit.
@@ -47,7 +40,7 @@ mod tests {
     fn a_small_limit_lowers_defaults_and_a_large_one_raises_none() {
         let small = config(256, &[]);
         assert_eq!(small.queued_max_request_bytes, 32 * MIB);
-        assert_eq!(small.socket_request_max_bytes, 16 * MIB);
+        assert_eq!(small.socket_request_max_bytes, 100 * MIB);
         assert_eq!(small.settings().lowered_defaults().count(), super::PARTS.len());
 
         assert_eq!(config(64 << 10, &[]).settings().lowered_defaults().count(), 0);
@@ -59,7 +52,7 @@ mod tests {
         let chosen = config(256, &["queued.max.request.bytes=209715200"]);
         assert_eq!(chosen.queued_max_request_bytes, 200 * MIB);
 
-        let large_requests = config(256, &["socket.request.max.bytes=104857600"]);
-        assert_eq!(large_requests.queued_max_request_bytes, 100 * MIB);
+        let large_requests = config(256, &["socket.request.max.bytes=209715200"]);
+        assert_eq!(large_requests.queued_max_request_bytes, 32 * MIB);
     }
 }

@@ -264,13 +264,7 @@ impl Settings {
 
     /// The default of a key under the memory limit, if that is below its usual default.
     fn lowered_default(&self, key: &ConfigKey) -> Option<u64> {
-        let mut bytes = memory::default_bytes_max(key.name, self.memory_limit_bytes?)?;
-        if key.name == memory::BUDGET
-            && let Some(request) = self.explicit(memory::REQUEST).first()
-        {
-            bytes = bytes.max(request.value.parse().ok()?);
-        }
-
+        let bytes = memory::default_bytes_max(key.name, self.memory_limit_bytes?)?;
         let usual: u64 = key.default?.parse().ok()?;
         (bytes < usual).then_some(bytes)
     }

@@ -32,6 +32,7 @@ use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
 use parking_lot::Mutex;
 
+use self::certificates::LastPass;
 use self::failures::Failures;
 use self::holding_table::Holdings;
 use self::members::{Members, normal};
@@ -58,6 +59,7 @@ pub struct Guard {
     /// `None` unless the node issues the certificate of a listener itself.
     authority: ArcSwapOption<Authority>,
     revoked_keys: Arc<RevokedKeys>,
+    last_certificate_pass: Mutex<LastPass>,
     /// What the node's certificate has to name.
     hosts: Vec<String>,
     members: Members,
@@ -147,6 +149,7 @@ impl Guard {
             folder,
             authority: ArcSwapOption::from_pointee(authority),
             revoked_keys,
+            last_certificate_pass: Mutex::default(),
         }))
     }
 
@@ -306,6 +309,17 @@ async fn find_authority(
 ) -> Result<Authority, SetupError> {
     if let Some(path) = &config.security.authority_location {
         return Authority::in_file(env, path.clone());
+    }
+
+    // A key from before the setting may still be in the folder, and may be one that has leaked.
+    if let Some(path) = Authority::external_location(env, folder) {
+        return Err(SetupError(format!(
+            "this node has read its authority from {}; set cluster.authority.location again, or copy that authority to {} and \
+             delete {}",
+            path.display(),
+            folder.authority().display(),
+            folder.authority_location().display(),
+        )));
     }
 
     match (Authority::in_folder(env, folder)?, &config.security.join_token) {

@@ -118,6 +118,14 @@ impl Keyring {
         !self.is_managed && keys.material.chain.first().is_some_and(|own| own.key_id == key_id)
     }
 
+    /// Whether an authority that the listener trusts, or one above its own certificate, has this key.
+    pub(crate) fn has_authority_with_key(&self, key_id: &str) -> bool {
+        let keys = self.current.load();
+        let mut all = keys.material.trusted_certificates();
+        all.extend(keys.material.chain.iter().cloned());
+        all.iter().any(|certificate| certificate.is_authority && certificate.key_id == key_id)
+    }
+
     /// Refuses a connection whose peer has a revoked key. Otherwise it remembers the peer for [`Keyring::close_untrusted`].
     ///
     /// Returns the stream, and the peer's certificate if it has shown one.

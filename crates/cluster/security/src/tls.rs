@@ -130,6 +130,11 @@ impl Material {
         self.server_with(Arc::new(NodeVerifier { roots: self.named_roots(), algorithms }))
     }
 
+    /// Describes the certificates of the truststore, except malformed ones.
+    pub(crate) fn trusted_certificates(&self) -> Vec<Certificate> {
+        self.trusted.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
+    }
+
     /// The time at which a handshake checks certificates now.
     pub(crate) fn now(&self) -> UnixTime {
         self.clock.current_time().unwrap_or(UnixTime::since_unix_epoch(Duration::ZERO))

@@ -39,6 +39,8 @@ pub enum InsightRequest {
     Copies,
     /// [`health::can_restart`]
     CanRestart(Option<i32>),
+    /// [`health::others_catch_up`]
+    OthersCatchUp,
 }
 
 impl AdminRequest for InsightRequest {
@@ -58,6 +60,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Copies => json(&access::copies(&agent)),
             InsightRequest::Check => json(&health::check(&agent).await),
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
+            InsightRequest::OthersCatchUp => json(&health::others_catch_up(&agent)),
             InsightRequest::CanRestart(node) => json(&health::can_restart(&agent, node).await),
             InsightRequest::Receive(token, next) => {
                 json(&subscriptions::receive(&agent, token, next).await)

@@ -76,7 +76,9 @@ pub(crate) async fn ready(call: Call, Query(wanted): Query<Readiness>) -> Result
 /// Stays true once it is, so that a replica that lags later does not take the node out of a load balancer.
 fn has_caught_up(call: &Call) -> bool {
     let flag = &call.app.has_caught_up;
-    if !flag.load(Ordering::Relaxed) && insight::health::is_in_sync(call.gateway()) {
+    if !flag.load(Ordering::Relaxed)
+        && insight::health::is_in_sync(call.gateway(), call.gateway().node())
+    {
         flag.store(true, Ordering::Relaxed);
     }
     flag.load(Ordering::Relaxed)

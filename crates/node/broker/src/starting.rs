@@ -61,7 +61,21 @@ impl Starting {
     pub fn finish(self) -> BoxFuture<'static, Result<Arc<Broker>, StartError>> {
         Box::pin(async move {
             let waiting = self.waiting();
-            let start = async { Broker::start_now(self.open().await?).await };
+            let start = async {
+                let opened = self.open().await?;
+
+                // A node that waits for its cluster already answers other nodes, so it has to follow new certificates.
+                let guard = opened.guard.clone();
+                let watch = async {
+                    guard.watch_certificates().await;
+                    std::future::pending::<std::convert::Infallible>().await
+                };
+                tokio::select! {
+                    biased;
+                    started = Broker::start_now(opened) => started,
+                    never = watch => match never {},
+                }
+            };
             tokio::select! {
                 started = Box::pin(start) => started,
                 never = waiting.tell() => match never {},

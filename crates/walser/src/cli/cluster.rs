@@ -53,7 +53,8 @@ pub(crate) struct CheckArgs {
     #[expect(clippy::option_option, reason = "clap's way to make the value of an option optional")]
     pub(crate) can_stop: Option<Option<i32>>,
     /// For the hook before a restart: ignore what no wait can change, such as a partition with one replica. Succeed if the
-    /// node is no member, or if no broker answers for 15 seconds. Here the default node is that in WALSER_NODE_ID, if it is set.
+    /// node is no member, or if for 15 seconds no broker listens and the node in WALSER_BOOTSTRAP_SERVER sees no other one catch up.
+    /// Here the default node is that in WALSER_NODE_ID, if it is set.
     #[arg(long, requires = "can_stop")]
     pub(crate) stop_hook: bool,
     /// Ask again for up to this many seconds.

@@ -19,12 +19,11 @@ use crate::cli::remote::Remote;
 use crate::cli::{CheckArgs, OutputFormat, TraceMessageArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
+use crate::verbs::stop_hook::Silence;
 
 /// A view may wait so long for nodes that do not answer.
 const VIEW_WITHIN: Duration = Duration::from_secs(40);
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// After so long without an answer, a stop hook assumes that the whole cluster stops.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 async fn ask<T: DeserializeOwned>(remote: &Remote, request: InsightRequest) -> Result<T, Failure> {
     Node::reach(remote).await?.administer_within(request, VIEW_WITHIN).await
@@ -343,17 +342,14 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
 #[env::boxed(?Send)]
 pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let until = Deadline::after(Duration::from_secs(args.wait));
-    let mut silence = Deadline::after(SILENCE_MAX);
+    let mut silence = Silence::begin();
     let Verdict { good, problems, warnings } = loop {
         let outcome = judge(args).await;
         let meaning = outcome.as_ref().err().map(|failure| failure.meaning);
-        if meaning != Some(ExitMeaning::Unreachable) {
-            silence = Deadline::after(SILENCE_MAX);
-        }
         if args.stop_hook && meaning == Some(ExitMeaning::NotFound) {
             break Verdict { good: "the node is no member".to_owned(), ..Verdict::default() };
         }
-        if args.stop_hook && silence.has_passed() {
+        if args.stop_hook && silence.has_lasted(&args.remote).await {
             break Verdict { good: "no broker answers".to_owned(), ..Verdict::default() };
         }
 

@@ -185,6 +185,9 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     assert!(site.read("1/security/audit.log").contains(&key));
     site.refuses(&format!("cert revoke {key} {}", login("app.pem")), "");
     site.refuses(&format!("cert revoke 1/security/ca.pem {admin}"), "cannot be revoked");
+    let authority = site.first_certificate("1/security/ca.pem");
+    let authority_key = authority["key"].as_str().unwrap();
+    site.refuses(&format!("cert revoke {authority_key} {admin}"), "cannot be revoked");
     assert!(site.admits(1, "leaked.pem"));
 
     site.copy("2/security/node.pem", "leaked-node.pem");
@@ -218,6 +221,15 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     };
     until("it says whom it waits for", || status("1/security/node.pem").out.contains("Node 1 at"));
     assert!(!status("leaked-node.pem").out.contains("Node 1 at"));
+
+    site.out("cert authority create new.pem");
+    site.copy("1/security/node.pem", "old-node.pem");
+    for step in ["trust", "use", "finish"] {
+        site.on_all(&format!("cert authority {step} new.pem --force"));
+    }
+    site.out("cert renew --data-dir 1");
+    until("it follows the authority", || status("1/security/node.pem").out.contains("Node 1 at"));
+    assert!(!status("old-node.pem").out.contains("Node 1 at"));
 }
 
 #[test]
@@ -228,7 +240,7 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
     let settings = format!(
         "--join {members} --set cluster.authority.location=authority.pem --set ssl.certificate.hosts=lb.example"
     );
-    let _nodes = [1, 2, 3].map(|node| site.launch(node, &settings)).map(Launched::ready);
+    let nodes = [1, 2, 3].map(|node| site.launch(node, &settings)).map(Launched::ready);
     site.out("cert issue admin admin.pem --data-dir 3");
     site.out(&format!("topic create t --replication-factor 3 {}", login("admin.pem")));
     assert!(
@@ -244,6 +256,10 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
         until("the new authority counts", || site.admits(node, "new-admin.pem"));
         assert!(!site.admits(node, "admin.pem"), "node {node}");
     }
+
+    drop(nodes);
+    let without_setting = format!("start --data-dir 1 --listen {} --secure", site.address(1));
+    site.refuses(&without_setting, "set cluster.authority.location again");
 
     site.copy("admin.pem", "no-authority.pem");
     let start = format!("start --data-dir 4 --listen {} --secure", site.address(4));

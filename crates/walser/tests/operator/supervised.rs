@@ -50,6 +50,10 @@ fn surplus_nodes_leave_and_stay_away() {
     fleet.until_whole(1, 3);
     assert_eq!(fleet.out(1, "cluster remove 4 --and-higher"), "");
     fleet.until_holds(1, "single", 0..10);
+
+    fleet.stop(3);
+    let refused = fleet.run(1, "cluster remove 3 --and-higher");
+    assert!(refused.code == 1 && refused.err.contains("is down"), "{refused:?}");
 }
 
 #[test]

@@ -254,7 +254,7 @@ impl Request<'_> {
 
     /// Parses the request with `reading`, makes its call, and converts the answer. With `format=serialized`, a Protobuf schema is
     /// returned as its descriptor.
-    async fn answer(&self, reading: Reading) -> Result<Value> {
+    async fn answer(&self, reading: RouteParser) -> Result<Value> {
         let (asked, finish) = match reading(self)? {
             Step::Answer(answer) => return Ok(answer),
             Step::Ask(asked, finish) => (asked, finish),
@@ -279,7 +279,7 @@ fn in_default_context(subject: &str) -> String {
     subject.strip_prefix(":.:").unwrap_or(subject).to_owned()
 }
 
-async fn handle(call: Call, body: Bytes, reading: Reading) -> http::error::Result<Response> {
+async fn handle(call: Call, body: Bytes, reading: RouteParser) -> http::error::Result<Response> {
     let request = Request { call: &call, parameters: query(&call.head)?, body };
     Ok(match request.answer(reading).await {
         Ok(Value::String(text)) => http::response::typed(MEDIA, text.into()),
@@ -335,7 +335,7 @@ impl SchemaRegistry for RegistryApi {
 /// The routes of the registry. Confluent documents them.
 #[must_use]
 pub fn routes() -> Vec<Route> {
-    let all_spellings = |&(line, reading): &(&str, Reading)| {
+    let all_spellings = |&(line, reading): &(&str, RouteParser)| {
         [(REGISTRY[0], ""), (REGISTRY[0], "/"), (REGISTRY[1], "")].map(|(start, end)| {
             let line = line.replacen(' ', &format!(" {start}"), 1) + end;
             let handler: Box<Handler> =

@@ -41,7 +41,9 @@ pub enum Listener {
     Simulated(crate::sim::net::SimListener),
     /// Another listener, with the addresses or networks of the load balancers in front of it.
     Proxied(Box<Listener>, Vec<String>),
-    /// Two listeners that serve as one, such as those on both loopback addresses. It has the address of the first.
+    /// The listeners on both loopback addresses, which serve as one with the address of the first.
+    ///
+    /// A peer at the second address is reported at the first, so that an ACL or a quota for that address cannot be bypassed.
     Pair(Box<[Listener; 2]>),
 }
 
@@ -126,10 +128,14 @@ impl Listener {
             Listener::Proxied(listener, _) => Box::pin(listener.accept()).await,
             Listener::Pair(pair) => {
                 let [first, second] = &mut **pair;
-                tokio::select! {
-                    accepted = Box::pin(first.accept()) => accepted,
-                    accepted = Box::pin(second.accept()) => accepted,
+                let (stream, mut peer) = tokio::select! {
+                    accepted = Box::pin(first.accept()) => return accepted,
+                    accepted = Box::pin(second.accept()) => accepted?,
+                };
+                if peer.ip() == second.local_address()?.ip() {
+                    peer.set_ip(first.local_address()?.ip());
                 }
+                Ok((stream, peer))
             }
         }
     }

@@ -1,6 +1,6 @@
 //! The node's certificates over time: a new authority, revocations, reloads, renewals and warnings.
 //!
-//! One task looks at the files every few seconds. It does all its work on a blocking thread.
+//! A pass over the files runs every few seconds, on a blocking thread. It holds the lock of [`LastPass`], so two never overlap.
 
 use std::sync::Arc;
 
@@ -12,9 +12,9 @@ use crate::folder::{Readers, update};
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
 use crate::revoked::Subjects;
 
-/// What the task remembers from one pass to the next.
-#[derive(Default)]
-struct LastPass {
+/// What one pass over the certificates remembers for the next.
+#[derive(Debug, Default)]
+pub(super) struct LastPass {
     /// Days since 1970.
     day: Option<i64>,
     revoked: Arc<Subjects>,
@@ -39,25 +39,32 @@ impl Guard {
         all
     }
 
-    /// Whether this node shows a certificate with this key, and cannot replace it by itself.
+    /// Says why a key must not be revoked, if this node knows a reason.
     #[must_use]
-    pub fn depends_on_key(&self, key_id: &str) -> bool {
-        self.keyrings().any(|keyring| keyring.depends_on_key(key_id))
+    pub fn objection_to_revoking(&self, key_id: &str) -> Option<&'static str> {
+        if self.keyrings().any(|keyring| keyring.has_authority_with_key(key_id)) {
+            return Some(
+                "That is the key of an authority, which cannot be revoked. Replace the authority instead.",
+            );
+        }
+        self.keyrings().any(|keyring| keyring.depends_on_key(key_id)).then_some(
+            "This node still uses that key, and the others would lock it out. Give it a new key and certificate first.",
+        )
     }
 
-    /// Keeps the certificates up to date for as long as the node runs.
+    /// Keeps the certificates up to date until the future is dropped. Returns at once if no listener has TLS.
     #[env::boxed]
     pub async fn watch_certificates(self: Arc<Guard>) {
-        let mut last = LastPass::default();
         while self.has_certificate() {
             let guard = self.clone();
-            let pass = env::blocking(move || guard.check_certificates(&last));
-            last = pass.await.unwrap_or_default();
+            let _ = env::blocking(move || guard.check_certificates()).await;
             env::clock::sleep(RELOAD_EVERY).await;
         }
     }
 
-    fn check_certificates(&self, last: &LastPass) -> LastPass {
+    /// One pass: takes over changed files, renews what is due, and closes the connections of peers that no longer count.
+    fn check_certificates(&self) {
+        let mut last = self.last_certificate_pass.lock();
         let day = Some(self.env.clock.wall_ms() / DAY_MS);
         let is_new_day = day != last.day;
         let revoked = self.revoked_keys.0.load_full();
@@ -85,7 +92,7 @@ impl Guard {
         if is_reloaded || is_new_day {
             self.warn_of_expiry();
         }
-        LastPass { day, revoked, failure }
+        *last = LastPass { day, revoked, failure };
     }
 
     /// Reads the authority's file again. Returns whether the operator has changed it.
@@ -125,8 +132,6 @@ impl Guard {
             return update(&self.env, &note, path.to_string_lossy().as_bytes(), Readers::Everybody);
         }
 
-        // The note is missing on most nodes.
-        let _ = self.env.disk.remove_file(&note);
         if self.env.disk.exists(&self.folder.authority()) {
             return Ok(());
         }

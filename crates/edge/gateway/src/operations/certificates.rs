@@ -27,10 +27,9 @@ impl Agent {
     /// Makes all nodes refuse the certificates with a key, and close the connections that have shown one.
     pub async fn revoke_key(&self, id: String, subject: String) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
-        Kind::Invalid.unless(
-            !self.gateway.guard().depends_on_key(&id),
-            "This node still uses that key, and the others would lock it out. Give it a new key and certificate first.",
-        )?;
+        if let Some(objection) = self.gateway.guard().objection_to_revoking(&id) {
+            return Err(Kind::Invalid.because(objection));
+        }
         self.change_policy(vec![Change::RevokeKey { id, subject }]).await
     }
 

@@ -30,11 +30,25 @@ pub async fn can_restart(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<S
     reasons_against_stop(agent, node, Counted::Temporary).await
 }
 
-/// Whether all replicas of this node are in sync, except those that have no leader or that a move is adding.
-#[must_use]
-pub fn is_in_sync(gateway: &Gateway) -> bool {
-    let node = gateway.node();
+/// Whether another node runs and still copies what it has missed.
+pub fn others_catch_up(agent: &Agent) -> Result<bool> {
+    agent.require_for_cluster(Action::Describe)?;
+    let gateway = agent.gateway();
     let image = gateway.image();
+    let mut others = image.brokers().map(|broker| broker.id).filter(|node| *node != gateway.node());
+    Ok(others.any(|node| image.is_alive(node) && !is_in_sync(gateway, node)))
+}
+
+/// Whether all replicas of a node are in sync, except those that have no leader or that a move is adding.
+///
+/// A demoted node that the controller keeps out of the in-sync sets counts as in sync, because no wait would change that.
+#[must_use]
+pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
+    let image = gateway.image();
+    if image.is_kept_out_of_sync(node) {
+        return true;
+    }
+
     for topic in image.topics() {
         for (number, partition) in (0_i32..).zip(&topic.partitions) {
             let is_new =

@@ -83,6 +83,11 @@ async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
         if is_there(&balance::follow(&args.remote, &others, is_over).await?) {
             return Err(Failure::failed(format!("somebody has ended the removal of node {node}")));
         }
+    } else if args.and_higher && !args.force {
+        return Err(Failure::failed(format!(
+            "node {node} is down, or the cluster cannot move its replicas now; try again when all nodes are up, or remove that node \
+             without --and-higher"
+        )));
     } else {
         unregister_now(&admin, args).await?;
     }
