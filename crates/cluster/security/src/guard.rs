@@ -9,6 +9,7 @@ mod failures;
 pub(crate) mod front_ends;
 mod holding_table;
 mod holdings;
+mod last_pass;
 mod letters;
 pub(crate) mod login;
 pub(crate) mod logout;
@@ -32,9 +33,9 @@ use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
 use parking_lot::Mutex;
 
-use self::certificates::LastPass;
 use self::failures::Failures;
 use self::holding_table::Holdings;
+use self::last_pass::LastPass;
 use self::members::{Members, normal};
 use self::revocations::Revocations;
 use self::strangers::{Stranger, Strangers};

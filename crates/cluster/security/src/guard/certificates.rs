@@ -5,22 +5,12 @@
 use std::sync::Arc;
 
 use super::Guard;
+use super::last_pass::LastPass;
 use crate::authority::Authority;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::folder::{Readers, update};
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
-use crate::revoked::Subjects;
-
-/// What one pass over the certificates remembers for the next.
-#[derive(Debug, Default)]
-pub(super) struct LastPass {
-    /// Days since 1970.
-    day: Option<i64>,
-    revoked: Arc<Subjects>,
-    /// Why the folder is not up to date. The next pass tries again, and logs only another reason.
-    failure: Option<SetupError>,
-}
 
 impl Guard {
     /// Whether a listener has TLS.
