@@ -82,7 +82,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("notify", &["env", "records", "forms", "templates", "ledger", "channels", "broker", "monitor", "listeners", "gateway", "insight", "http"]),
     ("schema-registry", &["env", "records", "forms", "registry", "schemas", "broker", "monitor", "gateway", "http"]),
     ("mirror", &["env", "records", "wire", "client", "metadata", "registry", "broker", "gateway", "schema-client", "insight", "http"]),
-    ("walser", &["dev-features", "env", "records", "forms", "wire", "log", "client", "metadata", "broker", "dead-letters", "listeners", "messages", "gateway", "insight", "http", "kafka", "rocketmq", "mqtt", "amqp", "nats", "notify", "schema-registry", "schema-client", "mirror", "subjects", "registry", "schemas", "export", "outbox", "backup"]),
+    ("walser", &["dev-features", "env", "records", "forms", "wire", "log", "client", "metadata", "broker", "monitor", "dead-letters", "listeners", "messages", "gateway", "insight", "http", "kafka", "rocketmq", "mqtt", "amqp", "nats", "notify", "schema-registry", "schema-client", "mirror", "subjects", "registry", "schemas", "export", "outbox", "backup"]),
     ("lines", &["env", "records", "broker", "listeners", "gateway", "walser"]),
     ("services", &["deadlines", "env", "subjects", "actors", "config", "security"]),
     ("bench", &["env", "records", "wire", "metadata"]),

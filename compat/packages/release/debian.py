@@ -12,8 +12,8 @@ from pathlib import Path
 from clean_root import System, booted, bootstrap, run, run_unbooted, wait_until
 
 # Paths inside the root.
-PACKAGE = "/root/walser.deb"
-NEWER_PACKAGE = "/root/walser-newer.deb"
+PACKAGE = "/srv/walser.deb"
+NEWER_PACKAGE = "/srv/walser-newer.deb"
 BOOT_LINK = "/etc/systemd/system/multi-user.target.wants/walser.service"
 
 
@@ -58,7 +58,7 @@ def install(system: System) -> None:
     process = unit_property(system, "MainPID")
     assert system.run(f"stat --format=%u /proc/{process}") != "0"
     assert system.succeeds(f"grep --null-data --quiet WALSER_NUM_PARTITIONS=3 /proc/{process}/environ")
-    assert system.succeeds(f"grep MemTotal /proc/{process}/root/proc/meminfo"), "the unit hides the size of the memory"
+    assert system.succeeds(f"nsenter --target {process} --mount grep MemTotal /proc/meminfo"), "the unit hides the size of the memory"
 
     system.run("walser topic create kept; echo one | walser topic produce kept")
     demand_record(system)
