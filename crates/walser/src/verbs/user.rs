@@ -1,6 +1,6 @@
 //! `walser user ...`
 
-use std::io::{BufRead, Read};
+use std::io::BufRead;
 
 use broker::access::scram::Mechanism;
 use broker::access::{Hash, Secret};

@@ -145,9 +145,9 @@ impl ShardClient {
         loop {
             let is_sequential = false;
             let lease = Lease::new(token, self.router.now() + SHARED_LEASE, is_sequential);
-            let waits_for_loading_queue = true;
+            let is_strict = true;
             let leased = subscription
-                .lease(&partitions, waits_for_loading_queue, &lease, count, &selection)
+                .lease(&partitions, is_strict, &lease, count, &selection)
                 .await?;
             let left = until.saturating_sub(self.router.now());
             match leased {
