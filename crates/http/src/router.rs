@@ -235,6 +235,9 @@ async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
 
 /// Reads a request's body of at most `bytes_max`. A large one first waits for memory, whose reservation is returned with it.
 async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Option<Slot>)> {
+    /// A body up to the default limit of a route is small enough to be read without reserving memory.
+    const UNRESERVED_BYTES_MAX: usize = BODY_BYTES_MAX;
+
     let too_large = || Code::TooLarge.says(format!("The body may have {bytes_max} bytes at most."));
     let declared = body.size_hint().upper().unwrap_or(bytes_max as u64);
     let bytes = u32::try_from(declared)
@@ -242,10 +245,10 @@ async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Op
         .filter(|it| *it as usize <= bytes_max)
         .ok_or_else(too_large)?;
 
-    let mut room = None;
-    if bytes as usize > BODY_BYTES_MAX {
+    let mut reservation = None;
+    if bytes as usize > UNRESERVED_BYTES_MAX {
         let granted = timeout(RECEIVE_WAIT, call.app.body_bytes.take(call.user(), bytes)).await;
-        room = Some(granted.ok_or_else(|| {
+        reservation = Some(granted.ok_or_else(|| {
             Code::Busy
                 .says("Too many large requests are in flight, in all or of this user. Try again.")
         })?);
@@ -256,9 +259,9 @@ async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Op
         .ok_or_else(|| invalid("The body did not arrive in time."))?
         .map_err(|_| too_large())?;
 
-    // A body without a declared length has taken room for the largest one.
-    if let Some(room) = &mut room {
-        room.shrink(body.len());
+    // A body without a declared length has reserved memory for the largest one.
+    if let Some(reservation) = &mut reservation {
+        reservation.shrink(body.len());
     }
-    Ok((body, room))
+    Ok((body, reservation))
 }

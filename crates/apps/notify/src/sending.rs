@@ -137,7 +137,8 @@ fn size(message: &ledger::Message) -> usize {
 }
 
 impl NotifyAgent {
-    /// Submits a message. Also returns whether it is new: a repetition with the same key gets the first one.
+    /// Submits a message. Returns the stored message, and whether this call has created it. A call that repeats the idempotency `key`
+    /// of an earlier one creates nothing, and returns the message of that earlier call.
     pub async fn send_notice(
         &self,
         app: &str,
@@ -150,17 +151,19 @@ impl NotifyAgent {
             app,
             sending.user.as_deref().ok_or_else(|| invalid("A message needs a user."))?,
         )?;
-        let own_key = ledgers.key_or_random(key)?;
+        let effective_key = ledgers.key_or_random(key)?;
 
         match ledgers.draft(&person.app.name, sending) {
             Ok(message) => {
                 self.pay(QuotaKind::Produce, size(&message)).await;
                 let (message, is_new) = ledgers
-                    .ask_message(&person, Ask::Send(Draft { key: own_key, message }))
+                    .ask_message(&person, Ask::Send(Draft { key: effective_key, message }))
                     .await?;
+                // Without a key from the caller, a duplicate can only be a retry of this same call inside the cluster.
                 Ok((message, is_new || key.is_none()))
             }
-            // This may repeat a request that succeeded before the template changed, or before its times passed. Look for that message.
+            // The request is invalid now, but may repeat one that succeeded before the template changed or the message expired. If
+            // the key names a stored message from an equal request, return that message.
             Err(failure) => {
                 let (Some(key), Ok(data)) = (key, texts(&sending.data)) else {
                     return Err(failure);

@@ -320,7 +320,7 @@ impl Quorum {
             promised: Mutex::default(),
             incoming: node::IncomingSnapshot::default(),
             candidacy: node::Candidacy::default(),
-            told: Mutex::default(),
+            members_from_leader: Mutex::default(),
             queue: Mutex::new(Some(queue)),
             is_stopping: AtomicBool::new(false),
             has_left: AtomicBool::new(false),

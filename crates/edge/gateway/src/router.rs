@@ -132,10 +132,14 @@ impl Router {
         typed(self.with_retries(place, request, request, deadlines, &may_try).await)
     }
 
-    /// Runs a request at a leader, with retries. A write is attempted only until the node's current tenure ends.
+    /// Runs a request at the leader of a partition. The first attempt sends `first`, and each later one sends `retry`. They differ if
+    /// the request must change once an earlier attempt may have taken effect.
+    ///
+    /// A write is attempted only during this node's current *tenure*, which ends when the cluster fences the node. Its clients then go
+    /// to other nodes, and what they had sent here must not be stored after what they send there.
     async fn in_tenure(
         &self,
-        place: &TopicAndPartition,
+        partition: &TopicAndPartition,
         first: &dyn AnyRpc,
         retry: &dyn AnyRpc,
         deadlines: RequestDeadlines,
@@ -146,7 +150,7 @@ impl Router {
             Some(tenure) => tenures.require(tenure),
             None => Ok(()),
         };
-        self.with_retries(place, first, retry, deadlines, &may_try).await
+        self.with_retries(partition, first, retry, deadlines, &may_try).await
     }
 
     /// Sends `first` to the leader of a partition, and then `retry` with growing pauses while the partition is unavailable.

@@ -163,7 +163,9 @@ impl MirrorAdmin {
     async fn connect(&self, source: &str) -> Result<Source> {
         let connecting = async {
             let source = self.mirrors.connect(source).await?;
-            level_of(&source.cluster.any().await.map_err(|it| it.to_string())?)?;
+            // Only the check matters here: a Walser that is too old has no isolation level that returns all its records.
+            let _isolation_level =
+                level_of(&source.cluster.any().await.map_err(|error| error.to_string())?)?;
             Ok(source)
         };
         let connected = timeout(SOURCE_WAIT, connecting)

@@ -28,9 +28,11 @@ impl VisibleSlice {
     }
 }
 
-/// The first visible records of a slice that was read at `from`. Waits for the disk.
+/// Removes the hidden records from a slice that was read at `from`. Waits for the disk. A record is *hidden* if it is in the log but
+/// not for consumers, such as a delayed message that waits for its time.
 ///
-/// While all records are hidden, `read_on` supplies the next ones.
+/// While all records so far are hidden, `read_on` supplies the slice at the next offset. The result has the first visible records. If
+/// none are found, it has a [`stand_in`]: a batch without data, which only moves the consumer past the hidden records.
 pub(crate) fn only(
     mut slice: Slice,
     from: Offset,
@@ -57,8 +59,8 @@ pub(crate) fn only(
     }
 
     let Some(last) = found.last else { return Ok(VisibleSlice::all_of(Slice::empty(from))) };
-    let marker = stand_in(&last).map_err(damaged)?;
-    let slice = in_memory(marker, last.last_offset(), last.next_offset());
+    let stand_in_batch = stand_in(&last).map_err(damaged)?;
+    let slice = in_memory(stand_in_batch, last.last_offset(), last.next_offset());
     Ok(VisibleSlice { slice, is_stand_in: true })
 }
 

@@ -12,12 +12,16 @@ pub(super) struct Owners<K> {
     by_key: BTreeMap<K, Box<str>>,
     counts: Holdings,
     /// The lower bound of the keys whose owners have not been read from the log yet.
-    unread: Bound<K>,
+    unread_from: Bound<K>,
 }
 
 impl<K> Default for Owners<K> {
     fn default() -> Self {
-        Owners { by_key: BTreeMap::new(), counts: Holdings::default(), unread: Bound::Unbounded }
+        Owners {
+            by_key: BTreeMap::new(),
+            counts: Holdings::default(),
+            unread_from: Bound::Unbounded,
+        }
     }
 }
 
@@ -36,26 +40,28 @@ impl<K: Copy + Ord> Owners<K> {
 
     /// The range of keys whose owners have not been read from the log yet.
     pub fn unread(&self) -> (Bound<K>, Bound<K>) {
-        (self.unread, Bound::Unbounded)
+        (self.unread_from, Bound::Unbounded)
     }
 
-    /// Whether `owner` may add one more entry while `used` of `max` are taken. Near the limit, this first calls `read` to learn
-    /// the owners of some `unread` keys.
+    /// Whether `owner` may add one more entry while `used` of `max` are taken. Near the limit, that depends on how many
+    /// entries `owner` has. So this first takes some of `unread_keys`, whose owners have not been read from the log yet, and looks
+    /// each up with `read_owner`. The keys must ascend.
     pub fn admit(
         &mut self,
         owner: &str,
         used: usize,
         max: usize,
-        unread: impl Iterator<Item = K>,
-        mut read: impl FnMut(K) -> Option<String>,
+        unread_keys: impl Iterator<Item = K>,
+        mut read_owner: impl FnMut(K) -> Option<String>,
     ) -> bool {
-        share::admits((used, max), 1, || {
-            for key in unread.take(super::limits::OWNERS_READ_MAX) {
-                self.unread = Bound::Excluded(key);
+        let new_entries = 1;
+        share::admits((used, max), new_entries, || {
+            for key in unread_keys.take(super::limits::OWNERS_READ_MAX) {
+                self.unread_from = Bound::Excluded(key);
                 if !self.by_key.contains_key(&key)
-                    && let Some(owner) = read(key)
+                    && let Some(key_owner) = read_owner(key)
                 {
-                    self.insert(key, &owner);
+                    self.insert(key, &key_owner);
                 }
             }
             self.counts.of(owner)

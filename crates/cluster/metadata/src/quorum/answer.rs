@@ -237,8 +237,10 @@ fn failed(error: &impl std::fmt::Display) -> QuorumError {
     QuorumError::Storage { reason: error.to_string() }
 }
 
-/// Answers a ping. If it comes from the current or a newer leader, also extends this node's contact and corrects its clock. Fails
-/// if this node can no longer follow, so that it does not look as if it did.
+/// Answers a ping. If it comes from the current or a newer leader, also corrects this node's clock and extends its *contact*: the time
+/// for which it may trust that the cluster has not fenced it.
+///
+/// Fails if this node can no longer follow, so that it does not look as if it did.
 async fn pong(
     node: &Node,
     from: Option<NodeId>,
@@ -256,9 +258,14 @@ async fn pong(
         if let Some(timing) = timing {
             node.clock.follow(node.id, timing);
         }
+
+        // The echo returns this node's clock reading from the last pong that the leader has seen. The contact counts from then, so a
+        // ping that was delayed extends nothing.
         node.contact.pinged_by((ping.term, from), ping.echo);
         node.contact.heard(ping.echo, ping.version, version);
-        node.told.lock().clone_from(&ping.members);
+        node.members_from_leader.lock().clone_from(&ping.members);
+
+        // Pings come regularly, so they also serve as the timer for snapshots of the metadata log.
         node.snapshot_if_due().await;
     }
 

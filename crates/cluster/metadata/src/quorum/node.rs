@@ -68,7 +68,7 @@ pub(super) struct Node {
     /// Whether this node is asking for votes.
     pub(super) candidacy: Candidacy,
     /// What the leader last said about the members.
-    pub(super) told: Mutex<Vec<crate::quorum::status::MemberStatus>>,
+    pub(super) members_from_leader: Mutex<Vec<crate::quorum::status::MemberStatus>>,
     pub(super) queue: Mutex<Option<mpsc::Sender<Submission>>>,
     /// Callers no longer wait for a leader.
     pub(super) is_stopping: AtomicBool,
@@ -264,8 +264,11 @@ impl Node {
     /// Reports the quorum as this node sees it. A follower lists the members that the leader last told it about.
     pub(super) fn status(&self) -> QuorumStatus {
         let leadership = self.leadership();
-        let members =
-            if leadership.leads { self.sessions.members(self) } else { self.told.lock().clone() };
+        let members = if leadership.leads {
+            self.sessions.members(self)
+        } else {
+            self.members_from_leader.lock().clone()
+        };
         let (voters, observers) = members.into_iter().partition(|member| member.is_voter);
         let peer = |node: NodeId| PeerStatus {
             node,

@@ -53,11 +53,16 @@ impl Guard {
         entrance @ Entrance { address, .. }: Entrance,
     ) -> Result<Caller, TurnedAway> {
         self.check_entrance_with_password(entrance)?;
+
+        // Where clients log in, a remote address without a quota of its own gets a default rate limit.
         let has_login = true;
         let checked = if self.wait_for_turn(has_login, address).await {
-            // Devices reconnect by the thousand, and each check takes a core for about a millisecond. So only a few run at once.
-            let is_device = !matches!(entrance.front_end, FrontEnd::Http | FrontEnd::RocketMq);
-            let _permit = if is_device { self.device_logins.acquire().await.ok() } else { None };
+            // Clients of MQTT, AMQP, NATS and added protocols are often devices, which reconnect by the thousand. Each password check
+            // takes a core for about a millisecond, so only a few of theirs run at once.
+            let may_come_in_bursts =
+                !matches!(entrance.front_end, FrontEnd::Http | FrontEnd::RocketMq);
+            let _permit =
+                if may_come_in_bursts { self.device_logins.acquire().await.ok() } else { None };
             self.check_password(None, user, password, address).await
         } else {
             Err(Refused::new(user, "too many attempts in a second"))

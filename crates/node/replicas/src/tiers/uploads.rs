@@ -252,27 +252,33 @@ impl Tiers {
         outcome.map(|()| has_more)
     }
 
-    /// Reads the manifest of `known`; `None` if it has none. If the manifest is lost, rebuilds it for the next round, and fails.
+    /// Reads the manifest, which lists a partition's objects in the bucket. `uploaded` is what the metadata says about those objects.
+    /// Returns `None` if it names no manifest.
+    ///
+    /// If the manifest is missing or damaged, rebuilds it and still fails, so that the next attempt starts from the new metadata.
     pub(super) async fn manifest(
         &self,
         job: &Job,
         folder: &Folder,
-        known: Option<&Remote>,
+        uploaded: Option<&Remote>,
     ) -> Result<Option<Arc<Manifest>>, RoundError> {
-        let Some((name, start)) = known.and_then(|it| Some((it.manifest.as_ref()?, it.start)))
+        let Some((name, start)) = uploaded.and_then(|it| Some((it.manifest.as_ref()?, it.start)))
         else {
             return Ok(None);
         };
         let reading = async {
             let manifest = folder.manifest(name).await?;
             // Check that the first page is readable too, because each commit needs it.
-            folder.find(&manifest, start, i64::MIN).await.map(|_| manifest)
+            let any_timestamp = i64::MIN;
+            folder.find(&manifest, start, any_timestamp).await.map(|_| manifest)
         };
         match reading.await {
-            Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => self
-                .rebuild(job, folder, known, 0)
-                .await
-                .and(Err(RoundError::Transient(error.to_string()))),
+            Err(error @ (BucketError::Missing(_) | BucketError::Damaged(_))) => {
+                // Rebuild from whatever objects are left, however few.
+                let bytes_min = 0;
+                self.rebuild(job, folder, uploaded, bytes_min).await?;
+                Err(RoundError::Transient(error.to_string()))
+            }
             outcome => Ok(Some(outcome?)),
         }
     }

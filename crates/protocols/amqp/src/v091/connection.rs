@@ -274,17 +274,20 @@ impl ClientConnection {
                     "the body is longer than its header has announced",
                 )?;
                 *arrived += part.len();
+
                 // A body that comes in one frame is not copied.
-                if part.len() < size {
+                let is_single_frame = part.len() == size;
+                if !is_single_frame {
                     body.extend_from_slice(&part);
                 }
 
-                if part.len() < size && body.len() < size {
-                    Content::Body { method, properties, size, body }
-                } else {
+                let is_complete = is_single_frame || body.len() == size;
+                if is_complete {
                     *arrived = *arrived - size - properties.len();
                     *announced = *announced - size - properties.len();
-                    publish(method, properties, if body.is_empty() { part } else { body.into() })
+                    publish(method, properties, if is_single_frame { part } else { body.into() })
+                } else {
+                    Content::Body { method, properties, size, body }
                 }
             }
             (Content::Refused(left), Frame::Body(part)) => {

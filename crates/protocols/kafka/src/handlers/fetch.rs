@@ -219,31 +219,33 @@ impl Reader {
         self.broker.cold_reads().run(run).await
     }
 
-    /// Runs a pass whenever a partition has more records, until one finds enough or `wait` is over.
+    /// Waits until the fetch has enough records to answer, or `wait` is over. A *pass* looks once for records in all partitions of the
+    /// fetch, and `first` is the one that found too few. Another pass runs whenever a partition gets more records, or a download of
+    /// its records from tiered storage ends. Returns the last pass.
     async fn long_poll(&self, first: Pass, wait: Duration) -> io::Result<Pass> {
-        let mut seen = first.watermarks();
+        let mut watermarks = first.watermarks();
         let mut downloads = first.downloads();
-        let unknown = first.unknown;
+        let unknown_partitions_before = first.unknown;
         drop(first);
 
         let enough = async {
             loop {
                 if downloads.is_empty() {
-                    wait_for_more(&seen).await;
+                    wait_for_more(&watermarks).await;
                 } else {
                     tokio::select! {
-                        () = wait_for_more(&seen) => {}
-                        _ = select_all(downloads.drain(..).map(|it| Box::pin(it.ended()))) => {}
+                        () = wait_for_more(&watermarks) => {}
+                        _ = select_all(downloads.drain(..).map(|download| Box::pin(download.ended()))) => {}
                     }
                 }
 
                 let pass = self.pass().await?;
-                // Report a partition that was deleted meanwhile at once.
-                if pass.suffices(self.limits) || pass.unknown > unknown {
+                // If more partitions are unknown than before, one was deleted meanwhile. Report that at once.
+                if pass.suffices(self.limits) || pass.unknown > unknown_partitions_before {
                     return Ok(pass);
                 }
 
-                seen = pass.watermarks();
+                watermarks = pass.watermarks();
                 downloads = pass.downloads();
             }
         };

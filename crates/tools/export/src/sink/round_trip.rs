@@ -268,14 +268,18 @@ fn record_of(schema: &Schema, case: &Case) -> Result<Option<Vec<u8>>, String> {
     Ok(Some(Mark::Id(0).before(&payload)))
 }
 
-/// Whether a cell lacks only digits that its column cannot have.
-fn is_narrow(row: &Exported, kind: schemas::ColumnType, wanted: &str) -> bool {
+/// Whether the exported value equals the JSON value `wanted`, apart from digits that a column of this `kind` is too coarse to store.
+/// The schemas of these tests have the value in a field named `f`.
+fn lacks_only_precision(row: &Exported, kind: schemas::ColumnType, wanted: &str) -> bool {
+    /// The length of a JSON timestamp up to its microseconds, with the opening quote.
+    const UP_TO_MICROS: usize = "\"2000-01-01T00:00:00.000000".len();
+
     let cell = row.0.get("f").map_or("", String::as_str);
     match kind {
         schemas::ColumnType::Double => cell.parse::<f64>().ok() == wanted.parse().ok(),
-        schemas::ColumnType::TimestampMicros => {
-            wanted.get(..27).is_some_and(|it| row.has("f", &format!("{it}Z\"")))
-        }
+        schemas::ColumnType::TimestampMicros => wanted
+            .get(..UP_TO_MICROS)
+            .is_some_and(|truncated| row.has("f", &format!("{truncated}Z\""))),
         _ => false,
     }
 }
@@ -313,7 +317,8 @@ async fn check(language: Language) {
                     rows.iter().zip(&cases).zip(&records)
                 {
                     let is_refused = !fits && row.is_set("decode_error") && !row.is_set("f");
-                    let is_excused = is_refused || is_narrow(row, schema.columns(0)[0].kind, read);
+                    let is_excused =
+                        is_refused || lacks_only_precision(row, schema.columns(0)[0].kind, read);
                     let has_value = row.has("f", read) || (is_excused && row.keeps(record));
                     if !has_value || !row.has("key_json", &document(read)) {
                         let cells = ["f", "key_json"].map(|it| row.0.get(it));

@@ -22,24 +22,31 @@ const UNSEEN: &str = "topics and partitions that the mirror has not seen yet sta
 
 /// A line for each partition that can lose something in a forced promotion.
 fn risks(status: &Status) -> String {
-    lines(status.partitions.iter().filter(|it| it.state != "promoted").filter_map(|it| {
-        let unseen = it.lag_seconds.filter(|seconds| *seconds > 0 || it.state != "copying");
+    let unpromoted = status.partitions.iter().filter(|partition| partition.state != "promoted");
+    lines(unpromoted.filter_map(|partition| {
+        // For this long, the source may have got records that the mirror has not seen. Zero seconds are no risk only while the
+        // partition is still copying.
+        let is_copying = partition.state == "copying";
+        let seconds_behind = partition.lag_seconds.filter(|seconds| *seconds > 0 || !is_copying);
+
         let parts = [
-            it.lag
-                .filter(|it| *it > 0)
+            partition
+                .lag
+                .filter(|lag| *lag > 0)
                 .map(|lag| format!("lacks {lag} offsets that the source had")),
-            unseen
+            seconds_behind
                 .map(|seconds| format!("may lack what the source has got in the last {seconds} s")),
-            (it.lag.is_none() && unseen.is_none())
+            (partition.lag.is_none() && seconds_behind.is_none())
                 .then(|| "may lack any number of records".to_owned()),
-            it.may_lack_deletions.then(|| "may lack deletions".to_owned()),
-            it.open_transaction.then(|| {
+            partition.may_lack_deletions.then(|| "may lack deletions".to_owned()),
+            partition.open_transaction.then(|| {
                 "aborts its open transactions, which may be committed in other partitions"
                     .to_owned()
             }),
         ];
         let parts = Vec::from_iter(parts.into_iter().flatten());
-        (!parts.is_empty()).then(|| format!("{} {}", partition_name(it), parts.join(", and ")))
+        (!parts.is_empty())
+            .then(|| format!("{} {}", partition_name(partition), parts.join(", and ")))
     }))
 }
 

@@ -122,14 +122,18 @@ impl Relay {
 /// A stream that lettre uses until its owner takes it out.
 type SharedStream = Arc<Mutex<Option<Stream>>>;
 
-/// Reads the greeting and says EHLO.
+/// Starts an SMTP session on `stream`: reads the server's greeting, and says EHLO with `name`. Also returns a handle through which
+/// the caller can take the stream back for STARTTLS.
+///
+/// `injected_greeting` is read as if the server had sent it first. It is empty on a new connection. After STARTTLS, it replaces the
+/// greeting that the SMTP library waits for, but that a server does not repeat.
 async fn begin(
     stream: Stream,
-    greeting: &'static [u8],
+    injected_greeting: &'static [u8],
     name: &ClientId,
 ) -> Result<(AsyncSmtpConnection, SharedStream), String> {
     let shared = Arc::new(Mutex::new(Some(stream)));
-    let transport = Box::new(Transport { greeting, stream: shared.clone() });
+    let transport = Box::new(Transport { greeting: injected_greeting, stream: shared.clone() });
     let smtp = AsyncSmtpConnection::connect_with_transport(transport, name).await;
     Ok((smtp.map_err(|error| describe("greeting", &error, &[]))?, shared))
 }
