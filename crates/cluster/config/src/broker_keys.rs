@@ -196,7 +196,7 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         List,
         Some("PLAINTEXT://127.0.0.1:9092"),
         Listeners,
-        "The addresses that the broker listens on. Addresses other than loopback need TLS and a login, or allow.insecure.listeners. Port 0 picks a free port. The default, and a listener on localhost, answer on both 127.0.0.1 and ::1.",
+        "The addresses that the broker listens on. Addresses other than loopback need TLS and a login, or allow.insecure.listeners. Port 0 picks a free port. The default answers on ::1 too, as do those of the other protocols.",
     )
     .high()
     .differs("Kafka listens on every address unless told otherwise"),

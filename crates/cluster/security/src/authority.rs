@@ -202,7 +202,7 @@ impl Authority {
 
     /// Renews the node's certificate if it is missing, is from another authority, is revoked, lacks a host or expires soon.
     ///
-    /// The new certificate keeps the hosts of the old one, unless that is from an authority that was never this cluster's.
+    /// The new certificate keeps the hosts of the old one.
     pub(crate) fn renew_if_due(
         &self,
         env: &Env,
@@ -212,16 +212,13 @@ impl Authority {
     ) -> Result<(), SetupError> {
         let chain =
             Certificate::in_file(env, &folder.node(), &Secret::default()).unwrap_or_default();
-        let trusted = self.certificates()?;
-        let (own, issuer) = match chain.as_slice() {
-            [own, issuer] if trusted.contains(issuer) => (own, issuer),
-            _ => return self.renew(env, folder, hosts),
-        };
+        let [own, issuer] = chain.as_slice() else { return self.renew(env, folder, hosts) };
+        let is_from_signer = *issuer == Certificate::parse(&self.certificate)?;
 
         let missing: Vec<String> =
             hosts.iter().filter(|host| !own.hosts.contains(host)).cloned().collect();
         let lasts = own.expires_ms - env.clock.wall_ms() > EXPIRY_NOTICE_MS;
-        if trusted.first() == Some(issuer) && missing.is_empty() && lasts && !is_revoked(own) {
+        if is_from_signer && missing.is_empty() && lasts && !is_revoked(own) {
             return Ok(());
         }
         self.renew(env, folder, &[missing, own.hosts.clone()].concat())

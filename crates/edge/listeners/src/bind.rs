@@ -12,7 +12,7 @@ const PORTS_TRIED: u16 = 100;
 /// Listens on `HOST:PORT`.
 ///
 /// `is_default` says that no setting has named the address. A port that is taken then gives way to the next free one, so that several
-/// nodes run on one machine without settings. A default address and the host `localhost` get [both loopback addresses](on_both_loopbacks).
+/// nodes run on one machine without settings. A default address also gets [both loopback addresses](on_both_loopbacks).
 pub async fn bind(env: &Env, text: &str, is_default: bool) -> io::Result<(Listener, SocketAddr)> {
     let nothing = || io::Error::new(io::ErrorKind::NotFound, "the host has no address");
     let address = *env.net.resolve(text).await?.first().ok_or_else(nothing)?;
@@ -26,7 +26,7 @@ pub async fn bind(env: &Env, text: &str, is_default: bool) -> io::Result<(Listen
     }
 
     let mut socket = bound?;
-    if is_default || text.starts_with("localhost:") {
+    if is_default {
         socket = on_both_loopbacks(env, socket).await;
     }
     socket.local_address().map(|address| (socket, address))

@@ -248,6 +248,7 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
     );
     assert!(!site.sandbox.names("2/security").contains(&"ca-key.pem".to_owned()));
 
+    site.out("cert renew --host added.example --data-dir 2");
     site.out("cert authority create new.pem");
     site.refuses("cert authority trust new.pem --data-dir 1", "cluster.authority.location");
     site.copy("new.pem", "authority.pem");
@@ -256,6 +257,9 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
         until("the new authority counts", || site.admits(node, "new-admin.pem"));
         assert!(!site.admits(node, "admin.pem"), "node {node}");
     }
+
+    let renewed = site.first_certificate("2/security/node.pem");
+    assert!(renewed["hosts"].to_string().contains("added.example"), "{renewed}");
 
     drop(nodes);
     let without_setting = format!("start --data-dir 1 --listen {} --secure", site.address(1));

@@ -13,16 +13,27 @@ use crate::verbs::recover::Node;
 
 /// How long all nodes may take to learn of a removal.
 const KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
+/// The time in which all nodes learn of a removal, so that none still lists the removed node.
+const REMOVAL_SPREADS_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// Removes a node from the cluster. A live node first hands its replicas to the others, unless `--force` is given.
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
-    let nodes = if args.and_higher { nodes_from(args).await? } else { vec![args.node] };
+    if !args.and_higher {
+        return remove(args).await;
+    }
+
+    let mut nodes = nodes_from(args).await?;
     if nodes.is_empty() {
         eprintln!("the cluster has no node with the id {} or a higher one", args.node);
     }
 
-    for node in nodes {
-        remove(&RemoveNodeArgs { node, ..args.clone() }).await?;
+    // A removed node can join anew while the next one is drained, so the list is read again.
+    while !nodes.is_empty() {
+        for node in nodes {
+            remove(&RemoveNodeArgs { node, ..args.clone() }).await?;
+        }
+        env::clock::sleep(REMOVAL_SPREADS_WITHIN).await;
+        nodes = nodes_from(args).await?;
     }
     Ok(())
 }
