@@ -3,13 +3,12 @@
 //! The operator carries the new key to the nodes. They do not pass it on, because whoever has the old key can pose as a node.
 
 use std::path::Path;
-use std::time::Duration;
 
 use broker::access::Secret;
 use broker::config::{Store, TlsSettings};
 use broker::security::limits::{RELOAD_EVERY, STORE_BYTES_MAX};
 use broker::security::{Authority, Folder, dial_as_node};
-use client::{ClientOptions, Cluster, Connection};
+use client::{ClientError, ClientOptions, Cluster, Connection};
 use env::Env;
 use env::clock::Deadline;
 use serde_json::json;
@@ -18,9 +17,6 @@ use super::files;
 use crate::cli::{AuthorityVerb, OutputFormat, ReplaceAuthorityArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
-
-/// How long a node may take to answer one attempt.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
 /// The state of one node, and the authority that is to replace its own.
 struct Replacement {
@@ -142,13 +138,13 @@ impl Replacement {
         ))
     }
 
-    /// Connects to each running node as a node with this authority would. Returns the first one with which that fails, and why.
+    /// Connects to each running node as a node with this authority would. Returns the first one that refuses it, and why.
     async fn first_refusal(&self, authority: &Authority) -> Result<Option<String>, Failure> {
         if !self.checks_nodes {
             return Ok(None);
         }
 
-        let options = ClientOptions { connect_timeout: ANSWER_WITHIN, ..ClientOptions::default() };
+        let options = ClientOptions::default();
         let own = self.env.disk.read(&self.folder.address(), STORE_BYTES_MAX)?;
         let own = String::from_utf8_lossy(&own);
         let as_today = self.dial_with(&self.current)?;
@@ -163,10 +159,18 @@ impl Replacement {
         for node in cluster.info().brokers {
             while let Err(error) = Connection::connect(&as_planned, &node.address(), &options).await
             {
-                if deadline.has_passed() {
-                    return Ok(Some(format!("node {} ({error})", node.id)));
+                if !deadline.has_passed() {
+                    env::clock::sleep(RELOAD_EVERY / 4).await;
+                    continue;
                 }
-                env::clock::sleep(RELOAD_EVERY / 4).await;
+
+                if matches!(error, ClientError::Connect { .. } | ClientError::Resolve { .. }) {
+                    return Err(Failure::failed(format!(
+                        "node {} cannot be checked ({error}), so nothing was changed; try again, or add --force",
+                        node.id
+                    )));
+                }
+                return Ok(Some(format!("node {} ({error})", node.id)));
             }
         }
         Ok(None)
