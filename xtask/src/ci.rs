@@ -160,6 +160,12 @@ const SLIPS: Step = Step {
     needs: &[&PYTHON, &IP],
     run: || pytest::ci("faults/test_slips.py"),
 };
+pub(crate) const HELM: Step = Step {
+    name: "helm",
+    about: "the chart's lints and refusals, and a broker with the settings that it renders",
+    needs: &[&PYTHON, &IP],
+    run: || pytest::ci("packages/test_helm.py"),
+};
 const SIMULATION: Step = Step {
     name: "sim",
     about: "a whole cluster under simulated faults: each seed of sim/seeds.txt, twice",
@@ -180,8 +186,8 @@ const FREE_GIB_MIN: u64 = 7;
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 8] =
     [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &SCHEMAS, &CONTRACT];
-const ISOLATED: [&Step; 9] =
-    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS];
+const ISOLATED: [&Step; 10] =
+    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS, &HELM];
 const COMPUTING: [&Step; 4] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE, &SIMULATION];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {

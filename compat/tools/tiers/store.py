@@ -14,6 +14,7 @@ from typing import NamedTuple
 from harness import brokers
 from harness.lab import from_conda, until
 
+PIN = "seaweedfs=4.18"
 BUCKET, KEY, SECRET = "history", "tests", "a-secret-for-tests"
 
 
@@ -26,7 +27,7 @@ class Store:
         (work / "s3.json").write_text(json.dumps({"identities": [identity]}), encoding="utf-8")
         ports = {f"{part}.port{kind}": brokers.free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
         self.port, self._filer = ports["s3.port"], ports["filer.port"]
-        command = [str(from_conda("seaweedfs=4.18") / "bin" / "weed"), "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1",
+        command = [str(from_conda(PIN) / "bin" / "weed"), "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1",
                    "-master.telemetry=false", "-s3", "-s3.port.iceberg=0", "-s3.config=s3.json", "-master.volumeSizeLimitMB=1024",
                    "-volume.max=100", *(f"-{name}={port}" for name, port in ports.items())]
         with open(work / "log", "wb") as log:

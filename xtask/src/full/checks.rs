@@ -4,7 +4,9 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::ci::{CLIPPY, FMT, GUIDE, HARNESS, PYTHON_LINTS, QUICKSTART, TESTS, TIDY, cargo, words};
+use crate::ci::{
+    CLIPPY, FMT, GUIDE, HARNESS, HELM, PYTHON_LINTS, QUICKSTART, TESTS, TIDY, cargo, words,
+};
 use crate::packages::{BUILDAH, CXX, IP, PYTHON, SYSTEMD, VALGRIND};
 use crate::steps::Step;
 use crate::{crash, differential, dist, fuzz, pytest};
@@ -69,6 +71,13 @@ const STEPS: &[&Step] = &[
         about: "the Compose file and the StatefulSet, as processes in network namespaces (root, Linux)",
         needs: &[&PYTHON, &IP],
         run: || pytest::full("packages/test_containers.py"),
+    },
+    &HELM,
+    &Step {
+        name: "kubernetes",
+        about: "the chart in a real control plane, with its pods under Podman (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: || pytest::full("packages/test_kubernetes.py"),
     },
     &Step {
         name: "programs",
