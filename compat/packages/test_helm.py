@@ -109,7 +109,8 @@ def test_the_broker_starts_and_listens_on_the_rendered_ports(values, binary, wor
     [container] = spec["containers"]
     labels = {"apps.kubernetes.io/pod-index": "0", "topology.kubernetes.io/zone": "east"}
     pod = {"metadata": {"name": "walser-0", "labels": labels}, "status": {"hostIP": "127.0.0.1"}}
-    variables = dict(it.split("=") for it in manifests.image("ENV").split()) | chart.variables_of(pod, container, secrets.__getitem__)
+    variables = dict(it.split("=") for it in manifests.image("ENV").split())
+    variables |= chart.variables_of(pod, container, secrets.__getitem__)
     arguments = [chart.expand(it, variables) for it in container["args"]]
 
     sources = {it["name"]: it["secret"] for it in spec["volumes"] if "secret" in it}
@@ -124,7 +125,8 @@ def test_the_broker_starts_and_listens_on_the_rendered_ports(values, binary, wor
     install.need("ip", "iproute2")
     log = work / "log"
     command = [*OWN_NETWORK, "env", "-i", *(f"{name}={value}" for name, value in variables.items()), binary, *arguments]
-    broker = cleanup.enter_context(subprocess.Popen(command, stdout=cleanup.enter_context(log.open("wb")), stderr=subprocess.STDOUT))
+    with log.open("wb") as file:
+        broker = cleanup.enter_context(subprocess.Popen(command, stdout=file, stderr=file))
     cleanup.callback(broker.kill)
     until("the broker's start", lambda: "\nnext " in log.read_text() or broker.poll() is not None)
 

@@ -20,8 +20,9 @@ def issue(folder: Path, wanted: Json) -> dict[str, bytes]:
     """The content of the secret that cert-manager would make for the `spec` of a Certificate."""
     authority = create(folder)
     hosts = [*(f"DNS:{it}" for it in wanted["dnsNames"]), *(f"IP:{it}" for it in wanted.get("ipAddresses", ()))]
+    subject = f"/O={wanted['subject']['organizations'][0]}"
     usages = [USAGES[it] for it in wanted["usages"] if it in USAGES]
-    output_of(*NEW_KEY, "-subj", f"/O={wanted['subject']['organizations'][0]}", "-CA", folder / "ca.crt", "-CAkey", folder / "ca.key",
+    output_of(*NEW_KEY, "-subj", subject, "-CA", folder / "ca.crt", "-CAkey", folder / "ca.key",
               "-addext", f"subjectAltName={','.join(hosts)}", "-addext", f"extendedKeyUsage={','.join(usages)}",
               "-addext", "basicConstraints=critical,CA:FALSE", "-keyout", folder / "tls.key", "-out", folder / "tls.crt")
     return {name: (folder / name).read_bytes() for name in ("tls.key", "tls.crt")} | {"ca.crt": authority["tls.crt"]}

@@ -20,7 +20,7 @@ Json = Any
 
 
 class Refused(RuntimeError):
-    """Helm or kubectl has failed, with this message."""
+    """A program has failed, and has printed this."""
 
 
 @cache
@@ -32,7 +32,9 @@ def output_of(*command: str | Path, text: str = "") -> str:
     """Runs a program with `text` as its input."""
     done = subprocess.run(command, input=text, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise Refused(f"{' '.join(map(str, command))}: {done.stdout}{done.stderr}")
+        refusal = Refused(done.stdout + done.stderr)
+        refusal.add_note(" ".join(map(str, command)))
+        raise refusal
     return done.stdout
 
 

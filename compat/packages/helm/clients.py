@@ -66,8 +66,9 @@ class Kafka(Client):
     """librdkafka, with a group."""
 
     def settings(self) -> dict[str, str]:
-        return {"bootstrap.servers": f"{self.host}:{self.kafka_port}", "security.protocol": "SASL_SSL", "ssl.ca.location": self.authority,
-                "sasl.mechanisms": "SCRAM-SHA-512", "sasl.username": self.user, "sasl.password": self.password}
+        return {"bootstrap.servers": f"{self.host}:{self.kafka_port}", "security.protocol": "SASL_SSL",
+                "ssl.ca.location": self.authority, "sasl.mechanisms": "SCRAM-SHA-512",
+                "sasl.username": self.user, "sasl.password": self.password}
 
     def write(self, cleanup: ExitStack) -> None:
         producer = import_module("confluent_kafka").Producer(self.settings() | {"enable.idempotence": "true"})
@@ -79,7 +80,8 @@ class Kafka(Client):
                 raise RuntimeError(error)
 
     def read(self, cleanup: ExitStack) -> None:
-        group = {"group.id": self.name, "auto.offset.reset": "earliest", "enable.auto.offset.store": "false", "session.timeout.ms": "10000"}
+        group = {"group.id": self.name, "auto.offset.reset": "earliest", "enable.auto.offset.store": "false",
+                 "session.timeout.ms": "10000"}
         consumer = cleanup.enter_context(closing(import_module("confluent_kafka").Consumer(self.settings() | group)))
         consumer.subscribe([self.name])
         while True:
@@ -214,8 +216,8 @@ class Nats(Client):
 
     def connect(self, cleanup: ExitStack) -> tuple[asyncio.Runner, Any]:
         loop = cleanup.enter_context(asyncio.Runner())
-        client = loop.run(import_module("nats").connect(f"tls://{self.host}:4222", tls=self.tls, user=self.user, password=self.password,
-                                                        allow_reconnect=False))
+        client = loop.run(import_module("nats").connect(f"tls://{self.host}:4222", tls=self.tls, user=self.user,
+                                                        password=self.password, allow_reconnect=False))
         cleanup.callback(lambda: loop.run(client.close()))
         return loop, client
 
@@ -279,8 +281,8 @@ class Remoting(Client):
 
     def start(self, kind: str) -> None:
         if kind not in self.started:
-            settings = bridge.Settings(kind, kind, f"{self.host}:9876", f"{self.name}-{kind}", self.name, self.user, self.signing_key,
-                                       tls=True)
+            settings = bridge.Settings(kind, kind, f"{self.host}:9876", f"{self.name}-{kind}", self.name, self.user,
+                                       self.signing_key, tls=True)
             self.program.call("start", name=kind, settings=asdict(settings))
             self.started.add(kind)
 
@@ -324,7 +326,9 @@ class Http(Client):
                 self.cursor = event_id
 
 
-CLIENTS: dict[str, type[Client]] = {it.__name__.lower(): it for it in (Kafka, Amqp, Amqp10, Stomp, Mqtt, Nats, Rocketmq, Remoting, Http)}
+CLIENTS: dict[str, type[Client]] = {
+    it.__name__.lower(): it for it in (Kafka, Amqp, Amqp10, Stomp, Mqtt, Nats, Rocketmq, Remoting, Http)
+}
 
 
 def repeat(work: Callable[[ExitStack], None]) -> None:

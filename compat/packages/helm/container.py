@@ -44,12 +44,14 @@ def limit_options(spec: Json) -> list[str]:
 class Container:
     """It runs from its construction on. `volumes` has a folder for each volume of the pod."""
 
-    def __init__(self, pod: Json, spec: Json, *, network: str, variables: dict[str, str], volumes: dict[str, Path], log: Path) -> None:
+    def __init__(self, pod: Json, spec: Json, *, network: str, variables: dict[str, str], volumes: dict[str, Path],
+                 log: Path) -> None:
         self.name = f"{pod['metadata']['name']}-{next(_numbers)}"
         mounts = [f"--volume={volumes[it['name']]}:{it['mountPath']}:{'ro' if it.get('readOnly') else 'rw'}"
                   for it in spec["volumeMounts"]]
         command = [*PODMAN, "run", "--rm", "--pull=never", f"--name={self.name}", f"--network=ns:{network}", "--no-hosts",
-                   "--image-volume=ignore", f"--cgroup-parent=/{machine.group()}", f"--volume={STATE}/resolv.conf:/etc/resolv.conf:ro",
+                   "--image-volume=ignore", f"--cgroup-parent=/{machine.group()}",
+                   f"--volume={STATE}/resolv.conf:/etc/resolv.conf:ro",
                    *security_options(pod, spec), *limit_options(spec), *mounts,
                    *(f"--env={name}={value}" for name, value in variables.items()),
                    spec["image"], *(expand(it, variables) for it in spec["args"])]

@@ -50,7 +50,8 @@ class ControlPlane:
         self.start("kube-controller-manager", *common, f"--controllers={CONTROLLERS}")
         self.start("kube-scheduler", *common)
         # With zeros, it leaves the kernel's settings for connection tracking alone.
-        self.start("kube-proxy", f"--kubeconfig={configuration}", f"--hostname-override={ZONES[0]}", f"--cluster-cidr={POD_NETWORK}",
+        self.start("kube-proxy", f"--kubeconfig={configuration}", f"--hostname-override={ZONES[0]}",
+                   f"--cluster-cidr={POD_NETWORK}",
                    "--conntrack-max-per-core=0", "--conntrack-tcp-timeout-established=0", "--conntrack-tcp-timeout-close-wait=0",
                    "--oom-score-adj=0", "--healthz-bind-address=127.0.0.1:10256")
 
@@ -76,8 +77,9 @@ class ControlPlane:
         output_of("openssl", "genrsa", "-out", key, "2048")
         (STATE / "tokens.csv").write_text(f"{self.token},check,check,system:masters\n")
         self.start("etcd", f"--data-dir={STATE}/etcd")
-        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1", f"--advertise-address={HOST}",
-                   "--endpoint-reconciler-type=none", f"--cert-dir={self.certificate.parent}", f"--token-auth-file={STATE}/tokens.csv",
+        self.start("kube-apiserver", "--etcd-servers=http://127.0.0.1:2379", "--bind-address=127.0.0.1",
+                   f"--advertise-address={HOST}", "--endpoint-reconciler-type=none",
+                   f"--cert-dir={self.certificate.parent}", f"--token-auth-file={STATE}/tokens.csv",
                    "--authorization-mode=RBAC", "--service-cluster-ip-range=10.96.0.0/16", "--service-account-issuer=check",
                    f"--service-account-key-file={key}", f"--service-account-signing-key-file={key}",
                    "--disable-admission-plugins=TaintNodesByCondition", "--feature-gates=PodTopologyLabelsAdmission=true")

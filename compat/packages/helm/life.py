@@ -68,7 +68,7 @@ def secrets(release: Release) -> list[dict[str, bytes]]:
 
 
 def refuse_strangers(release: Release) -> None:
-    expect_refusal("password", partial(output_of, *release.command("topic", "list", password="wrong")))
+    expect_refusal("SASL_AUTHENTICATION_FAILED", partial(output_of, *release.command("topic", "list", password="wrong")))
     try:
         urlopen(f"https://{SERVICE}:9644/api/v1/topics", timeout=10, context=ssl.create_default_context(cafile=release.authority))
         raise RuntimeError("HTTP answers without a login")
@@ -140,7 +140,8 @@ def refill(release: Release) -> None:
 
 
 def expect_single_copies(release: Release) -> None:
-    expect("the records with one replica", sorted(release.walser("topic", "consume", "single", "--from=start").split()), sorted(SINGLE))
+    records = release.walser("topic", "consume", "single", "--from=start").split()
+    expect("the records with one replica", sorted(records), sorted(SINGLE))
 
 
 def shrink(release: Release) -> None:

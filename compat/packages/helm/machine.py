@@ -125,7 +125,8 @@ class PodNetwork:
         ip(f"netns add {self.name}")
         ip(f"link add {self.name} type veth peer name eth0 netns {self.name}")
         ip(f"link set {self.name} master {BRIDGE} up")
-        for line in ("link set lo up", f"address add {self.address}/16 dev eth0", "link set eth0 up", f"route add default via {HOST}"):
+        for line in ("link set lo up", f"address add {self.address}/16 dev eth0", "link set eth0 up",
+                     f"route add default via {HOST}"):
             ip(f"-n {self.name} {line}")
 
     def remove(self) -> None:

@@ -62,7 +62,8 @@ def install(release: Release, bucket: store.Store) -> None:
 
 def from_outside(release: Release) -> None:
     status = json.loads(output_of(*release.command("cluster", "status", "--output=json", server=f"{OUTSIDE}:9094")))
-    expect("the outside addresses", sorted(it["address"] for it in status["nodes"]), [f"walser-{it}.outside.test:9094" for it in range(3)])
+    expect("the outside addresses", sorted(it["address"] for it in status["nodes"]),
+           [f"walser-{it}.outside.test:9094" for it in range(3)])
     traffic = Traffic(release, OUTSIDE, 9094)
     traffic.check()
 
@@ -91,7 +92,8 @@ def back_up(release: Release, bucket: store.Store) -> None:
     release.walser("topic", "delete", "orders")
 
     password = release.control.secret("walser-backup")["password"].decode()
-    output_of("env", f"WALSER_BACKUP_PASSWORD={password}", f"AWS_ACCESS_KEY_ID={store.KEY}", f"AWS_SECRET_ACCESS_KEY={store.SECRET}",
+    output_of("env", f"WALSER_BACKUP_PASSWORD={password}",
+              f"AWS_ACCESS_KEY_ID={store.KEY}", f"AWS_SECRET_ACCESS_KEY={store.SECRET}",
               "AWS_REGION=us-east-1", f"AWS_ENDPOINT_URL=http://127.0.0.1:{bucket.port}",
               *release.command("backup", "restore", f"s3://{store.BUCKET}/backups", "--topics=orders"))
     expect("the restored records", release.walser("topic", "consume", "orders", "--from=start"), "first\n")
@@ -113,7 +115,8 @@ def scrape_settings(release: Release, folder: Path) -> Json:
         "job_name": "podMonitor", "scheme": endpoint["scheme"], "metrics_path": endpoint["path"], "params": endpoint["params"],
         "basic_auth": {key: value(reference) for key, reference in endpoint["basicAuth"].items()},
         "tls_config": {"ca_file": str(folder / "ca.crt"), "server_name": endpoint["tlsConfig"]["serverName"]},
-        "relabel_configs": [{"target_label": it["targetLabel"], "replacement": it["replacement"]} for it in endpoint["relabelings"]],
+        "relabel_configs": [{"target_label": it["targetLabel"], "replacement": it["replacement"]}
+                            for it in endpoint["relabelings"]],
         "static_configs": [{"targets": targets}],
     }
 
@@ -138,11 +141,14 @@ def monitor(release: Release) -> None:
     folder = machine.STATE / "prometheus"
     folder.mkdir()
     (folder / "rules.yml").write_text(json.dumps(json.loads(kubectl("get", "prometheusrule/walser", "-o=json"))["spec"]))
-    (folder / "prometheus.yml").write_text(json.dumps({"global": {"scrape_interval": "3s", "evaluation_interval": "3s"},
-                                                       "rule_files": ["rules.yml"], "scrape_configs": [scrape_settings(release, folder)]}))
+    (folder / "prometheus.yml").write_text(json.dumps({
+        "global": {"scrape_interval": "3s", "evaluation_interval": "3s"},
+        "rule_files": ["rules.yml"],
+        "scrape_configs": [scrape_settings(release, folder)],
+    }))
     with open(release.work / "prometheus.log", "wb") as log:
-        subprocess.Popen(["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data", f"--web.listen-address={PROMETHEUS}"],
-                         cwd=folder, stdout=log, stderr=log)
+        subprocess.Popen(["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=data",
+                          f"--web.listen-address={PROMETHEUS}"], cwd=folder, stdout=log, stderr=log)
 
     release.until("three targets", lambda: series(f'up{{job="{NAMESPACE}/walser"}} == 1') == 3)
     release.until("the metrics of topics and groups",
@@ -153,7 +159,8 @@ def monitor(release: Release) -> None:
 
     release.kubelet.held.add("walser-2")
     release.container(2).signal("KILL")
-    release.until("alerts for a dead node", lambda: rules("state")["WalserNodeDown"] == rules("state")["WalserNotScraped"] == "pending")
+    release.until("alerts for a dead node",
+                  lambda: rules("state")["WalserNodeDown"] == rules("state")["WalserNotScraped"] == "pending")
 
 
 def run_rendered(release: Release) -> None:

@@ -5,7 +5,6 @@ import json
 import os
 import signal
 import subprocess
-from collections.abc import Iterable
 from functools import partial
 
 from harness import environments
@@ -20,16 +19,18 @@ QUEUES = ("amqp", "amqp10", "stomp")
 class Traffic:
     """The clients run from its construction on."""
 
-    def __init__(self, release: Release, host: str = SERVICE, kafka_port: int = 9092, protocols: Iterable[str] = CLIENTS) -> None:
+    def __init__(self, release: Release, host: str = SERVICE, kafka_port: int = 9092) -> None:
         self.release = release
         self.host = host
-        self.protocols = list(protocols)
+        self.protocols = list(CLIENTS)
         self.processes: list[subprocess.Popen[bytes]] = []
 
         release.walser("user", "create", USER, "--password-stdin", text=PASSWORD)
-        release.walser("acl", "allow", USER, "--all", "--topic=*", "--group=*", "--queue=by-*", "--exchange=*", "--mqtt=#", "--subject=>")
+        release.walser("acl", "allow", USER, "--all", "--topic=*", "--group=*", "--queue=by-*", "--exchange=*",
+                       "--mqtt=#", "--subject=>")
         key = release.walser("user", "key", USER, "--password-stdin", text=PASSWORD).strip()
-        (release.work / "login.json").write_text(json.dumps({"user": USER, "password": PASSWORD, "key": key, "kafka_port": kafka_port}))
+        login = {"user": USER, "password": PASSWORD, "key": key, "kafka_port": kafka_port}
+        (release.work / "login.json").write_text(json.dumps(login))
         for protocol in self.protocols:
             self.declare(protocol)
         self.start()
