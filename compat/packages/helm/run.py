@@ -58,6 +58,8 @@ def main() -> int:
         release = Release(work, (work if scenario == "small" else machine.STATE) / "disks")
     SCENARIOS[scenario](release)
     expect("the failures of the kubelet", release.kubelet.failures, [])
+    errors = [line for log in work.glob("walser-?.log") for line in log.read_text().splitlines() if " ERROR " in line]
+    expect("the errors that the nodes have logged", errors, [])
     return 0
 
 
