@@ -17,8 +17,8 @@ from pathlib import Path
 sys.path[0] = str(Path(__file__).resolve().parents[2])
 
 from faults.chaos import network
-from faults.chaos.cluster import Cluster, Setup, Unready
-from faults.contract import cells, clients, draw, page, planted, rules
+from faults.chaos.cluster import NamespacedCluster, Setup, Unready
+from faults.contract import cells, clients, draw, guarantees, page, planted
 from faults.contract.cells import Cell
 from faults.contract.events import event as frame
 from faults.contract.events.event import Event
@@ -95,7 +95,7 @@ class Run:
         machines = [Machine(home / f"node-{it}", disks / str(it), it, setup) for it in range(1, MACHINES + 1)]
         for machine in machines:
             machine.settings |= FEW_PARTITIONS | dict(event.settings)
-        cluster = Cluster(list(machines), DISK_MEBIBYTES, NODES, self.net)
+        cluster = NamespacedCluster(list(machines), DISK_MEBIBYTES, NODES, self.net)
         network.mount(disks / "backups", DISK_MEBIBYTES)
         self.stage = Stage(cluster, ways, home / "clients", disks / "backups", self.chosen.patience)
         self.stage.released, self.first, self.is_evidence = self.chosen.old, event, False
@@ -135,12 +135,12 @@ class Run:
         stage.judge()
         for node in stage.machines:
             for line in (it for it in node.complaints() if "panicked at" in it):
-                stage.blame(rules.GO_ON, f"node {node.number}'s log, {line}")
+                stage.blame(guarantees.GO_ON, f"node {node.number}'s log, {line}")
         found = cells.of(stage, event, failure)
         stage.forget_verdicts()
         wrong = {it.rule for it in found if it.verdict == cells.WRONG}
         self.is_evidence |= bool(wrong)
-        if not event.leaves_whole or rules.GO_ON in wrong:
+        if not event.leaves_whole or guarantees.GO_ON in wrong:
             self.close()
         return found
 

@@ -43,6 +43,7 @@ const PROTECTION: [(&str, &str); 5] = [
     ("vary", "origin"),
 ];
 
+/// Builds the router: the API's routes and the console, or only the foreign routes for a server that has no others.
 pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
     let is_own = app.alone.is_none();
     let mut router = Router::new();
@@ -70,23 +71,24 @@ pub(crate) fn build(app: &Arc<App>, additions: &Additions) -> Router {
         router = router.route(prefix, get(Redirect::temporary(&format!("{prefix}/"))));
     }
 
-    let unknown = Code::NotFound.says(match is_own {
-        true => format!("There is no such route. {prefix}/api/v1/openapi.json lists them."),
-        false => {
-            "This port serves only routes below /api. The console has a port of its own.".to_owned()
-        }
+    let unknown = Code::NotFound.says(if is_own {
+        format!("There is no such route. {prefix}/api/v1/openapi.json lists them.")
+    } else {
+        "This port serves only routes below /api. The console has a port of its own.".to_owned()
     });
 
-    let one = app.clone();
-    let other = app.clone();
+    let app_for_method = app.clone();
+    let app_for_path = app.clone();
     router
         .method_not_allowed_fallback(async move |uri: Uri| {
-            failure_for(&one, &uri)(Code::WrongMethod.says("The route has no such method."))
+            failure_for(&app_for_method, &uri)(
+                Code::WrongMethod.says("The route has no such method."),
+            )
         })
-        .fallback(async move |uri: Uri| failure_for(&other, &uri)(unknown))
+        .fallback(async move |uri: Uri| failure_for(&app_for_path, &uri)(unknown))
 }
 
-/// The form of a failure. The clients of the schema registry expect their own.
+/// The function that formats an error for this URI. The clients of the schema registry expect their own format.
 fn failure_for(app: &App, uri: &Uri) -> fn(Error) -> Response {
     let path = uri.path().strip_prefix(app.config.path_prefix.as_str());
     let own = app.registry.zip(path).and_then(|(it, path)| it.failure_for(path));
@@ -146,6 +148,8 @@ pub(crate) fn protect(response: &mut Response) {
     set(response, "cache-control", caching);
 }
 
+/// Serves one request of a route: checks the origin, authenticates, checks the permission, reads the body, and calls the handler. A
+/// change runs in a task of its own, so that it finishes even if the client leaves.
 async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Response> {
     let (mut head, body) = request.into_parts();
     let guard = app.gateway.guard();
@@ -158,9 +162,10 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
     }
 
     let peer = *head.extensions.get::<Peer>().ok_or_else(|| internal("the request has no peer"))?;
-    let caller = match is_public || is_by_token || guard.is_open() {
-        true => guard.anonymous(peer.entrance.address),
-        false => app.logins.identify(app.gateway.guard(), &head.headers, peer).await?,
+    let caller = if is_public || is_by_token || guard.is_open() {
+        guard.anonymous(peer.entrance.address)
+    } else {
+        app.logins.identify(app.gateway.guard(), &head.headers, peer).await?
     };
 
     if caller.is_user()
@@ -199,19 +204,20 @@ async fn run(app: Arc<App>, route: Arc<Route>, request: Request) -> Result<Respo
         return handle(&route, call, body).await;
     }
 
-    let place = app.changes.take(call.user(), 1).await;
+    let slot = app.changes.take(call.user(), 1).await;
     let (sender, outcome) = oneshot::channel();
     app.tasks.spawn(async move {
         let app = call.app.clone();
-        let _held = (place, room);
+        let _held = (slot, room);
         let outcome = handle(&route, call, body).await;
-        app.gateway.surveyor().note_change(false);
+        let is_urgent = false;
+        app.gateway.surveyor().note_change(is_urgent);
         let _ = sender.send(outcome);
     });
     outcome.await.map_err(|_| internal("the request ended without an answer"))?
 }
 
-/// The last answer on a connection whose user has its share of them. The refusal is logged and counted already.
+/// The last response on a connection whose user has reached the per-user limit. The refusal is logged and counted already.
 fn turn_away(app: &App, uri: &Uri) -> Response {
     let message =
         format!("The user has its share of the node's {CONNECTIONS_MAX} HTTP connections.");
@@ -227,8 +233,11 @@ async fn handle(route: &Route, call: Call, body: Bytes) -> Result<Response> {
     })?
 }
 
-/// Reads a body. A large one waits for room first.
+/// Reads a request's body of at most `bytes_max`. A large one first waits for memory, whose reservation is returned with it.
 async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Option<Slot>)> {
+    /// A body up to the default limit of a route is small enough to be read without reserving memory.
+    const UNRESERVED_BYTES_MAX: usize = BODY_BYTES_MAX;
+
     let too_large = || Code::TooLarge.says(format!("The body may have {bytes_max} bytes at most."));
     let declared = body.size_hint().upper().unwrap_or(bytes_max as u64);
     let bytes = u32::try_from(declared)
@@ -236,10 +245,10 @@ async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Op
         .filter(|it| *it as usize <= bytes_max)
         .ok_or_else(too_large)?;
 
-    let mut room = None;
-    if bytes as usize > BODY_BYTES_MAX {
+    let mut reservation = None;
+    if bytes as usize > UNRESERVED_BYTES_MAX {
         let granted = timeout(RECEIVE_WAIT, call.app.body_bytes.take(call.user(), bytes)).await;
-        room = Some(granted.ok_or_else(|| {
+        reservation = Some(granted.ok_or_else(|| {
             Code::Busy
                 .says("Too many large requests are in flight, in all or of this user. Try again.")
         })?);
@@ -250,9 +259,9 @@ async fn receive(call: &Call, body: Body, bytes_max: usize) -> Result<(Bytes, Op
         .ok_or_else(|| invalid("The body did not arrive in time."))?
         .map_err(|_| too_large())?;
 
-    // A body without a declared length has taken room for the largest one.
-    if let Some(room) = &mut room {
-        room.shrink(body.len());
+    // A body without a declared length has reserved memory for the largest one.
+    if let Some(reservation) = &mut reservation {
+        reservation.shrink(body.len());
     }
-    Ok((body, room))
+    Ok((body, reservation))
 }

@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use broker::config::FrontEnd;
 use broker::security::Entrance;
-use broker::{Problem, Waiting};
+use broker::{Problem, WaitingNode};
 use env::clock::timeout;
 use env::net::{Listener, Stream};
 use hyper::body::Incoming;
@@ -29,16 +29,22 @@ use crate::{origin, router, socket};
 const METRICS: &str = "# TYPE walser_majority gauge\nwalser_majority 0\n# EOF\n";
 
 /// Serves a listener until the future is dropped, which ends its connections.
-pub async fn serve_waiting(waiting: &Waiting, listener: &mut Listener, tls: Tls) -> Infallible {
-    let serve = |stream, from: SocketAddr, place| {
+pub async fn serve_waiting(waiting: &WaitingNode, listener: &mut Listener, tls: Tls) -> Infallible {
+    let serve = |stream, from: SocketAddr, permit| {
         let serving =
             Box::pin(serve(waiting.clone(), stream, Entrance::new(FrontEnd::Http, from.ip()), tls));
-        async move { drop((timeout(RECEIVE_WAIT, serving).await, place)) }
+        async move { drop((timeout(RECEIVE_WAIT, serving).await, permit)) }
     };
     listeners::accept(listener, &socket::counts(), None, serve).await
 }
 
-async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tls) -> Option<()> {
+/// Serves one connection, with a single request, while the node waits for its cluster.
+async fn serve(
+    waiting: WaitingNode,
+    stream: Stream,
+    mut entrance: Entrance,
+    tls: Tls,
+) -> Option<()> {
     let offer = (tls, socket::PROTOCOLS);
     let stream = listeners::secure(waiting.guard(), stream, &mut entrance, offer, RECEIVE_WAIT)
         .await
@@ -53,11 +59,13 @@ async fn serve(waiting: Waiting, stream: Stream, mut entrance: Entrance, tls: Tl
     http.serve_connection(TokioIo::new(stream), service).await.ok()
 }
 
-fn answer(waiting: &Waiting, path: &str, headers: &HeaderMap) -> Response {
+/// Answers a request while the node waits for its cluster. The liveness probe, metrics and health work, and all else gets 503.
+fn answer(waiting: &WaitingNode, path: &str, headers: &HeaderMap) -> Response {
     let config = waiting.config().http();
     let mut problems = waiting.condition().problems;
-    if !waiting.guard().is_open() || origin::check(headers, &config.allowed_origins, true).is_err()
-    {
+    // Only a node that requires no authentication tells the details, and only to an allowed origin.
+    let is_open = waiting.guard().is_open();
+    if !is_open || origin::check(headers, &config.allowed_origins, is_open).is_err() {
         let summary = "This node waits for its cluster. Its log says for whom.";
         problems = problems
             .into_iter()

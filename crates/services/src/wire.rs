@@ -11,7 +11,7 @@ use bytes::{Buf, BytesMut};
 use env::clock::{sleep, timeout};
 use env::net::Stream;
 use parking_lot::Mutex;
-use subjects::codec::{self, Fault, Op, Parsed};
+use subjects::codec::{self, Fault, Op, ParseOutcome};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::Notify;
 
@@ -108,6 +108,7 @@ impl Outbox {
         }
     }
 
+    /// Writes the outbox's bytes to the socket as they come, until the outbox is closed. Fails if a write stalls for `STALL`.
     async fn send(&self, mut writer: impl AsyncWrite + Unpin) -> Result<(), End> {
         let mut bytes = Vec::new();
         loop {
@@ -176,7 +177,9 @@ pub(crate) async fn read_until<T>(
     mut take: impl FnMut(Op<'_>) -> Option<T>,
 ) -> Result<T, End> {
     loop {
-        while let Parsed::Whole(op, len) = codec::parse(unread, payload_max).map_err(End::Fault)? {
+        while let ParseOutcome::Whole(op, len) =
+            codec::parse(unread, payload_max).map_err(End::Fault)?
+        {
             let taken = take(op);
             unread.advance(len);
             if let Some(taken) = taken {
@@ -194,7 +197,7 @@ pub(crate) async fn read_until<T>(
     }
 }
 
-/// Pings a silent connection. Returns when that has not helped.
+/// Pings a connection while it is silent. Returns once `PINGS_MAX` pings have gone unanswered.
 async fn watch(silences: &AtomicU8, side: &impl Side) {
     loop {
         sleep(PING_INTERVAL).await;

@@ -1,8 +1,6 @@
-//! One module per family of commands. [`crate::cli`] defines their arguments.
+//! One module per family of commands. [`crate::cli`] defines their arguments, except those of [`protocols`].
 
 pub(crate) mod acl;
-#[cfg(any(feature = "amqp", feature = "stomp"))]
-pub(crate) mod amqp;
 pub(crate) mod backup;
 mod balance;
 pub(crate) mod bench;
@@ -18,19 +16,15 @@ pub(crate) mod dump;
 pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod import;
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "stomp"))]
-mod importing;
 pub(crate) mod insight;
 pub(crate) mod message;
 #[cfg(feature = "mirror")]
 pub(crate) mod mirror;
-#[cfg(feature = "mqtt")]
-pub(crate) mod mqtt;
 mod new_folder;
-pub(crate) mod notify;
 #[cfg(feature = "outbox")]
 pub(crate) mod outbox;
 pub(crate) mod produce;
+pub(crate) mod protocols;
 pub(crate) mod quickstart;
 pub(crate) mod quota;
 mod ranges;
@@ -39,12 +33,9 @@ mod recover;
 pub(crate) mod reference;
 #[cfg(feature = "registry")]
 pub(crate) mod schema;
-#[cfg(feature = "nats")]
-pub(crate) mod service;
 mod similar;
 pub(crate) mod start;
-#[cfg(any(feature = "amqp", feature = "mqtt", feature = "nats", feature = "stomp"))]
-mod subscription;
+mod stop_hook;
 pub(crate) mod top;
 pub(crate) mod topic;
 mod topics;
@@ -69,7 +60,8 @@ pub(crate) fn on_client_runtime(
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
-/// How to reach the broker given with `--bootstrap-server`, as a client with this id.
+/// Prepares a connection with the credentials in `remote`: returns the environment, with TLS if it is needed, and the client's options.
+/// It does not connect yet.
 fn dial(remote: &Remote, client_id: &'static str) -> Result<(Env, ClientOptions), Failure> {
     let (env, login) = credentials::resolve(&remote.credentials, credentials::password())?;
     Ok((
@@ -82,7 +74,7 @@ fn dial(remote: &Remote, client_id: &'static str) -> Result<(Env, ClientOptions)
     ))
 }
 
-/// Asks a person on the terminal. Returns `None` if there is no terminal.
+/// Asks a yes-or-no question on the terminal, and returns whether the answer is yes. `None` if there is no terminal.
 fn agrees(question: &str) -> std::io::Result<Option<bool>> {
     if !std::io::stdin().is_terminal() {
         return Ok(None);
@@ -93,7 +85,8 @@ fn agrees(question: &str) -> std::io::Result<Option<bool>> {
     Ok(Some(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes")))
 }
 
-/// Whether to go on. Fails unless a person has agreed or only wanted to look.
+/// Decides whether a command may make its change. Returns true after `--yes` or a yes to `question`, and false for `--dry-run`. Fails if
+/// the user says no, or cannot be asked.
 fn has_consent(consent: &Consent, question: &str) -> Result<bool, Failure> {
     if consent.yes || consent.dry_run {
         return Ok(consent.yes);

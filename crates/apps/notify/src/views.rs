@@ -225,7 +225,7 @@ pub(crate) fn version_of<'a>(
     }
 }
 
-/// Shows some messages, and leaves out those of deleted templates.
+/// Converts messages to views with `show`, and leaves out those of deleted templates.
 pub(crate) fn all<M, V>(
     messages: Vec<M>,
     show: impl Fn(M) -> Outcome<Option<V>>,
@@ -234,6 +234,7 @@ pub(crate) fn all<M, V>(
 }
 
 impl Message {
+    /// Converts a stored message to the view that its application gets. `None` if the catalog no longer has its template.
     pub(crate) fn of(
         catalog: &Catalog,
         user: &str,
@@ -297,6 +298,7 @@ impl From<ledger::Delivery> for Delivery {
 }
 
 impl Notice {
+    /// Renders a stored message as a notice for its user. `None` if it is not sent, or if the catalog no longer has its template.
     pub(crate) fn of(
         catalog: &Catalog,
         id: Id,
@@ -327,6 +329,7 @@ impl Notice {
 }
 
 impl Upcoming {
+    /// Converts a stored message to a preview with its title and due time. `None` if the catalog no longer has its template.
     pub(crate) fn of(
         catalog: &Catalog,
         id: Id,
@@ -374,7 +377,7 @@ impl From<ledger::Counts> for Cancelled {
     }
 }
 
-/// A user's consents and kept answers.
+/// The views of a user's consents and remembered answers.
 pub(crate) fn agreements(catalog: &Catalog, head: &Head) -> (Vec<Consent>, Vec<Choice>) {
     let consents = head.consents.iter().filter_map(|consent| {
         let template = catalog.by_id(consent.template)?;

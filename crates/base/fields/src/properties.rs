@@ -41,7 +41,7 @@ impl<'a> Properties<'a> {
     pub fn parse(bytes: &'a [u8]) -> Result<Properties<'a>, Malformed> {
         let reader = &mut Reader(bytes);
         let flags = reader.u16()?;
-        let has = |place: u16| flags & (0x8000 >> place) != 0;
+        let has = |bit: u16| flags & (0x8000 >> bit) != 0;
         let properties = Properties {
             content_type: has(0).then(|| reader.short()).transpose()?,
             content_encoding: has(1).then(|| reader.short()).transpose()?,
@@ -59,10 +59,11 @@ impl<'a> Properties<'a> {
             cluster_id: has(13).then(|| reader.short()).transpose()?,
         };
 
-        match reader.0.is_empty() && !has(14) && !has(15) {
-            true => Ok(properties),
-            false => Err(Malformed("a message has unknown properties")),
+        // Bits 14 and 15 announce properties that AMQP 0-9-1 does not define.
+        if !reader.0.is_empty() || has(14) || has(15) {
+            return Err(Malformed("a message has unknown properties"));
         }
+        Ok(properties)
     }
 
     /// The inverse of [`Properties::parse`].

@@ -22,6 +22,7 @@ mod delete;
 mod deleted;
 pub(crate) mod identity;
 mod in_use;
+mod open;
 mod rebuild;
 pub(crate) mod resting;
 pub(crate) mod transfer;
@@ -30,7 +31,6 @@ mod upkeep;
 pub(crate) mod watermarks;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -41,36 +41,35 @@ use parking_lot::{Condvar, Mutex};
 use records::Offset;
 use uuid::Uuid;
 
-use self::deleted::Deleted;
-use self::identity::{Claim, Identity, LogDirError};
+use self::deleted::DeletedPartitions;
+use self::identity::Identity;
 use self::watermarks::{FILE, Watermarks};
-use crate::catalogue::{Catalogue, Key, Listed, Rest};
+use crate::catalogue::{Catalogue, CatalogueEntry, CleanClose, Key};
 use crate::config::LogConfig;
 use crate::error::{self, LogError};
 use crate::files;
 use crate::handles::Handles;
-use crate::journal::joined::Joined;
-use crate::journal::{Journal, JournalConfig};
+use crate::journal::Journal;
+use crate::journal::joined::JournalHandle;
 use crate::log::Log;
 use crate::log::suspects::Suspects;
 use crate::names;
 use crate::names::CATALOGUE;
 use crate::recovery::OpenState;
-use crate::room::Room;
+use crate::room::FreeSpace;
 
-/// The maximum size of the catalogue: enough for a few million partitions with long names.
-const CATALOGUE_MAX: u64 = 512 << 20;
-/// How many logs are closed at once when too many are open: this part of the maximum, but at least
-/// `CLOSED_MIN`. One sync serves all of them.
+/// When too many logs are open, the maximum divided by `CLOSED_PART` are closed at once, but at least `CLOSED_MIN`. One sync serves all
+/// of them.
 const CLOSED_PART: usize = 16;
 const CLOSED_MIN: usize = 64;
 
+/// The partitions of a log directory: the open logs with their topic names, and the catalogue for all others.
 #[derive(Debug, Default)]
 struct Logs {
     open: BTreeMap<Key, (String, Arc<Log>)>,
     /// Partitions whose logs are being opened or closed.
     busy: BTreeSet<Key>,
-    /// The groups of logs that are being closed.
+    /// The number of groups of logs that are being closed at the moment.
     closing: usize,
     /// The entries of partitions whose logs are not open.
     catalogue: Catalogue,
@@ -95,15 +94,16 @@ pub struct LogDir {
     written: Mutex<Option<Vec<u8>>>,
     /// The size of that catalogue.
     catalogue_len: AtomicUsize,
-    /// The content of the file with the high watermarks. The second lock comes first, and is held while that is written.
+    /// The content of the file with the high watermarks. `saving_watermarks` is locked before it, and is held while the file is
+    /// written.
     watermarks: Mutex<Watermarks>,
     saving_watermarks: Mutex<()>,
-    room: Arc<Room>,
+    room: Arc<FreeSpace>,
     /// Segments that need to be examined for damage.
     suspects: Arc<Suspects>,
     logs: Mutex<Logs>,
     busy_changed: Condvar,
-    deleted: Deleted,
+    deleted: DeletedPartitions,
     handles: Arc<Handles>,
     /// Released when the log directory is closed.
     lock: Mutex<Option<Lock>>,
@@ -119,130 +119,10 @@ impl std::fmt::Debug for LogDir {
 }
 
 impl LogDir {
-    /// The machine that it is on.
+    /// The environment (clock, disk, randomness) that the log directory runs in.
     #[must_use]
     pub fn env(&self) -> &Env {
         &self.env
-    }
-
-    /// Opens a log directory. Initializes it if it is empty or missing, with a random cluster id.
-    pub fn open(env: &Env, path: &Path, node_id: i32) -> Result<LogDir, LogDirError> {
-        LogDir::open_in_cluster(env, path, node_id, None)
-    }
-
-    /// Opens the log directory of a node whose cluster id is already known.
-    pub fn open_in_cluster(
-        env: &Env,
-        path: &Path,
-        node_id: i32,
-        cluster_id: Option<&str>,
-    ) -> Result<LogDir, LogDirError> {
-        LogDir::open_with(env, path, node_id, cluster_id, JournalConfig::default())
-    }
-
-    /// Like [`LogDir::open_in_cluster`], with a configured journal.
-    pub fn open_with(
-        env: &Env,
-        path: &Path,
-        node_id: i32,
-        cluster_id: Option<&str>,
-        journal: JournalConfig,
-    ) -> Result<LogDir, LogDirError> {
-        let claim = Claim::take(env, path, node_id, cluster_id, None)?;
-        LogDir::open_claimed(env, path, claim, journal)
-    }
-
-    /// Opens a log directory that this process has claimed.
-    pub fn open_claimed(
-        env: &Env,
-        path: &Path,
-        claim: Claim,
-        journal: JournalConfig,
-    ) -> Result<LogDir, LogDirError> {
-        let disk = &*env.disk;
-        disk.watch(path).map_err(|error| LogError::io(path, "open", error))?;
-        let Claim { identity, is_new, lock } = claim;
-        let (mut catalogue, written) = read_catalogue(disk, path)?;
-        let room = Arc::new(Room::new(env, path.to_owned()));
-        room.give_up_ballast();
-
-        let has_crashed = in_use::mark(disk, path)?;
-        // The catalogue may have been replaced just before a crash. Make that durable before
-        // relying on it.
-        files::sync_dir(disk, path)?;
-
-        let deleted = Deleted::find_interrupted(disk, path)?;
-        let fence = Arc::new(OnceLock::new());
-        // A new directory gets a catalogue below, so only earlier releases leave one without.
-        let is_missing = written.is_none();
-        if is_missing {
-            catalogue.journal_start = Journal::first_safe_entry(disk, path, identity.directory_id)?;
-        }
-
-        let (journal, replayed) = Journal::open(
-            env,
-            path,
-            identity.directory_id,
-            journal,
-            fence.clone(),
-            room.clone(),
-            &mut catalogue,
-        )?;
-
-        replayed.report(path);
-        if is_missing {
-            rebuild::rebuild(disk, path, &mut catalogue)?;
-        }
-        if has_crashed {
-            in_use::find_reopened(disk, path, &mut catalogue);
-        }
-
-        let clean = !is_new
-            && !has_crashed
-            && replayed.entries == 0
-            && catalogue.iter().all(|(_, _, listed)| listed.rest.is_some());
-        let start = catalogue.journal_start;
-        let is_done = replayed.entries > 0 && !replayed.unsynced;
-
-        // The numbers of lost entries will be used again, and the marks in the new entries must
-        // count.
-        let is_ahead = catalogue.marks_from > journal.next_entry();
-        catalogue.marks_from = start;
-        // A rebuilt catalogue is newer than all marks in the journal.
-        let next = if is_missing { journal.next_entry() } else { start };
-        let dir = LogDir {
-            env: env.clone(),
-            path: path.to_owned(),
-            identity,
-            clean,
-            journal: Arc::new(journal),
-            fence,
-            room,
-            suspects: Arc::default(),
-            unsynced: AtomicBool::new(replayed.unsynced),
-            unwritten: Mutex::new(Unwritten::of(replayed.unwritten)),
-            written: Mutex::new(written),
-            catalogue_len: AtomicUsize::new(0),
-            watermarks: Mutex::new(Watermarks::read(disk, path)),
-            saving_watermarks: Mutex::default(),
-            logs: Mutex::new(Logs { catalogue, ..Logs::default() }),
-            busy_changed: Condvar::new(),
-            deleted,
-            handles: Arc::default(),
-            lock: Mutex::new(Some(lock)),
-        };
-
-        if is_done || is_ahead || is_missing {
-            // The journal's content is in the segments now. Record that in the catalogue, so that
-            // the journal can start anew.
-            match dir.write_catalogue(next, is_done) {
-                // The next checkpoint will do it. If there is a restart first, it reads the same
-                // journal again.
-                Err(error) if error.is_full() => dir.room.note_exhausted(&error),
-                written => written?,
-            }
-        }
-        Ok(dir)
     }
 
     /// The identity of the log directory.
@@ -287,7 +167,8 @@ impl LogDir {
         let key: Key = (topic_id, partition);
         {
             let mut logs = self.logs.lock();
-            // Other threads would otherwise use up all descriptors while one waits for the sync that makes room.
+            // While logs are being closed to free descriptors, wait before opening another. Otherwise other threads would use up all
+            // descriptors while one waits for the sync of the closing logs.
             let awaits_room = |logs: &Logs| {
                 logs.closing > 0 && self.is_crowded(logs) && !logs.open.contains_key(&key)
             };
@@ -334,16 +215,19 @@ impl LogDir {
         opened
     }
 
+    /// Whether more logs are open than the limit on open files allows.
     fn is_crowded(&self, logs: &Logs) -> bool {
         logs.open.len() > self.handles.open_max(&*self.env.disk)
     }
 
+    /// Opens a partition's log with the state from its catalogue entry. If the directory belongs to another topic whose log is not
+    /// open, moves it aside and starts an empty log.
     fn open_new(
         &self,
         topic: &str,
         key: Key,
         config: Arc<LogConfig>,
-        listed: Option<Listed>,
+        listed: Option<CatalogueEntry>,
     ) -> Result<Arc<Log>, LogError> {
         let dir = self.path.join(names::partition_dir(topic, key.1));
         let listed = listed.unwrap_or_default();
@@ -356,7 +240,7 @@ impl LogDir {
             epochs: listed.epochs.clone(),
             epochs_to: listed.epochs_to,
             is_damaged: listed.is_damaged,
-            journal: Some(Joined {
+            journal: Some(JournalHandle {
                 journal: self.journal.clone(),
                 member: self.journal.member(topic, key.1, key.0),
             }),
@@ -486,7 +370,7 @@ impl LogDir {
 
     /// Moves closed logs from the list of open logs to the catalogue.
     fn retire(&self, closed: &[(Key, Arc<Log>)]) {
-        let rests: Vec<Option<Rest>> = closed.iter().map(|(_, log)| log.rest()).collect();
+        let rests: Vec<Option<CleanClose>> = closed.iter().map(|(_, log)| log.rest()).collect();
         let mut logs = self.logs.lock();
         for ((key, log), rest) in closed.iter().zip(rests) {
             let Some((topic, _)) = logs.open.remove(key) else { continue };
@@ -538,33 +422,13 @@ impl LogDir {
     }
 }
 
-/// Reads the catalogue and its checksum.
-fn read_catalogue(
-    disk: &dyn Disk,
-    path: &Path,
-) -> Result<(Catalogue, Option<Vec<u8>>), LogDirError> {
-    let path = path.join(CATALOGUE);
-    let bytes = match disk.read(&path, CATALOGUE_MAX) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            return Ok((Catalogue::default(), None));
-        }
-        Err(error) => return Err(LogError::io(&path, "read", error).into()),
-    };
-    Catalogue::decode(&bytes).map(|catalogue| (catalogue, checksum(&bytes))).map_err(|what| {
-        LogDirError::Damaged {
-            path,
-            what: format!("{what}; remove the file, and the next start rebuilds it"),
-        }
-    })
-}
-
 /// The part of the file that identifies its content.
 fn checksum(file: &[u8]) -> Option<Vec<u8>> {
     file.get(..8).map(<[u8]>::to_vec)
 }
 
-/// Locked while the records are copied. Lock this before `logs`.
+/// The partitions whose records are only in the journal, because the disk was full at the start. Locked while the records are copied
+/// into the segments. Lock this before `logs`.
 #[derive(Debug, Default)]
 struct Unwritten {
     pub partitions: BTreeSet<Key>,
@@ -592,8 +456,8 @@ impl LogDir {
         self.watermarks.lock().offsets.get(&(topic_id, partition)).copied().unwrap_or_default()
     }
 
-    /// Changes the high watermarks, and makes them durable if they differ. Other callers wait meanwhile, so a value that
-    /// `change` reads never replaces a newer one.
+    /// Applies `change` to the saved high watermarks, and writes the file durably if they differ afterwards. Other callers wait
+    /// meanwhile, so a value that `change` reads never replaces a newer one.
     pub fn save_high_watermarks(
         &self,
         change: impl FnOnce(&mut Watermarks),

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use uuid::Uuid;
 
 use crate::files;
-use crate::log::damage::Scrubbed;
+use crate::log::damage::ScrubReport;
 use crate::log_dir::LogDir;
 use crate::names;
 
@@ -98,7 +98,7 @@ impl Scrubber {
         Duration::ZERO
     }
 
-    /// The next logs of the pass in order, at most `most`.
+    /// Selects from `all` the next logs that the pass has to check, in the order of their keys, and at most `most` of them.
     #[must_use]
     pub fn upcoming<T>(
         &self,
@@ -126,7 +126,7 @@ impl Scrubber {
     }
 
     /// Records that a log was checked.
-    pub fn passed(&self, topic_id: Uuid, partition: i32, done: Scrubbed) {
+    pub fn passed(&self, topic_id: Uuid, partition: i32, done: ScrubReport) {
         let now = self.env.clock.monotonic();
         let mut state = self.state.lock();
         let written = state.written;
@@ -177,6 +177,7 @@ fn encode(pass: &Pass) -> String {
     format!("0\n{began_ms}\n{place}\n{logs} {bytes} {found}\n")
 }
 
+/// Parses the saved progress of a scrub pass. `None` if it is malformed, or its first line is not the format version 0.
 fn decode(bytes: &[u8]) -> Option<Pass> {
     let mut lines = std::str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split('\n');
     if lines.next()? != "0" {
@@ -184,13 +185,13 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
     }
 
     let began_ms = lines.next()?.parse().ok()?;
-    let place = lines.next()?;
-    let after = match place.strip_prefix("after ") {
+    let stage = lines.next()?;
+    let after = match stage.strip_prefix("after ") {
         Some(key) => {
             let (id, number) = key.split_once(' ')?;
             Some((names::parse_id(id)?, number.parse().ok()?))
         }
-        None if place == "over" || place == "begun" => None,
+        None if stage == "over" || stage == "begun" => None,
         None => return None,
     };
 
@@ -199,7 +200,7 @@ fn decode(bytes: &[u8]) -> Option<Pass> {
     let logs = count()?;
     let bytes = count()?;
     let found = count()?;
-    Some(Pass { began_ms, after, is_over: place == "over", logs, bytes, found })
+    Some(Pass { began_ms, after, is_over: stage == "over", logs, bytes, found })
 }
 
 #[cfg(test)]
@@ -227,7 +228,7 @@ mod tests {
         for round in 0.. {
             let next = scrubber.upcoming((0..50).map(key), |key| *key, 7);
             for (id, number) in next.iter().copied() {
-                let done = Scrubbed { segments: 1, bytes: 10, found: 0 };
+                let done = ScrubReport { segments: 1, bytes: 10, found: 0 };
                 scrubber.passed(id, number, done);
                 visited.push((id, number));
             }

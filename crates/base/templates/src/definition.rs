@@ -104,7 +104,7 @@ impl From<String> for BadField {
 }
 
 impl Definition {
-    /// Checks it, and fills in the types of its fields.
+    /// Validates the definition, normalizes its text, and fills in the types of its fields.
     pub fn complete(mut self) -> Result<Definition, BadField> {
         check_line("The title", &self.title, TITLE_CHARS_MAX)?;
         self.category.iter().try_for_each(|it| check_name("The category", it))?;
@@ -129,13 +129,15 @@ impl Definition {
         let of_field = |it: &TemplateField| {
             it.label().len() + it.values.iter().map(|it| it.len() + 1).sum::<usize>()
         };
-        match self.text.as_ref().map_or(0, String::len) + self.fields.iter().map(of_field).sum::<usize>() > DEFINITION_BYTES_MAX {
-            true => Err(format!("The text, the labels and the values have more than {DEFINITION_BYTES_MAX} bytes together.").into()),
-            false => Ok(self),
+        let bytes = self.text.as_ref().map_or(0, String::len)
+            + self.fields.iter().map(of_field).sum::<usize>();
+        if bytes > DEFINITION_BYTES_MAX {
+            return Err(format!("The text, the labels and the values have more than {DEFINITION_BYTES_MAX} bytes together.").into());
         }
+        Ok(self)
     }
 
-    /// Checks a list of channels. It loses repetitions, and the inbox, which gets every message.
+    /// Checks a list of channels, and returns it sorted and without duplicates. Leaves out the inbox, which gets every message anyway.
     pub fn channels_of(mut channels: Vec<String>) -> Result<Vec<String>, String> {
         channels.retain(|it| it != "inbox");
         channels.sort_unstable();
@@ -149,6 +151,8 @@ impl Definition {
         Ok(channels)
     }
 
+    /// Checks the body of a template: it has no control characters but line breaks, and its placeholders name existing fields, none too
+    /// often.
     fn check_text(&self, text: &str) -> Result<(), BadField> {
         if text.chars().any(|it| it != '\n' && is_control(it)) {
             return Err("The text has a control character other than a line break."
@@ -191,12 +195,12 @@ impl Definition {
             let value = data.remove(&field.name).ok_or_else(|| refuse("It is missing."))?;
             field.check(&value).map_err(|it| refuse(&it))?;
             bytes += value.len();
-            match bytes > VALUES_BYTES_MAX {
-                true => Err(refuse(&format!(
+            if bytes > VALUES_BYTES_MAX {
+                return Err(refuse(&format!(
                     "With it, the values have more than {VALUES_BYTES_MAX} bytes."
-                ))),
-                false => Ok(value),
+                )));
             }
+            Ok(value)
         };
         self.fields.iter().map(take).collect()
     }

@@ -64,6 +64,7 @@ pub struct TemplateField {
 }
 
 impl FieldType {
+    /// Describes the values that this type accepts, for error messages.
     fn demand(self) -> &'static str {
         match self {
             FieldType::Thing => "up to 20 characters",
@@ -164,12 +165,12 @@ impl TemplateField {
 /// Checks the name of an application, a template, a field or a channel. It can stand in a URL as it is.
 pub fn check_name(what: &str, name: &str) -> Result<(), String> {
     let is_plain = name.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it));
-    match is_plain && name.len() <= NAME_BYTES_MAX && name.contains(|it| it != '.') {
-        true => Ok(()),
-        false => Err(format!(
-            "{what} needs 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' or '-', and not only dots."
-        )),
+    if is_plain && name.len() <= NAME_BYTES_MAX && name.contains(|it| it != '.') {
+        return Ok(());
     }
+    Err(format!(
+        "{what} needs 1 to {NAME_BYTES_MAX} ASCII letters, digits, '.', '_' or '-', and not only dots."
+    ))
 }
 
 /// Checks one line of text for people.
@@ -184,7 +185,7 @@ pub fn check_line(what: &str, text: &str, chars_max: usize) -> Result<(), String
     }
 }
 
-/// Unicode's line breaks count too, and so do the marks that reverse the text after them.
+/// Whether a character is a control character. Unicode's line breaks count too, and so do the marks that reverse the text after them.
 pub(crate) fn is_control(it: char) -> bool {
     it.is_control() || matches!(it, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
@@ -197,7 +198,7 @@ fn is_symbol(it: char) -> bool {
     !it.is_alphanumeric() && !it.is_whitespace()
 }
 
-/// The digits before and after the point of a number.
+/// Counts the digits before and after the decimal point. `None` if the text is not such a number.
 fn digits(number: &str) -> Option<(usize, usize)> {
     let count =
         |it: &str| (!it.is_empty() && it.bytes().all(|it| it.is_ascii_digit())).then_some(it.len());

@@ -1,9 +1,9 @@
-//! A member of a classic consumer group: joins, reads its share of the partitions, commits.
+//! A member of a classic consumer group: joins, reads its assigned partitions, commits.
 //!
 //! [`GroupConsumer::poll`] joins when the group asks for it, reads the assigned partitions from
 //! their committed offsets, and returns records. A background task sends heartbeats and notes when
 //! the group rebalances; the next poll then joins again. Assignment is eager and uses the "range"
-//! assignor: a member gives up all its partitions before it joins again.
+//! assignor: a member revokes all its partitions before it joins again.
 //!
 //! [`GroupConsumer::commit`] commits what poll has returned. A caller that commits after handling a
 //! poll's records gets each record at least once. With [`GroupOptions::auto_commit`], each poll
@@ -27,7 +27,7 @@ use crate::consumer::partition::{ConsumedRecord, PartitionState};
 use crate::error::ClientError;
 use crate::metadata::TopicPartition;
 use crate::offsets::OffsetSpec;
-use membership::{Lost, Membership};
+use membership::{Membership, MembershipLoss};
 
 pub use assignor::{Subscriber, range_assignment};
 
@@ -65,15 +65,15 @@ impl GroupConsumer {
     pub async fn poll(&mut self, wait: Duration) -> Result<Vec<ConsumedRecord>, ClientError> {
         match self.membership.lost() {
             None if self.membership.is_member() => {}
-            None | Some(Lost::Generation) => self.join().await?,
-            Some(Lost::Rebalance) => {
+            None | Some(MembershipLoss::Generation) => self.join().await?,
+            Some(MembershipLoss::Rebalance) => {
                 // Still a member until it joins again, so it may commit what it has read.
                 if self.options.auto_commit {
                     self.commit_or_rejoin().await?;
                 }
                 self.join().await?;
             }
-            Some(Lost::Refused(error)) => return Err(error),
+            Some(MembershipLoss::Refused(error)) => return Err(error),
         }
         if self.options.auto_commit {
             self.commit_or_rejoin().await?;
@@ -117,7 +117,7 @@ impl GroupConsumer {
         self.membership.is_member() && self.consumer.is_at_end()
     }
 
-    /// See [`Consumer::held_up`].
+    /// Like [`Consumer::held_up`], but `None` while this consumer is not a member of its group.
     #[must_use]
     pub fn held_up(&self) -> Option<Vec<(&TopicPartition, Offset)>> {
         self.consumer.held_up().filter(|_| self.membership.is_member())
@@ -133,31 +133,39 @@ impl GroupConsumer {
     /// partitions at once. A static member does not leave; the group removes it when its session
     /// times out.
     pub async fn close(mut self) -> Result<(), ClientError> {
-        let committed = match self.options.auto_commit && self.membership.is_member() {
-            true => self.commit().await,
-            false => Ok(()),
+        let committed = if self.options.auto_commit && self.membership.is_member() {
+            self.commit().await
+        } else {
+            Ok(())
         };
         let left = self.membership.leave().await;
         committed.and(left)
     }
 
-    /// Commits. If the group has moved on, the next poll joins again.
+    /// Commits, and ignores errors that only mean a rebalance or a new generation. The next poll then joins again.
     async fn commit_or_rejoin(&mut self) -> Result<(), ClientError> {
         match self.commit().await {
-            Err(error) if matches!(Lost::by(&error), Some(Lost::Rebalance | Lost::Generation)) => {
+            Err(error)
+                if matches!(
+                    MembershipLoss::by(&error),
+                    Some(MembershipLoss::Rebalance | MembershipLoss::Generation)
+                ) =>
+            {
                 Ok(())
             }
             result => result,
         }
     }
 
+    /// Joins the group, and positions each assigned partition at its committed offset, or as the reset option says if it has
+    /// none.
     async fn join(&mut self) -> Result<(), ClientError> {
         // Eager assignment: a member holds no partitions while the group rebalances.
         self.consumer.assign([]).await?;
         self.committed.clear();
         let assigned = self.membership.join(&self.topics).await?;
         let committed = self.membership.committed(&assigned).await?;
-        let mut wanted = Vec::with_capacity(assigned.len());
+        let mut positions = Vec::with_capacity(assigned.len());
         for place in assigned {
             let from = match (committed.get(&place), self.options.consumer.reset) {
                 (Some(offset), _) => {
@@ -172,11 +180,11 @@ impl GroupConsumer {
                     return Err(ClientError::Missing { api, subject });
                 }
             };
-            wanted.push((place, from));
+            positions.push((place, from));
         }
 
-        tracing::info!(group = %self.options.group, partitions = wanted.len(), "joined group");
-        self.consumer.assign(wanted).await
+        tracing::info!(group = %self.options.group, partitions = positions.len(), "joined group");
+        self.consumer.assign(positions).await
     }
 
     /// The cluster this member reads from.

@@ -19,6 +19,11 @@ use super::source::Source;
 use super::tables;
 use super::topic::TopicConfig;
 use crate::listeners::Listeners;
+use crate::protocols::amqp::AmqpConfig;
+use crate::protocols::mqtt::MqttConfig;
+use crate::protocols::nats::NatsConfig;
+use crate::protocols::notify::NotifyConfig;
+use crate::protocols::rocketmq::RocketMqConfig;
 use crate::reader::Reader;
 
 /// The settings in force for a broker.
@@ -49,7 +54,7 @@ pub struct BrokerConfig {
     /// For each of [`listeners`](Self::listeners), where its clients are told to connect. Port 0
     /// stands for the port the listener got.
     pub advertised_listeners: Vec<Listener>,
-    /// Listeners without a host, kept to the loopback address, as they were written.
+    /// The listeners that have no host and are therefore bound to loopback, as the settings give them.
     pub listeners_kept_local: Vec<Listener>,
     /// TLS, logins and permissions.
     pub security: SecurityConfig,
@@ -150,15 +155,15 @@ pub struct BrokerConfig {
     /// `errors.deadletterqueue.topic.name.prefix`.
     pub dead_letter_topic_prefix: String,
     /// `rocketmq....`.
-    pub rocketmq: crate::rocketmq::RocketMqConfig,
+    pub rocketmq: RocketMqConfig,
     /// `mqtt....`.
-    pub mqtt: crate::mqtt::MqttConfig,
+    pub mqtt: MqttConfig,
     /// `amqp....` and `stomp....`.
-    pub amqp: crate::amqp::AmqpConfig,
+    pub amqp: AmqpConfig,
     /// `nats....` and `service....`.
-    pub nats: crate::nats::NatsConfig,
+    pub nats: NatsConfig,
     /// `notify....`.
-    pub notify: crate::notify::NotifyConfig,
+    pub notify: NotifyConfig,
     /// `balance....`, throttles, and reads from followers.
     pub balance: crate::balance::BalanceConfig,
     /// The bucket, and the uploads to it.
@@ -213,10 +218,16 @@ impl BrokerConfig {
         format!("{}{group}", self.dead_letter_topic_prefix)
     }
 
-    /// Whether a setting stores messages with certain names in this topic.
+    /// Whether a topic mapping of MQTT stores its messages in `topic`.
     #[must_use]
     pub fn maps_names_to(&self, topic: &str) -> bool {
         self.mqtt.rules().any(|it| *it.topic == *topic)
+    }
+
+    /// Whether `logging.format` is `json`.
+    #[must_use]
+    pub fn logs_json(&self) -> bool {
+        Reader { settings: self.settings() }.text("logging.format").as_deref() == Some("json")
     }
 
     /// Converts `settings`, or returns everything that is wrong with their combination.
@@ -225,7 +236,7 @@ impl BrokerConfig {
         let (Listeners { listeners, advertised, kept_local, security }, mut errors) =
             listeners::resolve(&settings);
 
-        // Kafka's older name counts where the newer is not set.
+        // `broker.id`, Kafka's older name, applies if `node.id` is not set.
         let broker_id = read.text("broker.id").and_then(|id| id.parse().ok()).filter(|id| *id >= 0);
         let node_id_is_set = !settings.explicit("node.id").is_empty() || broker_id.is_some();
         let node_id = match settings.explicit("node.id") {
@@ -243,11 +254,11 @@ impl BrokerConfig {
             node_id_is_set,
             cluster_join,
             is_on_join_list,
-            rocketmq: crate::rocketmq::RocketMqConfig::read(read),
-            mqtt: crate::mqtt::MqttConfig::read(read, &mut errors),
-            amqp: crate::amqp::AmqpConfig::read(read),
-            nats: crate::nats::NatsConfig::read(read),
-            notify: crate::notify::NotifyConfig::read(read),
+            rocketmq: RocketMqConfig::read(read),
+            mqtt: MqttConfig::read(read, &mut errors),
+            amqp: AmqpConfig::read(read),
+            nats: NatsConfig::read(read),
+            notify: NotifyConfig::read(read),
             balance: crate::balance::BalanceConfig::read(read),
             remote: crate::remote::RemoteConfig::read(read),
             mirror_sources_dir: read.text("mirror.sources.dir").filter(|it| !it.is_empty()),
@@ -386,6 +397,7 @@ impl BrokerConfig {
         &self.settings
     }
 
+    /// Returns an error for each pair of settings that contradict each other, and for log directories that overlap.
     fn conflicts(&self, settings: &Settings) -> Vec<ConfigError> {
         let mut errors = Vec::new();
         let mut conflict = |key: &str, problem: String, fix: String| {
@@ -394,7 +406,10 @@ impl BrokerConfig {
             errors.push(ConfigError::Conflict { problem, fix, at });
         };
 
-        if self.queued_max_request_bytes < self.socket_request_max_bytes {
+        // A memory limit must not make valid settings invalid. A request above its lowered budget is read while no other is.
+        let is_lowered =
+            settings.lowered_defaults().any(|(key, _)| key == "queued.max.request.bytes");
+        if self.queued_max_request_bytes < self.socket_request_max_bytes && !is_lowered {
             conflict(
                 "queued.max.request.bytes",
                 format!(
@@ -433,8 +448,8 @@ impl BrokerConfig {
             directories.push(&self.metadata_log_dir);
         }
 
-        for (place, directory) in directories.iter().enumerate() {
-            for other in directories.iter().skip(place + 1) {
+        for (index, directory) in directories.iter().enumerate() {
+            for other in directories.iter().skip(index + 1) {
                 let (directory, other) = if other.starts_with(directory) {
                     (directory, other)
                 } else if directory.starts_with(other) {

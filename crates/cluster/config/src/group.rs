@@ -11,13 +11,13 @@ use std::time::Duration;
 use super::error::{At, ConfigError};
 use super::key::{ConfigKey, Scope};
 use super::list;
-use super::rocketmq_keys::LEASE_DEFAULTS;
 use super::settings::Settings;
 use super::source::Source;
 use super::value;
 use crate::offset_reset::OffsetReset;
+use crate::protocols::rocketmq::ConsumeOrder;
+use crate::protocols::rocketmq::keys::LEASE_DEFAULTS;
 use crate::reader::{Reader, inherited};
-use crate::rocketmq::ConsumeOrder;
 use crate::tables::lookup;
 
 type Overrides = BTreeMap<String, String>;
@@ -109,7 +109,8 @@ impl Migration {
     }
 }
 
-/// The short names of the assignors. Files written for Kafka may have the names of their classes.
+/// Reads `group.consumer.assignors` as short names. Files written for Kafka may have class names. Adds an error if an item is unknown,
+/// or if there is none.
 pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<String> {
     let key = "group.consumer.assignors";
     let value: String = read.parsed(key);
@@ -122,7 +123,9 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
     };
 
     let names = list::items(&value).map(short).collect::<Option<Vec<_>>>().unwrap_or_default();
-    if let Some(setting) = read.settings.explicit(key).first().filter(|_| names.is_empty()) {
+    if names.is_empty()
+        && let Some(setting) = read.settings.explicit(key).first()
+    {
         let expected = "uniform, range or both".to_owned();
         let at = At::source(setting.source.clone());
         errors.push(ConfigError::Value { key, value, expected, at });
@@ -131,6 +134,7 @@ pub(crate) fn assignors(read: Reader<'_>, errors: &mut Vec<ConfigError>) -> Vec<
 }
 
 impl QueueSettings {
+    /// Builds the typed settings of a share group from their values.
     fn resolve(values: &Values<'_>) -> QueueSettings {
         let ms = |name: &str| Duration::from_millis(values.get(name));
         let text = |name: &str| values.get::<String>(name);
@@ -188,7 +192,7 @@ impl GroupSettings {
         after: &Overrides,
     ) -> Result<(), ConfigError> {
         for (name, value) in after.iter().filter(|(name, value)| before.get(*name) != Some(value)) {
-            if let Some((bound, limit)) = broken_bound(settings, name, value) {
+            if let Some((bound, limit)) = violated_bound(settings, name, value) {
                 return Err(ConfigError::Conflict {
                     problem: format!("{name}={value} is beyond the broker's {bound}={limit}"),
                     fix: "change that setting first".to_owned(),
@@ -199,7 +203,7 @@ impl GroupSettings {
         GroupSettings::resolve(settings, after).check_heartbeats("")
     }
 
-    /// Refuses sessions that would end between two heartbeats. `prefix` begins the names in the message.
+    /// Fails if a heartbeat interval is not below its session timeout. `prefix` goes before the names of the settings in the error.
     pub(crate) fn check_heartbeats(&self, prefix: &str) -> Result<(), ConfigError> {
         for (kind, members) in
             [("consumer", self.consumer), ("share", self.share), ("streams", self.streams)]
@@ -225,11 +229,13 @@ impl GroupSettings {
 struct Values<'a> {
     settings: &'a Settings,
     overrides: &'a Overrides,
-    /// Replace the usual defaults.
+    /// Names and values that replace the usual defaults.
     defaults: &'a [(&'a str, &'a str)],
 }
 
 impl Values<'_> {
+    /// Parses the effective value of a group setting: the group's override, or else the entry in `defaults`, or else the broker's
+    /// default.
     fn get<T: FromStr>(&self, name: &str) -> T {
         let value = lookup(Scope::Group, name).and_then(|key| {
             let own = own_value(self.settings, key, self.overrides);
@@ -241,7 +247,7 @@ impl Values<'_> {
     }
 }
 
-/// The value that a group has set, within the broker's bounds.
+/// The value that a group has set for `key`, clamped to the broker's bounds. `None` if it has set none, or an invalid one.
 pub(crate) fn own_value(
     settings: &Settings,
     key: &'static ConfigKey,
@@ -249,11 +255,11 @@ pub(crate) fn own_value(
 ) -> Option<String> {
     let own =
         value::check(key, overrides.get(key.name)?, &At::source(Source::DynamicGroup)).ok()?;
-    Some(broken_bound(settings, key.name, &own).map_or(own, |(_, limit)| limit.to_string()))
+    Some(violated_bound(settings, key.name, &own).map_or(own, |(_, limit)| limit.to_string()))
 }
 
-/// The broker setting that forbids this value of a group setting, and its limit.
-fn broken_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
+/// If `value` is outside the broker's bounds for the group setting `name`, returns the name and the value of the violated bound.
+fn violated_bound(settings: &Settings, name: &str, value: &str) -> Option<(&'static str, i64)> {
     let value = value.parse::<i64>().ok()?;
     let (kind, rest) = name.split_once('.')?;
     let bound = |side: &str| {

@@ -12,8 +12,6 @@
 //! Not here: reading files or the environment (callers pass the text), and storing what was changed at
 //! run time (that is metadata).
 
-mod amqp;
-mod amqp_keys;
 mod balance;
 mod balance_keys;
 mod broker;
@@ -26,8 +24,6 @@ mod file;
 mod group;
 mod group_keys;
 mod group_table;
-mod http;
-mod http_keys;
 mod kafka_names;
 mod key;
 mod list;
@@ -37,20 +33,13 @@ mod listeners;
 mod log_keys;
 mod memory;
 mod mirror_keys;
-mod mqtt;
-mod mqtt_keys;
-mod nats;
-mod nats_keys;
-mod notify;
-mod notify_keys;
 mod offset_reset;
 mod protocol_keys;
+mod protocol_listeners;
 mod protocols;
 mod reader;
 mod remote;
 mod remote_keys;
-mod rocketmq;
-mod rocketmq_keys;
 mod security;
 mod security_keys;
 mod settings;
@@ -67,7 +56,6 @@ mod value;
 #[cfg(test)]
 mod tests;
 
-pub use amqp::AmqpConfig;
 pub use balance::{BalanceConfig, ThrottledReplicas};
 pub use broker::{BrokerConfig, StateTopic};
 pub use broker_keys::BROKER_KEYS;
@@ -79,19 +67,20 @@ pub use file::{Format, read_properties};
 pub use group::{GroupSettings, MemberSettings, Migration, QueueSettings, TaskSettings};
 pub use group_keys::GROUP_KEYS;
 pub use group_table::GroupSettingsTable;
-pub use http::HttpConfig;
 pub use key::{ConfigKey, Importance, Scope, Synonym, Update, Valid, ValueType};
 pub use list::{list_append, list_subtract};
 pub use listener::Listener;
 pub use listener_security::{ClientAuth, ListenerSecurity, OauthSettings};
 pub use metadata::unmapped_topics;
-pub use mqtt::{MqttConfig, Rule};
-pub use nats::NatsConfig;
-pub use notify::NotifyConfig;
 pub use offset_reset::OffsetReset;
 pub use protocols::Protocol;
+pub use protocols::amqp::AmqpConfig;
+pub use protocols::http::HttpConfig;
+pub use protocols::mqtt::{MqttConfig, Rule};
+pub use protocols::nats::NatsConfig;
+pub use protocols::notify::NotifyConfig;
+pub use protocols::rocketmq::{ConsumeOrder, RocketMqConfig};
 pub use remote::{BucketConfig, BucketLogin, RemoteConfig};
-pub use rocketmq::{ConsumeOrder, RocketMqConfig};
 pub use security::SecurityConfig;
 pub use settings::{Setting, Settings};
 pub use slow_nodes::SlowNodeConfig;
@@ -134,8 +123,8 @@ pub fn validate_group_override(name: &str, value: &str) -> Result<String, Config
     value::check(tables::find(Scope::Group, name, &at)?, value, &at)
 }
 
-/// Whether Kafka has such a topic setting in an older or newer release than the one that Walser follows.
-/// Topics that are mirrored from there bring it along; it is accepted and not kept, unless its value sets a limit.
+/// Whether `name` is a topic setting of an older or newer Kafka release than the one that Walser follows. Mirrored topics bring such
+/// settings along. They are accepted and not stored. Returns false if the value sets a limit that would be lost.
 #[must_use]
 pub fn is_of_other_release(name: &str, value: Option<&str>) -> bool {
     if name == "message.timestamp.difference.max.ms" {
@@ -156,7 +145,7 @@ pub fn is_without_effect(name: &str, value: &str) -> bool {
 pub fn validate_broker_override(name: &str, value: &str) -> Result<String, ConfigError> {
     let at = At::source(Source::DynamicBroker);
     let of_listener =
-        kafka_names::ForListener::parse(name).and_then(|it| lookup(Scope::Broker, it.key));
+        kafka_names::ListenerKey::parse(name).and_then(|it| lookup(Scope::Broker, it.key));
     let key = match of_listener.filter(|key| key.update == Update::Restart) {
         Some(key) => key,
         None => tables::find(Scope::Broker, name, &at)?,

@@ -31,7 +31,7 @@ pub(crate) mod turn;
 use self::member::{Member, duration_ms, protocols_len};
 use self::protocol::Protocol;
 use self::state::CONSUMER;
-use self::turn::Turn;
+use self::turn::Context;
 use crate::effects::Token;
 use crate::error::GroupError;
 use crate::managed::group::ManagedGroup;
@@ -46,7 +46,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What happens when the join timer fires.
+/// Which wait the join timer measures, and so what happens when it fires.
 #[derive(Clone, Copy, Debug)]
 enum JoinPhase {
     /// The first rebalance of an empty group waits for more members. `delay` is running now, and may be
@@ -85,8 +85,8 @@ pub(crate) struct Group {
     pub(crate) sync_timer: Timer,
     pub(crate) offsets_timer: Timer,
     pub(crate) offsets: GroupOffsets,
-    recoveries: Seen,
-    /// The record named no leader, so no member watches the topics until the group rebalances.
+    recoveries: SeenRecoveries,
+    /// The stored record named no leader, so no member watches the topics for changes until the group rebalances.
     is_leaderless: bool,
     pub(crate) managed: Option<Box<ManagedGroup>>,
     pub(crate) member_list: Option<Box<GroupMembers>>,
@@ -112,7 +112,7 @@ impl Group {
             awaiting_join: 0,
             metadata_bytes: 0,
             subscribed: None,
-            recoveries: Seen::default(),
+            recoveries: SeenRecoveries::default(),
             new_member_added: false,
             join_phase: JoinPhase::Deadline,
             join_timer: Timer::default(),
@@ -131,7 +131,7 @@ impl Group {
 
     /// Whether the group has no members of any protocol.
     pub(crate) fn is_empty(&self) -> bool {
-        !self.has_kafka_members() && self.attended().is_none()
+        !self.has_kafka_members() && self.active_member_list().is_none()
     }
 
     pub(crate) fn has_kafka_members(&self) -> bool {
@@ -139,11 +139,11 @@ impl Group {
     }
 
     /// The member list, if it has members.
-    pub(crate) fn attended(&self) -> Option<&GroupMembers> {
+    pub(crate) fn active_member_list(&self) -> Option<&GroupMembers> {
         self.member_list.as_deref().filter(|member_list| member_list.has_members())
     }
 
-    /// Whether it has a member list with members or locks.
+    /// Whether the group has a member list with members or locks. Guests do not count.
     pub(crate) fn has_member_list(&self) -> bool {
         self.member_list.as_ref().is_some_and(|it| !it.has_only_guests())
     }
@@ -155,7 +155,7 @@ impl Group {
     /// Whether the group may be subscribed to `topic`. If the metadata cannot be decoded, it may be
     /// subscribed to any topic.
     pub(crate) fn is_subscribed(&self, topic: &str) -> bool {
-        if let Some(member_list) = self.attended() {
+        if let Some(member_list) = self.active_member_list() {
             return member_list.is_subscribed(topic);
         }
         if let Some(managed) = &self.managed {
@@ -234,14 +234,17 @@ impl Group {
         Some(topics)
     }
 
-    /// Checks that the member exists, and that its instance id belongs to it.
+    /// Checks that the member exists, and that `instance_id`, if there is one, belongs to that member.
     fn validate_member(
         &self,
         member_id: &str,
         instance_id: Option<&str>,
     ) -> Result<(), GroupError> {
-        // After a session timeout, librdkafka sends an empty member id. Nobody has replaced that member, and fencing would end it.
-        if let Some(instance_id) = instance_id.filter(|_| !member_id.is_empty()) {
+        // After a session timeout, librdkafka sends an empty member id with its instance id. Nobody has replaced that member, and
+        // `FencedInstanceId` would be fatal for it, so it gets `UnknownMemberId`.
+        if !member_id.is_empty()
+            && let Some(instance_id) = instance_id
+        {
             let current = self.statics.get(instance_id).ok_or(GroupError::UnknownMemberId)?;
             if **current != *member_id {
                 return Err(GroupError::FencedInstanceId);
@@ -250,6 +253,7 @@ impl Group {
         if self.members.contains_key(member_id) { Ok(()) } else { Err(GroupError::UnknownMemberId) }
     }
 
+    /// Adds a member's protocols to the totals in `supported` and `metadata_bytes`.
     fn count_protocols(&mut self, protocols: &[Protocol]) {
         self.metadata_bytes += protocols_len(protocols);
         for protocol in protocols {
@@ -257,6 +261,7 @@ impl Group {
         }
     }
 
+    /// Subtracts a member's protocols from the totals in `supported` and `metadata_bytes`.
     fn discount_protocols(&mut self, protocols: &[Protocol]) {
         self.metadata_bytes -= protocols_len(protocols);
         for protocol in protocols {
@@ -269,6 +274,7 @@ impl Group {
         }
     }
 
+    /// Adds a member and updates the indexes. The member becomes the leader if the group has none.
     fn insert_member(&mut self, member: Member) {
         if let Some(instance_id) = &member.instance_id {
             self.statics.insert(Arc::clone(instance_id), Arc::clone(&member.id));
@@ -282,9 +288,9 @@ impl Group {
     }
 
     /// Removes a member and answers its parked requests with `error`. The caller starts the rebalance.
-    fn remove_member(&mut self, turn: &mut Turn<'_>, member_id: &str, error: GroupError) {
+    fn remove_member(&mut self, context: &mut Context<'_>, member_id: &str, error: GroupError) {
         if let Some(mut member) = self.members.remove(member_id) {
-            turn.timers.cancel(&mut member.session);
+            context.timers.cancel(&mut member.session);
             self.discount_protocols(&member.protocols);
             if let Some(instance_id) = &member.instance_id {
                 self.statics.remove(instance_id);
@@ -293,11 +299,11 @@ impl Group {
             if let Some(token) = member.join.take() {
                 self.awaiting_join -= 1;
                 let refused = JoinRefused { error, member_id: "".into() };
-                turn.reply(token, GroupReply::Join(Err(refused)));
+                context.reply(token, GroupReply::Join(Err(refused)));
             }
 
             if let Some(token) = member.sync.take() {
-                turn.reply(token, GroupReply::Sync(Err(error)));
+                context.reply(token, GroupReply::Sync(Err(error)));
             }
         }
 
@@ -305,10 +311,11 @@ impl Group {
             self.leader = self.members.keys().next().cloned();
         }
 
-        self.remove_pending(turn.timers, member_id);
+        self.remove_pending(context.timers, member_id);
         self.pending_sync.remove(member_id);
     }
 
+    /// Removes a pending member and cancels its timer. Returns whether the member was pending.
     fn remove_pending(&mut self, timers: &mut Timers, member_id: &str) -> bool {
         self.pending.remove(member_id).map(|mut timer| timers.cancel(&mut timer)).is_some()
     }
@@ -322,10 +329,10 @@ impl Group {
     }
 
     /// Restarts the member's session.
-    fn touch(&mut self, turn: &mut Turn<'_>, member_id: &str) {
+    fn touch(&mut self, context: &mut Context<'_>, member_id: &str) {
         if let Some(member) = self.members.get_mut(member_id) {
             let timeout = member.session_timeout();
-            turn.arm_session(&self.id, member, timeout);
+            context.arm_session(&self.id, member, timeout);
         }
     }
 
@@ -360,10 +367,12 @@ impl Group {
 #[cfg(test)]
 mod check;
 
-/// What a group has seen of the topics. It is not stored, because the offsets show a new coordinator what is outdated.
+/// The topic recoveries that a group has reacted to. This is not stored, because the committed offsets show a new coordinator
+/// which of them are outdated.
 #[derive(Debug, Default)]
-struct Seen {
+struct SeenRecoveries {
+    /// The version of the topics at the last check.
     version: Option<u64>,
-    /// The sum of the epochs of the last recoveries.
+    /// The sum, over the group's partitions, of the leader epoch of each one's last recovery.
     epochs: i64,
 }

@@ -51,7 +51,7 @@ use crate::operation::{ConfigAlteration, Operation, Outcome, ProducerIdBlock};
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 use crate::safety::Identity;
-use crate::steering::Led;
+use crate::steering::PartitionAtEpoch;
 
 /// Decides `operation` against `image`. `random` supplies topic ids and the broker at which replica
 /// placement starts. A validation returns its outcome and no records.
@@ -71,7 +71,8 @@ pub fn decide(
             Outcome::Bootstrapped
         }
         Operation::CreateTopics { topics, .. } => {
-            Outcome::TopicsCreated(topics::create(&mut draft, topics, false, random))
+            let is_for_queue = false;
+            Outcome::TopicsCreated(topics::create(&mut draft, topics, is_for_queue, random))
         }
         Operation::AdoptTopics { node, topics, next_producer_id } => {
             Outcome::TopicsAdopted(adopt::adopt(&mut draft, *node, topics, *next_producer_id))
@@ -80,7 +81,8 @@ pub fn decide(
             Outcome::TopicsDeleted(draft.each(ids, |image, id| topics::delete(image, *id)))
         }
         Operation::CreatePartitions { topics, .. } => {
-            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, false, random))
+            let is_for_mirror = false;
+            Outcome::PartitionsCreated(topics::grow(&mut draft, topics, is_for_mirror, random))
         }
         Operation::AlterConfigs { alterations, .. } => {
             let results = draft.each(alterations, configs::alter);
@@ -222,8 +224,9 @@ pub fn decide(
                 _ => None,
             };
             let create = |topic: &crate::new_topic::NewTopic| {
+                let is_for_queue = true;
                 let mut created =
-                    topics::create(&mut draft, std::slice::from_ref(topic), true, random);
+                    topics::create(&mut draft, std::slice::from_ref(topic), is_for_queue, random);
                 created.remove(0).map(|it| it.id)
             };
             let decision = crate::decide::topology::decide(image, request, create);
@@ -266,10 +269,11 @@ fn may_lower_min_in_sync(alteration: &ConfigAlteration) -> bool {
     is_named && !matches!(alteration.resource, ConfigResource::Group(_))
 }
 
-/// The offset was committed, so replicas that are all in sync have all passed it.
+/// Records `offset` as settled, which means that every replica has it. Does nothing unless all replicas are in sync: the offset
+/// was committed, so only then have they all passed it.
 fn settle(
     view: View<'_>,
-    (led, offset): &(Led, i64),
+    (led, offset): &(PartitionAtEpoch, i64),
 ) -> Result<(Vec<MetadataRecord>, ()), Refusal> {
     let (topic, partition) = elections::in_epoch(view, *led)?;
     let mut next = partition.clone();
@@ -279,6 +283,7 @@ fn settle(
     Ok((view.change(topic, led.partition, next, None), ()))
 }
 
+/// The first records of a new cluster: its id, its level and its features. None if the cluster has an id already.
 fn bootstrap(
     image: &Image,
     cluster_id: &str,
@@ -293,7 +298,7 @@ fn bootstrap(
     [id].into_iter().chain(upgrade(image, Level::NEWEST, random)).chain(levels).collect()
 }
 
-/// The records that raise the cluster to a level. They also do what each level on the way demands once.
+/// The records that raise the cluster to level `to`, with the one-time changes that each level on the way requires.
 fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord> {
     let reaches = |level: Level| !image.knows(level) && level <= to;
     let mut records = Vec::new();
@@ -310,6 +315,8 @@ fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord>
     records
 }
 
+/// The records for a change of users, ACLs, quotas or tokens. A new user also gets a random number that tells it from an earlier
+/// user of the same name.
 fn change_policy(
     image: &Image,
     change: &access::Change,
@@ -328,6 +335,7 @@ fn change_policy(
     Ok((changes.map(|it| MetadataRecord::Policy(Box::new(it))).collect(), ()))
 }
 
+/// Allocates the next `count` producer ids to `node`.
 fn producer_ids(
     image: &Image,
     node: NodeId,

@@ -3,6 +3,7 @@
 //! Owns the role, the high watermark and the waiting tasks, and opens the log. The log is opened on first
 //! use and closed when it is idle; an idle partition costs this struct and a line in the catalogue.
 //! [`opening`] opens the log, [`leading`] serves followers, [`following`] copies from a leader.
+//! [`appending`] appends as the leader, and [`in_sync`] maintains the in-sync set.
 //! [`window`] sends ahead of acknowledgements, and [`context`] has what all partitions of a node share.
 //!
 //! Invariant: `log_start <= high_watermark <= log_end`. The high watermark is exclusive. Consumers see no
@@ -14,15 +15,17 @@
 //! 3. `leading`: held for reading during an append, for writing while the role changes. So no record is
 //!    appended in an epoch that is over, and a leader's log changes only through its own appends.
 //! 4. The log's own locks.
-//! 5. `state`: the rules, held for comparisons and never across I/O.
+//! 5. `state`: the state machine, held for comparisons and never across I/O.
 //!
 //! Until the log was open once, the high watermark comes from the catalogue, which may be out of date
 //! after a crash. Clients therefore get theirs through [`Partition::log`] or [`Partition::at_rest`].
 
+mod appending;
 pub(crate) mod context;
 mod delay;
 mod facts;
 mod following;
+mod in_sync;
 mod leading;
 mod leaving;
 mod mirror;
@@ -40,24 +43,22 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
-use log::{
-    AppendError, AppendInfo, DurableListener, Log, LogConfig, LogDir, LogError, Origin, Syncer,
-};
+use log::{AppendError, AppendInfo, DurableListener, Log, LogConfig, LogDir, LogError, Syncer};
 use metadata::{NodeId, PartitionImage, TopicId};
 use parking_lot::{Mutex, RwLock};
 use records::{LeaderEpoch, Offset};
 
 use self::context::{Context, Inbox};
-use self::leading::Attached;
-use self::opening::Opening;
+use self::leading::AttachedFollower;
+use self::opening::OpenState;
 use crate::machine::ends::Ends;
-use crate::machine::{self, History as _, Replica, Role};
+use crate::machine::{History as _, Replica, Role};
 use crate::throttle::Throttled;
-use crate::waiters::{Waiters, Woken};
+use crate::waiters::{PendingWakeups, Waiters};
 
-pub(crate) use self::following::{Copied, NextPosition};
+pub(crate) use self::following::{CopyOutcome, NextPosition};
 
-pub use self::safety::Holding;
+pub use self::safety::LogSummary;
 
 /// Identifies a partition.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -95,20 +96,21 @@ pub struct Partition {
     /// The topic has `delivery.delay`.
     delays_delivery: AtomicBool,
     log: ArcSwapOption<Log>,
-    opening: Mutex<Opening>,
+    opening: Mutex<OpenState>,
     cutting: Mutex<()>,
-    leading: RwLock<Option<Leading>>,
-    /// Changes before the high watermark moves in the new epoch; see [`machine::is_committed`].
+    leading: RwLock<Option<LeaderInfo>>,
+    /// Changes before the high watermark moves in the new epoch; see [`crate::machine::is_committed`].
     leader_epoch: AtomicI32,
     /// The log was open in this process, so `high_watermark` and `log_start` are correct. False if a
     /// transaction was open when it was closed.
     known: AtomicBool,
     traffic: traffic::Traffic,
-    /// The partition is deleted. [`Opening::Deleted`] says the same, but reading it can block.
+    /// The partition is deleted. [`OpenState::Deleted`] says the same, but reading it can block.
     retired: AtomicBool,
-    /// A follower may give up committed records, because the topic allows unclean elections.
+    /// A follower may discard committed records, because the topic allows unclean elections.
     may_lose_committed: AtomicBool,
-    /// The folder is an old or unsure copy, so its records are no evidence against a leader until it is in sync again.
+    /// The data directory is an old or unsure copy, so this replica's records are no evidence against a leader until it is in
+    /// sync again.
     is_doubted: AtomicBool,
     /// Compaction keeps tombstones and markers from this offset on.
     marks_kept_from: AtomicI64,
@@ -121,7 +123,7 @@ pub struct Partition {
     /// The first offset of `remote`, or -1 without a remote part. Every read needs it.
     remote_start: AtomicI64,
     /// Set while a new leader has not compared its log with `remote`.
-    owed_comparison: Mutex<Option<tiers::Comparison>>,
+    owed_comparison: Mutex<Option<tiers::BucketComparison>>,
     /// See [`Partition::source_start`].
     source_start: AtomicI64,
     /// [`Log::is_start_decided`], while the log is closed.
@@ -156,23 +158,23 @@ const UNKNOWN_EPOCH: i32 = -2;
 /// The partition was never written to, so there is no log to open.
 const NO_LOG: i32 = -3;
 
-/// What an append has to know of the role.
+/// What an append has to know of the leader's state. It is a copy, so that appends need not take the `state` lock.
 #[derive(Clone, Copy, Debug)]
-struct Leading {
+struct LeaderInfo {
     epoch: LeaderEpoch,
     in_sync: usize,
-    /// See [`machine::Leader::is_held_up`].
+    /// See [`crate::machine::Leader::is_held_up`].
     is_held_up: bool,
     is_replicated: bool,
     writer: Writer,
 }
 
-impl Leading {
+impl LeaderInfo {
     /// `None` unless the replica leads.
-    fn of(replica: &Replica, image: &PartitionImage) -> Option<Leading> {
+    fn of(replica: &Replica, image: &PartitionImage) -> Option<LeaderInfo> {
         let Role::Leader(leader) = replica.role() else { return None };
         let is_mirrored = image.mirror.as_ref().is_some_and(|it| it.is_read_only());
-        Some(Leading {
+        Some(LeaderInfo {
             epoch: replica.epoch(),
             in_sync: leader.in_sync(),
             is_held_up: leader.is_held_up(),
@@ -189,11 +191,12 @@ enum Writer {
     Mirror,
 }
 
+/// The state machine and what changes with it, under one lock.
 #[derive(Debug)]
 struct State {
     replica: Replica,
     /// The followers that read from here.
-    attached: Vec<Attached>,
+    attached: Vec<AttachedFollower>,
     /// The inbox of the task that copies from the leader, if that is another node.
     fetcher: Option<Arc<Inbox>>,
     /// The replicator checks this partition for replicas that fall behind.
@@ -338,7 +341,7 @@ impl Partition {
         }
 
         let _opened = self.set_remote(image);
-        let _fitting = self.may_misfit(image).then(|| self.log());
+        let _fitting = self.needs_fit_to_mirror(image).then(|| self.log());
         let _uncut = self.cutting.lock();
         let leaderless = self.fit_to_mirror(image).or_else(|| self.check_remote(image));
         let image = leaderless.as_ref().unwrap_or(image);
@@ -358,7 +361,7 @@ impl Partition {
             assert!(epoch >= before, "the leader epoch of {:?} would fall", self.id);
 
             self.leader_epoch.store(epoch.0, Ordering::Release);
-            *leading = Leading::of(&state.replica, image);
+            *leading = LeaderInfo::of(&state.replica, image);
 
             let woken = self.publish(&mut state, moved);
             self.review(&mut state);
@@ -387,119 +390,6 @@ impl Partition {
         }
     }
 
-    /// Appends batches as the leader. [`Partition::outcome`] says whether they are acknowledged.
-    pub fn append(
-        self: &Arc<Partition>,
-        batches: &[u8],
-        origin: Origin,
-        replicas_min: usize,
-    ) -> Result<Appended, AppendRefusal> {
-        self.append_with(replicas_min, |log, epoch| log.append_as_leader(batches, epoch, origin))
-    }
-
-    /// Appends what `write` writes to the log in the leader's epoch.
-    fn append_with(
-        self: &Arc<Partition>,
-        replicas_min: usize,
-        write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
-        self.append_by(Writer::Anybody, replicas_min, write)
-    }
-
-    /// Appends on behalf of `writer`. Opens the log if it is closed, as often as needed.
-    fn append_by(
-        self: &Arc<Partition>,
-        writer: Writer,
-        replicas_min: usize,
-        write: impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
-        // Borrows an open log instead of cloning the `Arc`: this is the hot path.
-        if let Some(log) = &*self.log.load() {
-            match self.append_to(log, writer, replicas_min, &write) {
-                // Closed because it was idle.
-                Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
-                appended => return appended,
-            }
-        }
-
-        // If many logs share few file handles, this log may be closed again before the append.
-        loop {
-            Partition::admit(*self.leading.read(), replicas_min)?;
-            let log = self.log().map_err(AppendError::Storage)?;
-            match self.append_to(&log, writer, replicas_min, &write) {
-                Err(AppendRefusal::Log(AppendError::Storage(LogError::Closed))) => {}
-                appended => return appended,
-            }
-        }
-    }
-
-    /// Checks that this node leads, with at least `needed` replicas in sync.
-    fn admit(leading: Option<Leading>, needed: usize) -> Result<Leading, AppendRefusal> {
-        let leading = leading.ok_or(AppendRefusal::NotLeader)?;
-        let in_sync = leading.in_sync;
-        if in_sync < needed {
-            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed });
-        }
-        if leading.is_held_up && needed > 0 {
-            return Err(AppendRefusal::NotEnoughReplicas { in_sync, needed: in_sync + 1 });
-        }
-        Ok(leading)
-    }
-
-    /// Appends to an open log while the role cannot change. Then requests the sync, and tells the followers.
-    fn append_to(
-        self: &Arc<Partition>,
-        log: &Arc<Log>,
-        writer: Writer,
-        replicas_min: usize,
-        write: &impl Fn(&Log, LeaderEpoch) -> Result<AppendInfo, AppendError>,
-    ) -> Result<Appended, AppendRefusal> {
-        let leading = self.leading.read();
-        if leading.is_some_and(|it| it.writer != writer) {
-            return Err(AppendRefusal::Mirrored);
-        }
-
-        let Leading { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
-        log.touch();
-        let info = write(log, epoch)?;
-        self.trace("appended", info.log_end);
-
-        // Acknowledges the batches once they are durable, or at once if the topic is relaxed.
-        if log.durable_end() > info.last {
-            // Another sync, such as a checkpoint, may have included the batches. It notifies nobody.
-            self.hold(|| log.durable_end());
-        } else if log.acknowledges_synced() {
-            self.storage.syncer.appended(log, &info);
-        } else {
-            self.hold(|| info.last.next());
-        }
-
-        if is_replicated {
-            self.offer();
-        }
-        Ok(Appended { acknowledged_at: info.last.next(), info, epoch })
-    }
-
-    /// What became of records that were appended in `epoch` and end at `offset`. `None` if that is not
-    /// decided yet.
-    #[must_use]
-    pub fn outcome(
-        &self,
-        offset: Offset,
-        epoch: LeaderEpoch,
-    ) -> Option<Result<(), Unacknowledged>> {
-        // In this order; see `is_committed`.
-        let high_watermark = self.high_watermark();
-        let current = self.leader_epoch();
-        match machine::is_committed(offset, epoch, high_watermark, current) {
-            Some(true) => Some(Ok(())),
-            Some(false) => Some(Err(Unacknowledged::NotLeader)),
-            None if self.is_retired() => Some(Err(Unacknowledged::Deleted)),
-            None if self.fenced().is_some() => Some(Err(Unacknowledged::Fenced)),
-            None => None,
-        }
-    }
-
     /// Requests a sync of everything that is not durable yet. Does not wait for it.
     pub fn flush(&self) {
         if let Some(log) = self.open_log()
@@ -524,8 +414,8 @@ impl Partition {
         self.change(|replica| replica.set_min_in_sync(count));
     }
 
-    /// Sets whether this replica may give up committed records that its leader does not have
-    /// (`unclean.leader.election.enable`). If not, it keeps them and stops following.
+    /// Sets whether this replica may discard committed records that its leader does not have (`unclean.leader.election.enable`).
+    /// If not, it keeps them and stops following.
     pub fn set_unclean_allowed(self: &Arc<Partition>, is_allowed: bool) {
         let before = self.may_lose_committed.swap(is_allowed, Ordering::AcqRel);
         if is_allowed && !before {
@@ -584,9 +474,8 @@ impl Partition {
         Offset(self.high_watermark.load(Ordering::Acquire))
     }
 
-    /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to
-    /// consumers. Until then, "the latest offset" cannot be answered. A log that was never opened is at
-    /// hand through [`Partition::log`].
+    /// Whether this node leads, and its high watermark is not behind what an earlier leader has shown to consumers. Until then,
+    /// "the latest offset" cannot be answered. If the log was never opened, call [`Partition::log`] first.
     #[must_use]
     pub fn knows_high_watermark(&self) -> bool {
         match *self.leading.read() {
@@ -615,8 +504,8 @@ impl Partition {
         &self.waiters
     }
 
-    /// Tells the rules that this replica holds everything below `end()`. Calls `end` under the lock: a log is not truncated
-    /// while its replica is the leader, so a leader never takes an end that was cut off since.
+    /// Tells the state machine that this replica holds everything below `end()`. Calls `end` under the lock: a log is not
+    /// truncated while its replica is the leader, so a leader never takes an end that was cut off since.
     fn hold(&self, end: impl FnOnce() -> Offset) {
         self.change(|replica| replica.held(end()));
     }
@@ -626,7 +515,7 @@ impl Partition {
         tracing::trace!(target: "timeline", %step, topic = %self.id.topic, partition = self.id.index, %end);
     }
 
-    /// Applies an event to the rules. If `event` returns a new high watermark, publishes it and wakes the waiting tasks.
+    /// Applies an event to the state machine. If `event` returns a new high watermark, publishes it and wakes the waiting tasks.
     fn change(&self, event: impl FnOnce(&mut Replica) -> Option<Offset>) {
         let mut state = self.state.lock();
         let moved = event(&mut state.replica);
@@ -635,9 +524,10 @@ impl Partition {
         woken.wake();
     }
 
-    /// Publishes a new high watermark, to be called under the lock. The caller wakes the tasks.
-    fn publish(&self, state: &mut State, moved: Option<Offset>) -> Woken {
-        let Some(high_watermark) = moved else { return Woken::default() };
+    /// Publishes the high watermark if it has `moved`. Returns the tasks that waited for it, which the caller wakes after
+    /// releasing the lock.
+    fn publish(&self, state: &mut State, moved: Option<Offset>) -> PendingWakeups {
+        let Some(high_watermark) = moved else { return PendingWakeups::default() };
         self.trace("committed", high_watermark);
         self.high_watermark.store(high_watermark.0, Ordering::Release);
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use client::{
-    ClientError, ClientOptions, Connection, EndOfTransaction, NoMember, TransactionMember,
+    ClientError, ClientOptions, Connection, EndOfTransaction, NotInTransaction, TransactionMember,
 };
 use env::Env;
 use log::Marker;
@@ -31,7 +31,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit for an answer. A leader waits for its replicas before it answers.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Time limit for a place in a pool. By then, the requests that were in flight have ended.
+/// Time limit for getting a connection from a pool. By then, the requests that were in flight have ended.
 const POOL_TIMEOUT: Duration = ANSWER_TIMEOUT;
 
 /// A kind of request. Each has its own connections, so one kind cannot use up those of another.
@@ -112,7 +112,7 @@ impl Peers {
         node: NodeId,
         member: &TransactionMember,
         partitions: &[(Arc<str>, i32)],
-    ) -> Result<Vec<Result<(), NoMember>>, ClientError> {
+    ) -> Result<Vec<Result<(), NotInTransaction>>, ClientError> {
         let needs = [Need::Transaction(member.transactional_id.clone())];
         self.ask(node, Lane::Verifications, needs.into(), |connection| async move {
             connection.join_transaction(member, partitions, ANSWER_TIMEOUT).await

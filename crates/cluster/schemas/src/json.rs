@@ -29,13 +29,13 @@ use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 use crate::size;
 use crate::table::{Cell, Column};
 use crate::values;
-use nodes::{At, Id, Nodes};
+use nodes::{Id, NodeRef, Nodes};
 
 #[derive(Debug)]
 pub(crate) struct Schema {
     nodes: Nodes,
     root: Id,
-    /// The dynamic anchors that share a name. With them, the target of a reference depends on the way to it.
+    /// The dynamic anchors that share a name. With them, the target of a reference depends on the path that leads to it.
     overrides: Vec<Id>,
     document: Value,
     table: rows::Table,
@@ -64,6 +64,8 @@ impl Schema {
         self.normalized().into_bytes()
     }
 
+    /// Lists why this schema cannot read what `writer` accepts. Empty if they are compatible. If a dynamic anchor overrides another, the
+    /// schemas cannot be compared, and have to be the same.
     pub(crate) fn breaks(
         &self,
         writer: &Schema,
@@ -74,10 +76,10 @@ impl Schema {
         }
 
         let mut is_same = self.overrides.len() == writer.overrides.len();
-        for (&own, &other) in
+        for (&of_reader, &of_writer) in
             self.overrides.iter().zip(&writer.overrides).chain([(&self.root, &writer.root)])
         {
-            is_same &= same::is_same(self.nodes.at(own), writer.nodes.at(other), budget)?;
+            is_same &= same::is_same(self.nodes.at(of_reader), writer.nodes.at(of_writer), budget)?;
         }
 
         Ok(Vec::from_iter((!is_same).then(|| {
@@ -96,6 +98,7 @@ impl Schema {
         values::parse(payload).map_err(|problem| Misfit::at("", problem))
     }
 
+    /// Validates a value against the schema, and returns it as JSON text.
     pub(crate) fn encode(&self, value: &Value) -> Result<Vec<u8>, Misfit> {
         if !values::is_within(value, DEPTH_MAX) {
             return Err(Misfit::at("", values::too_deep()));
@@ -121,7 +124,7 @@ impl Schema {
         self.table.row(self.decode(payload)?, text)
     }
 
-    fn top(&self) -> At<'_> {
+    fn top(&self) -> NodeRef<'_> {
         self.nodes.at(self.root)
     }
 }

@@ -30,12 +30,13 @@ use self::link::Source;
 use self::messages::Messages;
 use self::print::Order;
 use self::schema::Schema;
-use crate::digits::Rounded;
+use crate::digits::RoundedNumbers;
 use crate::limits::TEXT_BYTES_MAX;
 use crate::outcomes::{Break, Budget, Invalid, Misfit, TooMuchWork};
 use crate::table::{Cell, Column};
 
 impl Schema {
+    /// Parses .proto text or a descriptor in Base64, and links it with its imports.
     pub(crate) fn parse(text: &str, imports: &[Import]) -> Result<Schema, Invalid> {
         let source = Source::of(text)?;
         let linked = link::link(&source, imports)?;
@@ -93,7 +94,7 @@ impl Schema {
         &self,
         value: &Value,
         message: Option<&str>,
-        rounded: &Rounded<'_>,
+        rounded: &RoundedNumbers<'_>,
     ) -> Result<Vec<u8>, Misfit> {
         let (message, mut payload) = self.messages.choose(message)?;
         payload.extend(encode::Encoder::new(rounded).message(message, value, 0)?);

@@ -9,6 +9,7 @@ mod failures;
 pub(crate) mod front_ends;
 mod holding_table;
 mod holdings;
+mod last_pass;
 mod letters;
 pub(crate) mod login;
 pub(crate) mod logout;
@@ -26,7 +27,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use access::{Entity, Policy, QuotaKind, Secret};
-use activity::drops::About;
+use activity::drops::DropDetails;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
 use env::Env;
@@ -34,6 +35,7 @@ use parking_lot::Mutex;
 
 use self::failures::Failures;
 use self::holding_table::Holdings;
+use self::last_pass::LastPass;
 use self::members::{Members, normal};
 use self::revocations::Revocations;
 use self::strangers::{Stranger, Strangers};
@@ -58,6 +60,7 @@ pub struct Guard {
     /// `None` unless the node issues the certificate of a listener itself.
     authority: ArcSwapOption<Authority>,
     revoked_keys: Arc<RevokedKeys>,
+    last_certificate_pass: Mutex<LastPass>,
     /// What the node's certificate has to name.
     hosts: Vec<String>,
     members: Members,
@@ -147,6 +150,7 @@ impl Guard {
             folder,
             authority: ArcSwapOption::from_pointee(authority),
             revoked_keys,
+            last_certificate_pass: Mutex::default(),
         }))
     }
 
@@ -270,7 +274,7 @@ impl Guard {
     fn record(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
         if let (Event::LoginFailed, [how, _, reason]) = (event, texts) {
             let detail = format!("{} with {how}: {reason}", caller.principal());
-            activity::drops::note("", "login_failed", 1, About::detail(&detail));
+            activity::drops::note("", "login_failed", 1, DropDetails::detail(&detail));
         }
         if let Some(audit) = &self.audit {
             audit.record(event, caller, texts, None);
@@ -306,6 +310,17 @@ async fn find_authority(
 ) -> Result<Authority, SetupError> {
     if let Some(path) = &config.security.authority_location {
         return Authority::in_file(env, path.clone());
+    }
+
+    // A key from before the setting may still be in the folder, and may be one that has leaked.
+    if let Some(path) = Authority::external_location(env, folder) {
+        return Err(SetupError(format!(
+            "this node has read its authority from {}; set cluster.authority.location again, or copy that authority to {} and \
+             delete {}",
+            path.display(),
+            folder.authority().display(),
+            folder.authority_location().display(),
+        )));
     }
 
     match (Authority::in_folder(env, folder)?, &config.security.join_token) {

@@ -55,6 +55,7 @@ impl Selector {
 }
 
 impl Filter {
+    /// Parses a JMS selector. An empty one matches every message.
     fn selector(text: &str) -> Result<Filter> {
         Kind::BadFilter.unless(
             text.len() <= FILTER_BYTES_MAX,
@@ -63,10 +64,12 @@ impl Filter {
         if text.trim().is_empty() {
             Ok(Filter::Constant(Value::Boolean(true)))
         } else {
-            parse::sql(text, true)
+            let is_jms = true;
+            parse::sql(text, is_jms)
         }
     }
 
+    /// Parses a RocketMQ filter: an SQL condition, or tags separated by `||`. An empty filter and `*` match every message.
     pub(crate) fn parse(Expression { kind, expression }: &Expression) -> Result<Filter> {
         Kind::BadFilter.unless(
             expression.len() <= FILTER_BYTES_MAX,
@@ -76,7 +79,8 @@ impl Filter {
             return Ok(Filter::Constant(Value::Boolean(true)));
         }
         if *kind == SQL {
-            return parse::sql(expression, false);
+            let is_jms = false;
+            return parse::sql(expression, is_jms);
         }
 
         let tags = expression.split("||").map(str::trim).filter(|tag| !tag.is_empty());

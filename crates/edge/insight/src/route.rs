@@ -9,10 +9,10 @@ use gateway::{Agent, Kind, PartitionId, Result};
 use crate::inspector::Inspector;
 use crate::limits::{AT_ONCE, STANDINGS_MAX};
 use crate::nodes::Listing;
-use crate::protocol::{Question, Routed, Spot, Standing, State, Step};
+use crate::protocol::{DeliveryStatus, MessageLocation, Question, RoutePlan, State, Step};
 use crate::trace::standings;
 
-/// The decisions of the protocol, and then the readers of each topic that would store the message.
+/// Explains where a message would go: the routing decisions of its protocol, and then the readers of each topic that would store it.
 #[env::boxed]
 pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<Step>> {
     question.protocol.make_ascii_lowercase();
@@ -21,10 +21,11 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     let unknown = || {
         Kind::Invalid.because("The protocols are kafka, rocketmq, http, amqp, stomp, mqtt and nats, as far as this build has them.")
     };
-    let Routed { mut steps, mut topics } = routed.ok_or_else(unknown)??;
+    let RoutePlan { mut steps, mut topics } = routed.ok_or_else(unknown)??;
     topics.retain(|(name, _)| agent.may(Action::Describe, Resource::topic(name)));
 
     let is_for_queue = matches!(&*question.protocol, "amqp" | "stomp");
+    // The limit on the readers that are reported for one message also bounds the topics that are examined.
     let asking = Vec::from_iter(
         topics
             .into_iter()
@@ -35,13 +36,15 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
     let answers: Vec<_> = stream::iter(asking).buffered(AT_ONCE).collect().await;
     for (topic_steps, silent_nodes) in answers {
         for step in topic_steps {
-            let is_same = |known: &&mut Step| {
-                known.gets && known.kind == step.kind && known.name == step.name
+            // A step's `gets` says whether its topic or reader would get the message.
+            let delivers_to_same_target = |earlier: &&mut Step| {
+                earlier.gets && earlier.kind == step.kind && earlier.name == step.name
             };
-            match steps.iter_mut().find(is_same) {
-                // The protocol has given the better reason, unless the reader refuses.
+            match steps.iter_mut().find(delivers_to_same_target) {
+                // Both steps deliver, so the earlier one stays: the protocol's reason is the better one.
                 Some(_) if step.gets => {}
-                Some(known) => *known = step,
+                // The target would not take the message after all, which overrules the earlier step.
+                Some(earlier) => *earlier = step,
                 None => steps.push(step),
             }
         }
@@ -50,7 +53,8 @@ pub async fn explain(agent: &Agent, mut question: Question) -> Result<Listing<St
 
     missing.sort_unstable();
     missing.dedup();
-    Ok(Listing::of(agent, steps, 0..usize::MAX, missing))
+    let all_steps = 0..usize::MAX;
+    Ok(Listing::of(agent, steps, all_steps, missing))
 }
 
 /// The steps for one topic: whether it would store a message with this key, and which readers would get it.
@@ -83,7 +87,7 @@ async fn readers(
             None => Step::new("topic", &name, true, "any partition"),
         };
 
-    let spot = Spot {
+    let location = MessageLocation {
         topic: name,
         partition: PartitionId::of(&topic, number.unwrap_or(0)),
         offset: None,
@@ -91,8 +95,9 @@ async fn readers(
         has_qos_0: false,
     };
 
-    let (mut all, missing) = standings(agent, spot).await;
-    let is_full = |it: &Standing| it.state == State::Skipped && it.reader.backlog.kind == "queue";
+    let (mut all, missing) = standings(agent, location).await;
+    let is_full =
+        |it: &DeliveryStatus| it.state == State::Skipped && it.reader.backlog.kind == "queue";
     if let Some(at) = all.iter().position(is_full) {
         // A full queue keeps the messages of AMQP out of its topic, and no others.
         if is_for_queue {
@@ -104,7 +109,7 @@ async fn readers(
         }
     }
 
-    let steps = all.into_iter().map(|Standing { reader, state, detail, .. }| {
+    let steps = all.into_iter().map(|DeliveryStatus { reader, state, detail, .. }| {
         let why = match (&*detail, reader.backlog.consumers) {
             ("", Some(0)) => "it reads the topic, and has no consumer now",
             ("", _) => "it reads the topic",

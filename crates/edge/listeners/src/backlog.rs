@@ -3,7 +3,7 @@
 use std::task::Context;
 use std::time::Duration;
 
-use broker::budget::{Budget, Room};
+use broker::budget::{Budget, DeliveryReservation};
 use env::clock::{Deadline, Timer};
 
 /// How often a full socket is checked.
@@ -18,10 +18,10 @@ const LIMIT: &str = "a connection was closed: it does not read its messages, and
 
 /// Watches a connection whose socket is full. Allocates nothing while the socket accepts every write.
 #[derive(Default)]
-pub struct Backlog(Option<Box<Stuck>>);
+pub struct Backlog(Option<Box<StalledSocket>>);
 
-struct Stuck {
-    room: Room,
+struct StalledSocket {
+    room: DeliveryReservation,
     timer: Timer,
     /// What the connection had sent at the beginning of the period.
     sent: u64,
@@ -39,8 +39,8 @@ struct Lag {
 
 /// A connection whose socket is full.
 #[derive(Clone, Copy, Debug)]
-pub struct Unsent {
-    /// The bytes that nothing else counts.
+pub struct UnsentBytes {
+    /// The unsent bytes that are not already counted against the budget.
     pub own: usize,
     /// How many bytes the connection has sent in total.
     pub sent: u64,
@@ -52,16 +52,20 @@ impl Backlog {
         listener.limit_unsent(2 * PROGRESS_BYTES as u32);
     }
 
-    /// Whether the connection has to end, which is logged and counted. Otherwise the task is woken for the next check.
+    /// Whether the connection must close, because its client does not read while memory is short. Such a close is logged and counted.
+    /// Otherwise the task is woken for the next check.
+    ///
+    /// `of` holds the node's budget and the protocol's name. `unsent` is `None` while the socket accepts every write.
     #[inline]
     pub fn is_in_the_way(
         &mut self,
         context: &mut Context<'_>,
         of: (&Budget, &'static str),
-        unsent: Option<Unsent>,
+        unsent: Option<UnsentBytes>,
     ) -> bool {
         let (budget, protocol) = of;
-        self.must_close(context, budget, protocol, unsent, false)
+        let may_be_busy = false;
+        self.must_close(context, budget, protocol, unsent, may_be_busy)
     }
 
     /// Like [`Backlog::is_in_the_way`]. With `may_be_busy`, the client is a worker of a queue and may stall for longer.
@@ -71,17 +75,17 @@ impl Backlog {
         context: &mut Context<'_>,
         budget: &Budget,
         protocol: &'static str,
-        unsent: Option<Unsent>,
+        unsent: Option<UnsentBytes>,
         may_be_busy: bool,
     ) -> bool {
-        let Some(Unsent { own, sent }) = unsent else {
+        let Some(UnsentBytes { own, sent }) = unsent else {
             self.0 = None;
             return false;
         };
 
         let stuck = self.0.get_or_insert_with(|| {
             let timer = Timer::at(Deadline::after(PERIOD));
-            Box::new(Stuck {
+            Box::new(StalledSocket {
                 room: budget.deliveries().room(),
                 timer,
                 sent,

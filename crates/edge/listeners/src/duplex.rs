@@ -21,19 +21,19 @@ use env::net::Stream;
 use parking_lot::Mutex;
 use security::Caller;
 
-use crate::backlog::{Backlog, Unsent};
+use crate::backlog::{Backlog, UnsentBytes};
 use crate::input::{Input, UNCOUNTED_BYTES};
 use crate::output::{LINGER_TIME, Output, linger, until_peer_closes};
 
 /// A connection reads no further while its requests take this much memory.
 const QUEUED_BYTES_MAX: usize = 2 << 20;
-/// It reads no further while so many answers are unsent.
+/// A connection reads no further while this many bytes of answers are unsent.
 const ANSWER_BYTES_MAX: usize = 512 << 10;
-/// It takes no further delivery while so much is unsent.
+/// A connection takes no further delivery while this many bytes are unsent.
 const DELIVERY_BYTES_MAX: usize = 128 << 10;
 /// About what an item of a reservation takes beside its bytes.
 const ITEM_BYTES: usize = 128;
-/// Reads in a row, after which other connections get their turn.
+/// The most reads in a row, after which the task yields to other connections.
 const READS_MAX: usize = 8;
 /// A message that holds memory of the budget has to arrive within this time.
 const MESSAGE_TIME: Duration = Duration::from_secs(120);
@@ -57,19 +57,19 @@ pub trait Protocol: Send {
     /// Whether its clients stop reading while they work on a message.
     const HAS_BUSY_CLIENTS: bool = true;
 
-    /// Fails once the login has ended. It is asked before any frame is taken.
+    /// Fails once the client's login has ended. Called before any frame is taken.
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
 
     /// Takes one frame out of the input. Returns false if there is no whole one.
     fn take(&mut self, input: &mut Input) -> Result<bool, Self::End>;
 
-    /// The bytes that it holds of incomplete messages, and at most how many more those and the next frame need.
+    /// Returns the bytes that the protocol holds of incomplete messages, and at most how many more those and the next frame need.
     fn incomplete(&self, input: &Input) -> (usize, usize);
 
-    /// Does all that can be done now.
+    /// Makes all progress that is possible without waiting.
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Self::End>;
 
-    /// The connection has not been read for a while, or is read again.
+    /// Tells the protocol that the connection has not been read for a while, or that it is read again.
     fn set_blocked(&mut self, _is_blocked: bool) {}
 }
 
@@ -79,25 +79,25 @@ pub struct Outlet(Arc<Sink>);
 
 #[derive(Default)]
 struct Sink {
-    state: Mutex<Sending>,
+    state: Mutex<SendState>,
     queued: AtomicUsize,
     withheld: Arc<()>,
 }
 
 #[derive(Default)]
-struct Sending {
+struct SendState {
     output: Output,
     waiting: Vec<Waker>,
-    /// The tasks that wait until the socket has more.
+    /// The tasks that wait until the socket has accepted more bytes.
     watching: Vec<Waker>,
-    /// The last mark, and what the first one has given to keep.
+    /// The last mark, and the token that came with the first mark.
     marked: Option<(u64, Arc<()>)>,
     is_closed: bool,
     /// Unsent frames were dropped, so nothing more may follow.
     is_cut: bool,
 }
 
-impl Sending {
+impl SendState {
     fn cut(&mut self) {
         self.output.clear();
         self.is_closed = true;
@@ -106,20 +106,20 @@ impl Sending {
     }
 }
 
-/// How far the output of a connection has come.
+/// How much of a connection's output the socket has accepted.
 #[derive(Clone, Copy, Debug)]
-pub struct Handed {
+pub struct SendProgress {
     /// The socket has all bytes before this position.
     pub end: u64,
-    /// It gets no more.
+    /// Whether the connection is cut, so that the socket gets no more bytes.
     pub is_cut: bool,
 }
 
-/// Memory of requests that are not done. The connection reads no further while there is too much.
+/// Counts the memory of unfinished requests until it is dropped. The connection reads no further while there is too much.
 pub struct Load(Outlet, usize);
 
 impl Outlet {
-    /// Adds bytes.
+    /// Runs `write` on the connection's output buffer, under its lock.
     pub fn write<T>(&self, write: impl FnOnce(&mut Output) -> T) -> T {
         write(&mut self.0.state.lock().output)
     }
@@ -134,7 +134,7 @@ impl Outlet {
         has_room
     }
 
-    /// Waits for that. Returns false if the connection ends instead.
+    /// Waits until a delivery should be written. Returns false if the connection ends instead.
     pub async fn room(&self) -> bool {
         poll_fn(|context| match self.has_room(context) {
             false if !self.0.state.lock().is_closed => Poll::Pending,
@@ -143,24 +143,25 @@ impl Outlet {
         .await
     }
 
-    /// Marks the end of what is written. The connection keeps a clone of `token` until its socket is closed.
+    /// Sets a mark at the end of what is written, and returns its position. The connection keeps a clone of the first `token` until its
+    /// socket is closed.
     #[must_use]
     pub fn mark(&self, token: &Arc<()>) -> u64 {
-        let Sending { output, marked, .. } = &mut *self.0.state.lock();
+        let SendState { output, marked, .. } = &mut *self.0.state.lock();
         let end = output.sent + output.len() as u64;
         marked.get_or_insert_with(|| (end, token.clone())).0 = end;
         output.is_exact = true;
         end
     }
 
-    /// How far the output has come.
+    /// How much of the output the socket has accepted.
     #[must_use]
-    pub fn handed(&self) -> Handed {
+    pub fn handed(&self) -> SendProgress {
         let state = self.0.state.lock();
-        Handed { end: state.output.handed, is_cut: state.is_cut }
+        SendProgress { end: state.output.handed, is_cut: state.is_cut }
     }
 
-    /// Wakes the task once that changes.
+    /// Wakes the task once the result of [`Outlet::handed`] changes.
     pub fn watch(&self, context: &Context<'_>) {
         let watching = &mut self.0.state.lock().watching;
         if !watching.iter().any(|it| it.will_wake(context.waker())) {
@@ -168,7 +169,7 @@ impl Outlet {
         }
     }
 
-    /// The connection ends, and takes no further delivery. It is cut if the socket stalls before the last mark.
+    /// Begins to close the connection, which takes no further delivery. It is cut if the socket stalls before the last mark.
     pub fn close(&self) {
         let mut state = self.0.state.lock();
         state.is_closed = true;
@@ -180,13 +181,13 @@ impl Outlet {
         self.0.state.lock().cut();
     }
 
-    /// While this lives, a message waits for the flow control of the protocol. That counts like a full socket.
+    /// Returns a guard to hold while a message waits for the protocol's flow control. That counts like a full socket.
     #[must_use]
     pub fn withhold(&self) -> Arc<()> {
         self.0.withheld.clone()
     }
 
-    /// A load of so many bytes.
+    /// Counts `bytes` as memory of unfinished requests, until the result is dropped.
     #[must_use]
     pub fn load(&self, bytes: usize) -> Load {
         self.0.queued.fetch_add(bytes, Relaxed);
@@ -195,7 +196,7 @@ impl Outlet {
 }
 
 impl Load {
-    /// Changes its bytes.
+    /// Changes the number of bytes that are counted.
     pub fn set(&mut self, bytes: usize) {
         self.0
             .0
@@ -214,7 +215,7 @@ impl Drop for Load {
 pub struct Reservation(Grant, usize);
 
 impl Reservation {
-    /// It has no bytes yet.
+    /// Creates an empty reservation that is charged to `caller`.
     #[must_use]
     pub fn new(budget: &Budget, caller: &Caller, protocol: &'static str) -> Reservation {
         Reservation(budget.grant_for(budget.payer(caller, protocol)), 0)
@@ -228,16 +229,16 @@ impl Reservation {
 }
 
 /// Carries requests to a part of a connection, in order. Clones share it.
-pub struct Mailbox<T>(Arc<Mutex<Waiting<T>>>);
+pub struct Mailbox<T>(Arc<Mutex<MailboxState<T>>>);
 
-struct Waiting<T> {
+struct MailboxState<T> {
     requests: VecDeque<(T, Load)>,
     reader: Option<Waker>,
 }
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        Mailbox(Arc::new(Mutex::new(Waiting { requests: VecDeque::new(), reader: None })))
+        Mailbox(Arc::new(Mutex::new(MailboxState { requests: VecDeque::new(), reader: None })))
     }
 }
 
@@ -304,7 +305,7 @@ struct Silence {
 }
 
 impl Duplex {
-    /// `input` is what was read from the stream before.
+    /// Wraps a stream. `input` holds the bytes that were already read from it.
     #[must_use]
     pub fn new(stream: Stream, input: Input) -> Duplex {
         Duplex {
@@ -339,8 +340,8 @@ impl Duplex {
         .await
     }
 
-    /// Sends `frame` so that no silence is longer than `sent`. A peer that is silent for longer than `heard` is gone. Zero
-    /// switches either off.
+    /// Turns heartbeats on. Sends `frame` so that this side is never silent for longer than `sent`, and treats a peer that is silent for
+    /// longer than `heard` as gone. Zero switches either off.
     pub fn beat(&mut self, frame: &'static [u8], sent: Duration, heard: Duration) {
         let period = [sent / 2, heard / 4].into_iter().filter(|it| !it.is_zero()).min();
         self.beats = period.map(|it| it.max(Duration::from_millis(50))).map(|period| Heartbeats {
@@ -402,7 +403,7 @@ impl Duplex {
                 .await;
         }
 
-        // The goodbye of a layer would flush messages that have gone back to their queue.
+        // A clean shutdown of TLS or WebSocket would flush messages that have gone back to their queue.
         let stream = if is_marked && output.handed < output.sent {
             stream.into_socket()
         } else {
@@ -416,11 +417,15 @@ impl Duplex {
         }
     }
 
+    /// Whether the unfinished requests and the unsent answers are both below their limits.
     fn may_read(&self) -> bool {
         self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX
             && self.outlet.write(|it| it.own_len()) < ANSWER_BYTES_MAX
     }
 
+    /// Makes one pass over the connection: reads frames, lets the protocol work, checks the timeouts, and sends the output.
+    ///
+    /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone or too slow.
     fn poll<P: Protocol>(
         &mut self,
         context: &mut Context<'_>,
@@ -462,6 +467,9 @@ impl Duplex {
         Ok(())
     }
 
+    /// Passes whole frames to the protocol and reads more, until the socket is empty, memory is short or `READS_MAX` is reached.
+    ///
+    /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone.
     fn read<P: Protocol>(
         &mut self,
         context: &mut Context<'_>,
@@ -520,7 +528,7 @@ impl Duplex {
     }
 
     /// Sends what is written, and returns what the backlog has to count. A failed write only cuts the output, because what the peer has sent before may still be readable.
-    fn send(&mut self, context: &mut Context<'_>) -> Option<Unsent> {
+    fn send(&mut self, context: &mut Context<'_>) -> Option<UnsentBytes> {
         let mut state = self.outlet.0.state.lock();
         if state.output.len() > 0
             && let Some(beats) = &mut self.beats
@@ -551,10 +559,8 @@ impl Duplex {
             }
         }
 
-        state
-            .output
-            .unsent()
-            .or((Arc::strong_count(&self.outlet.0.withheld) > 1).then_some(Unsent { own: 0, sent }))
+        state.output.unsent().or((Arc::strong_count(&self.outlet.0.withheld) > 1)
+            .then_some(UnsentBytes { own: 0, sent }))
     }
 }
 

@@ -25,22 +25,23 @@ use crate::limits::{ASKED_AT_ONCE, RETRY_PAUSE, STEPS_AT_ONCE};
 use crate::mirrors::Mirrors;
 use crate::source::Source;
 
-/// How often lanes are looked at that wait for their followers, and all others.
+/// How often to poll lanes that wait for their followers (`SOON`), and all other lanes (`LATER`).
 const SOON: Duration = Duration::from_millis(2);
 const LATER: Duration = Duration::from_millis(100);
-/// A source with failures is connected anew so often, which reads its file again.
+/// How often to reconnect to a source with failures, which reads its file again.
 const RECONNECT: Duration = Duration::from_secs(30);
 
-/// What a task gives back.
-enum Done {
+/// What a finished task returns.
+enum TaskResult {
     Connected(Box<Result<Source, String>>),
     Prepared(Box<Lane>),
     Stepped(Vec<Lane>),
-    /// With the node of the source, and the bytes that it has sent.
+    /// The node of the source, its lanes, and the number of bytes that it has sent.
     Fetched(i32, Vec<Lane>, u64),
 }
 
-struct Copying {
+/// The state of the task that copies one mirror on this node.
+struct Copier {
     mirrors: Arc<Mirrors>,
     name: String,
     link: Option<Arc<Link>>,
@@ -52,15 +53,16 @@ struct Copying {
     asked: HashSet<i32>,
     preparing: usize,
     is_stepping: bool,
-    tasks: JoinSet<Done>,
+    tasks: JoinSet<TaskResult>,
     /// The monotonic time until which the fetches so far have used up the rate.
-    paid_until: Duration,
+    throttled_until: Duration,
 }
 
+/// Copies the partitions of one mirror that this node leads, until the mirror is deleted.
 pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
     let mut applied = mirrors.node().applied.subscribe();
     let tasks = JoinSet::supervised(&mirrors.node().env.supervisor);
-    let mut it = Copying {
+    let mut copier = Copier {
         mirrors,
         name,
         link: None,
@@ -71,37 +73,37 @@ pub(crate) async fn run(mirrors: Arc<Mirrors>, name: String) {
         preparing: 0,
         is_stepping: false,
         tasks,
-        paid_until: Default::default(),
+        throttled_until: Default::default(),
     };
 
     let mut has_changed = true;
     loop {
-        let image = it.mirrors.node().image();
-        let Some(mirror) = image.mirror(&it.name) else { return };
+        let image = copier.mirrors.node().image();
+        let Some(mirror) = image.mirror(&copier.name) else { return };
         if std::mem::take(&mut has_changed) {
-            it.follow_leadership(&image);
+            copier.follow_leadership(&image);
         }
 
-        let pause = it.dispatch(&image, mirror);
+        let pause = copier.dispatch(&image, mirror);
         tokio::select! {
-            Some(done) = it.tasks.join_next() => {
-                for done in std::iter::once(done).chain(Vec::from_iter(std::iter::from_fn(|| it.tasks.try_join_next()))) {
+            Some(done) = copier.tasks.join_next() => {
+                for done in std::iter::once(done).chain(Vec::from_iter(std::iter::from_fn(|| copier.tasks.try_join_next()))) {
                     // Only a panic loses a lane, and the process then stops.
-                    has_changed |= done.is_ok_and(|done| it.take_back(done, mirror));
+                    has_changed |= done.is_ok_and(|done| copier.take_back(done, mirror));
                 }
             }
             Ok(()) = applied.changed() => has_changed = true,
-            () = sleep(pause), if !it.idle.is_empty() => {}
+            () = sleep(pause), if !copier.idle.is_empty() => {}
         }
     }
 }
 
-impl Copying {
+impl Copier {
     fn now(&self) -> Duration {
         self.mirrors.node().env.clock.monotonic()
     }
 
-    /// Makes a lane for each read-only partition that this node leads, and drops the others.
+    /// Creates a lane (the copy state of one partition) for each read-only partition that this node leads, and drops the other lanes.
     fn follow_leadership(&mut self, image: &Image) {
         let mut known = std::mem::take(&mut self.idle);
         for topic in image.topics_of_mirror(&self.name) {
@@ -110,11 +112,10 @@ impl Copying {
             };
             for (led, _) in topic.mirrored().filter(|it| it.1.is_read_only()) {
                 let key = (led.topic, led.partition);
-                let Some(partition) =
-                    here.partition(led.partition).ok().filter(|_| !self.busy.contains(&key))
-                else {
+                let Ok(partition) = here.partition(led.partition) else { continue };
+                if self.busy.contains(&key) {
                     continue;
-                };
+                }
 
                 let lane = match known.remove(&key) {
                     Some(lane) if lane.is_current() => lane,
@@ -126,7 +127,8 @@ impl Copying {
         self.mirrors.progress.lock().retain(|key, _| !known.contains_key(key));
     }
 
-    /// Starts the tasks that can run now. Returns when to look again.
+    /// Starts a task for each idle lane that can make progress now: connecting, metadata steps, comparisons and fetches. Returns how long
+    /// to wait before the next call.
     fn dispatch(&mut self, image: &Arc<Image>, mirror: &Mirror) -> Duration {
         let now = self.now();
         let mut pause = LATER;
@@ -140,13 +142,15 @@ impl Copying {
                 Need::Nothing => {}
                 Need::Followers => pause = SOON,
                 Need::Fetch(node) if self.asked.contains(&node) => {}
-                Need::Fetch(_) if now < self.paid_until => pause = pause.min(self.paid_until - now),
+                Need::Fetch(_) if now < self.throttled_until => {
+                    pause = pause.min(self.throttled_until - now);
+                }
                 Need::Fetch(node) => fetches.entry(node).or_default().push(*key),
                 Need::Comparison | Need::DeletionCheck if self.link.is_none() => lacks_link = true,
                 Need::Step(step) => steps.push((*key, step)),
                 need => {
                     lacks_link |= need == Need::Comparison && lane.progress.problem.is_some();
-                    unready.push((lane.rests_until, *key, need));
+                    unready.push((lane.paused_until, *key, need));
                 }
             }
         }
@@ -158,8 +162,9 @@ impl Copying {
             let mirrors = self.mirrors.clone();
             let source = mirror.source.clone();
             self.connects_at = now + RECONNECT;
-            self.tasks
-                .spawn(async move { Done::Connected(Box::new(mirrors.connect(&source).await)) });
+            self.tasks.spawn(async move {
+                TaskResult::Connected(Box::new(mirrors.connect(&source).await))
+            });
         }
 
         if !self.is_stepping && !steps.is_empty() {
@@ -170,10 +175,11 @@ impl Copying {
             let wanted = Vec::from_iter(wanted);
             let mirrors = self.mirrors.clone();
             self.is_stepping = true;
-            self.tasks.spawn(async move { Done::Stepped(steps::take(&mirrors, wanted).await) });
+            self.tasks
+                .spawn(async move { TaskResult::Stepped(steps::take(&mirrors, wanted).await) });
         }
 
-        // Lanes that keep failing slowly must not take every turn.
+        // Serve the lanes that have waited longest, so that lanes which keep failing slowly do not starve the others.
         unready.sort_unstable_by_key(|it| it.0);
         for (_, key, need) in unready.into_iter().take(ASKED_AT_ONCE.saturating_sub(self.preparing))
         {
@@ -184,7 +190,7 @@ impl Copying {
             self.preparing += 1;
             self.tasks.spawn(async move {
                 steps::prepare(&mut lane, need, link.as_deref(), &cluster_id, rate).await;
-                Done::Prepared(Box::new(lane))
+                TaskResult::Prepared(Box::new(lane))
             });
         }
 
@@ -195,21 +201,22 @@ impl Copying {
             self.asked.insert(node);
             self.tasks.spawn(async move {
                 let (lanes, bytes) = fetch::run(&name, node, lanes, rate).await;
-                Done::Fetched(node, lanes, bytes)
+                TaskResult::Fetched(node, lanes, bytes)
             });
         }
         pause
     }
 
+    /// Takes an idle lane for a task, and marks it as busy until `take_back`.
     fn lend(&mut self, key: Key) -> Option<Lane> {
         self.busy.insert(key);
         self.idle.remove(&key)
     }
 
-    /// Returns whether a lane has lost its epoch meanwhile.
-    fn take_back(&mut self, done: Done, mirror: &Mirror) -> bool {
+    /// Applies the result of a finished task, and makes its lanes idle again. Returns whether one of them has lost its leader epoch.
+    fn take_back(&mut self, done: TaskResult, mirror: &Mirror) -> bool {
         let lanes = match done {
-            Done::Connected(connected) => {
+            TaskResult::Connected(connected) => {
                 match *connected {
                     Ok(source) => {
                         self.link = Some(Arc::new(Link {
@@ -227,19 +234,19 @@ impl Copying {
                 }
                 Vec::new()
             }
-            Done::Stepped(lanes) => {
+            TaskResult::Stepped(lanes) => {
                 self.is_stepping = false;
                 lanes
             }
-            Done::Prepared(lane) => {
+            TaskResult::Prepared(lane) => {
                 self.preparing -= 1;
                 vec![*lane]
             }
-            Done::Fetched(node, lanes, bytes) => {
+            TaskResult::Fetched(node, lanes, bytes) => {
                 self.asked.remove(&node);
                 if let Some(rate) = mirror.choice.rate {
                     let cost = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate.max(1));
-                    self.paid_until = self.paid_until.max(self.now()) + cost;
+                    self.throttled_until = self.throttled_until.max(self.now()) + cost;
                 }
                 lanes
             }

@@ -98,6 +98,7 @@ fn address(node: &BrokerImage) -> String {
     node.endpoints.first().map(broker::address).unwrap_or_default()
 }
 
+/// Describes the cluster, with the totals of the last survey.
 pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
     let survey = call.gateway().surveyor().survey().await;
     let gateway = call.gateway();
@@ -128,6 +129,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
     }))
 }
 
+/// Lists the nodes, each with its role in the quorum, and with its partition counts and disks from the latest survey of the cluster.
 pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     let survey = call.gateway().surveyor().survey().await;
     let image = call.gateway().image();
@@ -160,6 +162,7 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     page.map(Json)
 }
 
+/// Lists the recent changes of leaders, without the topics that the caller may not describe.
 pub(crate) async fn elections(call: Call, (): ()) -> Result<Json<Elections>> {
     let not_preferred = call.gateway().surveyor().survey().await.counts.not_preferred;
     let history = call.gateway().surveyor().history.lock();

@@ -32,6 +32,7 @@ enum ViewName {
     KafkaExporter,
 }
 
+/// Renders the metrics of a view in the OpenMetrics format.
 pub(crate) async fn metrics(call: Call, Query(wanted): Query<Wanted>) -> Result<Response> {
     let view = match wanted.view {
         ViewName::Node => View::Node,
@@ -50,13 +51,13 @@ pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
 }
 
 #[derive(Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields)]
 pub(crate) struct Readiness {
     /// Whether it also fails until the node's replicas have caught up after its start.
     #[serde(default)]
     caught_up: bool,
 }
 
+/// The readiness probe. Fails if the node is stopping or cannot serve clients, and adds a warning if it is slow.
 pub(crate) async fn ready(call: Call, Query(wanted): Query<Readiness>) -> Result<Response> {
     let leaving = call.app.is_leaving.load(Ordering::Relaxed).then_some("The node is stopping.");
     match (call.gateway().slowness(), leaving.or_else(|| call.gateway().obstacle())) {
@@ -75,7 +76,9 @@ pub(crate) async fn ready(call: Call, Query(wanted): Query<Readiness>) -> Result
 /// Stays true once it is, so that a replica that lags later does not take the node out of a load balancer.
 fn has_caught_up(call: &Call) -> bool {
     let flag = &call.app.has_caught_up;
-    if !flag.load(Ordering::Relaxed) && insight::health::is_in_sync(call.gateway()) {
+    if !flag.load(Ordering::Relaxed)
+        && insight::health::is_in_sync(call.gateway(), call.gateway().node())
+    {
         flag.store(true, Ordering::Relaxed);
     }
     flag.load(Ordering::Relaxed)

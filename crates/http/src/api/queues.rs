@@ -39,6 +39,7 @@ struct Queue {
     estimated: bool,
 }
 
+/// Counts the records of a share group in each partition by state: ready, held, retrying, delayed and dead.
 pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
     let (group, committed, _) = call.agent.describe_group(call.name("group")).await?;
     if group.kind != GroupKind::Share {
@@ -49,15 +50,17 @@ pub(crate) async fn list(call: Call, (): ()) -> Result<Json<Queues>> {
         Some(((place.topic.clone(), place.partition), (Offset((*start)?), (*lag)?)))
     });
     let counts = call.agent.count_queues(&group.id, known.collect()).await?;
+
     let settings = call.gateway().group_settings(&group.id);
     let name = settings.queue.dead_letter_topic.as_deref().map(str::to_owned);
     let name = name.unwrap_or_else(|| call.gateway().config().dead_letter_topic_of(&group.id));
     let may_read = call.may(Action::Read, Resource::topic(&name));
-    let topic = call.topic_named(&name).ok().filter(|_| may_read);
+    let topic = if may_read { call.topic_named(&name).ok() } else { None };
     let (dead, has_all) = match &topic {
         Some(topic) => Box::pin(letters::count_by_source(&call, topic, &group.id)).await?,
         None => (Default::default(), true),
     };
+
     let items = committed.into_keys().map(|place| {
         let census = counts.get(&(place.topic.clone(), place.partition));
         let count = |read: fn(&Census) -> i64| census.map(read);

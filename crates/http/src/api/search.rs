@@ -72,6 +72,7 @@ pub(crate) async fn many(call: Call, Query(wanted): Query<Wanted>) -> Result<Jso
     search(&call, wanted).await.map(Json)
 }
 
+/// Reads the record at the partition and offset in the path.
 pub(crate) async fn one(call: Call, (): ()) -> Result<Json<Record>> {
     let partition: i32 = call.number("partition")?;
     let offset: i64 = call.number("offset")?;
@@ -95,6 +96,7 @@ pub(crate) async fn value(call: Call, (): ()) -> Result<Response> {
     Ok(response)
 }
 
+/// Runs one page of a search in the topic in the path, within its budget of time and bytes, and charges the fetch quota.
 async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let budget_ms = wanted.budget_ms.unwrap_or(1000);
     if budget_ms > BUDGET_MS_MAX {
@@ -112,14 +114,17 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let filter = Filter::All(id.into_iter().chain([filter]).collect());
     let filter = Arc::new(Selector { filter, decoder: call.decoder() });
     let key = || wanted.key.clone().or(wanted.message_key.clone()).map(|key| Term::Key(key.into()));
-    let indexed = wanted.id.clone().map(Term::Id).or_else(key).filter(|_| source.has_key_index());
+    let term = wanted.id.clone().map(Term::Id).or_else(key);
+    let indexed = if term.is_some() && source.has_key_index() { term } else { None };
+
     let limit = page::limit(wanted.limit, 50)?;
     let is_backward = origin == Origin::Lookup(END);
     let ranges = ranges(&source, &wanted, origin).await?;
-    let place = call.app.searches.take(call.user(), 1).await;
+
+    let slot = call.app.searches.take(call.user(), 1).await;
     let clock = &call.gateway().env().clock;
 
-    // The answer counts once it exists. So no search begins while unread ones have taken all room.
+    // A response counts against the memory for deliveries only once it exists. So no search begins while that memory is full.
     call.gateway().budget().deliveries().until_room().await;
     let began = clock.monotonic();
     let until = Deadline::after(Duration::from_millis(budget_ms));
@@ -134,12 +139,13 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     };
 
     let mut outcome = search.run(&call.app, ranges).await?;
-    drop(place);
+    drop(slot);
     outcome.scanned.ms = (clock.monotonic() - began).as_millis().try_into().unwrap_or(u64::MAX);
 
     // The gateway has charged for what the index has found.
     let unpaid = if search.indexed.is_some() { 0 } else { outcome.scanned.bytes };
     call.agent.pay(QuotaKind::Fetch, unpaid).await;
+
     let edges = outcome
         .rest
         .iter()

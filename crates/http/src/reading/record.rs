@@ -11,7 +11,7 @@ use super::decoding::{Decoded, Part};
 use crate::error::{Result, invalid};
 
 /// A record inside a fetched batch.
-pub(crate) struct Seen<'a> {
+pub(crate) struct RecordView<'a> {
     pub partition: i32,
     pub offset: i64,
     pub timestamp: i64,
@@ -74,7 +74,7 @@ pub(crate) enum Time {
 }
 
 impl Time {
-    /// The time to look for.
+    /// The time in milliseconds since 1970. Fails if it is malformed or implausible.
     pub fn ms(&self) -> Result<i64> {
         let ms = match self {
             Time::Number(ms) => forms::time::plausible((*ms).max(0)),
@@ -84,7 +84,7 @@ impl Time {
     }
 }
 
-impl Seen<'_> {
+impl RecordView<'_> {
     pub fn size(&self) -> usize {
         self.parts().map(<[u8]>::len).sum()
     }
@@ -95,6 +95,7 @@ impl Seen<'_> {
         [self.key, self.value].into_iter().chain(headers).flatten()
     }
 
+    /// Copies the record into its JSON form, with what its schemas have decoded.
     pub fn to_record(&self, decoded: Decoded) -> Record {
         let fields = |part| match part {
             Some(Part { id, json: Ok(json) }) => (Some(id), Some(json), None),
@@ -109,7 +110,7 @@ impl Seen<'_> {
             let (value, value_base64) = encode(value);
             Header { name: String::from_utf8_lossy(name).into_owned(), value, value_base64 }
         });
-        let Seen { partition, offset, timestamp, .. } = *self;
+        let RecordView { partition, offset, timestamp, .. } = *self;
         Record {
             partition,
             offset,
@@ -131,6 +132,7 @@ impl Seen<'_> {
 }
 
 impl Record {
+    /// Converts a consumed record into its JSON form, without decoding by a schema.
     pub fn of(record: &ConsumedRecord) -> Record {
         let headers: Vec<_> =
             record.headers.iter().map(|it| (it.name.as_bytes(), it.value.as_deref())).collect();
@@ -139,7 +141,7 @@ impl Record {
         let timestamp = record.timestamp.0;
         let key = record.key.as_deref();
         let value = record.value.as_deref();
-        Seen { partition, offset, timestamp, key, value, headers: &headers }
+        RecordView { partition, offset, timestamp, key, value, headers: &headers }
             .to_record(Decoded::default())
     }
 
@@ -150,6 +152,7 @@ impl Record {
     }
 }
 
+/// Returns the bytes as text if they are UTF-8, and otherwise as base64 in the second value.
 fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
     match bytes.map(std::str::from_utf8) {
         Some(Ok(text)) => (Some(text.to_owned()), None),
@@ -157,7 +160,7 @@ fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
     }
 }
 
-/// The bytes of a field that has one of the two forms.
+/// The bytes of a field that is given as text or as base64. Fails if it has both forms.
 pub(crate) fn decode(
     field: &str,
     text: Option<String>,

@@ -25,10 +25,10 @@ use crate::response::json_text;
 const FETCH_BYTES: i32 = 256 << 10;
 const FETCH_WAIT_MS: i32 = 2000;
 
-/// The records of one step.
+/// The most bytes of records in one step.
 const STEP_BYTES: usize = 256 << 10;
 
-/// How long one step keeps a worker from the others.
+/// How long one step may occupy a worker before other requests get it.
 const TURN: Duration = Duration::from_millis(100);
 
 /// The pause after a failed fetch, and before each fetch of a stream with a rate.
@@ -66,17 +66,19 @@ pub(crate) struct Plan {
     pub rate: Option<usize>,
 }
 
-type Fetched = (NodeId, Offsets, Vec<Result<Chunk>>);
+type FetchOutcome = (NodeId, Offsets, Vec<Result<Chunk>>);
 
 pub(crate) struct Tail {
     plan: Plan,
     positions: Offsets,
     epochs: Epochs,
-    fetches: JoinSet<Fetched>,
+    fetches: JoinSet<FetchOutcome>,
     asked: BTreeSet<NodeId>,
     chunks: Vec<Chunk>,
-    /// The end of the current second, and the records that were sent in it.
-    second: (Duration, usize),
+    /// The monotonic time at which the current second of the rate limit ends.
+    second_ends_at: Duration,
+    /// The records that were sent in that second.
+    sent_in_second: usize,
     /// What the quota demands before the next fetch.
     pause: Duration,
 }
@@ -90,13 +92,15 @@ impl Tail {
             fetches: JoinSet::new(),
             asked: BTreeSet::new(),
             chunks: Vec::new(),
-            second: (Duration::ZERO, 0),
+            second_ends_at: Duration::ZERO,
+            sent_in_second: 0,
             pause: Duration::ZERO,
         }
     }
 
+    /// The event id from which a client can resume at the current positions. `None` if there is no partition.
     pub fn cursor(&self) -> Option<String> {
-        // Other ids keep the form that clients and older nodes know.
+        // Only recovered partitions get an epoch, so other ids keep the form that clients and older nodes know.
         let Plan { call, source, .. } = &self.plan;
         let is_dated = |number| call.agent.last_recovery(source.topic.id, number) > 0;
         let dated = self.epochs.iter().filter(|it| is_dated(*it.0)).map(|it| (*it.0, *it.1));
@@ -137,7 +141,7 @@ impl Tail {
         Ok(vec![(Event::Idle, self.cursor())])
     }
 
-    /// A stream ends with its login or its permission.
+    /// Fails if the stream's login has ended, or its caller may no longer read the topic.
     async fn check_access(&self) -> Result<()> {
         let call = &self.plan.call;
         if !call.gateway().guard().is_open() {
@@ -149,12 +153,13 @@ impl Tail {
         call.require(Action::Read, Resource::topic(&self.plan.source.topic.name))
     }
 
-    /// Asks every leader that has no fetch yet, and takes the first answer.
+    /// Starts a fetch at every leader that has none in flight, and waits up to a second for the first answer, whose batches it queues.
+    /// Rewinds the positions that a recovery or a recreated topic has made invalid.
     async fn fetch(&mut self) -> Result<()> {
         let Plan { source, call, only, rate, .. } = &self.plan;
         let pause = std::mem::take(&mut self.pause);
         if !pause.is_zero() {
-            // Their answers would keep their room during the pause.
+            // Cancel the fetches in flight, because their answers would hold memory during the pause.
             (self.fetches, self.asked) = Default::default();
             sleep(pause).await;
         }
@@ -186,7 +191,7 @@ impl Tail {
 
         cursor::check_count(self.positions.len())?;
         for (leader, mut from) in by_leader {
-            // The first partitions may use up the fetch, so they take turns.
+            // The first partitions may use up the fetch, so start at a random one.
             let first = call.gateway().env().random.next_u64() as usize % from.len();
             from.rotate_left(first);
             self.asked.insert(leader);
@@ -244,15 +249,19 @@ impl Tail {
         Ok(())
     }
 
+    /// Turns the matching records of a fetched chunk into events, and advances the position. Requeues the chunk if records remain. If the
+    /// stream's rate is used up, waits for the next second and skips to the end instead.
     async fn take(&mut self, mut chunk: Chunk) -> Result<Events> {
         let now = self.plan.call.gateway().env().clock.monotonic();
-        if now >= self.second.0 {
-            self.second = (now + SECOND, 0);
+        if now >= self.second_ends_at {
+            self.second_ends_at = now + SECOND;
+            self.sent_in_second = 0;
         }
 
-        let allowed = self.plan.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.second.1));
+        let allowed =
+            self.plan.rate.map_or(usize::MAX, |rate| rate.saturating_sub(self.sent_in_second));
         if allowed == 0 {
-            sleep(self.second.0 - now).await;
+            sleep(self.second_ends_at - now).await;
             return self.skip().await;
         }
 
@@ -260,8 +269,8 @@ impl Tail {
         let visiting = self.plan.call.app.work(move || {
             let mut records = Vec::new();
             let mut cost = 0;
-            let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |seen| {
-                if let Some(record) = filter.select(seen) {
+            let has_more = chunk.visit(i64::MAX, Deadline::after(TURN), &mut |view| {
+                if let Some(record) = filter.select(view) {
                     cost += record.cost();
                     records.push((record.partition, record.offset, json_text(&record)));
                 }
@@ -277,7 +286,7 @@ impl Tail {
         let (chunk, records, has_more) = visiting.await?;
         let count = records.len();
         let mut events = Events::new();
-        self.second.1 += count;
+        self.sent_in_second += count;
         for (partition, offset, record) in records {
             self.positions.insert(partition, offset + 1);
             let has_cursor = self.positions.len() <= CURSOR_EACH_MAX || events.len() + 1 == count;
@@ -285,10 +294,13 @@ impl Tail {
         }
 
         self.positions.insert(chunk.partition, chunk.next);
-        self.chunks.extend(has_more.then_some(chunk));
+        if has_more {
+            self.chunks.push(chunk);
+        }
         Ok(events)
     }
 
+    /// Moves all positions to the ends of their partitions. Returns a `Skipped` event if that passes over any offsets.
     async fn skip(&mut self) -> Result<Events> {
         let partitions: Vec<_> = self.positions.keys().copied().collect();
         let ends = self.plan.source.locate(&partitions, Origin::Lookup(END)).await?;
@@ -300,7 +312,14 @@ impl Tail {
     }
 }
 
-async fn ask(source: Source, leader: NodeId, from: Vec<(i32, i64)>, is_paced: bool) -> Fetched {
+/// Fetches from one leader for a stream, and reserves memory for the batches. Fetches again if there was no memory for them. With
+/// `is_paced`, pauses first.
+async fn ask(
+    source: Source,
+    leader: NodeId,
+    from: Vec<(i32, i64)>,
+    is_paced: bool,
+) -> FetchOutcome {
     if is_paced {
         sleep(PAUSE).await;
     }

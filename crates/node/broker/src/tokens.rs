@@ -1,4 +1,4 @@
-//! Delegation tokens (KIP-48): creates, renews, ends and lists them. Expired ones go when a new one comes.
+//! Delegation tokens (KIP-48): creates, renews, expires and lists them. Expired tokens are removed when a new one is created.
 
 use access::{Action, Change, Invalid, Resource, ResourceKind, Secret, Token};
 use security::Caller;
@@ -99,8 +99,9 @@ impl Accounts {
         Ok(expires_ms.unwrap_or(now_ms))
     }
 
-    /// The valid tokens that a caller may see. It gets the secrets of its own alone.
+    /// The valid tokens that a caller may see. The secret is empty unless the token belongs to the caller.
     pub fn tokens(&self, caller: &Caller) -> Result<Vec<(Token, Secret)>, TokenRefusal> {
+        // Only a check: this fails if the caller may not use tokens, or tokens are off.
         self.token_secret(caller, "")?;
         let policy = self.guard.policy();
         let now_ms = self.node.env.clock.wall_ms();
@@ -108,8 +109,8 @@ impl Accounts {
             |action, kind, name: &str| self.guard.permits(caller, action, Resource { kind, name });
         let valid = policy.tokens().values().filter(|it| now_ms < it.expires_ms);
         let shown = valid.filter_map(|token| {
-            let secret =
-                self.guard.token_secret(&token.id).filter(|_| token.belongs_to(caller.principal()));
+            let is_own = token.belongs_to(caller.principal());
+            let secret = if is_own { self.guard.token_secret(&token.id) } else { None };
             let is_visible = secret.is_some()
                 || may(Action::Describe, ResourceKind::DelegationToken, &token.id)
                 || may(Action::DescribeTokens, ResourceKind::User, &token.owner);

@@ -1,7 +1,7 @@
 //! Group operations that need more than the group coordinator.
 
 use coordinators::limits::TOPIC_CREATION_INTERVAL;
-use coordinators::managed::{Accepted, Heartbeat, InternalTopic, Refused, Status, Topology};
+use coordinators::managed::{Heartbeat, HeartbeatReply, InternalTopic, Refused, Status, Topology};
 use coordinators::{GroupError, GroupReply, GroupRequest};
 use metadata::{Refusal, check_topic_name};
 
@@ -11,7 +11,10 @@ use replicas::topics::{CreateTopic, TopicRefusal, is_internal};
 impl Drivers {
     /// Handles a heartbeat in a managed group. Creates the internal topics that a streams group lacks.
     #[env::boxed]
-    pub async fn group_heartbeat(&self, heartbeat: Box<Heartbeat>) -> Result<Accepted, Refused> {
+    pub async fn group_heartbeat(
+        &self,
+        heartbeat: Box<Heartbeat>,
+    ) -> Result<HeartbeatReply, Refused> {
         heartbeat.streams.topology.as_ref().map_or(Ok(()), check_names)?;
         let mut accepted =
             match self.groups.request(GroupRequest::ManagedHeartbeat(heartbeat)).await {
@@ -30,7 +33,8 @@ impl Drivers {
         Ok(accepted)
     }
 
-    /// Returns the first failure. The group asks again as long as a topic is missing.
+    /// Creates the internal topics of a streams group, and returns the first failure. The group asks again as long as a topic is
+    /// missing.
     async fn create_internal_topics(&self, missing: &[InternalTopic]) -> Option<String> {
         let topics = missing.iter().map(|topic| CreateTopic {
             name: topic.name.to_string(),
@@ -61,6 +65,7 @@ impl Drivers {
     }
 }
 
+/// Refuses a topology that names an invalid or a reserved topic.
 fn check_names(topology: &Topology) -> Result<(), Refused> {
     match topology.topic_names().find(|name| is_internal(name) || check_topic_name(name).is_err()) {
         Some(name) => {

@@ -30,7 +30,7 @@ mod store;
 mod table;
 mod terms;
 
-// Front ends use the terms of the state machine.
+// Front ends use the types of the state machine.
 pub use self::census::Census;
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
@@ -41,7 +41,7 @@ pub use self::table::Queues;
 pub use crate::drops::{Drops, Reader};
 pub use coordinators::queue::limits::{NAME_BYTES_MAX, OPEN_RECORDS_MAX};
 pub use coordinators::queue::{
-    Allowance, Delivery, Excerpt, Extension, Holder, Lease, Line, NotHeld, Queue, Settlement,
-    Standing, Verdict, anchored, keyed,
+    Allowance, Delivery, Extension, Holder, Lease, Line, NotHeld, OpenRecordState, Queue,
+    QueueExcerpt, Settlement, Verdict, anchored, keyed,
 };
 pub use replicas::topics::SHARE_STATE_TOPIC;

@@ -46,7 +46,7 @@ struct Point {
     totals: [f64; 3],
 }
 
-/// What a node remembers.
+/// The recent figures and elections that a node retains for charts.
 #[derive(Debug, Default)]
 pub struct History {
     points: VecDeque<Point>,
@@ -81,7 +81,12 @@ impl History {
 
         self.lags.retain(|name, values| {
             let lag = survey.group(name).map(|group| group.lag as f64);
-            values.push_back(lag.filter(|_| survey.missing.is_empty()).unwrap_or(f64::NAN));
+            // If a node did not answer, the lag may be incomplete, and the history gets a gap.
+            values.push_back(if survey.missing.is_empty() {
+                lag.unwrap_or(f64::NAN)
+            } else {
+                f64::NAN
+            });
             values.drain(..values.len().saturating_sub(self.points.len()));
             // A group may be absent only because its coordinator did not answer.
             lag.is_some() || (!survey.missing.is_empty() && values.iter().any(|it| !it.is_nan()))
@@ -102,7 +107,7 @@ impl History {
         times.zip(values.iter().copied()).filter(|(_, lag)| !lag.is_nan()).collect()
     }
 
-    /// Notes the leaders that differ between two images.
+    /// Records an election for each partition whose leader differs between two images, and for the quorum's leader.
     pub fn compare(&mut self, old: &Image, new: &Image, time_ms: i64) {
         let mut note = |place, from, to| {
             self.elections.truncate(ELECTIONS_MAX - 1);

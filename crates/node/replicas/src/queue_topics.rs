@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use config::ConfigError;
-use metadata::topology::{Objection, TopologyRequest};
+use metadata::topology::{TopologyRefusal, TopologyRequest};
 use metadata::{
     ConfigAlteration, ConfigChange, ConfigEdit, ConfigResource, NewTopic, Operation, Outcome,
 };
@@ -27,7 +27,7 @@ const SETTINGS: [(&str, &str); 6] = [
 ];
 
 impl Replicas {
-    /// The topic for a new queue. One that goes with its connection is not synced.
+    /// Describes the topic to create for a new queue. That of an exclusive queue, which ends with its connection, is not synced.
     pub fn topic_for_queue(
         &self,
         name: String,
@@ -39,13 +39,13 @@ impl Replicas {
         self.new_topic(CreateTopic { name, partitions: Some(1), configs, ..CreateTopic::default() })
     }
 
-    /// Submits a request, and waits until this node has applied it.
+    /// Submits a change of the AMQP topology, and waits until this node has applied it.
     #[env::boxed]
     pub async fn change_topology(
         &self,
         request: TopologyRequest,
         author: Option<metadata::topology::Author>,
-    ) -> Result<Result<(), Objection>, QuorumUnavailable> {
+    ) -> Result<Result<(), TopologyRefusal>, QuorumUnavailable> {
         let directories = self.log_dirs.loads();
         let operation = match author {
             Some(author) if self.node.image().knows(metadata::Level::PROVENANCE) => {

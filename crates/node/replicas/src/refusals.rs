@@ -5,15 +5,15 @@ use std::fmt::Display;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use activity::drops::About;
+use activity::drops::DropDetails;
 use env::clock::Deadline;
 use parking_lot::Mutex;
 
-/// Each protocol logs so many different refusals in a period.
+/// The most distinct refusals that each protocol logs in one period.
 const LINES_MAX: usize = 16;
 const PERIOD: Duration = Duration::from_secs(10);
 
-/// The log has so much of a client id.
+/// A client id is truncated to this length in the log.
 const CLIENT_ID_BYTES_MAX: usize = 256;
 
 /// The reason under which [`activity::drops`] keeps the requests of Kafka clients that are too old.
@@ -23,22 +23,23 @@ pub const OUTDATED_CURE: &str = "Upgrade the client, or set its protocol version
     kafka_version in Telegraf's consumer, Config.Version in Sarama.";
 
 static BY_PROTOCOL: Mutex<BTreeMap<&str, Refusals>> = Mutex::new(BTreeMap::new());
-static OUTDATED_LINES: Mutex<Lines> = Mutex::new(Lines { logged: Vec::new(), period: None });
+static OUTDATED_LINES: Mutex<LogLimiter> =
+    Mutex::new(LogLimiter { logged: Vec::new(), period: None });
 
 #[derive(Default)]
 struct Refusals {
     count: u64,
-    lines: Lines,
+    lines: LogLimiter,
 }
 
 /// What was logged in the current period.
 #[derive(Default)]
-struct Lines {
+struct LogLimiter {
     logged: Vec<String>,
     period: Option<Deadline>,
 }
 
-impl Lines {
+impl LogLimiter {
     /// Whether to log a line about `subject` now. If so, it counts as logged.
     fn admit(&mut self, subject: &str) -> bool {
         if self.period.is_none_or(Deadline::has_passed) {
@@ -54,11 +55,11 @@ impl Lines {
     }
 }
 
-/// `limit` is the text that names the limit.
+/// Counts that a client has hit a limit, and logs it unless that was done recently. `limit` is the text that names the limit.
 #[cold]
 pub fn note(protocol: &'static str, limit: &dyn Display) {
     let limit = limit.to_string();
-    activity::drops::note(protocol, "limit", 1, About::detail(&limit));
+    activity::drops::note(protocol, "limit", 1, DropDetails::detail(&limit));
     let mut all = BY_PROTOCOL.lock();
     let Refusals { count, lines } = all.entry(protocol).or_default();
     *count += 1;
@@ -70,14 +71,14 @@ pub fn note(protocol: &'static str, limit: &dyn Display) {
 
 /// Counts a refusal without logging it, for a caller that writes its own log line.
 pub fn count(protocol: &'static str, limit: &str) {
-    activity::drops::note(protocol, "limit", 1, About::detail(limit));
+    activity::drops::note(protocol, "limit", 1, DropDetails::detail(limit));
     BY_PROTOCOL.lock().entry(protocol).or_default().count += 1;
 }
 
 /// Notes a Kafka request whose version is no longer served. `what` names the request and its version.
 #[cold]
 pub fn note_outdated(peer: SocketAddr, client_id: &str, what: &str) {
-    activity::drops::note("kafka", OUTDATED, 1, About::detail(what));
+    activity::drops::note("kafka", OUTDATED, 1, DropDetails::detail(what));
 
     let client_id = &client_id[..client_id.floor_char_boundary(CLIENT_ID_BYTES_MAX)];
     // Such a client connects again and again, each time from another port.

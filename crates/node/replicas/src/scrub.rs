@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use env::Env;
 use env::thread::Thread;
-use log::{LogDir, LogError, Pace, ScrubError, Scrubbed, Scrubber};
+use log::{LogDir, LogError, Pace, ScrubError, ScrubReport, Scrubber};
 use parking_lot::Mutex;
 use replication::{Partition, Storage};
 
@@ -87,6 +87,7 @@ pub fn start(scrub: &Scrub, replicas: &Arc<Replicas>) {
     *scrub.threads.lock() = scrub.directories.iter().enumerate().filter_map(start).collect();
 }
 
+/// The loop of the thread for the log directory with this index.
 fn run(shared: &Shared, replicas: &Weak<Replicas>, directory: usize) {
     env::thread::yield_to_others();
     let mut wait = Duration::ZERO;
@@ -97,7 +98,7 @@ fn run(shared: &Shared, replicas: &Weak<Replicas>, directory: usize) {
     }
 }
 
-/// Checks some partitions of the pass if one is due. Returns how long to wait.
+/// Examines suspect segments, and checks the next partitions of the slow pass if one is due. Returns how long to wait.
 fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duration {
     let config = replicas.node.config();
     let dir = &storage.dir;
@@ -139,7 +140,7 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
                         topic = %id.topic, partition = id.index, %error, "not checked for damage"
                     );
                 }
-                shared.scrubber.passed(id.topic_id.0, id.index, Scrubbed::default());
+                shared.scrubber.passed(id.topic_id.0, id.index, ScrubReport::default());
             }
         }
         examine_suspects(shared, replicas, dir);
@@ -156,7 +157,9 @@ fn examine_suspects(shared: &Shared, replicas: &Replicas, dir: &LogDir) {
     };
     if dir.examine_suspects(&Throttle::new(&shared.stop, &replicas.node.env, dir, rate)) > 0 {
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
-            partition.open_log().inspect(|log| report(&partition, log));
+            if let Some(log) = partition.open_log() {
+                report(&partition, &log);
+            }
         }
     }
 }
@@ -172,7 +175,7 @@ fn scrub(
     dir: &LogDir,
     partition: &Arc<Partition>,
     pace: &dyn Pace,
-) -> Result<Scrubbed, ScrubError> {
+) -> Result<ScrubReport, ScrubError> {
     let scrub = |log: &log::Log| log.scrub(pace).inspect(|_| report(partition, log));
     if let Some(log) = partition.open_log() {
         return scrub(&log);
@@ -183,7 +186,7 @@ fn scrub(
     if resting.is_some_and(|resting| resting.bytes == 0)
         || dir.is_unused(&id.topic, id.topic_id.0, id.index)
     {
-        return Ok(Scrubbed::default());
+        return Ok(ScrubReport::default());
     }
 
     let log = partition.log()?;

@@ -29,11 +29,11 @@ use gateway::Result;
 use serde::{Deserialize, Serialize};
 
 use self::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
-use crate::driver::rpc::{Ask, Depth};
+use crate::driver::rpc::{Depth, QueueRequest};
 use crate::naming::{exchange_resource, topic_of};
 use crate::session::connection::HostConnection;
 
-/// The most queues in one answer, and how many are counted at a time.
+/// The most queues in one answer. It also bounds how many queues are counted concurrently.
 pub const LISTED_MAX: usize = 500;
 /// How long a list waits for the leader of a queue.
 const COUNT_WAIT: Duration = Duration::from_secs(3);
@@ -57,6 +57,7 @@ pub struct QueueView {
     pub depth: Option<Depth>,
 }
 
+/// Parses a virtual host's default queue type, and returns whether it is `quorum`.
 pub(crate) fn is_quorum(default_type: &str) -> Result<bool> {
     let is_known = ["classic", "quorum", "undefined"].contains(&default_type);
     gateway::Kind::Invalid.unless(is_known, "the default type of queues is classic or quorum")?;
@@ -67,10 +68,12 @@ pub(crate) fn type_name(is_quorum: bool) -> &'static str {
     if is_quorum { "quorum" } else { "classic" }
 }
 
-/// Lists leave out what the caller may not describe.
+/// The lists leave out the virtual hosts, exchanges, bindings and queues that the caller may not describe.
 impl AmqpAgent {
+    /// Opens a connection to a virtual host for an operator's request.
     pub(crate) fn operate(&self, host: &str) -> Result<HostConnection> {
-        self.clone().connect_as(host, true)
+        let is_operator = true;
+        self.clone().connect_as(host, is_operator)
     }
 
     pub(crate) fn sees_queue(&self, host: &str, name: &str) -> bool {
@@ -109,7 +112,7 @@ impl AmqpAgent {
         self.audit(
             "AddVirtualHost",
             host,
-            self.routing.grant(TopologyRequest::AddHost(host.into())).await,
+            self.routing.change_topology(TopologyRequest::AddHost(host.into())).await,
         )
     }
 
@@ -123,7 +126,7 @@ impl AmqpAgent {
         self.audit(
             "SetDefaultQueueType",
             &format!("{host}: {kind}"),
-            self.routing.grant(requested).await,
+            self.routing.change_topology(requested).await,
         )
     }
 
@@ -134,7 +137,7 @@ impl AmqpAgent {
         self.audit(
             "DeleteVirtualHost",
             host,
-            self.routing.grant(TopologyRequest::DeleteHost(host.into())).await,
+            self.routing.change_topology(TopologyRequest::DeleteHost(host.into())).await,
         )
     }
 
@@ -171,7 +174,8 @@ impl AmqpAgent {
         Ok(shown.map(|it| (&**it).into()).collect())
     }
 
-    /// So many queues whose names begin with a prefix. They follow a virtual host and a name.
+    /// Lists up to `count` queues whose names begin with `prefix`. `after` is the cursor: a virtual host and a queue name, which are
+    /// exclusive.
     pub async fn queues(
         &self,
         host: Option<&str>,
@@ -203,9 +207,11 @@ impl AmqpAgent {
         Ok(self.view(queue).await)
     }
 
+    /// Describes a queue. Its depth is `None` if its leaders do not answer within `COUNT_WAIT`.
     pub(crate) async fn view(&self, queue: Arc<Queue>) -> QueueView {
         let depth =
-            timeout(COUNT_WAIT, self.routing.depth(&queue, Ask::Count { is_use: false })).await;
+            timeout(COUNT_WAIT, self.routing.depth(&queue, QueueRequest::Count { is_use: false }))
+                .await;
         let declared = &queue.declared;
         QueueView {
             definition: declared.into(),
@@ -226,7 +232,9 @@ impl AmqpAgent {
     pub async fn delete_queue(&self, host: &str, name: &str) -> Result<i64> {
         let connection = self.operate(host)?;
         connection.queue(name, Action::Delete)?;
-        connection.delete_queue(name, false, false).await
+        let if_unused = false;
+        let if_empty = false;
+        connection.delete_queue(name, if_unused, if_empty).await
     }
 
     /// Deletes an exchange with its bindings.
@@ -236,18 +244,20 @@ impl AmqpAgent {
         connection.delete_exchange(name, false).await
     }
 
-    /// What has left the queue of a topic, if it has one. The gateway has checked the permission.
-    pub(crate) async fn done_letters(self, topic: Arc<TopicImage>) -> Result<Consumed> {
+    /// Returns the offsets that the queue on `topic` has finished with. They are empty if the topic has no queue. The gateway has already
+    /// checked the caller's permission.
+    pub(crate) async fn finished_offsets(self, topic: Arc<TopicImage>) -> Result<Consumed> {
         let mut consumed = Consumed::new();
         let queue = self.gateway().image().topology().queue_of(topic.id).cloned();
-        // A queue on the dead-letter topic of a group only reads it.
+        // A queue on the dead-letter topic of a consumer group only reads that topic, so its progress does not count.
         let queue = queue
             .filter(|it| it.owns_topic || self.topics_of_dead_letters().contains(&*topic.name));
 
-        // Without that topic, no queue has stored anything.
-        let Some(queue) = queue.filter(|_| self.gateway().topic(SHARE_STATE_TOPIC).is_ok()) else {
+        // Without the internal topic for the state of queues, no queue has stored any progress.
+        let Some(queue) = queue else { return Ok(consumed) };
+        if self.gateway().topic(SHARE_STATE_TOPIC).is_err() {
             return Ok(consumed);
-        };
+        }
 
         self.routing.open(&queue).await?;
         for partition in (0..).take(topic.partitions.len()) {
@@ -260,12 +270,14 @@ impl AmqpAgent {
     /// The topics of the queues that a dead-letter exchange leads to directly.
     #[must_use]
     pub fn topics_of_dead_letters(&self) -> BTreeSet<String> {
-        self.targets_of_letters(false)
+        self.dead_letter_targets(false)
     }
 
-    /// Applications delay and retry messages in queues that have a lifetime and a dead-letter exchange. `are_final` leaves those
-    /// out, and where they lead.
-    pub(crate) fn targets_of_letters(&self, are_final: bool) -> BTreeSet<String> {
+    /// Returns the topics of the queues that dead-letter exchanges route to directly, as far as the caller may describe them.
+    ///
+    /// Applications delay and retry messages in queues that have both a TTL and a dead-letter exchange. With `are_final`, such a queue
+    /// counts neither as a source of dead letters nor as a target.
+    pub(crate) fn dead_letter_targets(&self, are_final: bool) -> BTreeSet<String> {
         let is_step = |Queue { rules, .. }: &Queue| {
             are_final && rules.message_ttl_ms.is_some() && rules.dead_letter_exchange.is_some()
         };

@@ -27,7 +27,7 @@ use percent_encoding::percent_decode_str;
 use serde_json::{Value as Json, json};
 
 use self::request::{OUT_OF_RANGE, Request, done, ok};
-use crate::admin::parameters::Limited;
+use crate::admin::parameters::LimitScope;
 use crate::agent::AmqpAgent;
 
 /// What a server needs to serve this API alone.
@@ -46,6 +46,7 @@ fn routes() -> Vec<Route> {
     ["GET", "PUT", "POST", "DELETE"].map(route).into()
 }
 
+/// Converts an error to the status and the JSON that RabbitMQ would answer with.
 fn failure(Error { code, message, .. }: Error) -> Response {
     let (status, error) = match code {
         Code::LoginRequired | Code::LoginFailed | Code::Denied => {
@@ -61,6 +62,7 @@ fn failure(Error { code, message, .. }: Error) -> Response {
     json(status, &json!({ "error": error, "reason": message }))
 }
 
+/// Checks that the caller may use the management API, parses the path and the body, and serves the request.
 async fn answer(call: Call, body: Bytes) -> Result<Response> {
     if ![Action::Describe, Action::Alter].into_iter().any(|it| call.may(it, Resource::CLUSTER)) {
         call.require(Action::Describe, Resource::topic(MANAGEMENT))?;
@@ -89,6 +91,7 @@ async fn answer(call: Call, body: Bytes) -> Result<Response> {
 }
 
 impl Request {
+    /// Passes a request of RabbitMQ's management API to its handler, by the method and the segments of the path.
     #[rustfmt::skip]
     async fn serve(&self, method: &str, path: &[&str]) -> Result<Response> {
         match (method, path) {
@@ -126,8 +129,8 @@ impl Request {
             ("GET", [kind @ ("vhosts" | "users"), name, "topic-permissions"]) => self.show_topic_permissions(kind, name),
             (_, ["topic-permissions", rest @ ..]) => self.serve_topic_permissions(method, rest).await,
             (_, ["operator-policies", rest @ ..]) => self.serve_operator_policies(method, rest).await,
-            (_, ["vhost-limits", rest @ ..]) => self.serve_limits(method, Limited::Host, rest).await,
-            (_, ["user-limits", rest @ ..]) => self.serve_limits(method, Limited::User, rest).await,
+            (_, ["vhost-limits", rest @ ..]) => self.serve_limits(method, LimitScope::Host, rest).await,
+            (_, ["user-limits", rest @ ..]) => self.serve_limits(method, LimitScope::User, rest).await,
             (_, ["whoami" | "users" | "permissions", ..]) => self.serve_accounts(method, path).await,
             _ => self.serve_topology(method, path).await,
         }

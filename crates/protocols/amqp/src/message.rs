@@ -52,7 +52,7 @@ pub struct Message<'a> {
     pub body: &'a [u8],
     /// What else a publisher of AMQP 1.0 has sent. Only that protocol reads it.
     pub sections: Option<&'a [u8]>,
-    /// Consumers get it only then, in milliseconds since 1970.
+    /// When a delayed message becomes visible to consumers, in milliseconds since 1970.
     pub due_ms: Option<i64>,
     /// What JMS has beyond the properties.
     pub jms: Jms<'a>,
@@ -60,7 +60,7 @@ pub struct Message<'a> {
     pub deaths: usize,
     /// Encoded [`Properties`] with only the header `BCC`, which consumers do not get. It routes the dead letter.
     pub blind_keys: Option<&'a [u8]>,
-    /// Its `message-id` is the broker's, so the sections lack it.
+    /// The broker has derived the `message-id`, so `sections` lack it.
     pub has_derived_id: bool,
 }
 
@@ -69,7 +69,7 @@ pub struct Message<'a> {
 pub struct Jms<'a> {
     /// The messages of a group go to one consumer.
     pub group: Option<&'a str>,
-    /// The place in the group.
+    /// The message's sequence number in its group.
     pub sequence: Option<u32>,
     /// Milliseconds since 1970.
     pub created_ms: Option<u64>,
@@ -77,7 +77,7 @@ pub struct Jms<'a> {
 
 /// What a dispatcher needs to know of a record.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct DispatchInfo {
     pub priority: u8,
     pub expires_ms: Option<i64>,
     pub bytes: i64,
@@ -89,25 +89,26 @@ fn number<T: std::str::FromStr>(bytes: Option<&[u8]>) -> Option<T> {
     str::from_utf8(bytes?).ok()?.parse().ok()
 }
 
-impl Facts {
-    pub(crate) fn of(record: &Record<'_>) -> Facts {
-        let mut facts = Facts {
+impl DispatchInfo {
+    /// Reads what dispatching needs from a record: the size of its body, its expiry, its priority and the hash of its group.
+    pub(crate) fn of(record: &Record<'_>) -> DispatchInfo {
+        let mut info = DispatchInfo {
             bytes: record.value.map_or(0, <[u8]>::len).try_into().unwrap_or(0),
-            ..Facts::default()
+            ..DispatchInfo::default()
         };
         for (name, value) in
             record.headers.take(HEADERS_MAX).take_while(|it| it.0 != PROPERTIES.as_bytes())
         {
             if name == EXPIRES.as_bytes() {
-                facts.expires_ms = number(value);
+                info.expires_ms = number(value);
             } else if name == PRIORITY.as_bytes() {
-                facts.priority = number(value).unwrap_or(0);
+                info.priority = number(value).unwrap_or(0);
             } else if name == GROUP.as_bytes() {
                 let hash = value.map(|it| client::partition_for_key(it, 1 << 16));
-                facts.group = hash.and_then(|it| it.try_into().ok());
+                info.group = hash.and_then(|it| it.try_into().ok());
             }
         }
-        facts
+        info
     }
 }
 
@@ -131,7 +132,7 @@ impl<'a> Message<'a> {
         Properties::parse(&self.properties).unwrap_or_default()
     }
 
-    /// Gives it an id, unless its publisher has.
+    /// Sets the `message-id` to the result of `id`, unless the publisher has set one.
     pub(crate) fn named<'i>(self, id: impl FnOnce() -> Cow<'i, str>) -> Message<'a> {
         let properties = self.parsed();
         if properties.message_id.is_some_and(|it| !it.is_empty()) {
@@ -144,7 +145,7 @@ impl<'a> Message<'a> {
         Message { properties: properties.into(), has_derived_id: true, ..self }
     }
 
-    /// Adds it to a batch. `properties` are its own.
+    /// Appends the message to a batch as a record. `properties` are its parsed properties, and `more` has extra headers for the record.
     pub(crate) fn push(
         &self,
         batch: &mut BatchBuilder,
@@ -152,11 +153,13 @@ impl<'a> Message<'a> {
         properties: &Properties<'_>,
         more: &[(&str, String)],
     ) {
-        // RabbitMQ counts the lifetime from the end of a delay. JMS counts it from the sending.
-        let born =
-            self.due_ms.filter(|_| properties.header("x-delay").is_some()).map_or(now, Timestamp);
+        // RabbitMQ counts the TTL from the end of a delay. JMS counts it from the time of sending.
+        let ttl_start = match self.due_ms {
+            Some(due_ms) if properties.header("x-delay").is_some() => Timestamp(due_ms),
+            _ => now,
+        };
         let expires =
-            expiration_ms(properties).ok().flatten().map(|ms| born.plus_ms(ms).0.to_string());
+            expiration_ms(properties).ok().flatten().map(|ms| ttl_start.plus_ms(ms).0.to_string());
         let priority = properties.priority.filter(|it| *it > 0).map(|it| it.to_string());
         let due = self.due_ms.map(|it| it.to_string());
         let deaths = (self.deaths > 0).then(|| self.deaths.to_string());
@@ -239,9 +242,10 @@ impl<'a> Message<'a> {
             }
         }
 
-        let odd_key = record.key.filter(|_| short(record.key).is_none());
+        // The record has no valid AMQP properties, so they are derived from it.
+        let unusable_key = if short(record.key).is_none() { record.key } else { None };
         Message {
-            properties: foreign_properties(record, timestamp, odd_key).into(),
+            properties: foreign_properties(record, timestamp, unusable_key).into(),
             sections: None,
             blind_keys: None,
             ..message
@@ -249,7 +253,10 @@ impl<'a> Message<'a> {
     }
 }
 
-/// What does not fit a property becomes a header. A frame has to hold them all, so the last may be left out.
+/// Derives encoded AMQP properties from a record that another protocol has written. `odd_key` is a record key that cannot be a routing
+/// key.
+///
+/// A record header that fits no property becomes an AMQP header. One frame has to hold them all, so the last ones may be left out.
 fn foreign_properties(
     record: &Record<'_>,
     timestamp: Timestamp,
@@ -264,8 +271,8 @@ fn foreign_properties(
     let all = record.headers.take(HEADERS_MAX).enumerate();
 
     // A table has each name once. As in Kafka's clients, the last header of a name counts.
-    let last: HashMap<&[u8], usize> = all.clone().map(|(place, it)| (it.0, place)).collect();
-    let headers = all.filter(|(place, it)| last.get(it.0) == Some(place)).map(|it| it.1);
+    let last: HashMap<&[u8], usize> = all.clone().map(|(index, it)| (it.0, index)).collect();
+    let headers = all.filter(|(index, it)| last.get(it.0) == Some(index)).map(|it| it.1);
     for (name, value) in odd_key.map(|it| (&b"x-key"[..], Some(it))).into_iter().chain(headers) {
         let short = value.filter(|it| it.len() <= u8::MAX.into() && str::from_utf8(it).is_ok());
         let fits = table.table().encoded().len() + name.len() + value.map_or(0, <[u8]>::len)
@@ -302,11 +309,11 @@ pub fn check_selector(selector: &str) -> Result<()> {
 }
 
 /// A message, as a selector sees it.
-pub(crate) struct Selected<'a>(pub &'a Properties<'a>, pub Jms<'a>);
+pub(crate) struct SelectorInput<'a>(pub &'a Properties<'a>, pub Jms<'a>);
 
-impl Source for Selected<'_> {
+impl Source for SelectorInput<'_> {
     fn value(&self, name: &str) -> Option<Operand<'_>> {
-        let Selected(properties, jms) = self;
+        let SelectorInput(properties, jms) = self;
         let own = match name {
             "JMSXGroupID" | "amqp.group_id" => jms.group.map(|it| Operand::Text(it.into())),
             "JMSXGroupSeq" | "amqp.group_sequence" => {
@@ -321,7 +328,7 @@ impl Source for Selected<'_> {
     }
 }
 
-/// The names of JMS, and those that Qpid JMS turns them into.
+/// The value of a property or a header in a selector. It knows the names of JMS, and the names that Qpid JMS translates them to.
 fn property<'a>(properties: &Properties<'a>, name: &str) -> Option<Operand<'a>> {
     let bytes = match name {
         "JMSCorrelationID" | "amqp.correlation_id" => properties.correlation_id?,
@@ -384,7 +391,10 @@ mod tests {
                 let names: Vec<_> =
                     record.headers.map(|it| str::from_utf8(it.0).unwrap()).collect();
                 assert_eq!(names, [EXCHANGE, PRIORITY, PROPERTIES, "n"]);
-                assert_eq!((Facts::of(&record).priority, Facts::of(&record).expires_ms), (3, None));
+                assert_eq!(
+                    (DispatchInfo::of(&record).priority, DispatchInfo::of(&record).expires_ms),
+                    (3, None)
+                );
                 assert_eq!(
                     format!("{:?}", Message::of(&record, Timestamp(1), "q")),
                     format!("{sent:?}")
@@ -453,7 +463,9 @@ mod tests {
             ("n = '7' OR '7' = n OR on = 'true'", false),
         ] {
             assert_eq!(
-                Selector::parse(selector).unwrap().matches(&Selected(&message, Jms::default())),
+                Selector::parse(selector)
+                    .unwrap()
+                    .matches(&SelectorInput(&message, Jms::default())),
                 expected,
                 "{selector}"
             );

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use broker::Broker;
 use env::net::{Listener, Stream};
-use listeners::{Counts, Limits, Place, Tasks};
+use listeners::{ConnectionPermit, Counts, Limits, Tasks};
 use monitor::requests::CONNECTIONS;
 
 use crate::admission::admit;
 use crate::connection::Connection;
-use crate::connection::ended::Ended;
+use crate::connection::ended::CloseCause;
 use crate::fetch_sessions::FetchSessions;
 use crate::shared::Shared;
 
@@ -82,7 +82,7 @@ async fn serve(
     shared: Arc<Shared>,
     stream: Stream,
     peer: SocketAddr,
-    mut place: Place,
+    mut place: ConnectionPermit,
 ) {
     // Boxed, so that an idle connection does not keep the memory of a handshake.
     let serving = match Box::pin(admit(&shared, stream, peer)).await {
@@ -94,21 +94,23 @@ async fn serve(
     shared.share_sessions.disconnected(peer);
 
     match ended {
-        Ended::ByPeer | Ended::Outdated | Ended::Upgraded(_) => {}
-        Ended::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
-        Ended::BadLength(len) => {
+        CloseCause::ByPeer | CloseCause::Outdated | CloseCause::Upgraded(_) => {}
+        CloseCause::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
+        CloseCause::BadLength(len) => {
             broker::refusals::count("kafka", "socket.request.max.bytes");
             tracing::warn!(%peer, len, limit = "socket.request.max.bytes", "connection closed: invalid frame length");
         }
-        Ended::Malformed(what) => {
+        CloseCause::Malformed(what) => {
             tracing::warn!(%peer, what, "connection closed: invalid request");
         }
-        Ended::LoggedOut => {
+        CloseCause::LoggedOut => {
             tracing::debug!(%peer, "connection closed: the login or a right has ended");
         }
-        Ended::Idle => tracing::debug!(%peer, "connection closed: idle"),
-        Ended::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),
-        Ended::Stalled => tracing::info!(%peer, "connection closed: incomplete request"),
-        Ended::SlowReader => tracing::info!(%peer, "connection closed: does not read its answers"),
+        CloseCause::Idle => tracing::debug!(%peer, "connection closed: idle"),
+        CloseCause::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),
+        CloseCause::Stalled => tracing::info!(%peer, "connection closed: incomplete request"),
+        CloseCause::SlowReader => {
+            tracing::info!(%peer, "connection closed: does not read its answers")
+        }
     }
 }

@@ -4,15 +4,15 @@
 //! handler. A row takes what is denied out of the request, so the handler never sees it, and adds the refusals to
 //! the response. It also removes from lists what the client may not see. The rules are those of Kafka.
 //!
-//! Three handlers ask for more, because their request does not name all it is about: Fetch and ShareFetch continue
-//! a session, and DescribeTopicPartitions lists in pages.
+//! Three handlers check more themselves, because their request does not name all its resources: Fetch and ShareFetch continue a
+//! session, and DescribeTopicPartitions lists in pages.
 
 use uuid::Uuid;
 use wire::{Request, Str};
 
 use crate::rights::{Allowed, Rights};
 
-/// What an API needs.
+/// A row of the authorization table: the permission checks of one API.
 pub(crate) trait Row: Request {
     /// Checks the request, and takes out of it what is denied.
     fn screen(&mut self, may: &Rights) -> Verdict<Self::Response>;
@@ -35,7 +35,7 @@ macro_rules! rows {
     )+};
 }
 
-/// The request as a whole needs this. The response has one error code.
+/// Checks one permission for the whole request, whose response has a top-level error code.
 macro_rules! whole {
     ($allowed:expr) => {
         $crate::table::unless($allowed, |response: &mut Self::Response, code| {
@@ -44,7 +44,7 @@ macro_rules! whole {
     };
 }
 
-/// The request as a whole needs this. The response has an entry for each item, which `refusal` fills in.
+/// Checks one permission for the whole request, whose response has an entry for each item. `refusal` fills in those entries.
 macro_rules! all {
     ($allowed:expr, $items:expr => $list:ident, $refusal:expr) => {
         $crate::table::unless($allowed, |response: &mut Self::Response, code| {
@@ -53,7 +53,8 @@ macro_rules! all {
     };
 }
 
-/// Each item needs its own permission, and the handler runs with the rest. `after` is for the whole request.
+/// Checks a permission for each item, and lets the handler run with the allowed ones. `after` first checks one for the whole
+/// request.
 macro_rules! each {
     ($items:expr => $list:ident, $allowed:expr, $refusal:expr) => {
         $crate::table::sift(&mut $items, |response: &mut Self::Response| &mut response.$list, $allowed, $refusal)
@@ -67,18 +68,18 @@ macro_rules! each {
 /// With `from.number => to.number`, the error goes to each partition, along with the values in braces.
 macro_rules! refusal {
     (named $name:ident) => {
-        |item, entry, code| (entry.$name, entry.error_code) = ($crate::table::Own::own(item), code)
+        |item, entry, code| (entry.$name, entry.error_code) = ($crate::table::DetachedCopy::detached_copy(item), code)
     };
     ([$($field:ident $(= $source:ident)?),*]) => {
         |_item, entry, code| {
-            $(entry.$field = $crate::table::Own::own(&refusal!(@ _item $field $($source)?));)*
+            $(entry.$field = $crate::table::DetachedCopy::detached_copy(&refusal!(@ _item $field $($source)?));)*
             entry.error_code = code;
         }
     };
     ([$($field:ident $(= $source:ident)?),*], $from:ident $(.$asked:ident)? => $to:ident.$number:ident
      $({ $($extra:ident: $value:expr),+ })?) => {
         |item, entry, code| {
-            $(entry.$field = $crate::table::Own::own(&refusal!(@ item $field $($source)?));)*
+            $(entry.$field = $crate::table::DetachedCopy::detached_copy(&refusal!(@ item $field $($source)?));)*
             for asked in &item.$from {
                 let partition = $crate::table::add(&mut entry.$to);
                 (partition.$number, partition.error_code) = (asked$(.$asked)?.to_owned(), code);
@@ -118,7 +119,8 @@ fn take_denied<T, E: Default>(
     entries
 }
 
-/// See [`each`]. If no item is left, the handler does not run: an empty list may mean "all".
+/// Removes the denied items from a request, and adds their refusals to the response's `list`. This implements [`each`]. If no
+/// item is left, the handler does not run, because an empty list may mean "all".
 fn sift<T, R: Default + 'static, E: Clone + Default + Send + Sync + 'static>(
     items: &mut Vec<T>,
     list: fn(&mut R) -> &mut Vec<E>,
@@ -182,31 +184,31 @@ fn add<E: Default>(entries: &mut Vec<E>) -> &mut E {
     entries.push_mut(E::default())
 }
 
-/// A copy of a field that does not keep the request's frame in memory.
-trait Own<Copy = Self> {
-    fn own(&self) -> Copy;
+/// Copies a field of a request, so that the copy does not keep the request's frame in memory.
+trait DetachedCopy<Copy = Self> {
+    fn detached_copy(&self) -> Copy;
 }
 
-impl<T: From<Str>> Own<T> for Str {
-    fn own(&self) -> T {
+impl<T: From<Str>> DetachedCopy<T> for Str {
+    fn detached_copy(&self) -> T {
         self.detach().into()
     }
 }
 
-impl Own for Option<Str> {
-    fn own(&self) -> Self {
+impl DetachedCopy for Option<Str> {
+    fn detached_copy(&self) -> Self {
         self.as_ref().map(Str::detach)
     }
 }
 
-impl Own for Uuid {
-    fn own(&self) -> Uuid {
+impl DetachedCopy for Uuid {
+    fn detached_copy(&self) -> Uuid {
         *self
     }
 }
 
-impl Own for i8 {
-    fn own(&self) -> i8 {
+impl DetachedCopy for i8 {
+    fn detached_copy(&self) -> i8 {
         *self
     }
 }

@@ -80,7 +80,7 @@ impl NatsAgent {
                 drop(remote.ensure(ACTORS_TOPIC, remote.replicas.auto_create(ACTORS_TOPIC)).await?);
             }
             Mode::Timed { .. } => {}
-            // Rules about its subjects will open the topic to others.
+            // ACLs on the service's subjects will open the topic to others, so the caller must be able to write and read it.
             Mode::Bound(topic) => {
                 self.require_change(Action::Write, topic)?;
                 self.require(Action::Read, Resource::topic(topic))?;
@@ -106,9 +106,9 @@ impl NatsAgent {
             self.audit("DeleteService", pattern, router.declare(pattern, None).await)?;
         }
 
-        let shards =
-            image.topic(ACTORS_TOPIC).filter(|_| purges).map_or(0, |it| it.partitions.len());
-        for number in (0..).take(shards) {
+        let shards_to_purge =
+            if purges { image.topic(ACTORS_TOPIC).map_or(0, |it| it.partitions.len()) } else { 0 };
+        for number in (0..).take(shards_to_purge) {
             let purge = || async move {
                 let node = router
                     .leader_of(number)
@@ -180,7 +180,7 @@ impl NatsAgent {
         Ok(services.iter().map(describe).collect())
     }
 
-    /// Up to so many live actors of a service, the busiest first.
+    /// Up to `count` live actors of a service, the busiest first.
     pub async fn live_actors(&self, pattern: &str, count: usize) -> Result<Vec<LiveActor>> {
         self.require_for_cluster(Action::Describe)?;
         self.gateway()

@@ -1,8 +1,8 @@
 //! What this process counts of the messages on subjects.
 
-use crate::driver::shards::Hosted;
+use crate::driver::shards::HostedActors;
 use actors::Figures;
-use broker::activity::drops::{self, About};
+use broker::activity::drops::{self, DropDetails};
 use monitor::metrics::{Metric, Samples, Scrape, counter, gauge};
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicU64, AtomicUsize};
@@ -18,7 +18,7 @@ pub(crate) static SLOW_CONSUMERS: AtomicU64 = AtomicU64::new(0);
 
 static DROPPED: [AtomicU64; Dropped::ALL.len()] = [const { AtomicU64::new(0) }; Dropped::ALL.len()];
 
-/// Why a message did not reach its place.
+/// Why a message was not delivered or stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dropped {
     /// The publisher may not write the subject.
@@ -47,7 +47,7 @@ impl Dropped {
     pub(crate) fn count(self) {
         // The guard notes its own refusals.
         if self != Dropped::Denied {
-            drops::note("nats", Dropped::ALL[self as usize].1, 1, About::default());
+            drops::note("nats", Dropped::ALL[self as usize].1, 1, DropDetails::default());
         }
         DROPPED[self as usize].fetch_add(1, Relaxed);
     }
@@ -82,7 +82,7 @@ fn dropped(_: &Scrape, out: &mut Samples<'_>) {
 /// The figures of all services together, and the memory of what they have stored.
 fn total(scrape: &Scrape) -> (Figures, usize) {
     let mut total = (Figures::default(), 0);
-    scrape.look(|Hosted { shard, .. }| {
+    scrape.look(|HostedActors { shard, .. }| {
         total.0 = shard.figures().fold(total.0, |sum, it| sum + it.1);
         total.1 += shard.stored_bytes();
     });

@@ -24,7 +24,7 @@ const CALL_BYTES: usize = 4 << 10;
 
 pub(crate) type Response = hyper::Response<tonic::body::Body>;
 
-/// The messages of a request. Its memory counts until it is dropped, or asked for the next message.
+/// Reads the messages of a request. A message counts in the memory budget until this is dropped, or asked for the next message.
 pub(crate) struct Input {
     body: Incoming,
     buffer: BytesMut,
@@ -36,7 +36,7 @@ impl Input {
         Input { body, buffer: BytesMut::new(), grant }
     }
 
-    /// The next message. May be cancelled.
+    /// Reads the next message of the request. `None` at its end, or if it breaks off. This is cancel-safe.
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         self.grant.shrink(self.buffer.len());
         loop {
@@ -63,15 +63,16 @@ impl Input {
             }
 
             let frame = poll_fn(|context| Pin::new(&mut self.body).poll_frame(context));
-            let frame = match self.buffer.is_empty() {
-                true => frame.await,
-                false => env::clock::timeout(CALL_TIME_MAX, frame).await.flatten(),
+            let frame = if self.buffer.is_empty() {
+                frame.await
+            } else {
+                env::clock::timeout(CALL_TIME_MAX, frame).await.flatten()
             };
             let Some(Ok(Ok(data))) = frame.map(|it| it.map(hyper::body::Frame::into_data)) else {
                 return Ok(None);
             };
 
-            // Waiting would stall the other calls of the connection, which hold the memory.
+            // This fails and does not wait, because waiting would stall the other calls of the connection, which hold the memory.
             if !self.grant.try_hold_request(CALL_BYTES + self.buffer.len() + data.len()) {
                 let limit = "queued.max.request.bytes is used up, or the user has its share of it";
                 broker::refusals::note("rocketmq", &limit);
@@ -97,9 +98,9 @@ impl Input {
 }
 
 /// Writes messages that are encoded already.
-struct Encoded;
+struct PassthroughEncoder;
 
-impl Encoder for Encoded {
+impl Encoder for PassthroughEncoder {
     type Item = Vec<u8>;
     type Error = Status;
 
@@ -117,7 +118,7 @@ impl Encoder for Encoded {
 pub(crate) fn respond(
     messages: impl Stream<Item = Result<Vec<u8>, Status>> + Send + 'static,
 ) -> Response {
-    let body = EncodeBody::new_server(Encoded, messages, None, Default::default(), None);
+    let body = EncodeBody::new_server(PassthroughEncoder, messages, None, Default::default(), None);
     let mut response = Response::new(tonic::body::Body::new(body));
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response

@@ -16,7 +16,7 @@ use futures_util::FutureExt;
 use gateway::Gateway;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use listeners::{Backlog, Counts, Limits, Place, Tasks, Tls};
+use listeners::{Backlog, ConnectionPermit, Counts, Limits, Tasks, Tls};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
@@ -34,7 +34,8 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a connection is pinged and examined. An answer that stays unread for so long closes it.
 const PATROL_PERIOD: Duration = Duration::from_secs(30);
 
-/// A client tries its next address only when a connection fails.
+/// The reason for closing a connection on an isolated node. Closing matters, because a client tries its next address only when a
+/// connection fails.
 const ISOLATED: &str = "the node cannot reach a majority of the cluster";
 
 /// The RocketMQ front end of a node.
@@ -54,8 +55,9 @@ impl Server {
         gateway.part::<Driver>().checkers.lock().push(Arc::<Shared>::downgrade(&shared));
         let tasks = Tasks::default();
         let counts = Counts::new("rocketmq", move |_| Limits::of(&gateway.config()), None);
-        tasks.spawn_supervised(&shared.gateway.env().supervisor, sessions::keep(shared.clone()));
-        tasks.spawn_supervised(&shared.gateway.env().supervisor, guests::keep(shared.clone()));
+        tasks
+            .spawn_supervised(&shared.gateway.env().supervisor, sessions::maintain(shared.clone()));
+        tasks.spawn_supervised(&shared.gateway.env().supervisor, guests::maintain(shared.clone()));
         Server { shared, tasks, counts }
     }
 
@@ -63,7 +65,7 @@ impl Server {
     pub fn listen(&self, mut listener: Listener, tls: Tls) {
         let shared = self.shared.clone();
         let counts = self.counts.clone();
-        let serve = move |stream, peer: SocketAddr, place: Place| {
+        let serve = move |stream, peer: SocketAddr, place: ConnectionPermit| {
             serve(shared.clone(), stream, place, tls).map(move |ended| {
                 if let Err(error) = ended {
                     tracing::debug!(%peer, %error, "RocketMQ connection closed");
@@ -85,7 +87,12 @@ impl Server {
 }
 
 /// Makes the TLS handshake, and serves HTTP/2 until the connection ends or has to be closed.
-async fn serve(shared: Arc<Shared>, stream: Stream, place: Place, tls: Tls) -> io::Result<()> {
+async fn serve(
+    shared: Arc<Shared>,
+    stream: Stream,
+    place: ConnectionPermit,
+    tls: Tls,
+) -> io::Result<()> {
     if shared.gateway.is_isolated() {
         return Err(io::Error::other(ISOLATED));
     }

@@ -14,7 +14,7 @@ use bytes::{BufMut, Bytes};
 use hyper::HeaderMap;
 use hyper::body::{Body, Frame};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
-use listeners::Unsent;
+use listeners::UnsentBytes;
 
 use crate::grpc::Response;
 
@@ -25,7 +25,7 @@ const PIECE_BYTES: usize = 64 << 10;
 pub(crate) struct Progress(Arc<AtomicU64>);
 
 /// The bytes of an answer, until HTTP/2 has written the last of them.
-struct Written {
+struct AnswerBytes {
     bytes: Vec<u8>,
     /// Counts the answer as unsent.
     _progress: Progress,
@@ -38,7 +38,7 @@ struct Answer {
     progress: Progress,
 }
 
-impl AsRef<[u8]> for Written {
+impl AsRef<[u8]> for AnswerBytes {
     fn as_ref(&self) -> &[u8] {
         &self.bytes
     }
@@ -46,8 +46,8 @@ impl AsRef<[u8]> for Written {
 
 impl Progress {
     /// The connection's progress, if it has an unsent answer.
-    pub(crate) fn unsent(&self) -> Option<Unsent> {
-        (Arc::strong_count(&self.0) > 1).then(|| Unsent { own: 0, sent: self.0.load(Relaxed) })
+    pub(crate) fn unsent(&self) -> Option<UnsentBytes> {
+        (Arc::strong_count(&self.0) > 1).then(|| UnsentBytes { own: 0, sent: self.0.load(Relaxed) })
     }
 
     /// A successful response with these encoded messages. It keeps `period` until it is sent.
@@ -64,7 +64,7 @@ impl Progress {
             bytes.extend_from_slice(&message);
         }
 
-        let written = Written { bytes, _progress: self.clone(), _period: period };
+        let written = AnswerBytes { bytes, _progress: self.clone(), _period: period };
         let rest = Some(budget.deliveries().counted(Bytes::from_owner(written)));
         let mut response =
             Response::new(tonic::body::Body::new(Answer { rest, progress: self.clone() }));

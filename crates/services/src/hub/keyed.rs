@@ -10,13 +10,14 @@ use super::switch::{PRINCIPAL, Switch};
 use super::table::{Table, peer};
 use crate::limits::ACTORS;
 
-struct Surroundings<'a> {
+/// The hub's services and workers, as the shard of actors sees them.
+struct HubWorld<'a> {
     services: &'a Services,
     table: &'a Table,
 }
 
 impl Switch {
-    /// Returns false if the key is too long.
+    /// Passes a message of the connection `from` to its actor. Returns false if the actor's key is too long.
     pub(super) fn call_actor(
         &mut self,
         from: u64,
@@ -58,13 +59,14 @@ impl Switch {
         }
     }
 
+    /// Calls `change` with the shard, and returns all its effects. The hub stores nothing, so none waits for a commit.
     fn effects_of(&mut self, change: impl FnOnce(&mut Shard, &mut Turn<'_>)) -> Vec<Effect> {
         let mut turn = Turn {
             now_ms: self.now_ms(),
             wall_ms: self.clock.wall_ms(),
             term: 0,
             limits: ACTORS,
-            world: &Surroundings { services: &self.services, table: &self.table },
+            world: &HubWorld { services: &self.services, table: &self.table },
             effects: Effects::default(),
         };
         change(&mut self.shard, &mut turn);
@@ -73,7 +75,7 @@ impl Switch {
     }
 }
 
-impl World for Surroundings<'_> {
+impl World for HubWorld<'_> {
     fn service(&self, pattern: &str) -> Option<Keyed> {
         match self.services.get(pattern)? {
             Mode::Keyed(keyed) => Some(*keyed),

@@ -34,7 +34,7 @@ pub(super) struct Route {
 /// What a client says in its `CONNECT`.
 #[derive(Default, Deserialize)]
 #[serde(default)]
-pub(super) struct Abilities {
+pub(super) struct ClientCapabilities {
     pub verbose: bool,
     echo: Option<bool>,
     headers: bool,
@@ -43,7 +43,7 @@ pub(super) struct Abilities {
 
 struct Connection {
     outbox: Arc<Outbox>,
-    abilities: Abilities,
+    abilities: ClientCapabilities,
     sids: HashMap<Box<[u8]>, u64>,
 }
 
@@ -69,12 +69,13 @@ pub(super) fn hash(value: impl Hash) -> usize {
 impl Table {
     pub(super) fn join(&mut self, outbox: Arc<Outbox>) -> u64 {
         self.last_id += 1;
-        let new = Connection { outbox, abilities: Abilities::default(), sids: HashMap::new() };
+        let new =
+            Connection { outbox, abilities: ClientCapabilities::default(), sids: HashMap::new() };
         self.connections.insert(self.last_id, new);
         self.last_id
     }
 
-    pub(super) fn describe(&mut self, connection: u64, abilities: Abilities) {
+    pub(super) fn describe(&mut self, connection: u64, abilities: ClientCapabilities) {
         self.connections.entry(connection).and_modify(|it| it.abilities = abilities);
     }
 
@@ -89,7 +90,7 @@ impl Table {
         self.connections.is_empty()
     }
 
-    /// `None` if the connection uses this sid already. An error has the words of nats-server.
+    /// Adds a subscription. Returns `None` if the connection uses this sid already. An error has the words of nats-server.
     pub(super) fn subscribe(
         &mut self,
         connection: u64,
@@ -151,12 +152,13 @@ impl Table {
             .collect()
     }
 
-    /// Chooses a member. A plain counter would always choose the same one, if as many other messages lay between.
+    /// A number that chooses a member of a group. It is hashed, because a plain counter would always choose the same member if as many
+    /// other messages lay between.
     pub(super) fn next_turn(&self) -> usize {
         hash(self.choices.replace(self.choices.get() + 1))
     }
 
-    /// The members of all queue groups of a subject, from another one on each time.
+    /// The members of all queue groups of a subject. Each call begins with another member.
     pub(super) fn workers(&self, subject: &str) -> impl Iterator<Item = Route> {
         self.router.select(subject).members(None, None, self.next_turn()).copied()
     }
@@ -207,17 +209,20 @@ impl Table {
         }
     }
 
+    /// Writes a message to the connection of a subscription, and removes the subscription after its last message.
     pub(super) fn deliver(&mut self, route: Route, message: &Message<'_>) {
         let connection = self.connections.get(&route.connection);
-        let Some((connection, it)) = connection.zip(self.subscriptions.get_mut(&route.id)) else {
+        let Some((connection, subscription)) =
+            connection.zip(self.subscriptions.get_mut(&route.id))
+        else {
             return;
         };
 
         let headers = if connection.abilities.headers { message.headers } else { &[] };
         let message = Message { headers, ..*message };
-        connection.outbox.put(|out| codec::put_message(out, Some(&it.sid), &message));
-        it.delivered += 1;
-        if it.delivered >= it.delivered_max {
+        connection.outbox.put(|out| codec::put_message(out, Some(&subscription.sid), &message));
+        subscription.delivered += 1;
+        if subscription.delivered >= subscription.delivered_max {
             self.remove(route.id);
         }
     }

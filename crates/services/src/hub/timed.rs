@@ -50,9 +50,11 @@ impl Timers {
         now_ms: i64,
         table: &mut Table,
     ) -> bool {
-        let has_others = table.router.exactly(subject).plain().nth(1).is_some();
-        if let Some(timer) = self.timers.get(subject).filter(|_| has_others) {
-            subscriber.zip(timer.last.as_ref()).inspect(|it| table.deliver(it.0, &it.1.view()));
+        let has_other_subscribers = table.router.exactly(subject).plain().nth(1).is_some();
+        if has_other_subscribers && let Some(timer) = self.timers.get(subject) {
+            if let (Some(route), Some(last)) = (subscriber, &timer.last) {
+                table.deliver(route, &last.view());
+            }
             return true;
         }
 
@@ -72,6 +74,7 @@ impl Timers {
         self.schedule.first().map(|it| it.0).into_iter().chain(deadline_ms).min()
     }
 
+    /// Fails the ticks that have timed out, and calls a worker for each timer that is due.
     pub(super) fn tick(&mut self, now_ms: i64, services: &Services, table: &mut Table) {
         while let Some((&number, _)) =
             self.running.first_key_value().filter(|it| it.1.until_ms <= now_ms)
@@ -115,6 +118,7 @@ impl Timers {
         }
     }
 
+    /// Pushes a worker's answer to the tick `number` to the subscribers. It ignores an answer from any other connection.
     pub(super) fn answer(
         &mut self,
         from: u64,

@@ -28,7 +28,7 @@ pub(crate) enum UserVerb {
     /// List the users.
     List(Remote),
     /// Delete a user and its tokens, and end its connections. Its ACLs and quotas stay.
-    Delete(super::preview::Previewed<UserArgs>),
+    Delete(super::preview::WithDryRun<UserArgs>),
     /// Print the secret key with which a user's RocketMQ clients sign requests. This needs its password.
     #[command(mut_arg("password_stdin", |it| it.help("Read the user's password from standard input").long_help(None)))]
     Key(PasswordArgs),
@@ -193,10 +193,11 @@ pub(crate) struct SetQuotaArgs {
     pub(crate) remote: Remote,
 }
 
-/// So much in a second, or no limit.
+/// A quota per second. `None` removes the limit.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limit(pub(crate) Option<f64>);
 
+/// Parses a quota such as `10MB/s`, `50%`, `20` or `none`.
 fn limit(text: &str) -> Result<Limit, String> {
     let text = text.trim();
     if text.eq_ignore_ascii_case("none") {
@@ -228,6 +229,8 @@ fn action(text: &str) -> Result<Action, String> {
     Action::named(text.trim()).ok_or_else(|| format!("the actions are {}", names.join(", ")))
 }
 
+/// Parses the resource of an ACL, such as `orders`, `group:billing` or `mqtt:plant/#`. The resources of protocols and applications are
+/// topics with a prefix.
 fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
     if let Some(app) = text.strip_prefix("notify:") {
         return Ok((ResourceKind::Topic, format!("{APPS}{app}")));
@@ -236,12 +239,12 @@ fn resource(text: &str) -> Result<(ResourceKind, String), &'static str> {
         return Ok((ResourceKind::Topic, format!("{SCHEMAS}{subject}")));
     }
 
-    let (kind, name) = text
-        .split_once(':')
-        .filter(|_| {
-            ![broker::access::AMQP, NAMES, SUBJECTS, "@"].iter().any(|it| text.starts_with(it))
-        })
-        .unwrap_or(("topic", text));
+    let is_prefixed_topic =
+        [broker::access::AMQP, NAMES, SUBJECTS, "@"].iter().any(|it| text.starts_with(it));
+    let (kind, name) = match text.split_once(':') {
+        Some(parts) if !is_prefixed_topic => parts,
+        _ => ("topic", text),
+    };
 
     let kind = ResourceKind::named(kind).ok_or(
         "write a topic, group:NAME, transactional-id:NAME, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT",

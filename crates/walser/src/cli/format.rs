@@ -15,7 +15,7 @@ pub(crate) struct RecordFormat(Vec<Piece>);
 enum Piece {
     Text(String),
     Field(WriteField),
-    /// A field of the record as its schemas give it.
+    /// The key or the value, decoded with its schema if it has one.
     Readable(WriteField),
 }
 
@@ -67,12 +67,13 @@ impl FromStr for RecordFormat {
 }
 
 impl RecordFormat {
-    /// Writes one record. Sizes and hexadecimal digits are always those of the stored bytes.
+    /// Writes one record in this format. `readable` is the record with its key and value decoded. Sizes and hexadecimal digits are
+    /// always those of the stored bytes.
     pub(crate) fn write(
         &self,
         record: &ConsumedRecord,
         readable: &ConsumedRecord,
-        out: &mut crate::output::Untrusted<'_>,
+        out: &mut crate::output::EscapingWriter<'_>,
     ) -> io::Result<()> {
         self.0.iter().try_for_each(|piece| match piece {
             Piece::Text(text) => out.out.write_all(text.as_bytes()),

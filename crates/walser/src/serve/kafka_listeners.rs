@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use broker::Waiting;
+use broker::WaitingNode;
 use broker::config::{BrokerConfig, Listener, Source};
 use env::Env;
 use env::net::Listener as Socket;
@@ -27,12 +27,14 @@ pub(super) struct NodeListener {
 }
 
 impl KafkaListeners {
+    /// Binds a socket for each configured Kafka listener, and notes which one is for traffic between nodes.
     pub(super) async fn bind(env: &Env, config: &BrokerConfig) -> Result<Self, StartError> {
         let mut sockets = Vec::new();
         let mut addresses = Vec::new();
         for listener in &config.listeners {
             let failed = |error| cannot_listen(listener, &error);
-            let bound = listeners::bind::bind(env, &listener.host_and_port(), false).await;
+            let may_move_port = false;
+            let bound = listeners::bind::bind(env, &listener.host_and_port(), may_move_port).await;
             let (mut socket, _) = bound.map_err(failed)?;
             if has_default_host(config) {
                 socket = listeners::bind::on_both_loopbacks(env, socket).await;
@@ -62,7 +64,7 @@ impl KafkaListeners {
     }
 
     /// Answers other nodes until [`Self::close_node_listener`]. `None` if no listener is meant for them.
-    pub(super) fn open_node_listener(&mut self, waiting: &Waiting) -> Option<NodeListener> {
+    pub(super) fn open_node_listener(&mut self, waiting: &WaitingNode) -> Option<NodeListener> {
         let index = self.node_listener?;
         Some(NodeListener {
             index,

@@ -16,7 +16,7 @@ mod stomp;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use broker::Waiting;
+use broker::WaitingNode;
 use broker::config::BrokerConfig;
 use env::Env;
 use gateway::Gateway;
@@ -41,7 +41,7 @@ const LIST: &[Row] = &[
     Row { entry: notify::ENTRY, attach_rank: 6 },
 ];
 
-/// The rank of a protocol that attaches nothing, or that needs no particular place.
+/// The rank of a protocol that attaches nothing, or for which the order does not matter.
 const LAST: u8 = u8::MAX;
 
 struct Row {
@@ -57,10 +57,10 @@ pub(super) fn entries() -> impl Iterator<Item = &'static Entry> {
 
 /// The adapters of this build, in the order of the list. Each method runs one step for all of them.
 pub(super) struct Protocols {
-    built: Vec<Built>,
+    built: Vec<BuiltAdapter>,
 }
 
-struct Built {
+struct BuiltAdapter {
     adapter: Box<dyn Adapter>,
     attach_rank: u8,
 }
@@ -70,7 +70,7 @@ impl Protocols {
         let mut built = Vec::new();
         for row in LIST {
             if let Some(new_adapter) = row.entry.adapter {
-                built.push(Built { adapter: new_adapter(), attach_rank: row.attach_rank });
+                built.push(BuiltAdapter { adapter: new_adapter(), attach_rank: row.attach_rank });
             }
         }
         Protocols { built }
@@ -82,14 +82,14 @@ impl Protocols {
         config: &BrokerConfig,
     ) -> Result<Addresses, StartError> {
         let mut binder = Binder { env, config, addresses: Addresses::default() };
-        for Built { adapter, .. } in &mut self.built {
+        for BuiltAdapter { adapter, .. } in &mut self.built {
             adapter.bind(&mut binder).await?;
         }
         Ok(binder.addresses)
     }
 
     /// Answers clients while the node waits for its cluster, until the future is dropped.
-    pub(super) async fn serve_waiting(&mut self, waiting: &Waiting) -> Infallible {
+    pub(super) async fn serve_waiting(&mut self, waiting: &WaitingNode) -> Infallible {
         let serving = self.built.iter_mut().filter_map(|it| it.adapter.serve_waiting(waiting));
         run_all(serving.collect()).await
     }
@@ -98,7 +98,7 @@ impl Protocols {
     pub(super) fn attach(&mut self, gateway: &Gateway, plain: &Env) {
         let mut ranked = Vec::from_iter(&mut self.built);
         ranked.sort_by_key(|it| it.attach_rank);
-        for Built { adapter, .. } in ranked {
+        for BuiltAdapter { adapter, .. } in ranked {
             adapter.attach(gateway, plain);
         }
     }
@@ -111,13 +111,13 @@ impl Protocols {
             #[cfg(feature = "http")]
             additions: self.additions(),
         };
-        for Built { adapter, .. } in &mut self.built {
+        for BuiltAdapter { adapter, .. } in &mut self.built {
             adapter.serve(&node);
         }
     }
 
     pub(super) async fn stop(&mut self, phase: StopPhase, gateway: &Gateway) {
-        for Built { adapter, .. } in &mut self.built {
+        for BuiltAdapter { adapter, .. } in &mut self.built {
             adapter.stop(phase, gateway).await;
         }
     }
@@ -126,7 +126,7 @@ impl Protocols {
     #[cfg(feature = "http")]
     fn additions(&self) -> ::http::routes::Additions {
         let mut additions = ::http::routes::Additions::default();
-        for Built { adapter, .. } in &self.built {
+        for BuiltAdapter { adapter, .. } in &self.built {
             adapter.add_routes(&mut additions);
         }
         additions

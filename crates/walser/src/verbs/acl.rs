@@ -22,21 +22,29 @@ use crate::output::Rows;
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: AclVerb) -> Result<(), Failure> {
     match verb {
-        AclVerb::Allow(args) => add(&args, true).await,
-        AclVerb::Deny(args) => add(&args, false).await,
+        AclVerb::Allow(args) => {
+            let allows = true;
+            add(&args, allows).await
+        }
+        AclVerb::Deny(args) => {
+            let allows = false;
+            add(&args, allows).await
+        }
         AclVerb::Remove(args) => remove(&args).await,
         AclVerb::List(args) => list(&args).await,
         AclVerb::Test(args) => test(&args).await,
     }
 }
 
+/// Creates an ACL for each resource and each action that applies to it, and prints them. They allow the actions if `allows` is true, and
+/// deny them otherwise.
 async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
     let actions = actions(args);
     let mut acls = Vec::new();
     for (kind, name, is_prefix) in patterns(args)? {
         let name = name.as_str();
-        if let Some((kind, name, is_prefix)) =
-            purge_pattern(kind, name, is_prefix).filter(|_| args.no_purge)
+        if args.no_purge
+            && let Some((kind, name, is_prefix)) = purge_pattern(kind, name, is_prefix)
         {
             let principal = principal_of(&args.of.name);
             let host = args.host.as_deref().unwrap_or(WILDCARD).to_owned();
@@ -84,7 +92,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
     print(&acls, &args.of.remote, "added\n")
 }
 
-/// The pattern of a rule about purging the queues of some topics.
+/// Converts the pattern of some topics to the resource pattern that controls purging their queues. `None` for other resources.
 fn purge_pattern(
     kind: ResourceKind,
     name: &str,
@@ -95,16 +103,20 @@ fn purge_pattern(
         .then(|| (kind, format!("{}{name}", broker::access::PURGES), is_prefix))
 }
 
+/// Deletes the user's ACLs that match the arguments, and prints them. Without an action or a resource, all match.
 async fn remove(args: &RuleArgs) -> Result<(), Failure> {
     let actions = actions(args);
     let mut patterns = patterns(args)?;
     if args.no_purge {
-        let purges =
-            Vec::from_iter(patterns.iter().filter_map(|it| purge_pattern(it.0, &it.1, it.2)));
+        let purges = Vec::from_iter(
+            patterns
+                .iter()
+                .filter_map(|(kind, name, is_prefix)| purge_pattern(*kind, name, *is_prefix)),
+        );
         if purges.is_empty() {
             return Err(Failure::usage("--no-purge needs --queue or --topic"));
         }
-        // Without an action, the user keeps its other rules.
+        // Without an action, only the ACLs about purging are removed.
         patterns.retain(|_| !actions.is_empty());
         patterns.extend(purges);
     }
@@ -124,7 +136,7 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
         return Err(Failure::not_found("there is no such rule; 'walser acl list' shows the rules"));
     }
 
-    // Taking a user's rules away must not give it the rights that all users have.
+    // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all users have.
     if patterns.is_empty() && everybody_has_rights {
         let denials = acls.extract_if(.., |acl| !acl.allows).map(|acl| acl.to_string()).collect();
         super::waiting::warn(
@@ -147,13 +159,14 @@ async fn list(args: &ListAclsArgs) -> Result<(), Failure> {
     print(&acls, &args.remote, "")
 }
 
-/// Decides with the broker's own code, from its rules and settings.
+/// Prints whether a user may perform an action, and fails with `Denied` if not. It fetches the cluster's ACLs and settings, and runs the
+/// broker's own authorizer on them.
 async fn test(args: &TestAclArgs) -> Result<(), Failure> {
     let cluster = connect(&args.of.remote).await?;
     let admin = Admin::new(&cluster);
     let mut config = BrokerConfig::default().security;
     let mut acls = Acls::default();
-    let mut rules = Settings::new();
+    let mut mqtt_settings = Settings::new();
     match admin.acls().await {
         Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {}
         found => {
@@ -168,7 +181,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
             for (name, value) in
                 ["mqtt.rules", "mqtt.topic"].into_iter().filter_map(|it| Some((it, value(it)?)))
             {
-                rules
+                mqtt_settings
                     .set(name, value, Source::DynamicBroker)
                     .map_err(|error| Failure::settings(&[error]))?;
             }
@@ -203,7 +216,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
     let principal = principal_of(&args.of.name);
     let decision = match resource.names() {
         Some(name) => {
-            let mqtt = BrokerConfig::from_settings(rules)
+            let mqtt = BrokerConfig::from_settings(mqtt_settings)
                 .map_err(|errors| Failure::settings(&errors))?
                 .mqtt;
             let who = (&*principal, address, &*args.client_id);
@@ -211,7 +224,7 @@ async fn test(args: &TestAclArgs) -> Result<(), Failure> {
         }
         None if let Some(subject) = resource.subjects() => {
             #[cfg(feature = "nats")]
-            let topic = super::service::topic_of(&args.of.remote, subject).await?;
+            let topic = super::protocols::nats::topic_of(&args.of.remote, subject).await?;
             #[cfg(not(feature = "nats"))]
             let topic = String::new();
             Decision::of_subjects(
@@ -282,7 +295,8 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
     let cluster = args.cluster.then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
     let patterns = topics.chain(groups).chain(ids).chain(cluster).map(|(kind, text)| {
         // In a regular expression, stars and commas are ordinary.
-        match text.split_once('*').filter(|_| !text.starts_with(AMQP)) {
+        let around_star = if text.starts_with(AMQP) { None } else { text.split_once('*') };
+        match around_star {
             None | Some(("", "")) => Ok((kind, text.to_owned(), false)),
             Some((prefix, "")) => Ok((kind, prefix.to_owned(), true)),
             Some(_) => Err(Failure::usage(format!(
@@ -291,9 +305,12 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
         }
     });
 
-    let names = args.mqtt.iter().map(|it| match it.ends_with('*') {
-        true => Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #"))),
-        false => Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false)),
+    let names = args.mqtt.iter().map(|it| {
+        if it.ends_with('*') {
+            Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #")))
+        } else {
+            Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false))
+        }
     });
     let routed = of_queues(args);
     let subjects =
@@ -306,6 +323,7 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
     patterns.chain(names).chain(subjects).chain(owned).chain(routed).collect()
 }
 
+/// Prints ACLs as JSON, or as a table below `title`.
 fn print(acls: &[Acl], remote: &Remote, title: &str) -> Result<(), Failure> {
     let mut rows = Rows::new(&["effect", "principal", "action", "kind", "name", "host"]);
     for acl in acls {
@@ -319,6 +337,7 @@ fn print(acls: &[Acl], remote: &Remote, title: &str) -> Result<(), Failure> {
     report(remote, &rows.json(), &format!("{title}{}", rows.table()))
 }
 
+/// Converts a client error, and explains the case of a broker without authentication.
 fn advise(error: ClientError) -> Failure {
     match error.code() {
         Some(ErrorCode::SecurityDisabled) => Failure::failed(
@@ -328,7 +347,7 @@ fn advise(error: ClientError) -> Failure {
     }
 }
 
-/// The resources of the queues and the exchanges of a rule.
+/// The resource patterns for `--queue` and `--exchange`. Refuses a prefix that would also cover other topics.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failure>> {
     use amqp::naming::{exchange_resource, topic_of};
@@ -351,6 +370,7 @@ fn of_queues(args: &RuleArgs) -> Vec<Result<(ResourceKind, String, bool), Failur
     args.queue.iter().chain(&args.exchange).map(lacks).collect()
 }
 
+/// Whether `acl` is an AMQP permission pattern of the virtual host `host`.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 fn is_pattern_in(host: &str, acl: &Acl) -> bool {
     acl.amqp().is_some_and(|it| it.0 == amqp::naming::escaped_host(host))

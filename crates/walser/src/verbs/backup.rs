@@ -5,7 +5,7 @@ mod place;
 mod showing;
 mod topics;
 
-use backup::{Backup, BackupError, Keep, Options, Progress};
+use backup::{Backup, BackupError, BackupRetention, Options, Progress};
 use broker::bucket::Bucket;
 use env::Env;
 use serde_json::json;
@@ -13,7 +13,7 @@ use serde_json::json;
 #[cfg(feature = "export")]
 pub(super) use self::place::is_url;
 pub(super) use self::place::open;
-use self::place::{choose, password, require_none, selection, time};
+use self::place::{choose, fail_on_problems, password, selection, time};
 pub(super) use self::showing::warn_of_waits;
 use self::showing::with_progress;
 use crate::cli::OutputFormat;
@@ -33,6 +33,7 @@ const COLUMNS: &[&str] = &[
     "topics",
 ];
 
+/// Opens the bucket and runs a `walser backup` command on a runtime of its own. Meanwhile prints warnings about requests that are retried.
 pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
     let place = match verb {
         BackupVerb::Create(args) => &args.place,
@@ -66,17 +67,18 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
     })
 }
 
-fn push(rows: &mut Rows, it: &Backup) {
+/// Adds a row with the [`COLUMNS`] of one backup.
+fn push(rows: &mut Rows, backup: &Backup) {
     rows.push([
-        json!(it.id),
-        time(Some(it.began_ms)),
-        json!(it.cluster_id),
-        json!(it.partitions.len()),
-        json!(it.bytes()),
-        json!(it.new_bytes),
-        json!(it.is_encrypted()),
-        json!(it.lacks().is_empty()),
-        json!(it.selection.to_string()),
+        json!(backup.id),
+        time(Some(backup.began_ms)),
+        json!(backup.cluster_id),
+        json!(backup.partitions.len()),
+        json!(backup.bytes()),
+        json!(backup.new_bytes),
+        json!(backup.is_encrypted()),
+        json!(backup.lacks().is_empty()),
+        json!(backup.selection.to_string()),
     ]);
 }
 
@@ -87,6 +89,7 @@ fn report(format: OutputFormat, backup: &Backup, text: &str) -> Result<(), Failu
     Ok(output::report(format, &rows.json()[0], text)?)
 }
 
+/// Makes a backup of the selected topics and prints its summary. Fails afterwards if the backup is incomplete.
 async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     let topics = if args.topics.iter().any(|it| it == "*") { &[][..] } else { &args.topics };
     let options = Options {
@@ -111,7 +114,7 @@ async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Resu
         size(backup.new_bytes)
     );
     let reported = report(args.remote.output, &backup, &text);
-    require_none(&backup.lacks(), "the backup is incomplete; the next one goes on from here")
+    fail_on_problems(&backup.lacks(), "the backup is incomplete; the next one goes on from here")
         .and(reported)
 }
 
@@ -128,6 +131,7 @@ async fn list(args: &ListArgs, bucket: &Bucket) -> Result<(), Failure> {
     Failure::all(failures)
 }
 
+/// Checks the metadata and every partition of one backup. Fails with a line for each part that is missing or damaged.
 async fn verify(args: &ChosenArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
     let backup = choose(bucket, args.id.as_deref()).await?;
     match backup.image(password().as_deref()) {
@@ -141,7 +145,7 @@ async fn verify(args: &ChosenArgs, bucket: &Bucket, progress: &Progress) -> Resu
     let checking = async {
         for saved in &backup.partitions {
             if let Err(error) = backup::verify(bucket, saved, progress).await {
-                place::require_answers(bucket, &error).await?;
+                place::require_bucket_answers(bucket, &error).await?;
                 lacks.push(error.to_string());
             }
         }
@@ -159,8 +163,9 @@ async fn verify(args: &ChosenArgs, bucket: &Bucket, progress: &Progress) -> Resu
     report(args.list.output, &backup, &text)
 }
 
+/// Deletes the backups that no `--keep-...` option retains, and the objects that only they use.
 async fn prune(args: &PruneArgs, bucket: &Bucket, progress: &Progress) -> Result<(), Failure> {
-    let keep = Keep {
+    let keep = BackupRetention {
         last: args.keep_last,
         daily: args.keep_daily,
         weekly: args.keep_weekly,
@@ -191,7 +196,7 @@ async fn prune(args: &PruneArgs, bucket: &Bucket, progress: &Progress) -> Result
         &json!({ "backups": rows.json(), "objects": pruned.objects, "dry_run": args.dry_run }),
         &text,
     )?;
-    require_none(
+    fail_on_problems(
         &pruned.problems,
         "a kept backup is damaged; 'walser backup verify --id ID' checks one",
     )

@@ -17,14 +17,15 @@ use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 /// The shortest time between two looks at the moves.
-const LOOK_EVERY: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 /// How long the command waits while nothing can move, or no node answers.
-const PATIENCE: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Moves that the table lists.
 const LISTED_MAX: usize = 50;
 
+/// Sends a command to the cluster's balancer.
 pub(super) async fn steer_balancer(
     remote: &Remote,
     command: BalanceCommand,
@@ -32,6 +33,8 @@ pub(super) async fn steer_balancer(
     Node::reach(remote).await?.ask(&Question::Balance(command)).await
 }
 
+/// Asks the first of `addresses` that answers for the balancer's state. With `as_if_asked`, the plan is the one that a rebalance would
+/// have.
 async fn overview(
     remote: &Remote,
     addresses: &str,
@@ -40,7 +43,7 @@ async fn overview(
     Node::reach_among(remote, addresses).await?.ask(&Question::Overview { as_if_asked }).await
 }
 
-/// The addresses of all nodes but `without`. Fails if the cluster has no such node.
+/// The addresses of all nodes but `without`, separated by commas, live nodes first. Fails if the cluster has no node `without`.
 pub(super) async fn addresses(admin: &Admin, without: Option<i32>) -> Result<String, Failure> {
     let mut nodes = admin.nodes().await?.brokers;
     if let Some(node) = without.filter(|node| nodes.iter().all(|(broker, _)| broker.id != *node)) {
@@ -53,7 +56,8 @@ pub(super) async fn addresses(admin: &Admin, without: Option<i32>) -> Result<Str
     Ok(Vec::from_iter(others.map(|(broker, _)| broker.address())).join(","))
 }
 
-/// Shows the progress of the moves until `is_done`. They go on whatever happens to this command.
+/// Polls the balancer and shows the progress of its replica moves, until `is_done` accepts the overview. Fails if the moves are blocked,
+/// or no node answers, for [`STALL_TIMEOUT`]. The moves continue whatever happens to this command.
 pub(super) async fn follow(
     remote: &Remote,
     addresses: &str,
@@ -65,12 +69,13 @@ pub(super) async fn follow(
         ProgressBar::with_draw_target(Some(1), ProgressDrawTarget::stderr()).with_style(style);
     let clock = env::Env::system().clock;
 
-    let mut patience = Deadline::after(PATIENCE);
-    let mut most = 1;
-    let mut told = None;
+    let mut stall_deadline = Deadline::after(STALL_TIMEOUT);
+    let mut work_total = 1;
+    let mut last_warning = None;
     loop {
         let begun = clock.monotonic();
-        let obstacle = match overview(remote, addresses, false).await {
+        let plans_rebalance = false;
+        let obstacle = match overview(remote, addresses, plans_rebalance).await {
             Ok(overview) if is_done(&overview).await => {
                 bar.finish_and_clear();
                 return Ok(overview);
@@ -78,23 +83,27 @@ pub(super) async fn follow(
             Ok(Overview {
                 running_count, planned_count, bytes_left, obstacle, running, ..
             }) => {
-                // Empty partitions take time too.
+                // Each move counts as 64 KiB more, because empty partitions take time too.
                 let left = bytes_left + (((running_count + planned_count) as u64) << 16);
-                let is_moving = !running.is_empty() && bar.position() != most.max(left) - left;
-                most = most.max(left);
-                bar.set_length(most);
-                bar.set_position(most - left);
+                let is_moving =
+                    !running.is_empty() && bar.position() != work_total.max(left) - left;
+                work_total = work_total.max(left);
+                bar.set_length(work_total);
+                bar.set_position(work_total - left);
                 bar.set_message(format!(
                     "{} partitions and {} left",
                     running_count + planned_count,
                     output::size(bytes_left)
                 ));
-                if let Some(text) = obstacle.as_ref().filter(|_| obstacle != told) {
+                if let Some(text) = &obstacle
+                    && obstacle != last_warning
+                {
                     bar.suspend(|| eprintln!("warning: {text}"));
                 }
 
-                told.clone_from(&obstacle);
-                obstacle.filter(|_| !is_moving).map(|it| {
+                last_warning.clone_from(&obstacle);
+                let blocker = if is_moving { None } else { obstacle };
+                blocker.map(|it| {
                     Failure::failed(format!("{it} The cluster goes on by itself once it can."))
                 })
             }
@@ -102,21 +111,23 @@ pub(super) async fn follow(
         };
 
         match obstacle {
-            Some(failure) if patience.has_passed() => return Err(failure),
+            Some(failure) if stall_deadline.has_passed() => return Err(failure),
             Some(_) => {}
-            None => patience = Deadline::after(PATIENCE),
+            None => stall_deadline = Deadline::after(STALL_TIMEOUT),
         }
-        env::clock::sleep(LOOK_EVERY.max(clock.monotonic().saturating_sub(begun) * 4)).await;
+        env::clock::sleep(POLL_INTERVAL.max(clock.monotonic().saturating_sub(begun) * 4)).await;
     }
 }
 
+/// Drains a node or ends its drain, as `service` says, and prints the node's new state.
 pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failure> {
     let remote = &args.remote;
     let node = args.node;
     addresses(&Admin::new(&connect(remote).await?), Some(node)).await?;
     steer_balancer(remote, BalanceCommand::Serve(NodeId(node), service)).await?;
 
-    let nodes = overview(remote, &remote.bootstrap_server, false).await?.nodes;
+    let plans_rebalance = false;
+    let nodes = overview(remote, &remote.bootstrap_server, plans_rebalance).await?.nodes;
     let (leaders, is_alive) = nodes
         .iter()
         .find(|it| it.node.0 == node)
@@ -144,6 +155,8 @@ pub(super) async fn serve(args: &NodeArgs, service: Service) -> Result<(), Failu
     }?)
 }
 
+/// Starts a rebalance, pauses or resumes the balancer, or only plans, and prints the balancer's state. Waits for a rebalance that it has
+/// started, unless `--no-wait` is given.
 pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     let remote = &args.remote;
     if args.pause || args.resume {
@@ -155,12 +168,14 @@ pub(super) async fn rebalance(args: &RebalanceArgs) -> Result<(), Failure> {
     let overview = if args.dry_run || args.pause || args.resume || args.no_wait {
         overview(remote, &remote.bootstrap_server, args.dry_run).await?
     } else {
-        // The node that took the command knows of it.
+        // Asks the same node as before, because it already knows of the command.
         follow(remote, &remote.bootstrap_server, async |it| !it.is_evening).await?
     };
     Ok(print(&overview, remote.output)?)
 }
 
+/// Waits until every partition of the topic has `factor` replicas and none is moving, or the topic is deleted. Returns at once with
+/// `--no-wait`.
 pub(super) async fn await_factor(
     admin: &Admin,
     args: &AlterTopicArgs,
@@ -183,6 +198,7 @@ pub(super) async fn await_factor(
     Ok(())
 }
 
+/// Prints the balancer's state: a table of the nodes, and one of the running and planned replica moves.
 fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
     let mut nodes = Rows::new(&[
         "node",
@@ -245,18 +261,18 @@ fn print(overview: &Overview, format: OutputFormat) -> std::io::Result<()> {
     }
 
     let mut text = nodes.table();
-    text += &match moves.is_empty() {
-        true => "\nnothing to move\n".to_owned(),
-        false => format!(
+    text += &if moves.is_empty() {
+        "\nnothing to move\n".to_owned()
+    } else {
+        format!(
             "\n{}\n{running_count} moves under way, {planned_count} to follow, {} to copy\n",
             moves.table(),
             output::size(*bytes_left)
-        ),
+        )
     };
     text.extend(obstacle.iter().map(|obstacle| format!("warning: {obstacle}\n")));
-    text.extend(
-        (!is_enabled)
-            .then_some("balance.enable is false, so replicas move only when a person asks\n"),
-    );
+    if !is_enabled {
+        text += "balance.enable is false, so replicas move only when a person asks\n";
+    }
     output::print(&text)
 }

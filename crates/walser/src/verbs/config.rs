@@ -23,7 +23,7 @@ const BROKER: i8 = 4;
 /// The source of a value that nothing set.
 const DEFAULT: i8 = 5;
 
-/// The topic settings that say together what an acknowledgement means.
+/// The topic settings that together decide what an acknowledgement guarantees.
 const ACKNOWLEDGING: [&str; 3] = ["durability", "flush.messages", "flush.ms"];
 
 #[env::boxed(?Send)]
@@ -35,6 +35,7 @@ pub(crate) async fn run(verb: ConfigVerb) -> Result<(), Failure> {
     }
 }
 
+/// Prints the current settings of the resource that `args` name. Without a resource, prints all known settings with their defaults.
 async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
     let Some((kind, name)) = resource(&args.resource) else {
         let mut rows = Rows::new(&["setting", "scope", "type", "default", "change"]);
@@ -63,13 +64,14 @@ async fn list(args: &ListKeysArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// Prints the documentation of a setting, and its value on the running broker or on the given topic or broker.
 async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
     let rows = config::rows(&args.key).map_err(|error| Failure::not_found(error.to_string()))?;
     let mut acknowledged = None;
     let mut in_force = None;
     let live = match resource(&args.resource) {
         None => {
-            in_force = Some(InForce::ask(args, &rows).await);
+            in_force = Some(LiveValues::ask(args, &rows).await);
             None
         }
         Some((kind, name)) => {
@@ -97,7 +99,7 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
                 }
             }
 
-            if let Some(InForce::Known { values, .. }) = &in_force {
+            if let Some(LiveValues::Known { values, .. }) = &in_force {
                 for (document, found) in documents.iter_mut().zip(values) {
                     document["value"] = json!(found.value);
                     document["from"] = json!(found.from);
@@ -117,77 +119,83 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
     }
 }
 
-/// The value that a running broker has for a setting, if there is a broker.
-enum InForce {
+/// What a running broker reports for the setting that is being explained.
+enum LiveValues {
     /// One value for each row that is explained.
-    Known { broker: String, values: Vec<Found> },
-    /// Why there is none.
+    Known { broker: String, values: Vec<LiveValue> },
+    /// No broker has answered, for this reason.
     Unknown(String),
 }
 
 /// A value and where it comes from.
-struct Found {
+struct LiveValue {
     value: Option<String>,
     from: String,
 }
 
-impl InForce {
-    async fn ask(args: &ExplainArgs, rows: &[&'static ConfigKey]) -> InForce {
-        match InForce::try_ask(args, rows).await {
+impl LiveValues {
+    async fn ask(args: &ExplainArgs, rows: &[&'static ConfigKey]) -> LiveValues {
+        match LiveValues::try_ask(args, rows).await {
             Ok(known) => known,
             Err(failure) if failure.meaning == ExitMeaning::Unreachable => {
-                InForce::Unknown(format!(
+                LiveValues::Unknown(format!(
                     "no broker answers at {}, which would say what is in force",
                     args.remote.bootstrap_server
                 ))
             }
-            Err(failure) => InForce::Unknown(failure.lines.join("; ")),
+            Err(failure) => LiveValues::Unknown(failure.lines.join("; ")),
         }
     }
 
-    async fn try_ask(args: &ExplainArgs, rows: &[&'static ConfigKey]) -> Result<InForce, Failure> {
+    /// Asks the cluster's first broker for its current values of the settings in `rows`.
+    async fn try_ask(
+        args: &ExplainArgs,
+        rows: &[&'static ConfigKey],
+    ) -> Result<LiveValues, Failure> {
         let cluster = connect(&args.remote).await?;
         let info = cluster.info();
         let node =
             info.brokers.first().ok_or_else(|| Failure::failed("the cluster has no broker"))?;
         let found = ask(&cluster, BROKER, &[&node.id.to_string()], None).await?;
         let entries: Vec<_> = found.into_iter().flat_map(|(_, entries)| entries).collect();
-        Ok(InForce::Known {
+        Ok(LiveValues::Known {
             broker: format!("broker {} at {}:{}", node.id, node.host, node.port),
-            values: rows.iter().map(|key| Found::of(key, &entries)).collect(),
+            values: rows.iter().map(|key| LiveValue::of(key, &entries)).collect(),
         })
     }
 
+    /// Appends each value to the explanation of its row. Without values, adds the reason as a paragraph.
     fn add_to(&self, rows: &mut Vec<String>) {
         match self {
-            InForce::Known { broker, values } => {
+            LiveValues::Known { broker, values } => {
                 for (row, found) in rows.iter_mut().zip(values) {
                     let value = found.value.as_deref().unwrap_or("not set");
                     row.push_str(&format!("  in force     {value} ({}; {broker})\n", found.from));
                 }
             }
-            InForce::Unknown(why) => rows.push(format!("{why}\n")),
+            LiveValues::Unknown(why) => rows.push(format!("{why}\n")),
         }
     }
 }
 
-impl Found {
-    /// A topic setting has the value of the strongest of the broker's settings that give its default.
-    fn of(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> Found {
+impl LiveValue {
+    /// Finds the value of `key` among a broker's `entries`. A topic or group setting has the value of the strongest broker setting that
+    /// gives its default.
+    fn of(key: &ConfigKey, entries: &[DescribeConfigsResourceResult]) -> LiveValue {
         let entry = |name: &str| entries.iter().find(|entry| *entry.name == *name);
         if key.scope == Scope::Broker {
             let entry = entry(key.name);
-            // Such as log.retention.ms, for which log.retention.hours stands in.
+            // An unset key such as log.retention.ms takes its value from a synonym such as log.retention.hours.
             let is_first_default =
                 |it: &&ConfigKey| it.synonyms.len() > 1 && it.synonyms[0].name == key.name;
             if entry.is_some_and(|it| it.value.is_none())
                 && let Some(of_topics) = Scope::Topic.keys().iter().find(is_first_default)
             {
-                return Found::of(of_topics, entries);
+                return LiveValue::of(of_topics, entries);
             }
 
             let from = entry.map_or("unknown", |entry| source_text(entry.config_source));
-            return Found {
+            return LiveValue {
                 value: entry.and_then(|entry| entry.value.as_deref().map(str::to_owned)),
                 from: from.to_owned(),
             };
@@ -202,11 +210,11 @@ impl Found {
 
         let set = candidates().find(|(_, entry, _)| entry.config_source != DEFAULT);
         match set.or_else(|| candidates().next()) {
-            Some((synonym, entry, value)) => Found {
+            Some((synonym, entry, value)) => LiveValue {
                 value: Some(synonym.scaled(value)),
                 from: format!("{}={value}, {}", synonym.name, source_text(entry.config_source)),
             },
-            None => Found {
+            None => LiveValue {
                 value: key.default.map(str::to_owned),
                 from: source_text(DEFAULT).to_owned(),
             },
@@ -214,7 +222,7 @@ impl Found {
     }
 }
 
-/// What an acknowledgement says about a record of this topic.
+/// Describes in words when a record of `topic` is acknowledged. `None` if the broker reports no known durability.
 async fn acknowledged_text(cluster: &Cluster, topic: &str) -> Result<Option<String>, Failure> {
     let mut values = Vec::new();
     for key in ACKNOWLEDGING {
@@ -227,6 +235,7 @@ async fn acknowledged_text(cluster: &Cluster, topic: &str) -> Result<Option<Stri
     })
 }
 
+/// The resource type and name that `--topic` or `--broker` selects, for `DescribeConfigs`.
 fn resource(args: &ResourceArgs) -> Option<(i8, String)> {
     match (&args.topic, args.broker) {
         (Some(topic), _) => Some((TOPIC, topic.clone())),
@@ -248,7 +257,8 @@ pub(super) async fn topic_values(
     Ok(found.into_iter().filter_map(|(name, entries)| Some((name, value(entries)?))).collect())
 }
 
-/// Settings of resources with their synonyms; with one resource a refusal is an error.
+/// Describes the resources `names` of the type `kind`: the setting `key` or all settings, with their synonyms.
+/// With one name, a refusal is an error. With several, the refused ones are left out.
 async fn ask(
     cluster: &Cluster,
     kind: i8,
@@ -270,8 +280,10 @@ async fn ask(
         include_documentation: false,
     };
 
-    // A broker answers for itself; an unknown number is refused by whoever is asked.
-    let connection = match names.first().filter(|_| kind == BROKER).and_then(|id| id.parse().ok()) {
+    // Only a broker itself can describe its settings.
+    let broker_id =
+        if kind == BROKER { names.first().and_then(|id| id.parse().ok()) } else { None };
+    let connection = match broker_id {
         Some(id) => cluster.node(id).await.map_err(|error| match error {
             ClientError::UnknownNode { .. } => Failure::not_found(format!(
                 "there is no broker with the number {id}; leave out --broker for all settings"
@@ -286,7 +298,7 @@ async fn ask(
     for result in response.results {
         match ErrorCode::from_wire(result.error_code) {
             ErrorCode::None => found.push((result.resource_name.to_string(), result.configs)),
-            // Of many, one may have been deleted in between.
+            // One of several topics may have been deleted meanwhile.
             _ if names.len() > 1 => {}
             ErrorCode::UnknownTopicOrPartition => {
                 let topic = result.resource_name.to_string();
@@ -352,6 +364,7 @@ fn key_json(key: &ConfigKey) -> Value {
     })
 }
 
+/// Describes a setting for a person: its documentation, type, default, and how it can be changed.
 fn key_text(key: &ConfigKey) -> String {
     let mut lines = vec![
         format!("{} ({} setting)", key.name, key.scope.name()),
@@ -368,6 +381,7 @@ fn key_text(key: &ConfigKey) -> String {
     lines.join("\n")
 }
 
+/// Formats the current value of a setting and its source, followed by a line for each synonym.
 fn live_text(entry: &DescribeConfigsResourceResult) -> String {
     let mut text = format!(
         "is {} ({})\n",

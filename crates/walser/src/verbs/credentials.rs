@@ -7,17 +7,17 @@ use broker::config::{Store, TlsSettings};
 use broker::security::dial_as_node;
 use client::Login;
 use env::Env;
-use gateway::dialing::{self, ClientFile, Given, Unusable};
+use gateway::dialing::{self, ClientFile, ClientOverrides, ClientSettingsError};
 
 use crate::cli::Credentials;
 use crate::failure::Failure;
 
-/// The machine to connect with, and the login if there is one.
+/// Returns the environment to connect with, which has TLS if it is needed, and the SASL login if there is one.
 pub(crate) fn resolve(
     given: &Credentials,
     password: Option<Secret>,
 ) -> Result<(Env, Option<Login>), Failure> {
-    let options = Given {
+    let options = ClientOverrides {
         user: given.user.as_deref(),
         password,
         ca: given.ca.as_deref(),
@@ -26,21 +26,22 @@ pub(crate) fn resolve(
     Ok(dialing::resolve(&Env::system(), &file(given)?, options)?)
 }
 
-impl From<Unusable> for Failure {
-    fn from(error: Unusable) -> Failure {
+impl From<ClientSettingsError> for Failure {
+    fn from(error: ClientSettingsError) -> Failure {
         match error {
-            Unusable::File(reason) => Failure::usage(reason),
-            Unusable::NoPassword(user) => Failure::usage(format!(
+            ClientSettingsError::File(reason) => Failure::usage(reason),
+            ClientSettingsError::NoPassword(user) => Failure::usage(format!(
                 "the login of '{user}' needs a password; set WALSER_PASSWORD"
             )),
-            Unusable::Tls(error) => error.into(),
+            ClientSettingsError::Tls(error) => error.into(),
         }
     }
 }
 
-/// The machine that shows `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that.
+/// An environment that presents `--cert` as the certificate of a node. Without `--ca`, it trusts the `ca.pem` beside that file. `None`
+/// without `--cert`, or with `--user`.
 pub(crate) fn as_node(given: &Credentials) -> Result<Option<Env>, Failure> {
-    let Some(cert) = given.cert.as_ref().filter(|_| given.user.is_none()) else { return Ok(None) };
+    let (Some(cert), None) = (&given.cert, &given.user) else { return Ok(None) };
     let env = Env::system();
     let beside = Some(cert.with_file_name("ca.pem")).filter(|path| env.disk.exists(path));
     let store = |path: PathBuf| Store::File(path, Secret::default());

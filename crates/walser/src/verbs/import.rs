@@ -20,20 +20,21 @@ use env::{Disk, Env};
 use serde_json::json;
 
 use self::source::Plan;
-use super::new_folder::{NewFolder, Work};
+use super::new_folder::{BuildKind, NewDataDir};
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, thousands};
 
+/// Copies the topics in Kafka's log directories into a new data directory, after it has checked the free space and the logs.
 pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     let env = Env::system();
     crate::descriptors::raise(0);
-    let into = NewFolder { data: &args.data_dir, node: args.node_id, work: Work::IMPORT };
-    into.check_free(&*env.disk)?;
+    let new_dir = NewDataDir { data: &args.data_dir, node: args.node_id, work: BuildKind::IMPORT };
+    new_dir.check_free(&*env.disk)?;
 
     let from = listed(&*env.disk, &args.from);
     let plan = source::plan(&*env.disk, &from, args.metadata.as_deref())?;
-    let room = into.room(&*env.disk)?;
+    let room = new_dir.room(&*env.disk)?;
     if args.output == OutputFormat::Table {
         eprintln!(
             "{} topics with {} partitions, {} MiB; {} MiB are free",
@@ -60,7 +61,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     if !args.dry_run {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(target::write(&env, &into, &mut plan, &|bytes| bar.inc(bytes)))?;
+        runtime.block_on(target::write(&env, &new_dir, &mut plan, &|bytes| bar.inc(bytes)))?;
     }
 
     bar.finish_and_clear();
@@ -86,6 +87,7 @@ fn count(count: usize) -> u64 {
     u64::try_from(count).unwrap_or(u64::MAX)
 }
 
+/// Prints what was imported, or would be in a dry run, and what was left out.
 fn report(args: &ImportArgs, plan: &Plan) -> Result<(), Failure> {
     let records: u64 = plan.partitions().map(|partition| partition.records).sum();
     let partitions = plan.partitions().count();

@@ -19,18 +19,17 @@ use crate::cli::remote::Remote;
 use crate::cli::{CheckArgs, OutputFormat, TraceMessageArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
+use crate::verbs::stop_hook::Silence;
 
 /// A view may wait so long for nodes that do not answer.
 const VIEW_WITHIN: Duration = Duration::from_secs(40);
 const CHECK_PERIOD: Duration = Duration::from_secs(1);
-/// After so long without an answer, a stop hook assumes that the whole cluster stops.
-const SILENCE_MAX: Duration = Duration::from_secs(15);
 
 async fn ask<T: DeserializeOwned>(remote: &Remote, request: InsightRequest) -> Result<T, Failure> {
     Node::reach(remote).await?.administer_within(request, VIEW_WITHIN).await
 }
 
-/// Prints a view as JSON or as a table, and says what it lacks.
+/// Prints `view` as JSON or `rows` as a table. Warns if the nodes `missing` have not answered.
 fn show(
     remote: &Remote,
     view: &impl Serialize,
@@ -44,6 +43,7 @@ fn show(
     Ok(output::report(remote.output, &json!(view), &rows.table())?)
 }
 
+/// Prints one page of a listing. Below a table, it says how to get the next page.
 fn show_page<T: Serialize>(
     page: &PageArgs,
     listing: &Listing<T>,
@@ -57,7 +57,7 @@ fn show_page<T: Serialize>(
     Ok(())
 }
 
-/// Such as `45s` or `3h`.
+/// Formats the time since `since_ms`, such as `45s` or `3h`.
 fn age(since_ms: Option<i64>, now_ms: i64) -> Value {
     json!(since_ms.map(|since| match now_ms.saturating_sub(since).max(0) / 1000 {
         seconds @ ..120 => format!("{seconds}s"),
@@ -67,10 +67,12 @@ fn age(since_ms: Option<i64>, now_ms: i64) -> Value {
     }))
 }
 
-fn some<T: Serialize + Default + PartialEq>(value: &T) -> Value {
+/// The value as JSON, or null if it is its type's default, such as 0. A table shows null as a dash.
+fn unless_default<T: Serialize + Default + PartialEq>(value: &T) -> Value {
     if *value == T::default() { Value::Null } else { json!(value) }
 }
 
+/// Lists a page of the open client connections, or closes one.
 #[env::boxed(?Send)]
 pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
     let ListConnectionsArgs { text, protocol, of_user: user, busiest, page } = match verb {
@@ -81,7 +83,7 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
         }
     };
 
-    let wanted = connections::Wanted {
+    let wanted = connections::ViewQuery {
         protocol,
         user,
         q: text.unwrap_or_default(),
@@ -109,25 +111,27 @@ pub(crate) async fn connection(verb: ConnectionVerb) -> Result<(), Failure> {
             since,
             received,
             sent,
-            some(&it.reads),
-            some(&it.writes),
+            unless_default(&it.reads),
+            unless_default(&it.writes),
         ]);
     }
     show_page(&page, &listing, &rows)
 }
 
+/// Prints a page of the backlogs: how many messages each consumer has not finished. With `--peek`, prints the unsettled messages of one
+/// consumer instead.
 #[env::boxed(?Send)]
 pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
     let BacklogArgs { text, kind, topic, peek, page } = args;
     if let Some(reader) = peek {
         return unsettled(
-            peek::Wanted { reader, kind, topic, limit: Some(page.max) },
+            peek::ViewQuery { reader, kind, topic, limit: Some(page.max) },
             &page.remote,
         )
         .await;
     }
 
-    let wanted = backlog::Wanted {
+    let wanted = backlog::ViewQuery {
         kind,
         topic,
         q: text.unwrap_or_default(),
@@ -161,7 +165,7 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
             json!(it.topic),
             waiting,
             json!(it.in_flight),
-            some(&it.delayed),
+            unless_default(&it.delayed),
             oldest,
             json!(it.consumers),
             letters,
@@ -182,7 +186,8 @@ pub(crate) async fn backlog(args: BacklogArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure> {
+/// Prints the oldest messages that a consumer has not settled, for `backlog --peek`.
+async fn unsettled(wanted: peek::ViewQuery, remote: &Remote) -> Result<(), Failure> {
     let listing: Listing<insight::Unsettled> = ask(remote, InsightRequest::Peek(wanted)).await?;
     let mut rows = Rows::new(&[
         "kind",
@@ -216,6 +221,7 @@ async fn unsettled(wanted: peek::Wanted, remote: &Remote) -> Result<(), Failure>
     show(remote, &listing, &rows, &listing.missing_nodes)
 }
 
+/// Prints where a message would be routed, and why. Sends no message.
 #[env::boxed(?Send)]
 pub(crate) async fn route(args: RouteArgs) -> Result<(), Failure> {
     let RouteArgs { to, protocol, exchange, key, header, vhost, remote } = args;
@@ -234,21 +240,22 @@ pub(crate) async fn route(args: RouteArgs) -> Result<(), Failure> {
     show(&remote, &listing, &rows, &listing.missing_nodes)
 }
 
+/// Prints a page of the messages that were recently dropped or refused, each with the reason.
 #[env::boxed(?Send)]
 pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
     let DropsArgs { text, page } = args;
     let wanted =
-        drops::Wanted { q: text.unwrap_or_default(), offset: page.skip, limit: Some(page.max) };
+        drops::ViewQuery { q: text.unwrap_or_default(), offset: page.skip, limit: Some(page.max) };
     let listing: Listing<drops::Dropped> = ask(&page.remote, InsightRequest::Drops(wanted)).await?;
     let mut rows =
         Rows::new(&["age", "protocol", "reason", "count", "topic", "user", "client", "detail"]);
 
     for it in &listing.items {
-        let place = it.partition.zip(it.offsets).map(|(partition, [first, last])| {
+        let location = it.partition.zip(it.offsets).map(|(partition, [first, last])| {
             format!("partition {partition}, offsets {first} to {last}")
         });
         let since = age(Some(it.time), listing.as_of);
-        let detail = some(place.as_ref().unwrap_or(&it.detail));
+        let detail = unless_default(location.as_ref().unwrap_or(&it.detail));
         rows.push([
             since,
             json!(it.protocol),
@@ -263,11 +270,11 @@ pub(super) async fn drops(args: DropsArgs) -> Result<(), Failure> {
     show_page(&page, &listing, &rows)
 }
 
-/// Its JSON is a list of events, like that of a recorded trace.
+/// Searches for a message, and prints its present state for each consumer. The JSON is a list of events, like that of a recorded trace.
 #[env::boxed(?Send)]
 pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     let remote = &args.span.remote;
-    let wanted = trace::Wanted { id: args.id.clone(), topic: args.topic.clone() };
+    let wanted = trace::ViewQuery { id: args.id.clone(), topic: args.topic.clone() };
     let found: trace::Trace = ask(remote, InsightRequest::Trace(wanted)).await?;
     if !found.complete && found.items.is_empty() {
         let mut failure = Failure::failed("the search is incomplete, so the message may be stored");
@@ -323,27 +330,26 @@ pub(super) async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
             json!(it.reader),
             json!(it.attempt),
             json!(it.client),
-            some(&detail),
+            unless_default(&detail),
         ]);
         events.push_mut(json!(it))["time"] = json!(time);
     }
     show(remote, &events, &rows, &found.missing_nodes)
 }
 
+/// Prints whether the cluster is healthy, or whether a node can stop, and fails if not. With `--wait`, it checks again until there is no
+/// problem or the time is up.
 #[env::boxed(?Send)]
 pub(super) async fn check(args: &CheckArgs) -> Result<(), Failure> {
     let until = Deadline::after(Duration::from_secs(args.wait));
-    let mut silence = Deadline::after(SILENCE_MAX);
+    let mut silence = Silence::begin();
     let Verdict { good, problems, warnings } = loop {
         let outcome = judge(args).await;
         let meaning = outcome.as_ref().err().map(|failure| failure.meaning);
-        if meaning != Some(ExitMeaning::Unreachable) {
-            silence = Deadline::after(SILENCE_MAX);
-        }
         if args.stop_hook && meaning == Some(ExitMeaning::NotFound) {
             break Verdict { good: "the node is no member".to_owned(), ..Verdict::default() };
         }
-        if args.stop_hook && silence.has_passed() {
+        if args.stop_hook && silence.has_lasted(&args.remote).await {
             break Verdict { good: "no broker answers".to_owned(), ..Verdict::default() };
         }
 
@@ -387,11 +393,12 @@ struct Verdict {
     warnings: Vec<String>,
 }
 
+/// Asks a node once for the cluster's problems. With `--can-stop`, it asks for the reasons against stopping a node instead.
 async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     let node = Node::reach(&args.remote).await?;
     let condition = node.condition().await;
     let is_hung = |problem: &broker::Problem| problem.id == "hung_disk" && problem.is_critical;
-    // Such a node answers nothing else, or only after a long wait.
+    // A node that waits, has no majority or has a hung disk answers no other request, or only after a long wait.
     if let Some(condition) = condition.as_ref().filter(|it| {
         it.is_waiting
             || !it.has_majority

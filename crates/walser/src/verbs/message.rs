@@ -16,7 +16,8 @@ use super::ranges::{RangeReader, between};
 use super::topics::existing;
 use super::{connect, record_json};
 use crate::cli::{
-    FindMessagesArgs, GroupTarget, MessageVerb, OutputFormat, Position, SpanArgs, TraceMessageArgs,
+    FindMessagesArgs, MessageVerb, OutputFormat, Position, SpanArgs, TopicSelector,
+    TraceMessageArgs,
 };
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
@@ -32,6 +33,7 @@ pub(crate) async fn run(verb: MessageVerb) -> Result<(), Failure> {
     }
 }
 
+/// Searches a topic for the messages that have the given key, tag and id, and prints them.
 async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     let matches = |record: &ConsumedRecord| {
         let has = |name, wanted: &str| texts(record, name).any(|it| it == wanted);
@@ -75,12 +77,14 @@ async fn find(args: &FindMessagesArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Prints the recorded events of a message from the trace topic. Shows the message's present state instead with `--now` or `--topic`, or
+/// if no events can be read and no time span is given.
 async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     if args.now || args.topic.is_some() {
         return super::insight::trace(args).await;
     }
 
-    let target = GroupTarget { topic: TRACE_TOPIC.to_owned(), partition: None };
+    let target = TopicSelector { topic: TRACE_TOPIC.to_owned(), partition: None };
     let term = Some(Term::Key(args.id.clone().into()));
     let found =
         search(&target, &args.span, term, EVENTS_MAX, |record| has_key(record, &args.id)).await;
@@ -111,9 +115,11 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
     Ok(rows.print(args.span.remote.output)?)
 }
 
-/// The matching records in the order of their times. All of them have the term. Fails if there are none.
+/// Returns up to `max` records of `target` within `span` that `matches` accepts, ordered by time. Fails if there are none.
+///
+/// With a `term`, it tries the topic's index before a scan. So every record that `matches` accepts must have that term.
 async fn search(
-    target: &GroupTarget,
+    target: &TopicSelector,
     span: &SpanArgs,
     term: Option<Term>,
     max: usize,
@@ -124,9 +130,10 @@ async fn search(
     let options =
         ConsumerOptions { isolation: Isolation::ReadCommitted, ..ConsumerOptions::default() };
     let chosen = topic.partitions.iter().filter(|it| target.partition.is_none_or(|id| id == it.id));
-    let places: Vec<_> = chosen.map(|it| TopicPartition::new(topic.name.clone(), it.id)).collect();
+    let topic_partitions: Vec<_> =
+        chosen.map(|it| TopicPartition::new(topic.name.clone(), it.id)).collect();
     let whole = span.from.unwrap_or(Position::Start)..span.until.unwrap_or(Position::End);
-    let ranges = between(&cluster, Isolation::ReadCommitted, &places, whole).await?;
+    let ranges = between(&cluster, Isolation::ReadCommitted, &topic_partitions, whole).await?;
     let looked_up = match term {
         Some(term) => indexed::search(&span.remote, &ranges, term, max, &matches).await,
         None => None,
@@ -159,6 +166,7 @@ async fn search(
     Ok(found)
 }
 
+/// The values of the record's headers with this name, as far as they are UTF-8.
 fn texts<'a>(record: &'a ConsumedRecord, name: &'a str) -> impl Iterator<Item = &'a str> {
     let named = record.headers.iter().filter(move |header| header.name == name);
     named.filter_map(|header| str::from_utf8(header.value.as_deref()?).ok())
@@ -168,6 +176,7 @@ fn has_key(record: &ConsumedRecord, key: &str) -> bool {
     record.key.as_deref() == Some(key.as_bytes())
 }
 
+/// The message id of a record: the one in its headers, or else the one that is derived from its partition, offset and time.
 fn id(record: &ConsumedRecord) -> String {
     let derived =
         || derived_id(&record.topic, record.partition, record.offset.0, record.timestamp.0);
@@ -187,13 +196,15 @@ fn shown(text: &str) -> Value {
     preview(Some(&text.to_owned().into()))
 }
 
+/// Builds the JSON document of a message: its position, id, key, value and headers, together with their `decoded` form.
 fn document(record: &ConsumedRecord, decoded: Decoded) -> Document {
-    let place = [
+    let coordinates = [
         ("partition", record.partition.into()),
         ("offset", record.offset.0),
         ("timestamp", record.timestamp.0),
     ];
-    let mut object = Map::from_iter(place.map(|(name, number)| (name.to_owned(), json!(number))));
+    let mut object =
+        Map::from_iter(coordinates.map(|(name, number)| (name.to_owned(), json!(number))));
     object.insert("id".to_owned(), json!(id(record)));
     record_json::put_bytes(&mut object, "key", record.key.as_deref());
     record_json::put_bytes(&mut object, "value", record.value.as_deref());

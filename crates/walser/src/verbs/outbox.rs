@@ -2,7 +2,8 @@
 
 use env::Env;
 use outbox::{
-    Address, Columns, Database, Installed, Options, OutboxError, Refused, Setup, Status, Table,
+    Address, Columns, Database, InstalledOutbox, Options, OutboxError, Refused, Setup, Status,
+    Table,
 };
 use serde_json::json;
 
@@ -57,7 +58,8 @@ fn address(args: &OutboxArgs) -> Result<Address, Failure> {
     Ok(Address::parse(&url, args.url.is_some(), variable)?)
 }
 
-/// `init --print` needs no URL, and reads one only for its schema.
+/// The outbox table. Its schema is `--schema`, or else the one in the URL, or else `public`. The URL is parsed only if it names a
+/// schema, because `init --print` needs none.
 fn table(args: &OutboxArgs) -> Result<Table, Failure> {
     let schema = match &args.schema {
         None if url(args).is_some_and(|url| url.to_lowercase().contains("schema=")) => {
@@ -73,6 +75,7 @@ async fn open(args: &OutboxArgs) -> Result<Database, Failure> {
     Ok(Database::connect(&Env::system(), &address(args)?, &table).await?)
 }
 
+/// Sets a PostgreSQL table up as an outbox. With `--print`, only prints the SQL for that.
 async fn init(args: InitArgs) -> Result<(), Failure> {
     let table = table(&args.shown.outbox)?;
     let columns = Columns {
@@ -87,7 +90,7 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
         return Ok(output::print(&table.sql(&setup)?)?);
     }
 
-    let Installed { queue, notes } = open(&args.shown.outbox).await?.set_up(&setup).await?;
+    let InstalledOutbox { queue, notes } = open(&args.shown.outbox).await?.set_up(&setup).await?;
     for note in notes {
         eprintln!("note: {}", harmless(&note));
     }
@@ -98,6 +101,7 @@ async fn init(args: InitArgs) -> Result<(), Failure> {
     Ok(output::report(args.shown.output, &json!({ "table": table.outbox, "queue": queue }), &text)?)
 }
 
+/// Publishes the new rows of an outbox table to the broker, until a stop signal arrives.
 async fn relay(args: RelayArgs) -> Result<(), Failure> {
     let is_allowed = |it: char| it.is_ascii_alphanumeric() || "._-".contains(it);
     if !args.topic_prefix.chars().all(is_allowed) {
@@ -119,6 +123,7 @@ async fn relay(args: RelayArgs) -> Result<(), Failure> {
     Ok(outbox::run(&Env::system(), &options, std::pin::pin!(signals.asked())).await?)
 }
 
+/// Prints whether an outbox has a relay and a trigger, how many rows wait, and the rows that were refused.
 async fn status(args: &StatusArgs) -> Result<(), Failure> {
     let database = open(&args.shown.outbox).await?;
     let Status { has_relay, has_trigger, waiting, lag_seconds, refused, blocked } =

@@ -34,6 +34,7 @@ const SILENT_FOR: Duration = Duration::from_millis(500);
 /// How long an interrupted command waits for acknowledgements.
 const STOP_WITHIN: Duration = Duration::from_secs(5);
 
+/// Sends the input to a topic, or with `--follow` the lines of a growing file.
 pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     let clock = Env::system().clock;
     if let Some(file) = &args.follow {
@@ -54,6 +55,8 @@ pub(crate) async fn run(args: &ProduceArgs) -> Result<(), Failure> {
     }
 }
 
+/// Sends each line of standard input as a record, and reports how many were acknowledged. Stops at the first invalid line, failure or
+/// signal.
 async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let clock = &cluster.env().clock;
@@ -71,7 +74,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     let mut chunks = input::read_lines();
     let mut progress = Progress::new(args, clock.monotonic());
     let mut line_number = 0_u64;
-    let mut oddities = Oddities::default();
+    let mut warnings = InputWarnings::default();
     let mut bytes = 0_u64;
     let mut problem = None;
     let mut signals = StopSignals::listen()?;
@@ -90,7 +93,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
                 continue;
             }
             if !is_json {
-                oddities.see(&line);
+                warnings.see(&line);
             }
 
             let record = match record(args, &encoder, line) {
@@ -112,7 +115,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
         }
 
         if !is_json {
-            oddities.blank = chunk.blank;
+            warnings.blank = chunk.blank;
         }
 
         let unread = if chunk.is_unreadable { Problem::Reading } else { Problem::Input };
@@ -130,7 +133,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
         .await
         .map_err(|error| Failure::failed(format!("counting acknowledgements failed: {error}")))?;
     progress.finish();
-    oddities.print();
+    warnings.print();
     report(args, delivered, bytes, clock.monotonic().saturating_sub(progress.began))?;
     match (failed, problem, flushed) {
         (Some(error), _, _)
@@ -144,6 +147,7 @@ async fn send_input(args: &ProduceArgs) -> Result<(), Failure> {
     }
 }
 
+/// Prints how many records were `delivered`. The JSON output also has their size and the time taken.
 fn report(args: &ProduceArgs, delivered: u64, bytes: u64, took: Duration) -> Result<(), Failure> {
     match args.remote.output {
         OutputFormat::Json => output::print_json(&json!({
@@ -161,16 +165,18 @@ fn report(args: &ProduceArgs, delivered: u64, bytes: u64, took: Duration) -> Res
     Ok(())
 }
 
-/// Things about lines sent byte for byte that the user may not have meant.
+/// What the user may not have meant in input that is sent byte for byte. It is printed at the end.
 #[derive(Default)]
-struct Oddities {
+struct InputWarnings {
     lines: u64,
     not_utf8: u64,
+    /// Whether the input is a single line with carriage returns in it.
     returns: bool,
+    /// The number of blank lines at the end of the input, which are not sent.
     blank: usize,
 }
 
-impl Oddities {
+impl InputWarnings {
     fn see(&mut self, line: &[u8]) {
         self.lines += 1;
         self.not_utf8 += u64::from(std::str::from_utf8(line).is_err());
@@ -197,7 +203,8 @@ enum Problem {
     Sending(ClientError),
 }
 
-/// The exit code tells a script whether it may simply send the corrected input again.
+/// The failure for an invalid line, after `delivered` records were sent. Its exit code tells a script whether it may simply send the
+/// corrected input again.
 fn invalid_input(what: &str, delivered: u64) -> Failure {
     match delivered {
         0 => Failure::usage(format!("{what}; nothing was sent")),

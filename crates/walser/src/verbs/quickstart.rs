@@ -37,6 +37,7 @@ const VALUE_BYTES: usize = 100;
 /// Reading the records back takes no longer than this unless the broker is broken.
 const READ_WITHIN: Duration = Duration::from_secs(60);
 
+/// Runs the quickstart demonstration with one broker, or the failover demonstration with several.
 pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     if args.nodes > 1 {
         return super::on_client_runtime(failover::run(args));
@@ -44,9 +45,9 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
 
     let mut dir = args.data_dir.clone().unwrap_or(USUAL_DIR.into());
     let mut port = args.port.unwrap_or(USUAL_PORT);
-    // Only what the user has left open may change.
+    // After a failed start, tries another port or directory, unless the user has chosen it.
     loop {
-        match alone(args, &dir, port)? {
+        match run_one_broker(args, &dir, port)? {
             None => return Ok(()),
             Some(failure) => match failure.meaning {
                 ExitMeaning::AddressTaken if args.port.is_none() && port != 0 => {
@@ -63,8 +64,13 @@ pub(crate) fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     }
 }
 
-/// Shows one broker. Returns the reason if it did not start.
-fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>, Failure> {
+/// Runs the quickstart with one broker. Returns `Ok(Some(reason))` if the broker did not start, so that the caller can try another port
+/// or directory.
+fn run_one_broker(
+    args: &QuickstartArgs,
+    dir: &Path,
+    port: u16,
+) -> Result<Option<Failure>, Failure> {
     let env = Env::system();
     let began = env.clock.monotonic();
     let config = configuration(dir, port)?;
@@ -126,6 +132,7 @@ fn alone(args: &QuickstartArgs, dir: &Path, port: u16) -> Result<Option<Failure>
     shown.map(|()| None)
 }
 
+/// Builds the settings of the quickstart's broker, which has its data in `dir` and listens on `port` of the loopback address.
 fn configuration(dir: &Path, port: u16) -> Result<BrokerConfig, Failure> {
     let mut settings = Settings::new();
     let mut errors = Vec::new();
@@ -160,11 +167,13 @@ fn advise(port: u16, failure: Failure) -> Failure {
     Failure { lines, ..failure }
 }
 
+/// Creates the topic, sends `count` records, reads them back, and prints the speed of both.
 async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure> {
     let cluster = Cluster::connect(env, address, ClientOptions::named("walser-quickstart")).await?;
     let topic =
         NewTopic { name: TOPIC.to_owned(), partitions: Some(PARTITIONS), ..NewTopic::default() };
-    let topic_line = match Admin::new(&cluster).create_topic(&topic, false).await {
+    let validate_only = false;
+    let topic_line = match Admin::new(&cluster).create_topic(&topic, validate_only).await {
         Ok(_) => format!("created topic '{TOPIC}' with {PARTITIONS} partitions"),
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
             format!("found topic '{TOPIC}' from an earlier run")
@@ -190,6 +199,7 @@ async fn demonstrate(env: &Env, address: &str, count: u64) -> Result<(), Failure
     Ok(())
 }
 
+/// Sends `count` records whose values begin with the id `run`, and waits for their acknowledgements.
 async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
     let producer = Producer::new(cluster, ProducerOptions::default());
     let mut text = String::with_capacity(VALUE_BYTES);
@@ -218,6 +228,7 @@ async fn send(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Consumes through the group until it has seen `count` records with the id `run`. Fails after [`READ_WITHIN`].
 async fn read_back(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failure> {
     let mut reader = GroupConsumer::new(cluster, &[TOPIC], GroupOptions::new(GROUP));
     let mark = format!("{run:016x}");
@@ -241,6 +252,7 @@ async fn read_back(cluster: &Cluster, run: u64, count: u64) -> Result<(), Failur
     Ok(reader.close().await?)
 }
 
+/// The line that reports how fast `count` records were sent or read.
 fn speed(verb: &str, count: u64, took: Duration, how: &str) -> String {
     // At least a microsecond, to avoid a division by zero. The precision of a float suffices for display.
     let seconds = took.as_secs_f64().max(1e-6);

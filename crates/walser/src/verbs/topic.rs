@@ -15,7 +15,7 @@ use serde_json::json;
 use wire::ErrorCode;
 
 use super::{config, connect, consume, produce, similar};
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::{
     AlterTopicArgs, Assignment, CreateTopicArgs, ListTopicsArgs, OutputFormat, TopicVerb,
 };
@@ -28,7 +28,7 @@ pub(crate) async fn run(verb: TopicVerb) -> Result<(), Failure> {
         TopicVerb::Create(args) => create(&args).await,
         TopicVerb::List(args) => list(&args).await,
         TopicVerb::Describe(args) => describe::run(&args).await,
-        TopicVerb::Alter(Previewed { args, dry_run }) => alter(&args, dry_run).await,
+        TopicVerb::Alter(WithDryRun { args, dry_run }) => alter(&args, dry_run).await,
         TopicVerb::Delete(args) => delete::run(&args).await,
         TopicVerb::Trim(args) => trim::run(&args).await,
         TopicVerb::Produce(args) => produce::run(&args).await,
@@ -49,6 +49,7 @@ fn print_converted(settings: &[Assignment]) {
     }
 }
 
+/// Creates a topic, and prints its partition count and durability. With `--if-not-exists`, an existing topic is no error.
 async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
@@ -60,7 +61,8 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     };
 
     print_converted(&args.config);
-    let was_new = match admin.create_topic(&topic, false).await {
+    let validate_only = false;
+    let was_new = match admin.create_topic(&topic, validate_only).await {
         Ok(_) => true,
         Err(error) if error.code() == Some(ErrorCode::TopicAlreadyExists) => {
             if !args.if_not_exists {
@@ -76,9 +78,10 @@ async fn create(args: &CreateTopicArgs) -> Result<(), Failure> {
     };
 
     // The broker may learn of a new topic a moment later.
-    let found = match was_new {
-        true => cluster.topic_or_create(&args.name).await?,
-        false => admin.describe_topic(&args.name).await?,
+    let found = if was_new {
+        cluster.topic_or_create(&args.name).await?
+    } else {
+        admin.describe_topic(&args.name).await?
     };
     let durability = durabilities(&cluster, std::slice::from_ref(&found)).await?;
     let durability = durability.get(&args.name);
@@ -129,6 +132,7 @@ async fn list(args: &ListTopicsArgs) -> Result<(), Failure> {
     Ok(rows.print(args.remote.output)?)
 }
 
+/// Changes a topic's settings, replication factor and partition count, in this order. A dry run only validates the settings.
 async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let admin = Admin::new(&cluster);
@@ -154,7 +158,7 @@ async fn alter(args: &AlterTopicArgs, dry_run: bool) -> Result<(), Failure> {
         config::risks::warn(&args.remote, &cluster, &resource, &changes).await;
         admin.alter_configs(&resource, &changes, dry_run).await?;
     }
-    if super::waiting::stops(dry_run) {
+    if super::waiting::ends_as_dry_run(dry_run) {
         return Ok(());
     }
 

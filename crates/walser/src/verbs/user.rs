@@ -1,6 +1,6 @@
 //! `walser user ...`
 
-use std::io::{BufRead, Read};
+use std::io::BufRead;
 
 use broker::access::scram::Mechanism;
 use broker::access::{Hash, Secret};
@@ -11,7 +11,7 @@ use insight::request::InsightRequest;
 use serde_json::json;
 
 use super::{connect, credentials, waiting};
-use crate::cli::preview::Previewed;
+use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
 use crate::cli::{Credentials, OutputFormat, PasswordArgs, UserArgs, UserVerb};
 use crate::failure::Failure;
@@ -31,17 +31,22 @@ enum Expected {
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
-        UserVerb::Create(args) => set_password(&args, Expected::New, false).await,
+        UserVerb::Create(args) => {
+            let disconnect = false;
+            set_password(&args, Expected::New, disconnect).await
+        }
         UserVerb::Password { args, disconnect, create } => {
             let expected = if create { Expected::Either } else { Expected::Existing };
             set_password(&args, expected, disconnect).await
         }
         UserVerb::List(remote) => list(&remote).await,
-        UserVerb::Delete(Previewed { args, dry_run }) => delete(&args, dry_run).await,
+        UserVerb::Delete(WithDryRun { args, dry_run }) => delete(&args, dry_run).await,
         UserVerb::Key(args) => key(&args).await,
     }
 }
 
+/// Creates a user or changes its password. Generates and prints a password unless the operator gives one.
+/// With `disconnects`, it also ends the user's connections.
 async fn set_password(
     args: &PasswordArgs,
     expected: Expected,
@@ -74,8 +79,10 @@ async fn set_password(
 
     let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
     let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
-    for hash in Hash::ALL.into_iter().filter(|_| !disconnects) {
-        admin.set_password(name, hash, Some(&password)).await?;
+    if !disconnects {
+        for hash in Hash::ALL {
+            admin.set_password(name, hash, Some(&password)).await?;
+        }
     }
 
     let shown = is_random.then(|| password.expose_text());
@@ -87,11 +94,12 @@ async fn set_password(
         &format!("{done} user '{name}'\n{more}"),
     )?;
 
-    match disconnects && !has_disconnected {
-        true => Err(Failure::failed(
+    if disconnects && !has_disconnected {
+        Err(Failure::failed(
             "the user's connections stay, because this broker cannot end them; upgrade it",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -103,20 +111,21 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
     Ok(rows.print(remote.output)?)
 }
 
+/// Deletes a user's credentials, after warnings about the sessions that this drops and the permissions that remain.
 async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(), Failure> {
     let admin = Admin::new(&connect(remote).await?);
     let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
 
-    // Before the deletion, because users can delete themselves.
+    // Asks for what the user leaves behind before the deletion, because users can delete themselves.
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
-    waiting::Readers(remains.sessions).warn("this drops the messages of");
+    waiting::Backlogs(remains.sessions).warn("this drops the messages of");
     waiting::warn(
         "these rights stay for a new user with this name; 'walser acl remove' removes ACLs",
         remains.rights,
     );
     waiting::warn("these still act for the user", remains.effects);
-    if waiting::stops(dry_run) {
+    if waiting::ends_as_dry_run(dry_run) {
         return Ok(());
     }
 
@@ -126,7 +135,8 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
 }
 
-/// A login tells the salt, and the key follows from that and the password.
+/// Prints the user's signing key. It logs in as the user with SCRAM, which reveals the salt, and derives the key from the salt and the
+/// password.
 async fn key(args: &PasswordArgs) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
     let password = given_password(args)?.or_else(credentials::password);

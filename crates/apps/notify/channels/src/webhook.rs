@@ -41,6 +41,7 @@ impl Webhook {
         retries: &["5s", "5m", "30m", "2h", "5h", "10h", "10h"],
     };
 
+    /// Builds a webhook channel from its settings: the URL and the signing secrets. It keeps up to `parallel` idle connections.
     pub(crate) fn read(table: &Table<'_>, parallel: usize) -> Result<Webhook, String> {
         let url = table.url("url", WEB, "the URL that receives the notices")?;
         let secrets = table.list("secrets")?.filter(|it| (1..=KEYS_MAX).contains(&it.len()));
@@ -56,7 +57,7 @@ impl Webhook {
         Ok(Webhook { env, url, keys, idle: Mutex::default(), idle_max: parallel })
     }
 
-    /// `Err` is an attempt that ended before an answer.
+    /// Posts a notice once. `Err` is an attempt that ended before an answer. Once the status has arrived, `on_timeout` has its outcome.
     pub(crate) async fn attempt(
         &self,
         notice: &Notice,
@@ -77,6 +78,7 @@ impl Webhook {
         Ok(outcome)
     }
 
+    /// Signs and posts a notice, on an idle connection if one works, or else on a new one.
     async fn post(&self, notice: &Notice) -> Result<(Connection, Response<Incoming>), Outcome> {
         let id = format!("msg_{}", notice.id);
         let timestamp = (self.env.clock.wall_ms() / 1_000).to_string();
@@ -113,6 +115,7 @@ impl Webhook {
         idle.pop().map(|(connection, _)| connection)
     }
 
+    /// The outcome for a response: 2xx is delivered, 410 has failed for good, and any other status is retried.
     fn judge(&self, response: &Response<Incoming>) -> Outcome {
         let verdict = match response.status() {
             status if status.is_success() => Verdict::Delivered,

@@ -25,15 +25,15 @@ pub enum Request {
         app: (u32, String),
         /// The first key to look at. Empty at the start.
         from: String,
-        /// What to do.
+        /// What to do for each user.
         scan: Scan,
     },
     /// The figures of each application.
     Figures,
     /// The inboxes that have changed since a mark.
-    Changes(Option<Mark>),
+    Changes(Option<ChangeCursor>),
     /// Begins attempts that are due.
-    Take(Terms),
+    Take(AttemptOptions),
 }
 
 /// What to do for one user.
@@ -43,7 +43,7 @@ pub enum Ask {
     Answer(Answers),
     /// Withdraws the consents to a template: that to an item, that without one if the item is empty, or all.
     Withdraw(u32, Option<String>, Origin),
-    /// Forgets the kept answer to a template.
+    /// Forgets the remembered answer to a template.
     Forget(u32),
     /// Turns the master switch on or off.
     Switch(bool),
@@ -129,7 +129,7 @@ pub struct Answers {
     pub templates: Vec<(u32, bool)>,
     /// What the user subscribes to.
     pub item: Option<String>,
-    /// The answers are kept.
+    /// Whether the answers are remembered for later prompts.
     pub are_kept: bool,
     /// Who reports them.
     pub origin: Origin,
@@ -153,9 +153,9 @@ pub struct Cancellation {
     pub item: Option<String>,
 }
 
-/// The rules of a channel.
+/// The options with which the sender of a channel begins attempts.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Terms {
+pub struct AttemptOptions {
     /// Its name.
     pub channel: String,
     /// How many attempts may begin now.
@@ -192,7 +192,7 @@ pub struct Report {
     pub id: Id,
     /// The channel.
     pub channel: String,
-    /// That of the attempt's [`Terms`].
+    /// The ticket in the [`AttemptOptions`] that began the attempt.
     pub ticket: u64,
     /// What follows.
     pub verdict: Verdict,
@@ -217,9 +217,9 @@ pub enum Verdict {
     Untried,
 }
 
-/// A place in a ledger's list of changes: a number for this life of the ledger, and a count.
+/// A position in a ledger's list of changes: a number that identifies this instance of the ledger, and the count of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Mark(pub u64, pub u64);
+pub struct ChangeCursor(pub u64, pub u64);
 
 /// What a step has done to messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -287,7 +287,7 @@ pub enum Reply {
     /// The figures of each application.
     Figures(Vec<(String, Figures)>),
     /// The next mark, and the tags of changed inboxes. `None` means that any may have changed.
-    Changes(Mark, Option<Vec<u64>>),
+    Changes(ChangeCursor, Option<Vec<u64>>),
     /// Attempts to make.
     Parcels(Vec<DeliveryAttempt>),
     /// Attempts not to make, because their records may be lost. In case they are not, each needs its report.

@@ -41,7 +41,9 @@ pub enum Listener {
     Simulated(crate::sim::net::SimListener),
     /// Another listener, with the addresses or networks of the load balancers in front of it.
     Proxied(Box<Listener>, Vec<String>),
-    /// Two listeners that serve as one, such as those on both loopback addresses. It has the address of the first.
+    /// The listeners on both loopback addresses, which serve as one with the address of the first.
+    ///
+    /// A peer at the second address is reported at the first, so that an ACL or a quota for that address cannot be bypassed.
     Pair(Box<[Listener; 2]>),
 }
 
@@ -64,7 +66,8 @@ impl Net {
         }
     }
 
-    /// Completes a connection that [`Net::connect`] opened to an address of `host_and_port`.
+    /// Runs the handshake of a layered network, such as TLS, on a connection that [`Net::connect`] opened to an address of
+    /// `host_and_port`. Other networks return the stream unchanged.
     pub async fn shake_hands(&self, stream: Stream, host_and_port: &str) -> io::Result<Stream> {
         let Net::Layered(_, handshake) = self else { return Ok(stream) };
         let host = host_and_port.rsplit_once(':').map_or(host_and_port, |(host, _)| host);
@@ -125,18 +128,23 @@ impl Listener {
             Listener::Proxied(listener, _) => Box::pin(listener.accept()).await,
             Listener::Pair(pair) => {
                 let [first, second] = &mut **pair;
-                tokio::select! {
-                    accepted = Box::pin(first.accept()) => accepted,
-                    accepted = Box::pin(second.accept()) => accepted,
+                let (stream, mut peer) = tokio::select! {
+                    accepted = Box::pin(first.accept()) => return accepted,
+                    accepted = Box::pin(second.accept()) => accepted?,
+                };
+                if peer.ip() == second.local_address()?.ip() {
+                    peer.set_ip(first.local_address()?.ip());
                 }
+                Ok((stream, peer))
             }
         }
     }
 
-    /// Its further connections leave only so many unsent bytes to the kernel, so their writes show how fast the peer reads.
+    /// Limits the unsent bytes that the kernel buffers for each connection accepted from now on, so that its writes show how fast the
+    /// peer reads.
     pub fn limit_unsent(&self, bytes: u32) {
         match self {
-            // Without it, a slow reader only looks slower.
+            // A failure is ignored. Without the limit, a slow reader only looks slower.
             Listener::Tcp(listener) => crate::os::limit_unsent(listener, bytes),
             Listener::Simulated(_) => {}
             Listener::Proxied(listener, _) => listener.limit_unsent(bytes),

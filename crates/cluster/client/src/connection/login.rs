@@ -1,7 +1,7 @@
 //! The client's side of SASL. When a login expires, the broker closes the connection, and a new one logs in.
 
 use access::Credential;
-use access::scram::{Hello, Mechanism};
+use access::scram::{Mechanism, ScramClientFirst};
 use bytes::Bytes;
 use env::Env;
 use wire::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
@@ -23,7 +23,7 @@ impl Login {
         link: &Link,
         versions: &Versions,
     ) -> Result<Option<Credential>, ClientError> {
-        // An older broker would close the connection without a word.
+        // Check the version first, because an older broker would close the connection without an error.
         let key = ApiKey::SaslAuthenticate;
         if let Err(theirs @ Some(_)) = versions.common(key, &(VERSION..=VERSION)) {
             let address = link.address.to_string();
@@ -55,8 +55,11 @@ impl Login {
                 Some("The broker did not prove that it knows the user."),
             )
         };
-        let hello =
-            Hello::new(user, self.is_token, &format!("{:x}", u128::from_le_bytes(env.random.id())));
+        let hello = ScramClientFirst::new(
+            user,
+            self.is_token,
+            &format!("{:x}", u128::from_le_bytes(env.random.id())),
+        );
         let challenge = self.send(link, hello.message()).await?;
         let proof = hello
             .prove(hash, password.as_bytes(), &String::from_utf8_lossy(&challenge))
@@ -65,6 +68,7 @@ impl Login {
         if proof.farewell.matches(&farewell) { Ok(Some(proof.credential)) } else { Err(unproven()) }
     }
 
+    /// Logs in with OAUTHBEARER: sends the bearer token and its extensions.
     async fn show_token(&self, link: &Link) -> Result<(), ClientError> {
         let token = match &self.tokens {
             Some(source) => source.token().await?,
@@ -87,6 +91,7 @@ impl Login {
         Err(self.failed(ErrorCode::SaslAuthenticationFailed, Some(&reason)))
     }
 
+    /// Sends one SASL message, and returns the broker's answer.
     async fn send(&self, link: &Link, message: String) -> Result<Bytes, ClientError> {
         let request = SaslAuthenticateRequest { auth_bytes: message.into() };
         let frame = link.exchange(&request, VERSION, link.request_timeout).await?;

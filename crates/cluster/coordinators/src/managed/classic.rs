@@ -8,14 +8,14 @@ use super::cluster::View;
 use super::group::ManagedGroup;
 use super::kind::Kind;
 use super::member::{
-    Classic, Held, Member, Profile, Progress, Source, Subscription, Unit, Units, sorted_names,
+    Classic, HeldUnits, Member, Profile, Progress, Source, Subscription, Unit, Units, sorted_names,
 };
 use super::refused::Refused;
 use crate::error::GroupError;
 use crate::group::member::{keep_first_of_each_name, new_member_id};
 use crate::group::protocol::Protocol;
 use crate::group::state::CONSUMER;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use crate::reply::{JoinRefused, Joined, Synced};
 use crate::request::{HeartbeatRequest, JoinRequest, LeavingMember, SyncRequest};
@@ -27,6 +27,7 @@ use std::sync::Arc;
 const PLAIN_ASSIGNORS: [&str; 4] = ["range", "roundrobin", "sticky", "cooperative-sticky"];
 
 impl Member {
+    /// Encodes the member's assigned partitions as a `ConsumerProtocolAssignment`.
     pub(super) fn classic_assignment(&self, view: &View) -> Arc<[u8]> {
         let topics = Unit::by_source(self.progress.assigned.keys()).into_iter();
         let named =
@@ -39,7 +40,7 @@ impl Member {
     }
 }
 
-/// The partitions that exist.
+/// Converts partitions by topic name to units, leaving out those that do not exist.
 fn units(view: &View, named: NamedPartitions) -> Units {
     let topics = named.into_iter().filter_map(|(name, mut numbers)| {
         let shape = view.topics.shape(&name)?;
@@ -52,27 +53,29 @@ fn units(view: &View, named: NamedPartitions) -> Units {
 /// A classic member's profile, and what it owned when it joined. `None` if its metadata has another format.
 fn read_member(
     view: &View,
-    said: &MemberMetadata,
+    metadata: &MemberMetadata,
     protocols: Vec<Protocol>,
 ) -> Option<(Profile, Units)> {
-    let wanted = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
+    let subscribed = subscription::decode_subscription(&protocols.first()?.metadata).ok()?;
     let profile = Profile {
-        instance_id: said.instance_id.clone(),
-        rack_id: wanted.rack_id,
-        client_id: Arc::clone(&said.client_id),
-        client_host: Arc::clone(&said.client_host),
-        rebalance_timeout_ms: said.rebalance_timeout_ms,
-        subscription: Subscription { names: sorted_names(wanted.topics), regex: None },
-        classic: Some(Classic { session_timeout_ms: said.session_timeout_ms, protocols }),
+        instance_id: metadata.instance_id.clone(),
+        rack_id: subscribed.rack_id,
+        client_id: Arc::clone(&metadata.client_id),
+        client_host: Arc::clone(&metadata.client_host),
+        rebalance_timeout_ms: metadata.rebalance_timeout_ms,
+        subscription: Subscription { names: sorted_names(subscribed.topics), regex: None },
+        classic: Some(Classic { session_timeout_ms: metadata.session_timeout_ms, protocols }),
         ..Profile::default()
     };
-    Some((profile, units(view, wanted.owned)))
+    Some((profile, units(view, subscribed.owned)))
 }
 
 impl ManagedGroup {
+    /// Handles a classic member's JoinGroup: enrolls or updates the member, and takes its next step towards its target. Unlike in
+    /// a classic group, the reply is immediate.
     pub(crate) fn classic_join(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         mut request: JoinRequest,
     ) -> Result<Joined, JoinRefused> {
@@ -92,11 +95,12 @@ impl ManagedGroup {
         }
 
         let instance_id = request.instance_id.as_deref();
-        let id = match sent_id.is_empty() {
-            true => new_member_id(instance_id.unwrap_or(&request.client_id), request.random).into(),
-            false => Arc::clone(&sent_id),
+        let id = if sent_id.is_empty() {
+            new_member_id(instance_id.unwrap_or(&request.client_id), request.random).into()
+        } else {
+            Arc::clone(&sent_id)
         };
-        let known = match (sent_id.is_empty(), instance_id) {
+        let existing = match (sent_id.is_empty(), instance_id) {
             _ if id.len() > limits::ID_BYTES_MAX => return Err(refuse(GroupError::InvalidRequest)),
             (true, None) if request.requires_known_member_id => {
                 return Err(JoinRefused { error: GroupError::MemberIdRequired, member_id: id });
@@ -106,7 +110,7 @@ impl ManagedGroup {
             (false, Some(_)) => Some(self.roster.find(&id, instance_id).map_err(refuse)?),
         };
 
-        let said = MemberMetadata {
+        let metadata = MemberMetadata {
             member_id: Arc::clone(&id),
             instance_id: instance_id.map(Arc::from),
             client_id: request.client_id.into(),
@@ -117,23 +121,26 @@ impl ManagedGroup {
             assignment: Arc::default(),
         };
 
-        let (profile, owned) = read_member(view, &said, request.protocols)
+        let (profile, owned) = read_member(view, &metadata, request.protocols)
             .ok_or_else(|| refuse(GroupError::InconsistentGroupProtocol))?;
-        let known_epoch = known.map_or(0, |member| member.progress.epoch);
-        if known.is_none_or(|member| member.id != id || member.profile != profile) {
-            self.check_room(turn, &view.rules, known, &profile).map_err(|r| refuse(r.error))?;
-            let known_id = known.map(|member| Arc::clone(&member.id));
-            self.enroll(turn, view, known_id.as_deref(), &id, profile);
+        let known_epoch = existing.map_or(0, |member| member.progress.epoch);
+        if existing.is_none_or(|member| member.id != id || member.profile != profile) {
+            self.check_room(context, &view.rules, existing, &profile)
+                .map_err(|r| refuse(r.error))?;
+            let known_id = existing.map(|member| Arc::clone(&member.id));
+            self.enroll(context, view, known_id.as_deref(), &id, profile);
         }
 
-        self.touch(turn, &view.rules, &id);
-        self.update_target(turn, view).map_err(|refused| refuse(refused.error))?;
-        self.reconcile(turn, &id, known_epoch, Some(&owned), true);
+        self.touch(context, &view.rules, &id);
+        self.update_target(context, view).map_err(|refused| refuse(refused.error))?;
+        let target_may_have_changed = true;
+        self.reconcile(context, &id, known_epoch, Some(&owned), target_may_have_changed);
 
-        // It has joined in time. Now it has to sync.
-        self.await_member(turn, &id, false);
-        self.await_member(turn, &id, true);
-        turn.effects.barrier = true;
+        // The member has joined in time. Restart its rebalance timeout, within which it now has to sync.
+        for is_awaited in [false, true] {
+            self.await_member(context, &id, is_awaited);
+        }
+        context.effects.barrier = true;
         Ok(Joined {
             generation: self.roster.find(&id, None).map_err(refuse)?.progress.epoch,
             protocol_type: Some(CONSUMER.into()),
@@ -152,6 +159,7 @@ impl ManagedGroup {
         names.find(|name| index.protocols.get(*name).copied().unwrap_or(0) == index.classic_members)
     }
 
+    /// Finds a classic member, and checks that `generation` is its member epoch.
     fn classic_member(
         &self,
         id: &str,
@@ -166,9 +174,11 @@ impl ManagedGroup {
         }
     }
 
+    /// Handles a classic member's SyncGroup. Returns its assignment, or `RebalanceInProgress` if it has to rejoin for a newer
+    /// target.
     pub(crate) fn classic_sync(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         request: &SyncRequest,
     ) -> Result<Synced, GroupError> {
@@ -188,30 +198,33 @@ impl ManagedGroup {
             protocol_name: protocol.map(|protocol| Arc::clone(&protocol.name)),
             assignment: member.classic_assignment(view),
         };
-        self.touch(turn, &view.rules, id);
-        self.await_member(turn, id, is_behind || is_revoking);
-        turn.effects.barrier = true;
+        self.touch(context, &view.rules, id);
+        self.await_member(context, id, is_behind || is_revoking);
+        context.effects.barrier = true;
         if is_behind { Err(GroupError::RebalanceInProgress) } else { Ok(synced) }
     }
 
+    /// Handles a classic member's Heartbeat. Returns `RebalanceInProgress` to make the member rejoin whenever it can move towards
+    /// its target.
     pub(crate) fn classic_heartbeat(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         request: &HeartbeatRequest,
     ) -> Result<(), GroupError> {
         let id = request.member_id.as_str();
         self.classic_member(id, request.instance_id.as_deref(), request.generation)?;
-        self.touch(turn, &view.rules, id);
-        self.update_target(turn, view).map_err(|refused| refused.error)?;
+        self.touch(context, &view.rules, id);
+        self.update_target(context, view).map_err(|refused| refused.error)?;
 
         let member = self.roster.find(id, None)?;
         let Progress { epoch, assigned, revoking, is_waiting, .. } = &member.progress;
-        // A join may stop all of its work, so it waits until it can get the whole rest.
+        // A rejoin may stop all of the member's work, so ask for one only when the whole rest of its target is free.
         let is_ready = |unit| assigned.contains_key(unit) || self.roster.is_free(member, unit);
         let can_finish = *is_waiting && member.target.iter().all(is_ready);
         if *epoch < self.target_epoch || !revoking.is_empty() || can_finish {
-            self.await_member(turn, id, true);
+            let is_awaited = true;
+            self.await_member(context, id, is_awaited);
             return Err(GroupError::RebalanceInProgress);
         }
         Ok(())
@@ -220,7 +233,7 @@ impl ManagedGroup {
     /// LeaveGroup. Administrators also use it to remove members of the other protocols.
     pub(crate) fn classic_leave(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         leaving: &LeavingMember,
     ) -> Result<(), GroupError> {
         let instance_id = leaving.instance_id.as_deref();
@@ -228,14 +241,14 @@ impl ManagedGroup {
             "" => self.roster.by_instance(instance_id).ok_or(GroupError::UnknownMemberId)?,
             id => self.roster.find(id, instance_id)?,
         };
-        self.remove(turn, &Arc::clone(&member.id));
+        self.remove(context, &Arc::clone(&member.id));
         Ok(())
     }
 
     /// Takes over the members of a classic group, with their partitions. Writes no record.
     pub(crate) fn adopt_classic(
         &mut self,
-        turn: &Turn<'_>,
+        context: &Context<'_>,
         view: &View,
         classic: &GroupMetadata,
         protocols: impl Fn(&str) -> Vec<Protocol>,
@@ -258,28 +271,29 @@ impl ManagedGroup {
         self.target_epoch = epoch.max(1);
 
         let is_plain = classic.protocol.as_deref().is_some_and(|p| PLAIN_ASSIGNORS.contains(&p));
-        for said in &classic.members {
+        for metadata in &classic.members {
             let (profile, owned) =
-                read_member(view, said, protocols(&said.member_id)).ok_or_else(foreign)?;
+                read_member(view, metadata, protocols(&metadata.member_id)).ok_or_else(foreign)?;
             let (named, has_user_data) =
-                subscription::decode_assignment(&said.assignment).map_err(|_| foreign())?;
+                subscription::decode_assignment(&metadata.assignment).map_err(|_| foreign())?;
             if has_user_data && !is_plain {
                 return Err(foreign());
             }
 
-            self.check_room(turn, &view.rules, None, &profile)?;
+            self.check_room(context, &view.rules, None, &profile)?;
             let target = units(view, named);
             let bytes = super::schema::size_bound(&(&target | &owned));
-            super::schema::check_size(turn.config, "a member's assignment", bytes)?;
+            super::schema::check_size(context.config, "a member's assignment", bytes)?;
 
-            let held =
-                |units: &Units| units.iter().map(|unit| (unit.clone(), epoch)).collect::<Held>();
+            let held = |units: &Units| {
+                units.iter().map(|unit| (unit.clone(), epoch)).collect::<HeldUnits>()
+            };
             // A cooperative member may still work on partitions that its last assignment took away.
             let assigned = held(&target);
             let revoking = held(&(&owned - &target));
             let progress =
                 Progress { epoch, previous_epoch: epoch, assigned, revoking, is_waiting: false };
-            let member = Member::new(Arc::clone(&said.member_id));
+            let member = Member::new(Arc::clone(&metadata.member_id));
             self.roster.insert(Box::new(Member { profile, target, progress, ..member }));
         }
         Ok(())
@@ -292,7 +306,7 @@ impl ManagedGroup {
 
     /// The group as a classic one without a leader. `None` while the members differ in their epochs: a
     /// classic group has one generation, and would refuse the commits of the others.
-    pub(crate) fn to_classic(&self, turn: &Turn<'_>, view: &View) -> Option<GroupMetadata> {
+    pub(crate) fn to_classic(&self, context: &Context<'_>, view: &View) -> Option<GroupMetadata> {
         let first = self.roster.iter().next();
         let generation = first.map_or(0, |member| member.progress.epoch);
         if self
@@ -324,7 +338,7 @@ impl ManagedGroup {
             generation,
             protocol: protocol.map(ToString::to_string),
             leader: None,
-            state_since: turn.wall,
+            state_since: context.wall,
             members: members.collect::<Option<_>>()?,
         })
     }

@@ -5,12 +5,13 @@ use super::description::{Description, MemberDescription};
 use super::group::ManagedGroup;
 use super::kind::Kind;
 use crate::group::state::GroupState;
-use crate::reply::{DescribedMember, GroupDescription, Interests, ListedGroup};
+use crate::reply::{DescribedMember, GroupDescription, GroupSubscriptions, ListedGroup};
 use crate::schema::subscription::encode_subscription;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl ManagedGroup {
+    /// Describes the group and its members. The internal topics of a Streams topology get their computed partition counts.
     pub(crate) fn describe(&self, view: &View) -> Description {
         let mut topology = self.streams.topology.clone();
         let sizes = topology.layout(&*view.topics).sizes;
@@ -75,7 +76,7 @@ impl ManagedGroup {
             state: self.state(),
             group_type: self.kind.as_str(),
             members: self.roster.iter().count(),
-            interests: Interests::default(),
+            interests: GroupSubscriptions::default(),
         }
     }
 

@@ -5,7 +5,7 @@
 
 use super::codec::{END, Field, Tag, get, put};
 use super::kind::Kind;
-use super::member::{Classic, Held, Profile, Progress, Source, Unit, Units, sorted_names};
+use super::member::{Classic, HeldUnits, Profile, Progress, Source, Unit, Units, sorted_names};
 use super::refused::Refused;
 use super::share_topics::ShareTopic;
 use super::topology::Topology;
@@ -85,7 +85,8 @@ impl<'a> RecordKey<'a> {
     }
 }
 
-/// Refuses a value that the log might not take. The rest of a batch is left for the records before it.
+/// Refuses a record value of `bytes` that might not fit into one batch. A third of the batch is reserved for the records before
+/// it.
 pub(super) fn check_size(config: &GroupConfig, what: &str, bytes: usize) -> Result<(), Refused> {
     let bytes_max = config.records_bytes_max / 3 * 2;
     if bytes <= bytes_max {
@@ -118,6 +119,7 @@ pub(super) fn open(value: &[u8]) -> Result<Reader<'_>, Malformed> {
     }
 }
 
+/// Encodes the record value with a member's metadata and subscription. Its fields depend on the kind of group.
 pub(super) fn encode_profile(kind: Kind, profile: &Profile) -> Vec<u8> {
     let Profile { subscription, process, rebalance_timeout_ms, .. } = profile;
     value(|out| {
@@ -140,6 +142,7 @@ pub(super) fn encode_profile(kind: Kind, profile: &Profile) -> Vec<u8> {
     })
 }
 
+/// Reads what [`encode_profile`] wrote.
 pub(super) fn decode_profile(kind: Kind, reader: &mut Reader<'_>) -> Result<Profile, Malformed> {
     let instance_id = if kind == Kind::Share { None } else { get(reader)? };
     let (rack_id, client_id, client_host) = get(reader)?;
@@ -169,7 +172,7 @@ fn put_units<'a>(
     out: &mut Vec<u8>,
     kind: Kind,
     units: impl Iterator<Item = &'a Unit>,
-    held: Option<&Held>,
+    held: Option<&HeldUnits>,
 ) {
     let mut topics = Lists::new();
     let mut active = Lists::new();
@@ -191,9 +194,9 @@ fn put_units<'a>(
     }
 }
 
-/// Units without an epoch of their own get `epoch`. Warm-up tasks become standby tasks.
-fn get_units(reader: &mut Reader<'_>, kind: Kind, epoch: i32) -> Result<Held, Malformed> {
-    let mut held = Held::new();
+/// Decodes what [`put_units`] wrote. Units without an epoch of their own get `epoch`. Warm-up tasks become standby tasks.
+fn get_units(reader: &mut Reader<'_>, kind: Kind, epoch: i32) -> Result<HeldUnits, Malformed> {
+    let mut held = HeldUnits::new();
     let mut add = |source: Source, partitions: Vec<i32>, epochs: Tag<Vec<i32>>| {
         let otherwise = std::iter::repeat(if kind.commits(&source) { epoch.max(0) } else { 0 });
         held.extend(source.units(partitions).zip(epochs.0.into_iter().flatten().chain(otherwise)));
@@ -229,6 +232,7 @@ fn states(kind: Kind) -> [i8; 3] {
     if kind == Kind::Streams { [1, 2, 3] } else { [0, 1, 2] }
 }
 
+/// Encodes the record value with a member's current assignment: its epochs, its state, and what it owns or has to give back.
 pub(super) fn encode_progress(kind: Kind, progress: &Progress) -> Vec<u8> {
     let [stable, revoking, waiting] = states(kind);
     let state = match (progress.revoking.is_empty(), progress.is_waiting) {
@@ -249,7 +253,8 @@ pub(super) fn encode_progress(kind: Kind, progress: &Progress) -> Vec<u8> {
 pub(super) fn decode_progress(kind: Kind, reader: &mut Reader<'_>) -> Result<Progress, Malformed> {
     let (epoch, previous_epoch, state): (i32, i32, i8) = get(reader)?;
     let assigned = get_units(reader, kind, epoch)?;
-    let revoking = if kind == Kind::Share { Held::new() } else { get_units(reader, kind, epoch)? };
+    let revoking =
+        if kind == Kind::Share { HeldUnits::new() } else { get_units(reader, kind, epoch)? };
     let [stable, ..] = states(kind);
     let is_waiting = state != stable && revoking.is_empty();
     Ok(Progress { epoch, previous_epoch, assigned, revoking, is_waiting })
@@ -270,7 +275,7 @@ pub(super) fn encode_used<'a>(topics: impl Iterator<Item = &'a ShareTopic>) -> V
     value(|out| put!(out; UsedTopics::new(), topics, UsedTopics::new(), END))
 }
 
-/// A topic that is growing appears twice, the larger one last.
+/// Decodes the topics that a share group has used. A topic that is gaining partitions appears twice, the larger entry last.
 pub(super) fn decode_used(reader: &mut Reader<'_>) -> Result<Vec<ShareTopic>, Malformed> {
     let (initializing, initialized): (UsedTopics, UsedTopics) = get(reader)?;
     let topics = initialized.into_iter().chain(initializing).map(|(id, name, numbers, tag)| {

@@ -9,13 +9,15 @@ use super::refused::Refused;
 use super::schema::{self, Part};
 use super::share_topics::{ShareChange, ShareTopic, ShareTopics};
 use crate::error::GroupError;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use std::sync::Arc;
 
 impl ManagedGroup {
+    /// Applies `change` to the topics that a share group has used, and returns those that still exist. Only an empty group can be
+    /// changed.
     pub(crate) fn change_share(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         change: ShareChange,
     ) -> Result<ShareTopics, Refused> {
@@ -23,14 +25,14 @@ impl ManagedGroup {
             ShareChange::None => {}
             _ if !self.is_empty() => return Err(GroupError::NonEmptyGroup.into()),
             ShareChange::Add(topics) => {
-                self.use_topics(turn, view, topics)?;
-                self.raise_epoch(turn);
+                self.use_topics(context, view, topics)?;
+                self.raise_epoch(context);
             }
             ShareChange::Remove(ids) => {
                 for id in &ids {
                     self.used.remove(id);
                 }
-                turn.record(self.group_record(Part::Topics));
+                context.record(self.group_record(Part::Topics));
             }
         }
 
@@ -39,22 +41,23 @@ impl ManagedGroup {
         Ok(ShareTopics { epoch: self.epoch, is_empty: self.is_empty(), topics })
     }
 
+    /// Records the subscribed topics in `shapes` as used, before their partitions are assigned.
     pub(super) fn use_shapes(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         shapes: &Shapes,
     ) -> Result<(), Refused> {
         let topics = shapes
             .iter()
             .map(|(name, shape)| ShareTopic::new(shape.id, Arc::clone(name), shape.partitions));
-        self.use_topics(turn, view, topics.collect())
+        self.use_topics(context, view, topics.collect())
     }
 
     /// Adds topics, and forgets those that were deleted.
     fn use_topics(
         &mut self,
-        turn: &mut Turn<'_>,
+        context: &mut Context<'_>,
         view: &View,
         topics: Vec<ShareTopic>,
     ) -> Result<(), Refused> {
@@ -62,14 +65,14 @@ impl ManagedGroup {
         used.retain(|id, _| view.topics.name(*id).is_some());
         let state_recovery = view.topics.last_state_recovery(&self.id);
         for topic @ ShareTopic { partitions, .. } in topics {
-            let known = used.entry(topic.id).or_insert(ShareTopic { state_recovery, ..topic });
-            known.partitions = known.partitions.max(partitions);
+            let entry = used.entry(topic.id).or_insert(ShareTopic { state_recovery, ..topic });
+            entry.partitions = entry.partitions.max(partitions);
         }
 
         if used != self.used {
             let value = schema::encode_used(used.values());
-            schema::check_size(turn.config, "the list of the group's partitions", value.len())?;
-            turn.record(self.record(Part::Topics, "", Some(value)));
+            schema::check_size(context.config, "the list of the group's partitions", value.len())?;
+            context.record(self.record(Part::Topics, "", Some(value)));
             self.used = used;
         }
         Ok(())

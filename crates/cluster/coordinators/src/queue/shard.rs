@@ -42,13 +42,14 @@ pub struct StateEffects {
     pub records: Vec<CoordinatorRecord>,
     /// The answer for each queue. It is released once these records and all earlier ones are committed.
     pub outcomes: Vec<StateOutcome>,
-    /// The last so many records are a checkpoint. Once they are committed, the log before them is not needed.
+    /// If set, this many records at the end of `records` are a checkpoint. Once they are committed, the log before them is not
+    /// needed.
     pub checkpoint: Option<usize>,
-    /// A queue was not created, because the shard is full or its group has its share.
+    /// A queue was not created, because the shard is full or its group has reached its own limit.
     pub has_met_limit: bool,
 }
 
-/// A sweep writes no checkpoint for less.
+/// A sweep writes a checkpoint only after this many bytes have been written since the last one.
 const SWEPT_BYTES_MIN: usize = 16 << 10;
 
 type Key = (Arc<str>, QueueId);
@@ -56,23 +57,24 @@ type Key = (Arc<str>, QueueId);
 /// The stored state of all queues in one partition.
 #[derive(Debug, Default)]
 pub struct StateShard {
-    queues: BTreeMap<Key, Stored>,
+    queues: BTreeMap<Key, StoredQueue>,
     /// The size of a checkpoint.
     bytes: usize,
     /// The bytes written since the last checkpoint.
     written: usize,
     checkpoint_bytes_min: usize,
-    /// The last checkpoint shares a segment with much that it has replaced. Only another checkpoint frees that segment.
+    /// The last checkpoint shares a log segment with many records that it has replaced. Only another checkpoint frees that
+    /// segment.
     checkpoint_keeps_segment: bool,
     /// Grows with every queue that is created and every record that is replayed.
     sequence: i64,
-    /// The rules that say which groups have one share.
+    /// The source of the ACLs, which say which groups share one limit.
     accounts: Option<Arc<dyn Accounts>>,
     has_met_limit: bool,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Stored {
+struct StoredQueue {
     snapshot_epoch: i32,
     state_epoch: i32,
     leader_epoch: LeaderEpoch,
@@ -86,13 +88,13 @@ impl StateShard {
         StateShard { checkpoint_bytes_min, ..StateShard::default() }
     }
 
-    /// Gives all groups that one rule allows one share.
+    /// Enables limits per ACL: all groups that one ACL allows share one part of the shard's capacity.
     #[must_use]
     pub fn with_shares(self, accounts: Arc<dyn Accounts>) -> StateShard {
         StateShard { accounts: Some(accounts), ..self }
     }
 
-    /// Applies the next record of the log. A malformed one is left out, so its records are delivered again.
+    /// Applies the next record of the log. A malformed record is ignored, so the messages that it settled are delivered again.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         self.sequence += 1;
         self.written += key.len() + value.map_or(0, <[u8]>::len);
@@ -109,7 +111,7 @@ impl StateShard {
                 // Updates continue a full snapshot. If a crash has cut those off, the earlier records still have their ranges.
                 let is_first_part = state.ranges.len() == RANGES_MAX;
                 let kept = before.filter(|it| is_first_part && it.state_epoch == state.state_epoch);
-                Stored {
+                StoredQueue {
                     snapshot_epoch,
                     state_epoch: state.state_epoch,
                     ..kept.unwrap_or_default()
@@ -194,15 +196,16 @@ impl StateShard {
         self.written = 0;
     }
 
-    /// The queues of a topic, each with its partition and with how many of the offsets that `held` names for that partition
-    /// are not done. A keyed queue counts only the offsets that it has reached, because most others are not its own.
+    /// Lists the queues of a topic as (name, partition, backlog). `held` gives an offset range for each partition, and the
+    /// backlog counts the offsets in it that are not done. A keyed queue counts only the offsets that it has reached, because
+    /// most others have other keys.
     pub fn waiting_in(
         &self,
         topic: [u8; 16],
         held: impl Fn(i32) -> Option<Range<Offset>>,
     ) -> impl Iterator<Item = (&Arc<str>, i32, i64)> {
         let of_topic = self.queues.iter().filter(move |(key, _)| key.1.topic == topic);
-        of_topic.filter_map(move |((name, id), Stored { ledger, .. })| {
+        of_topic.filter_map(move |((name, id), StoredQueue { ledger, .. })| {
             let mut held = held(id.partition)?;
             if keyed::key_of(name).is_some() {
                 held.end = held.end.min(ledger.end());
@@ -211,7 +214,8 @@ impl StateShard {
         })
     }
 
-    /// The leader epoch of `asked` says which log the new start is about.
+    /// Discards a queue's progress and sets its start to that of `asked`, under a new state epoch. Creates the queue if
+    /// necessary. The leader epoch of `asked` says which leader's log the new start refers to.
     fn reset(
         &mut self,
         key: Key,
@@ -234,7 +238,8 @@ impl StateShard {
             epoch => epoch,
         };
         let leader_epoch = before.leader_epoch.max(asked.leader_epoch);
-        let mut stored = Stored { state_epoch, leader_epoch, ledger: Ledger::default(), ..*before };
+        let mut stored =
+            StoredQueue { state_epoch, leader_epoch, ledger: Ledger::default(), ..*before };
         stored.ledger.merge(asked.start, &[]);
         out.extend(stored.snapshot(&key, wall));
         let state = stored.state(asked.id, Vec::new());
@@ -242,6 +247,7 @@ impl StateShard {
         Ok(state)
     }
 
+    /// Returns a queue's whole state to the partition's leader, and fences earlier leaders. Creates the queue if necessary.
     fn open(
         &mut self,
         key: &Key,
@@ -257,7 +263,8 @@ impl StateShard {
         Ok(stored.state(asked.id, stored.ledger.ranges()))
     }
 
-    /// As in Kafka, a negative epoch is not checked.
+    /// Merges the progress in `asked` into a stored queue, unless its leader epoch or state epoch is fenced. As in Kafka, a
+    /// negative epoch is not checked.
     fn write(
         &mut self,
         key: &Key,
@@ -319,10 +326,10 @@ impl StateShard {
             ..0 => i32::try_from(unused).unwrap_or(0),
             epoch => epoch,
         };
-        let mut blank = Stored { state_epoch, ..Stored::default() };
+        let mut blank = StoredQueue { state_epoch, ..StoredQueue::default() };
         blank.ledger.merge(start, &[]);
 
-        // A mark is how a group makes room.
+        // A group deletes old keyed queues through its mark, the queue with the empty key. So a mark gets the higher limit.
         let has_key = keyed::key_of(&key.0).is_some_and(|key| !key.is_empty());
         let bytes_max = if has_key { KEYED_BYTES_MAX } else { SHARD_BYTES_MAX };
         if !self.has_room(&key.0, numbers.len() * blank.bytes(key), bytes_max) {
@@ -338,6 +345,8 @@ impl StateShard {
         Ok(())
     }
 
+    /// Whether the queue `name` may add `more` bytes to the shard. Near `bytes_max`, the groups that one ACL allows get only a
+    /// part of the capacity.
     fn has_room(&self, name: &str, more: usize, bytes_max: usize) -> bool {
         if share::admits((self.bytes, bytes_max), more, || self.bytes) {
             return true;
@@ -350,16 +359,20 @@ impl StateShard {
             return self.bytes + more <= bytes_max;
         };
 
-        // A group that a rule names alone can still have very many keyed queues.
+        // The limit also applies to a group that has an ACL of its own, because it can have very many keyed queues.
         let scope = acls.scope(resource);
         let prefix = scope.unwrap_or(group);
         let first = (Arc::from(prefix), QueueId { topic: [0; 16], partition: i32::MIN });
-        let near = self.queues.range(first..).take_while(|it| it.0.0.starts_with(prefix));
-        let own = near.filter(|it| scope.is_some() || keyed::group_of(&it.0.0) == group);
-        share::admits((self.bytes, bytes_max), more, || own.map(|(key, it)| it.bytes(key)).sum())
+        let with_prefix =
+            self.queues.range(first..).take_while(|((queue, _), _)| queue.starts_with(prefix));
+        let in_scope = with_prefix
+            .filter(|((queue, _), _)| scope.is_some() || keyed::group_of(queue) == group);
+        share::admits((self.bytes, bytes_max), more, || {
+            in_scope.map(|(key, it)| it.bytes(key)).sum()
+        })
     }
 
-    /// Deletes the keyed queues of a mark that end below an offset.
+    /// Deletes a group's keyed queues on one partition whose progress ends below `below`. `mark` is its queue with the empty key.
     fn delete_keyed(&mut self, mark: &Key, below: Offset, out: &mut Vec<CoordinatorRecord>) {
         let of_group = self.queues.range(mark..).take_while(|(key, _)| key.0.starts_with(&*mark.0));
         let gone = of_group.filter(|(key, it)| key.1 == mark.1 && it.ledger.end() < below);
@@ -377,43 +390,47 @@ impl StateShard {
         }
     }
 
-    fn insert(&mut self, key: Key, stored: Stored) {
+    fn insert(&mut self, key: Key, stored: StoredQueue) {
         self.remove(&key);
         self.bytes += stored.bytes(&key);
         self.queues.insert(key, stored);
     }
 
-    fn remove(&mut self, key: &Key) -> Option<Stored> {
+    fn remove(&mut self, key: &Key) -> Option<StoredQueue> {
         let stored = self.queues.remove(key)?;
         self.bytes -= stored.bytes(key);
         Some(stored)
     }
 }
 
-impl Stored {
+impl StoredQueue {
     fn absorb(&mut self, change: &QueueState) {
         self.leader_epoch = self.leader_epoch.max(change.leader_epoch);
         self.ledger.merge(change.start, &change.ranges);
     }
 
-    /// Also refuses ranges that are out of order, because each of them could touch every stored range.
-    fn has_room_for(&self, change: &QueueState, most: usize) -> bool {
+    /// Whether the queue's state has at most `entries_max` entries after `change`. Each range is an entry, and so is each hold: the lease
+    /// or the retry delay of a range. Also refuses ranges that are out of order, because each of them could touch every stored range.
+    fn has_room_for(&self, change: &QueueState, entries_max: usize) -> bool {
         let ranges = &change.ranges;
-        let holds = ranges.iter().filter(|it| matches!(it.progress, Progress::Failed(_, Some(_))));
-        if ranges.len() + holds.count() > most
+        let has_hold = |progress: &Progress| matches!(progress, Progress::Failed(_, Some(_hold)));
+        let holds = ranges.iter().filter(|range| has_hold(&range.progress));
+        if ranges.len() + holds.count() > entries_max
             || !ranges.is_sorted_by(|a, b| a.offsets.end <= b.offsets.start)
         {
             return false;
         }
 
-        // Every range of the result begins at one of the ends of these ranges, and may have a hold.
-        if 4 * (self.ledger.len() + ranges.len()) <= most {
+        // Every range of the result begins at one of the two ends of these ranges, and may have a hold. If even that many entries fit, no
+        // trial merge is needed.
+        let entries_per_range_max = 4;
+        if entries_per_range_max * (self.ledger.len() + ranges.len()) <= entries_max {
             return true;
         }
 
         let mut merged = self.ledger.clone();
         merged.merge(change.start, ranges);
-        merged.len() <= most
+        merged.len() <= entries_max
     }
 
     fn bytes(&self, key: &Key) -> usize {
@@ -421,7 +438,7 @@ impl Stored {
     }
 
     fn state(&self, id: QueueId, ranges: Vec<StateRange>) -> QueueState {
-        let Stored { state_epoch, leader_epoch, .. } = *self;
+        let StoredQueue { state_epoch, leader_epoch, .. } = *self;
         let done = i32::try_from(self.ledger.done()).unwrap_or(i32::MAX);
         QueueState { id, state_epoch, leader_epoch, start: self.ledger.start(), done, ranges }
     }
@@ -431,7 +448,7 @@ impl Stored {
         self.records(key, Kind::Snapshot, written, &self.ledger.ranges())
     }
 
-    /// One record of a kind, and then updates for the ranges that do not fit into it.
+    /// Encodes `ranges` as one record of kind `first`, followed by updates for the ranges that do not fit into it.
     fn records(
         &self,
         key: &Key,

@@ -41,7 +41,7 @@ pub struct MemberMetadata {
     pub session_timeout_ms: i32,
     /// Its metadata for the leader, under the chosen protocol.
     pub subscription: Arc<[u8]>,
-    /// Its share of the assignment.
+    /// Its part of the assignment.
     pub assignment: Arc<[u8]>,
 }
 
@@ -114,6 +114,7 @@ impl GroupMetadata {
     }
 }
 
+/// Decodes one member in the stored metadata of a classic group. Without a rebalance timeout, it gets its session timeout.
 fn decode_member(reader: &mut Reader<'_>, version: i16) -> Result<MemberMetadata, Malformed> {
     let flexible = version >= 4;
     let member_id = string(reader, flexible)?.into();

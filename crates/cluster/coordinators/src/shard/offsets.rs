@@ -15,7 +15,7 @@ use crate::effects::record::weight;
 use crate::error::GroupError;
 use crate::group::Group;
 use crate::group::state::GroupState;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::limits;
 use crate::managed::kind::Kind;
 use crate::offsets::{other_topic, record, tombstone};
@@ -27,6 +27,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 impl GroupShard {
+    /// Commits offsets, and returns an outcome for each partition. Refuses the whole request if the sender may not commit or if a
+    /// limit is exceeded. Creates the group for a consumer that does not join.
     pub(super) fn commit(
         &mut self,
         now: Duration,
@@ -49,16 +51,17 @@ impl GroupShard {
         let mut added = 0;
         for topic in &request.topics {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
-            for p in &topic.partitions {
-                let partition = p.partition;
-                if is_too_long(&p.metadata, self.config.metadata_bytes_max) {
+            for requested in &topic.partitions {
+                let partition = requested.partition;
+                if is_too_long(&requested.metadata, self.config.metadata_bytes_max) {
                     let error = Some(GroupError::OffsetMetadataTooLarge);
                     partitions.push(PartitionResult { partition, error });
                     continue;
                 }
 
-                let mut offset = committed(p, topic.topic_id, wall, expire_timestamp);
-                // A consumer that repeats its commit has read nothing since, and may have missed a recovery.
+                let mut offset = committed(requested, topic.topic_id, wall, expire_timestamp);
+                // A consumer that repeats its commit has read nothing since, and may have missed a recovery. So the offset keeps
+                // the epoch of its first commit.
                 let before = existing.and_then(|it| it.offsets.get(&topic.topic, partition));
                 offset.committed_in = before
                     .filter(|it| (it.offset, it.topic_id) == (offset.offset, offset.topic_id))
@@ -148,7 +151,7 @@ impl GroupShard {
         effects
     }
 
-    /// A producer's transaction has ended: its marker is in this shard's partition.
+    /// Applies a transaction marker in this shard's partition: the producer's pending offsets take effect or are dropped.
     pub fn end_transaction(&mut self, producer: ProducerId, is_committed: bool) {
         for ((group_id, topic, partition), offset) in self.unsettled.settle(producer, is_committed)
         {
@@ -158,6 +161,8 @@ impl GroupShard {
         }
     }
 
+    /// Checks that the sender may commit for the group. For a group that does not exist, only a commit without a generation is
+    /// accepted.
     fn accept_commit(
         &mut self,
         now: Duration,
@@ -167,11 +172,11 @@ impl GroupShard {
     ) -> Result<(), GroupError> {
         let config = &self.config;
         let timers = &mut self.timers;
-        let turn = &mut Turn { config, timers, now, wall, effects };
+        let context = &mut Context { config, timers, now, wall, effects };
         match self.groups.get_mut(request.group_id.as_str()) {
             Some(Group { managed: Some(managed), .. }) => managed.accept_commit(request),
             Some(group) => group.accept_commit(
-                turn,
+                context,
                 &request.member_id,
                 request.instance_id.as_deref(),
                 request.generation,
@@ -183,6 +188,7 @@ impl GroupShard {
         }
     }
 
+    /// Returns a group's committed offsets. With `require_stable`, flags those that an open transaction may change.
     pub(super) fn fetch(&self, request: FetchOffsets) -> Result<Vec<FetchedTopic>, GroupError> {
         if let Some((member_id, epoch)) = &request.member
             && let Some(Group { managed: Some(managed), .. }) = self.groups.get(&*request.group_id)
@@ -191,17 +197,22 @@ impl GroupShard {
         }
 
         let group_id = request.group_id.clone();
-        let is_open = request.require_stable && self.unsettled.has_group(&group_id);
+        let may_be_unstable = request.require_stable && self.unsettled.has_group(&group_id);
         let mut topics = self.fetch_settled(request);
-        for topic in topics.iter_mut().filter(|_| is_open) {
-            for found in &mut topic.partitions {
-                found.is_unstable =
-                    self.unsettled.contains(&group_id, &topic.topic, found.partition);
+        if !may_be_unstable {
+            return Ok(topics);
+        }
+
+        for topic in &mut topics {
+            for fetched in &mut topic.partitions {
+                fetched.is_unstable =
+                    self.unsettled.contains(&group_id, &topic.topic, fetched.partition);
             }
         }
         Ok(topics)
     }
 
+    /// Returns the requested offsets, ignoring open transactions. A group that does not exist has none.
     fn fetch_settled(&self, request: FetchOffsets) -> Vec<FetchedTopic> {
         let group = self.groups.get(request.group_id.as_str());
         match (group, request.topics) {
@@ -227,6 +238,7 @@ impl GroupShard {
         }
     }
 
+    /// Handles OffsetDelete, with a result for each partition. Offsets of a topic that the group subscribes to are not deleted.
     pub(super) fn delete_offsets(
         &mut self,
         request: DeleteOffsets,
@@ -247,7 +259,8 @@ impl GroupShard {
         for topic in request.topics {
             let error =
                 group.is_subscribed(&topic.topic).then_some(GroupError::GroupSubscribedToTopic);
-            for &partition in topic.partitions.iter().filter(|_| error.is_none()) {
+            let to_delete = if error.is_none() { &topic.partitions[..] } else { &[] };
+            for &partition in to_delete {
                 let removed = group.offsets.remove(&topic.topic, partition);
                 self.offsets -= usize::from(removed);
                 if removed || self.unsettled.contains(group_id, &topic.topic, partition) {
@@ -296,7 +309,7 @@ impl GroupShard {
         let Some(group) = self.groups.get_mut(group_id) else { return };
         let mut unfinished = false;
         let has_transaction = self.unsettled.has_offsets(group_id);
-        if let Some(base) = Base::of(group).filter(|_| !has_transaction) {
+        if !has_transaction && let Some(base) = RetentionStart::of(group) {
             let mut offsets = std::mem::take(&mut group.offsets);
             let topics = self.cluster.topics();
             let (removed, stopped) = offsets.remove_where(
@@ -334,7 +347,7 @@ impl GroupShard {
 }
 
 /// The start of an offset's retention time.
-enum Base {
+enum RetentionStart {
     /// This time.
     At(Timestamp),
     /// The time of the commit.
@@ -343,7 +356,7 @@ enum Base {
     NotBefore(Timestamp),
 }
 
-impl Base {
+impl RetentionStart {
     /// The start for this group; `None` while its offsets do not expire.
     fn of(group: &Group) -> Option<Self> {
         if let Some(managed) = group.managed.as_ref().filter(|managed| managed.is_empty()) {
@@ -377,6 +390,7 @@ impl Base {
     }
 }
 
+/// Builds the offset to store for one partition of a commit.
 fn committed(
     partition: &CommitPartition,
     topic_id: Option<[u8; 16]>,

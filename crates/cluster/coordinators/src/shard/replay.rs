@@ -1,9 +1,9 @@
 //! Loads a shard from its partition.
 
-use super::{GroupShard, Phase, Replayed};
+use super::{GroupShard, Phase, ReplayCounts};
 use crate::effects::Effects;
 use crate::group::Group;
-use crate::group::turn::Turn;
+use crate::group::turn::Context;
 use crate::hash;
 use crate::managed::group::ManagedGroup;
 use crate::managed::schema::RecordKey;
@@ -31,10 +31,11 @@ impl GroupShard {
 
     /// The counts so far.
     #[must_use]
-    pub fn replayed(&self) -> Replayed {
+    pub fn replayed(&self) -> ReplayCounts {
         self.replayed
     }
 
+    /// Decodes and applies one record of the log. Returns false if its type is not one that this coordinator uses.
     fn apply(
         &mut self,
         key: &[u8],
@@ -104,6 +105,7 @@ impl GroupShard {
         self.drop_if_unused(id);
     }
 
+    /// Removes a group during a replay if tombstones have left it without any record or offset.
     fn drop_if_unused(&mut self, id: &str) {
         let Some(group) = self.groups.get(id) else { return };
         let has_records =
@@ -126,15 +128,15 @@ impl GroupShard {
         for (id, group) in &mut self.groups {
             let config = &self.config;
             let timers = &mut self.timers;
-            let turn = &mut Turn { config, timers, now, wall, effects: &mut effects };
-            group.begin_sessions(turn);
+            let context = &mut Context { config, timers, now, wall, effects: &mut effects };
+            group.begin_sessions(context);
 
             // A conversion was cut short. The classic record decides.
             if let Some(managed) = group.managed.take_if(|_| group.protocol_type.is_some()) {
-                self.leftovers.extend(managed.dissolve(turn.timers));
+                self.leftovers.extend(managed.dissolve(context.timers));
             }
             if let Some(managed) = &mut group.managed {
-                managed.begin(turn, &self.cluster.rules(id, managed.kind));
+                managed.begin(context, &self.cluster.rules(id, managed.kind));
             }
 
             if let Some(member_list) = &mut group.member_list {

@@ -9,6 +9,7 @@ use records::Timestamp;
 use std::sync::Arc;
 
 impl TransactionShard {
+    /// Describes the transaction of an id. While it ends, only the partitions that still lack their marker are listed.
     pub(super) fn describe(
         &self,
         transactional_id: &str,
@@ -34,6 +35,7 @@ impl TransactionShard {
         })
     }
 
+    /// Lists the transactional ids that match all filters of the request, and the state names in it that do not exist.
     pub(super) fn list(&self, wall: Timestamp, request: ListRequest) -> TransactionList {
         let mut states = Vec::new();
         let mut unknown_states = Vec::new();
@@ -69,7 +71,7 @@ impl TransactionShard {
     }
 }
 
-/// The producer that partitions know.
+/// The producer id and epoch that the partitions know: those of the markers while a transaction is ending.
 fn current(entry: &Entry) -> Producer {
     match entry.state.phase {
         Phase::Ending { marker, .. } => marker,

@@ -102,10 +102,15 @@ pub fn encode(state: &State) -> Vec<u8> {
     out
 }
 
+/// Encodes the field [`STARTS`]: where the ending transaction starts in each partition. `None` if no start is known.
 fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
     let Phase::Ending { partitions, starts, .. } = phase else { return None };
+    if starts.is_empty() {
+        return None;
+    }
+
     let mut out = Vec::new();
-    for start in partitions.iter().filter(|_| !starts.is_empty()).map(|it| starts.get(it)) {
+    for start in partitions.iter().map(|it| starts.get(it)) {
         out.extend_from_slice(&start.map_or(-1, |it| it.offset.0).to_be_bytes());
         out.extend_from_slice(&start.and_then(|it| it.epoch).map_or(-1, |it| it.0).to_be_bytes());
     }
@@ -114,8 +119,8 @@ fn encode_starts(phase: &Phase) -> Option<Vec<u8>> {
 
 /// The number of a state in records.
 fn status(state: TransactionState) -> u8 {
-    let place = TransactionState::ALL.iter().position(|s| *s == state);
-    place.and_then(|place| u8::try_from(place).ok()).unwrap_or_default()
+    let index = TransactionState::ALL.iter().position(|s| *s == state);
+    index.and_then(|index| u8::try_from(index).ok()).unwrap_or_default()
 }
 
 /// Appends partitions, grouped by topic.
@@ -156,7 +161,7 @@ fn put_tagged(out: &mut Vec<u8>, fields: &[(u32, Option<Vec<u8>>)]) {
 
 /// The tagged fields of a value. Absent ones are `None`.
 #[derive(Default)]
-struct Tagged {
+struct DecodedTags {
     previous_id: Option<i64>,
     previous_epoch: Option<i16>,
     next_id: Option<i64>,
@@ -186,7 +191,7 @@ pub fn decode(bytes: &[u8]) -> Result<State, Malformed> {
     let partitions = read_partitions(&mut reader, flexible)?;
     let updated = Timestamp(reader.i64()?);
     let started = Timestamp(reader.i64()?);
-    let mut tagged = Tagged::default();
+    let mut tagged = DecodedTags::default();
     if flexible {
         reader.tagged(|tag, bytes| read_tagged(&mut tagged, tag, bytes))?;
     }
@@ -216,6 +221,8 @@ fn producer(id: i64, epoch: i16) -> Result<Producer, Malformed> {
     Ok(Producer { id: ProducerId(id), epoch: ProducerEpoch(epoch) })
 }
 
+/// Builds the phase of a decoded record. `marker` is the record's producer, and `starts` has an entry for each partition, in
+/// order.
 fn phase(
     status: TransactionState,
     marker: Producer,
@@ -234,8 +241,10 @@ fn phase(
             Phase::Ended { committed }
         }
         TransactionState::PrepareCommit | TransactionState::PrepareAbort => {
-            let known = partitions.iter().zip(starts);
-            let starts: Starts = known.filter_map(|(at, it)| Some((at.clone(), (*it)?))).collect();
+            let pairs = partitions.iter().zip(starts);
+            let starts: Starts = pairs
+                .filter_map(|(partition, start)| Some((partition.clone(), (*start)?)))
+                .collect();
             Phase::Ending { committed, marker, partitions, starts }
         }
         TransactionState::CompleteCommit | TransactionState::CompleteAbort => {
@@ -244,8 +253,8 @@ fn phase(
     }
 }
 
-/// The client's producer, while the record has that of the markers.
-fn next(marker: Producer, tagged: &Tagged) -> Result<Producer, Malformed> {
+/// The client's producer id and epoch in a record whose main fields have those of the markers.
+fn next(marker: Producer, tagged: &DecodedTags) -> Result<Producer, Malformed> {
     match (tagged.next_id, tagged.next_epoch) {
         (Some(id), epoch) => producer(id, epoch.unwrap_or(0)),
         (None, Some(epoch)) => producer(marker.id.0, epoch),
@@ -253,7 +262,8 @@ fn next(marker: Producer, tagged: &Tagged) -> Result<Producer, Malformed> {
     }
 }
 
-fn previous(producer: Producer, phase: &Phase, tagged: &Tagged) -> Option<Producer> {
+/// Decodes [`State::previous`]. Kafka stores no previous epoch, so for its records the epoch is derived from the current one.
+fn previous(producer: Producer, phase: &Phase, tagged: &DecodedTags) -> Option<Producer> {
     let id = ProducerId(tagged.previous_id?);
     let epoch = match tagged.previous_epoch {
         Some(epoch) => ProducerEpoch(epoch),
@@ -266,6 +276,7 @@ fn previous(producer: Producer, phase: &Phase, tagged: &Tagged) -> Option<Produc
     (epoch.0 >= 0).then_some(Producer { id, epoch })
 }
 
+/// Reads the partitions of a stored transaction, which are grouped by topic. `flexible` selects Kafka's compact encoding.
 fn read_partitions(
     reader: &mut Reader<'_>,
     flexible: bool,
@@ -295,8 +306,9 @@ fn read_count(reader: &mut Reader<'_>, flexible: bool) -> Result<usize, Malforme
     }
 }
 
-/// Kafka's default for absent fields is -1, which some writers spell out.
-fn read_tagged(tagged: &mut Tagged, tag: u32, bytes: &[u8]) -> Result<(), Malformed> {
+/// Decodes one tagged field into `tagged`, and skips unknown ones. -1 means absent, as some writers spell out that default of
+/// Kafka's.
+fn read_tagged(tagged: &mut DecodedTags, tag: u32, bytes: &[u8]) -> Result<(), Malformed> {
     let mut reader = Reader::new(bytes);
     match tag {
         PREVIOUS_ID => tagged.previous_id = Some(reader.i64()?).filter(|id| *id >= 0),

@@ -1,8 +1,8 @@
 //! Settings of the quorum, and the part of them that openraft gets.
 //!
-//! openraft's own timers stay off. They would wake a node that is alone several times a second, and
-//! they count a follower with a slow disk as lost. This crate sends the signs of life itself
-//! ([`super::sessions`]) and decides when to hold an election ([`super::follow`]).
+//! openraft's own timers stay off. They would wake a node that is alone several times a second, and they count a follower with a
+//! slow disk as lost. This crate sends the heartbeats itself ([`super::sessions`]) and decides when to hold an election
+//! ([`super::follow`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,6 +76,7 @@ impl Default for QuorumConfig {
 /// ([`super::network`]), so this only has to be long. Its disabled tick runs at the same pace.
 const NEVER_MS: u64 = 3_600_000;
 
+/// Builds openraft's configuration. Its own timers are off, because the quorum triggers heartbeats and elections itself.
 pub(super) fn raft_config(config: &QuorumConfig) -> Result<openraft::Config, QuorumError> {
     let checked = openraft::Config {
         cluster_name: "metadata".to_owned(),

@@ -14,6 +14,7 @@ pub(super) const MILLI: i64 = 1_000_000;
 pub(super) const MICRO: i64 = 1_000;
 
 impl Logical {
+    /// The logical type in a type's `properties`. `None` if it is unknown or does not fit the underlying `kind`.
     pub(super) fn of(kind: &Kind, properties: &Map<String, Value>) -> Option<Logical> {
         Some(match (properties.get("logicalType")?.as_str()?, kind) {
             ("decimal", Kind::Bytes | Kind::Fixed(_)) => {
@@ -33,6 +34,7 @@ impl Logical {
         })
     }
 
+    /// The unit of a time or date, in nanoseconds.
     fn unit(self) -> i64 {
         match self {
             Logical::Time(unit) | Logical::Timestamp(unit) | Logical::LocalTimestamp(unit) => unit,
@@ -82,7 +84,8 @@ impl Logical {
         let since = civil.duration_since(epoch()) - SignedDuration::from_secs(offset.into());
         let nanos = since.as_nanos();
         let unit = i128::from(self.unit());
-        i64::try_from(nanos / unit).ok().filter(|_| nanos % unit == 0 && !is_leap_second(text))
+        let is_exact = nanos % unit == 0 && !is_leap_second(text);
+        if is_exact { i64::try_from(nanos / unit).ok() } else { None }
     }
 
     /// What a value must look like, for a message.
@@ -113,6 +116,7 @@ fn epoch() -> DateTime {
 }
 
 impl Decimal {
+    /// Reads `precision` and `scale`. `None` if they are invalid, or too large for a fixed type.
     fn of(kind: &Kind, properties: &Map<String, Value>) -> Option<Decimal> {
         let number = |json: &Value| usize::try_from(json.as_u64()?).ok();
         let precision = number(properties.get("precision")?)?;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::schema::Schema;
-use crate::digits::Rounded;
+use crate::digits::RoundedNumbers;
 
 struct Dice(u64);
 
@@ -42,6 +42,7 @@ impl Dice {
         }
     }
 
+    /// Appends a random Avro value of `schema` to `out`, chosen among edge cases.
     fn payload(&mut self, schema: &Value, out: &mut Vec<u8>) {
         if let Some(branches) = schema.as_array() {
             let number = self.pick(&[0_u8, 1, 2, 3]);
@@ -94,7 +95,8 @@ fn every_value_survives_decoding_and_encoding() {
             let mut payload = Vec::new();
             dice.payload(&json, &mut payload);
             let text = schema.decode(&payload).unwrap().to_string();
-            let again = schema.encode(&serde_json::from_str(&text).unwrap(), &Rounded::of(&text));
+            let again =
+                schema.encode(&serde_json::from_str(&text).unwrap(), &RoundedNumbers::of(&text));
             assert_eq!(again.as_ref(), Ok(&payload), "{text} with {json}");
         }
     }

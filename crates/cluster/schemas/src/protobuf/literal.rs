@@ -7,7 +7,7 @@ use std::fmt::{Display, LowerExp};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 
-/// Escapes in octal, because parsers disagree on where a hexadecimal escape ends.
+/// Escapes bytes for a `.proto` string. It uses octal, because parsers disagree on where a hexadecimal escape ends.
 pub(super) fn escape(bytes: &[u8]) -> String {
     let mut out = String::new();
     for &byte in bytes {
@@ -39,7 +39,10 @@ pub(super) fn unescape(text: &str) -> Option<Vec<u8>> {
                 value = value * radix + char::from(digit).to_digit(radix)?;
                 digits += 1;
             }
-            u8::try_from(value).ok().filter(|_| digits >= digits_min)
+            if digits < digits_min {
+                return None;
+            }
+            u8::try_from(value).ok()
         };
 
         out.push(match kind {

@@ -9,7 +9,7 @@ use broker::security::{NoToken, OauthClient, TokenEndpoint};
 use client::{ClientError, Login, PendingToken, TokenSource};
 use env::Env;
 
-use super::error::Unusable;
+use super::error::ClientSettingsError;
 use super::file::ClientFile;
 
 const URL: &str = "sasl.oauthbearer.token.endpoint.url";
@@ -29,13 +29,13 @@ impl TokenSource for Endpoint {
     }
 }
 
-/// Without a token endpoint, `password` is the token.
+/// Builds the credentials for OAUTHBEARER. If the file names no token endpoint, its access token or else `password` is the token.
 pub(super) fn login(
     env: &Env,
     file: &ClientFile,
     user: String,
     password: Option<Secret>,
-) -> Result<Login, Unusable> {
+) -> Result<Login, ClientSettingsError> {
     let mut login = Login {
         mechanism: Mechanism::OauthBearer,
         user,
@@ -52,10 +52,7 @@ pub(super) fn login(
         return Ok(login);
     };
 
-    let client = match url.starts_with("file:") {
-        true => OauthClient::default(),
-        false => client(file)?,
-    };
+    let client = if url.starts_with("file:") { OauthClient::default() } else { client(file)? };
     if login.user.is_empty() {
         login.user.clone_from(&client.id);
     }
@@ -72,7 +69,8 @@ fn setting(file: &ClientFile, key: &str, options: &[&str]) -> Option<String> {
         .or_else(|| options.iter().find_map(|name| file.jaas_option(name)))
 }
 
-fn client(file: &ClientFile) -> Result<OauthClient, Unusable> {
+/// Reads the OAuth client's id, secret, scope and TLS settings for the token endpoint.
+fn client(file: &ClientFile) -> Result<OauthClient, ClientSettingsError> {
     let id = setting(
         file,
         "sasl.oauthbearer.client.credentials.client.id",
@@ -110,6 +108,7 @@ fn client(file: &ClientFile) -> Result<OauthClient, Unusable> {
     })
 }
 
+/// Collects the SASL extensions, as names and values, from the JAAS options and from `sasl.oauthbearer.extensions`.
 fn extensions(file: &ClientFile) -> Vec<(String, String)> {
     let mut extensions = Vec::new();
     for (option, value) in file.jaas_options() {

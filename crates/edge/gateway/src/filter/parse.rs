@@ -5,7 +5,7 @@
 
 use std::cmp::Ordering::{self, Greater, Less};
 
-use super::condition::{Filter, Place, Value};
+use super::condition::{Filter, TextPosition, Value};
 use super::like::Like;
 use super::tokens::{self, Token};
 use crate::error::{Error, Kind, Result};
@@ -15,9 +15,13 @@ use crate::limits::FILTER_DEPTH_MAX;
 const ORDERS: [(&str, Ordering, bool); 4] =
     [("<", Less, false), (">", Greater, false), ("<=", Greater, true), (">=", Less, true)];
 
-const PLACES: [(&str, Place); 3] =
-    [("CONTAINS", Place::Anywhere), ("STARTSWITH", Place::Start), ("ENDSWITH", Place::End)];
+const TEXT_POSITIONS: [(&str, TextPosition); 3] = [
+    ("CONTAINS", TextPosition::Anywhere),
+    ("STARTSWITH", TextPosition::Start),
+    ("ENDSWITH", TextPosition::End),
+];
 
+/// Parses an SQL condition. `is_jms` selects the syntax of JMS selectors instead of RocketMQ's.
 pub(super) fn sql(text: &str, is_jms: bool) -> Result<Filter> {
     let mut parser = Parser { tokens: tokens::of(text, is_jms)?, is_jms };
     parser.tokens.reverse();
@@ -30,7 +34,7 @@ pub(super) fn sql(text: &str, is_jms: bool) -> Result<Filter> {
 }
 
 struct Parser<'a> {
-    /// The next one is the last.
+    /// The remaining tokens in reverse order, each with the text from its start on.
     tokens: Vec<(Token<'a>, &'a str)>,
     is_jms: bool,
 }
@@ -39,6 +43,7 @@ fn negate(is_negated: bool, filter: Filter) -> Filter {
     if is_negated { Filter::Not(Box::new(filter)) } else { filter }
 }
 
+/// Passes `filter` through, unless it is a number or a text and so cannot be a condition.
 fn condition(filter: Filter) -> Result<Filter> {
     let is_data = matches!(
         filter,
@@ -49,6 +54,7 @@ fn condition(filter: Filter) -> Result<Filter> {
     Kind::BadFilter.unless(!is_data, "a number or a text is no condition").map(|()| filter)
 }
 
+/// Builds the test that `left` compares to `right` as `order`. Fails unless both operands can be numbers.
 fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
     let may_be_number = |it: &Filter| {
         matches!(
@@ -67,6 +73,7 @@ fn order(left: &Filter, order: Ordering, right: Filter) -> Result<Filter> {
     Ok(Filter::Is(Box::new(left.clone()), order, Box::new(right)))
 }
 
+/// The nesting depth one level down. Fails at `FILTER_DEPTH_MAX`.
 fn deeper(depth: usize) -> Result<usize> {
     Kind::BadFilter
         .unless(depth < FILTER_DEPTH_MAX, "the filter is nested too deeply")
@@ -78,6 +85,7 @@ impl Parser<'_> {
         self.joined("OR", Filter::Any, |it| it.joined("AND", Filter::All, |it| it.negation(depth)))
     }
 
+    /// Parses one or more `part`s with `separator` between them. Returns a single part as it is, and combines several with `join`.
     fn joined(
         &mut self,
         separator: &str,
@@ -90,13 +98,16 @@ impl Parser<'_> {
         }
     }
 
+    /// Parses a comparison with any number of `NOT`s before it. `depth` is the nesting so far, which is limited.
     fn negation(&mut self, depth: usize) -> Result<Filter> {
-        match self.take("NOT") {
-            true => Ok(negate(true, condition(self.negation(deeper(depth)?)?)?)),
-            false => self.equality(depth),
+        if self.take("NOT") {
+            Ok(negate(true, condition(self.negation(deeper(depth)?)?)?))
+        } else {
+            self.equality(depth)
         }
     }
 
+    /// Parses a chain of `=`, `<>`, `!=` and `IS [NOT] NULL`.
     fn equality(&mut self, mut depth: usize) -> Result<Filter> {
         let mut left = self.comparison(depth)?;
         while let Some(operator) = ["=", "<>", "!=", "IS"].into_iter().find(|it| self.take(it)) {
@@ -114,16 +125,19 @@ impl Parser<'_> {
         Ok(left)
     }
 
+    /// Parses a sum, followed by any number of `<`, `>`, `<=`, `>=`, `BETWEEN`, `IN`, `LIKE` or substring tests.
     fn comparison(&mut self, mut depth: usize) -> Result<Filter> {
         let mut left = self.sum(depth)?;
         loop {
             let is_negated = self.take("NOT");
-            left = if let Some((_, place)) = PLACES.into_iter().find(|(word, _)| self.take(word)) {
+            left = if let Some((_, position)) =
+                TEXT_POSITIONS.into_iter().find(|(word, _)| self.take(word))
+            {
                 let Filter::Constant(Value::Text(part)) = self.operand(depth)? else {
                     return Err(Kind::BadFilter
                         .because("CONTAINS, STARTSWITH and ENDSWITH need a text in quotes"));
                 };
-                Filter::Has(Box::new(left), place, part.into_owned(), !is_negated)
+                Filter::Has(Box::new(left), position, part.into_owned(), !is_negated)
             } else if self.take("LIKE") {
                 let pattern = self.text()?;
                 let escape = self.take("ESCAPE").then(|| self.text()).transpose()?;
@@ -170,6 +184,7 @@ impl Parser<'_> {
         self.computed(["+", "-"], depth, |it, depth| it.computed(["*", "/"], depth, Self::operand))
     }
 
+    /// Parses a left-associative chain of `part`s with the arithmetic operators in `signs`. Only JMS has arithmetic.
     fn computed(
         &mut self,
         signs: [&'static str; 2],
@@ -184,6 +199,7 @@ impl Parser<'_> {
         Ok(left)
     }
 
+    /// Parses a property, a constant, a unary operator with its operand, or a condition in parentheses.
     fn operand(&mut self, depth: usize) -> Result<Filter> {
         let (token, rest) = self.tokens.pop().unzip();
         Ok(match token {
@@ -213,6 +229,7 @@ impl Parser<'_> {
         })
     }
 
+    /// Parses one or more `item`s with `separator` between them.
     fn list(
         &mut self,
         separator: &str,
@@ -225,12 +242,14 @@ impl Parser<'_> {
         Ok(items)
     }
 
+    /// Consumes the next token if it is this keyword or operator. Returns whether it was.
     fn take(&mut self, wanted: &str) -> bool {
         self.tokens
             .pop_if(|(token, _)| matches!(token, Token::Fixed(it) if *it == wanted))
             .is_some()
     }
 
+    /// Consumes the next token, and fails unless it is this keyword or operator.
     fn need(&mut self, token: &str) -> Result<()> {
         if self.take(token) { Ok(()) } else { Err(self.expected(token)) }
     }

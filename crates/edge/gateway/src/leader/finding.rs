@@ -13,6 +13,7 @@ use crate::finding::SearchStep;
 use crate::stored::{Response, Stored};
 
 impl Leader {
+    /// Runs one step of a search in a partition that this node leads. [`SearchStep`] describes the reply.
     pub(super) async fn find(self: Arc<Leader>, ask: SearchStep) -> Result<Response> {
         let SearchStep { topic: (name, id), stretch, sought } = ask;
         let number = stretch.partition;
@@ -21,6 +22,7 @@ impl Leader {
         let direction = if stretch.is_backward { Direction::Backward } else { Direction::Forward };
         let isolation =
             if stretch.is_uncommitted { Isolation::Uncommitted } else { Isolation::Committed };
+
         let downloads = self.replicas.downloads.clone();
         let searching = downloaded(&self.replicas.cold_reads, BUCKET_WAIT, move || {
             let also = sought.term.place_in(&name, number).map(Offset);

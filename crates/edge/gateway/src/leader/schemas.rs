@@ -1,15 +1,19 @@
 //! Checks a batch at the leader of a topic that demands schemas.
 
-use broker::schema_gate::Barred;
+use broker::schema_gate::SchemaRefusal;
 use broker::{AppendRefusal, TopicRef};
 
 use super::Leader;
 use crate::error::{Result, unavailable};
-use crate::stored::Place;
+use crate::stored::TopicAndPartition;
 
 impl Leader {
     /// Fails if the topic demands schemas that a batch does not have.
-    pub(super) async fn require_schemas(&self, place: &Place, batch: &[u8]) -> Result<()> {
+    pub(super) async fn require_schemas(
+        &self,
+        place: &TopicAndPartition,
+        batch: &[u8],
+    ) -> Result<()> {
         if !self.replicas.topics.may_demand_schemas() {
             return Ok(());
         }
@@ -18,8 +22,8 @@ impl Leader {
         let topic = self.replicas.topic(TopicRef::Name(name))?;
         let checked = Box::pin(self.replicas.schema_gate.check(&topic, batch)).await;
         checked.map_err(|barred| match barred {
-            Barred::Refused(error) => AppendRefusal::from(error).into(),
-            Barred::Unknown => {
+            SchemaRefusal::Refused(error) => AppendRefusal::from(error).into(),
+            SchemaRefusal::Unknown => {
                 unavailable("the topic demands schemas, and the registry does not answer")
             }
         })

@@ -1,4 +1,4 @@
-//! Users, rules, quotas, elections and metrics.
+//! Users, ACLs, quotas, elections and metrics.
 
 use broker::access::{Action, Change, Invalid, Resource};
 use monitor::metrics::{Scrape, View};
@@ -7,7 +7,7 @@ use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
 impl Agent {
-    /// Changes users, rules or quotas. The broker writes these changes to the audit log.
+    /// Changes users, ACLs or quotas. The broker writes these changes to the audit log.
     #[env::boxed]
     pub async fn change_policy(&self, changes: Vec<Change>) -> Result<()> {
         for change in &changes {
@@ -29,8 +29,10 @@ impl Agent {
     #[env::boxed]
     pub async fn elect_preferred(&self) -> Result<usize> {
         self.require(Action::Alter, Resource::CLUSTER)?;
-        let outcome = self.gateway.broker.cluster().elect_leaders(None, false).await;
-        self.gateway.surveyor().note_change(true);
+        let unclean = false;
+        let outcome = self.gateway.broker.cluster().elect_leaders(None, unclean).await;
+        let is_urgent = true;
+        self.gateway.surveyor().note_change(is_urgent);
         let outcomes = self.audit("ElectLeaders", "preferred", outcome.map_err(Into::into))?;
         Ok(outcomes.iter().filter(|it| it.2.is_ok()).count())
     }

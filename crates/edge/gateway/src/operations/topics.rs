@@ -27,14 +27,16 @@ impl Agent {
     pub async fn create_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = new.name.clone();
         self.require_creation(&name)?;
-        let outcome = only(self.gateway.broker.replicas().create_topics(vec![new], false).await);
+        let validate_only = false;
+        let outcome =
+            only(self.gateway.broker.replicas().create_topics(vec![new], validate_only).await);
         self.audit("CreateTopics", &name, outcome)?;
         let topic = self.gateway.topic(&name)?;
         self.pay(QuotaKind::Mutations, topic.partitions.len()).await;
         Ok(topic)
     }
 
-    /// Creates a topic unless another caller is faster.
+    /// Creates a topic, or returns the existing one if another caller has created it first.
     #[env::boxed]
     pub async fn create_missing_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = new.name.clone();
@@ -56,7 +58,8 @@ impl Agent {
     #[env::boxed]
     pub async fn create_dead_letter_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         self.require_creation(name)?;
-        let outcome = self.gateway.broker.replicas().dead_letter_topic(name, true).await;
+        let is_required = true;
+        let outcome = self.gateway.broker.replicas().dead_letter_topic(name, is_required).await;
         self.audit("CreateTopics", name, outcome.map_err(|it| Kind::Invalid.because(it)))?;
         self.gateway.topic(name)
     }
@@ -76,7 +79,9 @@ impl Agent {
     pub async fn grow_topic(&self, topic: &TopicImage, total: i32) -> Result<()> {
         self.require_change(Action::Alter, &topic.name)?;
         let growth = GrowTopic { name: topic.name.to_string(), total, assignments: None };
-        let outcome = only(self.gateway.broker.replicas().grow_topics(vec![growth], false).await);
+        let validate_only = false;
+        let outcome =
+            only(self.gateway.broker.replicas().grow_topics(vec![growth], validate_only).await);
         self.audit("CreatePartitions", &topic.name, outcome)?;
         self.pay(
             QuotaKind::Mutations,
@@ -95,7 +100,7 @@ impl Agent {
         for &(partition, start) in starts {
             match insist(|| self.trim_partition(topic, partition, start)).await {
                 Ok(()) => trimmed.push(partition.to_string()),
-                // The other partitions would wait as long.
+                // Stop here, because the other partitions would take as long to fail.
                 Err(error) if !error.is(Kind::Conflict) => {
                     outcome = Err(error);
                     break;
@@ -114,6 +119,7 @@ impl Agent {
         self.audit("DeleteRecords", &topic.name, outcome)
     }
 
+    /// Sends one `DeleteRecords` request to the partition's leader, which deletes the records below `offset`.
     async fn trim_partition(&self, topic: &TopicImage, number: i32, offset: i64) -> Result<()> {
         let partitions = vec![DeleteRecordsPartition { partition_index: number, offset }];
         let request = DeleteRecordsRequest {
@@ -134,6 +140,7 @@ impl Agent {
     }
 }
 
+/// The outcome of a batch operation that was given a single topic.
 fn only<T>(mut outcomes: Vec<std::result::Result<T, TopicRefusal>>) -> Result<T> {
     Ok(outcomes.pop().ok_or_else(incomplete)??)
 }

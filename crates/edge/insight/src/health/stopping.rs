@@ -17,7 +17,10 @@ enum Counted {
     Temporary,
 }
 
-/// Returns the node, which is this one by default, and what speaks against stopping it. That holds for one node at a time.
+/// Checks whether a node, by default this one, can stop without costing the quorum its majority or a partition its minimum of in-sync
+/// replicas.
+///
+/// Returns the node's id and the reasons against stopping it. The answer assumes that no other node stops.
 pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     reasons_against_stop(agent, node, Counted::All).await
 }
@@ -27,11 +30,25 @@ pub async fn can_restart(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<S
     reasons_against_stop(agent, node, Counted::Temporary).await
 }
 
-/// Whether all replicas of this node are in sync, except those that have no leader or that a move is adding.
-#[must_use]
-pub fn is_in_sync(gateway: &Gateway) -> bool {
-    let node = gateway.node();
+/// Whether another node runs and still copies what it has missed.
+pub fn others_catch_up(agent: &Agent) -> Result<bool> {
+    agent.require_for_cluster(Action::Describe)?;
+    let gateway = agent.gateway();
     let image = gateway.image();
+    let mut others = image.brokers().map(|broker| broker.id).filter(|node| *node != gateway.node());
+    Ok(others.any(|node| image.is_alive(node) && !is_in_sync(gateway, node)))
+}
+
+/// Whether all replicas of a node are in sync, except those that have no leader or that a move is adding.
+///
+/// A demoted node that the controller keeps out of the in-sync sets counts as in sync, because no wait would change that.
+#[must_use]
+pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
+    let image = gateway.image();
+    if image.is_kept_out_of_sync(node) {
+        return true;
+    }
+
     for topic in image.topics() {
         for (number, partition) in (0_i32..).zip(&topic.partitions) {
             let is_new =
@@ -45,6 +62,8 @@ pub fn is_in_sync(gateway: &Gateway) -> bool {
     true
 }
 
+/// Explains why `node`, by default this one, should not stop now: the quorum would lose its majority, or partitions would have too few
+/// in-sync replicas. Returns the node's id and the reasons. With `Counted::Temporary`, it leaves out those that waiting cannot remove.
 #[env::boxed]
 async fn reasons_against_stop(
     agent: &Agent,
@@ -58,12 +77,15 @@ async fn reasons_against_stop(
     let node = node.map_or(gateway.node(), NodeId);
     let image = gateway.image();
     image.broker(node).ok_or_else(|| no_such("node", node))?;
+
     // The controller notices a crash only after some seconds. Earlier releases do not know this question.
-    let silent = match image.knows(Level::FRAMES) {
-        true => ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing,
-        false => Vec::new(),
+    let silent = if image.knows(Level::FRAMES) {
+        ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing
+    } else {
+        Vec::new()
     };
     let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);
+
     let voters = gateway.quorum_status().voters;
     let mut reasons = Vec::new();
     let mut others = 0;
@@ -74,6 +96,7 @@ async fn reasons_against_stop(
             voters.len()
         ));
     }
+
     for topic in image.topics() {
         let config = gateway.topic_config(topic.id);
         for (number, partition) in
@@ -86,18 +109,23 @@ async fn reasons_against_stop(
             if left >= needed || (counted == Counted::Temporary && has_all_others) {
                 continue;
             }
-            match reasons.len() < NAMED_MAX && agent.may(Action::Describe, Resource::topic(&topic.name)) {
-                true => reasons.push(format!("Partition {number} of '{}' would have {left} replicas in sync, and needs {needed}.", topic.name)),
-                false => others += 1,
+            if reasons.len() < NAMED_MAX
+                && agent.may(Action::Describe, Resource::topic(&topic.name))
+            {
+                reasons.push(format!("Partition {number} of '{}' would have {left} replicas in sync, and needs {needed}.", topic.name));
+            } else {
+                others += 1;
             }
         }
     }
-    reasons.extend(
-        (others > 0).then(|| format!("Other partitions that would lack replicas: {others}.")),
-    );
+    if others > 0 {
+        reasons.push(format!("Other partitions that would lack replicas: {others}."));
+    }
 
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));
-    if let Some(demoted) = demoted.filter(|_| !reasons.is_empty()) {
+    if let Some(demoted) = demoted
+        && !reasons.is_empty()
+    {
         reasons.push(format!(
             "Node {} is demoted. If these partitions lack it, run 'walser cluster drain {node}', and check again with --wait.",
             demoted.id

@@ -1,25 +1,25 @@
 //! The controller's part of a promotion.
 //!
 //! The leaders seal their partitions one by one. So before any takes a write, one more look checks that the source has not moved, and
-//! copies the offsets, rules and schemas that go with these ends.
+//! copies the offsets, ACLs and schemas that go with these ends.
 
 use std::collections::HashMap;
 
 use broker::Image;
 use client::{Admin, Isolation, OffsetSpec, TopicPartition};
-use metadata::Led;
+use metadata::PartitionAtEpoch;
 use metadata::mirrors::{Mirror, MirrorChange, Phase, Seal, Stage, Step};
 use records::Offset;
 
-use super::round::{Round, Text, all, offsets};
+use super::round::{ErrorAsText, Round, all, offsets};
 use super::{groups, rules, schemas, settings};
 use crate::mirrors::Mirrors;
 use crate::returning::COPY_BACK_GROUP;
 
-type Sealed = (TopicPartition, Led, Seal);
+type SealedPartition = (TopicPartition, PartitionAtEpoch, Seal);
 
 /// The partitions that copy nothing more.
-fn sealed(image: &Image, name: &str) -> Vec<Sealed> {
+fn sealed(image: &Image, name: &str) -> Vec<SealedPartition> {
     let all = image.topics_of_mirror(name).flat_map(|topic| {
         topic.mirrored().filter_map(|(led, it)| match it.phase {
             Phase::Sealed(seal) | Phase::Open(seal) => {
@@ -35,11 +35,13 @@ pub(super) fn is_sealed(round: &Round<'_>) -> bool {
     round.image().mirrored(round.name).all(|it| matches!(it.1.phase, Phase::Sealed(_)))
 }
 
-/// Releases the sealed partitions if the source has not moved. Returns the obstacles.
+/// Copies the last offsets, settings, ACLs and schemas, and releases the sealed partitions for writes if the source has no new records.
+/// Returns the problems that prevent this.
 #[env::boxed]
-pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<String> {
+pub(super) async fn release(round: &Round<'_>, cache: &mut groups::GroupCache) -> Vec<String> {
     let sealed = sealed(&round.image(), round.name);
-    let followed = groups::follow(round, sent, true).await;
+    let is_last = true;
+    let followed = groups::follow(round, cache, is_last).await;
     if !followed.is_whole {
         return followed.problems;
     }
@@ -52,9 +54,13 @@ pub(super) async fn release(round: &Round<'_>, sent: &mut groups::Sent) -> Vec<S
         if unseal_moved(round, &sealed).await? {
             return Ok(());
         }
-        let tails = all(Vec::from_iter(sealed.iter().map(|it| check_tail(round, &it.0, it.2))));
+        let tails = all(Vec::from_iter(
+            sealed.iter().map(|(place, _, seal)| check_tail(round, place, *seal)),
+        ));
         tails.await.into_iter().collect::<Result<(), String>>()?;
-        round.change(MirrorChange::Release(Vec::from_iter(sealed.iter().map(|it| it.1)))).await
+        round
+            .change(MirrorChange::Release(Vec::from_iter(sealed.iter().map(|(_, led, _)| *led))))
+            .await
     };
     releasing.await.err().into_iter().collect()
 }
@@ -64,19 +70,26 @@ pub(super) async fn keep_copying(round: &Round<'_>) -> Result<(), String> {
     unseal_moved(round, &sealed(&round.image(), round.name)).await.map(drop)
 }
 
-/// Returns whether the source has another end in some of these partitions, or does not tell it.
-async fn unseal_moved(round: &Round<'_>, sealed: &[Sealed]) -> Result<bool, String> {
+/// Unseals the partitions whose end at the source has changed or is unknown. Returns whether there were any.
+async fn unseal_moved(round: &Round<'_>, sealed: &[SealedPartition]) -> Result<bool, String> {
     let ends = source_ends(round, sealed).await;
-    let is_moved = |it: &&Sealed| ends.get(&it.0).is_none_or(|end| end.0 != it.2.source_end);
-    let moved = Vec::from_iter(sealed.iter().filter(is_moved).map(|it| (it.1, Step::Unseal)));
+    let is_moved = |(place, _, seal): &&SealedPartition| {
+        ends.get(place).is_none_or(|end| end.0 != seal.source_end)
+    };
+    let moved =
+        Vec::from_iter(sealed.iter().filter(is_moved).map(|(_, led, _)| (*led, Step::Unseal)));
     if moved.is_empty() {
         return Ok(false);
     }
     round.mirrors.take(moved).await.map(|()| true).map_err(|it| it.message)
 }
 
-async fn source_ends(round: &Round<'_>, sealed: &[Sealed]) -> HashMap<TopicPartition, Offset> {
-    let places = Vec::from_iter(sealed.iter().map(|it| it.0.clone()));
+/// Asks the source for the high watermark of each sealed partition.
+async fn source_ends(
+    round: &Round<'_>,
+    sealed: &[SealedPartition],
+) -> HashMap<TopicPartition, Offset> {
+    let places = Vec::from_iter(sealed.iter().map(|(place, ..)| place.clone()));
     offsets(
         &round.source.cluster,
         places.into_iter(),
@@ -86,7 +99,9 @@ async fn source_ends(round: &Round<'_>, sealed: &[Sealed]) -> HashMap<TopicParti
     .await
 }
 
-/// Kafka confirms a record with `acks=1` before any reader can have it. The end of the present epoch includes such records.
+/// Fails if the source's leader has records beyond the seal that are not replicated yet.
+///
+/// Kafka confirms a record with `acks=1` before any consumer can read it. The end of the current leader epoch includes such records.
 async fn check_tail(round: &Round<'_>, place: &TopicPartition, seal: Seal) -> Result<(), String> {
     let cluster = &round.source.cluster;
     let topic = cluster.topic(&place.topic).await.text()?;
@@ -100,7 +115,8 @@ async fn check_tail(round: &Round<'_>, place: &TopicPartition, seal: Seal) -> Re
     }
 }
 
-/// Needs no source.
+/// Ends a promotion: makes the copied schema subjects writable, and marks the mirror as promoted once no partition is read-only. Needs no
+/// source.
 #[env::boxed]
 pub(super) async fn finish(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Result<(), String> {
     if mirror.choice.schemas {
@@ -114,7 +130,7 @@ pub(super) async fn finish(mirrors: &Mirrors, name: &str, mirror: &Mirror) -> Re
     Ok(())
 }
 
-/// Where the source ended after the last `copy-back`. That command has named the source's own records below.
+/// The source's end offsets after the last `copy-back`. That command has already reported the source's own records below them.
 async fn returned_ends(round: &Round<'_>) -> HashMap<TopicPartition, i64> {
     let group = format!("{COPY_BACK_GROUP}{}", round.name);
     let offsets = groups::offsets_of(&Admin::new(&round.own), &group, false).await;
@@ -125,7 +141,7 @@ async fn returned_ends(round: &Round<'_>) -> HashMap<TopicPartition, i64> {
     ends.collect()
 }
 
-/// Names the records that only the source has.
+/// Describes the records that the source has received after the promotion, one line for each partition.
 pub(super) async fn late_records(round: &Round<'_>) -> Vec<String> {
     let Ok(topics) = round.source.cluster.topics().await else { return Vec::new() };
     let epochs = HashMap::<_, _>::from_iter(topics.iter().flat_map(|topic| {

@@ -3,7 +3,7 @@
 use client::Cluster;
 use registry::{Call, Mode, Shown};
 use schema_client::import::{self, Plan};
-use schema_client::{Failure, Meaning, Server};
+use schema_client::{Failure, RegistryFailureKind, Server};
 use serde::de::IgnoredAny;
 
 use super::round::Round;
@@ -16,6 +16,9 @@ fn registry_of(cluster: Cluster) -> Server {
     Server::of_cluster(move || std::future::ready(Ok(cluster.clone())))
 }
 
+/// Copies the source's schemas with their ids, and locks their subjects in the mode IMPORT.
+///
+/// Skips the subjects that cannot be copied, and then returns the first problem.
 #[env::boxed]
 pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
     if !round.mirror.choice.schemas {
@@ -29,7 +32,8 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
         let mut problems = Vec::new();
         // The other subjects go on without those that have problems.
         let plan = loop {
-            let plan = Plan::make(&contents, &own, true).await?;
+            let drops_rules = true;
+            let plan = Plan::make(&contents, &own, drops_rules).await?;
             if plan.refused.is_empty() {
                 break plan;
             }
@@ -53,12 +57,15 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<(), String> {
             })
             .await?;
         }
-        problems.first().map_or(Ok(()), |it| Err(Failure::new(Meaning::Failed, it)))
+        problems.first().map_or(Ok(()), |it| Err(Failure::new(RegistryFailureKind::Failed, it)))
     };
 
-    copying.await.map_err(|error| match source.is_absent() && !round.source.names_registry() {
-        true => format!("the schemas are not copied: {NO_REGISTRY}"),
-        false => format!("not all schemas are copied: {error}"),
+    copying.await.map_err(|error| {
+        if source.is_absent() && !round.source.names_registry() {
+            format!("the schemas are not copied: {NO_REGISTRY}")
+        } else {
+            format!("not all schemas are copied: {error}")
+        }
     })
 }
 

@@ -7,20 +7,20 @@ use broker::config::{is_without_effect, validate_topic_override};
 use client::{Admin, ConfigChange, ConfigResource};
 use metadata::mirrors::MirrorChange;
 
-use super::round::{Round, Text, all};
+use super::round::{ErrorAsText, Round, all};
 
 type Settings = BTreeMap<String, String>;
 
-/// These count even where the source has its default, because this cluster's default may keep less.
-const KEEPING: [&str; 5] = [
+/// These settings are copied even where the source has its default, because this cluster's default may retain less.
+const RETENTION_KEYS: [&str; 5] = [
     "cleanup.policy",
     "delete.retention.ms",
     "min.compaction.lag.ms",
     "retention.bytes",
     "retention.ms",
 ];
-/// The beginnings of the settings for replication, durability and tiers, which each cluster chooses itself.
-const OWN: [&str; 10] = [
+/// The prefixes of the settings for replication, durability and tiers, which each cluster chooses itself.
+const LOCAL_PREFIXES: [&str; 10] = [
     "durability",
     "flush.",
     "follower.",
@@ -32,14 +32,15 @@ const OWN: [&str; 10] = [
     "remote.",
     "unclean.",
 ];
-/// The source of a setting that nobody has changed.
+/// Kafka's `ConfigSource` for a setting that has its default value.
 const DEFAULT: i8 = 5;
-/// That of a topic's own setting.
+/// Kafka's `ConfigSource` for a topic's own setting.
 const OF_TOPIC: i8 = 1;
 
-/// The settings of a topic at the source that follow, in their normal form. Also returns those that a new copy needs as its own.
+/// Reads the settings of a topic at the source that a mirror copies, in their normal form. Also returns the subset that a new copy needs
+/// as topic-level overrides.
 ///
-/// A retention that a topic inherits in both clusters stays inherited, because a topic's own one also deletes what waits in a queue.
+/// A retention that a topic inherits in both clusters stays inherited, because a topic-level one also deletes what waits in a queue.
 pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Settings), String> {
     let entries =
         round.theirs().describe_configs(&ConfigResource::topic(topic), None, false).await.text()?;
@@ -52,8 +53,8 @@ pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Se
             continue;
         };
 
-        if (it.source == DEFAULT && !KEEPING.contains(&&*it.name))
-            || OWN.iter().any(|own| it.name.starts_with(own))
+        if (it.source == DEFAULT && !RETENTION_KEYS.contains(&&*it.name))
+            || LOCAL_PREFIXES.iter().any(|own| it.name.starts_with(own))
         {
             continue;
         }
@@ -68,16 +69,16 @@ pub(super) async fn read(round: &Round<'_>, topic: &str) -> Result<(Settings, Se
     Ok((all, own))
 }
 
-/// Whether a topic keeps less with the second value than with the first.
-fn keeps_less(key: &str, before: &str, after: &str) -> bool {
+/// Whether changing the setting `key` from `before` to `after` makes a topic retain fewer records.
+fn retains_less(key: &str, before: &str, after: &str) -> bool {
     let amount = |it: &str| it.parse::<i64>().ok().map(i64::cast_unsigned);
     match key {
         "cleanup.policy" => after.split(',').any(|it| !before.contains(it.trim())),
-        _ => KEEPING.contains(&key) && amount(after) < amount(before),
+        _ => RETENTION_KEYS.contains(&key) && amount(after) < amount(before),
     }
 }
 
-/// Names the changes of a topic that wait for a person.
+/// Describes the source's changes to a topic's settings that wait for an operator, because they would delete records here.
 pub(crate) fn waiting(topic: &TopicImage) -> impl Iterator<Item = String> {
     let settings = topic
         .mirror
@@ -91,17 +92,18 @@ pub(crate) fn waiting(topic: &TopicImage) -> impl Iterator<Item = String> {
     })
 }
 
-/// Returns the problems.
+/// Copies the settings of all topics of the mirror. Returns the problems.
 pub(super) async fn follow(round: &Round<'_>) -> Vec<String> {
     let image = round.image();
     let following = image.topics_of_mirror(round.name).map(|it| follow_one(round, it));
     all(Vec::from_iter(following)).await.into_iter().filter_map(Result::err).collect()
 }
 
+/// Applies the source's changes to the settings of one topic. A change that would delete records is only recorded as waiting.
 async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String> {
     let Some(known) = &topic.mirror else { return Ok(()) };
     let name = &*topic.name;
-    // The partitions of a deleted topic say so themselves.
+    // If the source has deleted the topic, its partitions report that themselves.
     match round.source.cluster.topic(name).await {
         Ok(theirs) if known.is_of(theirs.id.unwrap_or_default()) => {}
         _ => return Ok(()),
@@ -115,8 +117,12 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
 
     let own = Admin::new(&round.own);
     let resource = ConfigResource::topic(name);
-    let ours =
-        own.describe_configs(&resource, Some(&KEEPING), false).await.text().map_err(failed)?;
+    let with_documentation = false;
+    let ours = own
+        .describe_configs(&resource, Some(&RETENTION_KEYS), with_documentation)
+        .await
+        .text()
+        .map_err(failed)?;
     let mut changes = Vec::new();
     let mut waiting = BTreeSet::new();
     for (key, value) in theirs.iter().filter(|(key, value)| {
@@ -124,7 +130,7 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
     }) {
         // A value that the topic inherits here stays inherited.
         let present = ours.iter().find(|it| it.name == *key).and_then(|it| it.value.as_deref());
-        if present.is_some_and(|it| keeps_less(key, it, value)) {
+        if present.is_some_and(|it| retains_less(key, it, value)) {
             if !known.waiting.contains(key) {
                 tracing::warn!(
                     topic = name,
@@ -142,10 +148,11 @@ async fn follow_one(round: &Round<'_>, topic: &TopicImage) -> Result<(), String>
     let removed = known
         .settings
         .keys()
-        .filter(|it| !theirs.contains_key(*it) && !KEEPING.contains(&it.as_str()));
+        .filter(|it| !theirs.contains_key(*it) && !RETENTION_KEYS.contains(&it.as_str()));
     changes.extend(removed.map(|it| (it.as_str(), ConfigChange::Delete)));
     if !changes.is_empty() {
-        own.alter_configs(&resource, &changes, false).await.text().map_err(failed)?;
+        let validate_only = false;
+        own.alter_configs(&resource, &changes, validate_only).await.text().map_err(failed)?;
     }
     if (&theirs, &waiting) != (&known.settings, &known.waiting) {
         round.change(MirrorChange::Settings(topic.id, theirs, waiting)).await?;
@@ -170,7 +177,11 @@ mod tests {
             ("cleanup.policy", "delete", "", false),
             ("segment.ms", "1000", "1", false),
         ] {
-            assert_eq!(keeps_less(key, before, after), expected, "{key} from {before} to {after}");
+            assert_eq!(
+                retains_less(key, before, after),
+                expected,
+                "{key} from {before} to {after}"
+            );
         }
     }
 }

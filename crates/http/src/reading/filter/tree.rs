@@ -10,7 +10,7 @@ use regex_lite::Regex;
 use serde_json::value::RawValue;
 
 use crate::reading::decoding::{Decoded, Part};
-use crate::reading::record::Seen;
+use crate::reading::record::RecordView;
 
 /// Larger values are not read as JSON, because the index of their fields takes many times their size.
 const JSON_BYTES_MAX: usize = 4 << 20;
@@ -33,7 +33,7 @@ pub(crate) enum Field {
     Key(Vec<Step>),
     Value(Vec<Step>),
     Header(String),
-    Number(fn(&Seen<'_>) -> i64),
+    Number(fn(&RecordView<'_>) -> i64),
     Timestamp,
 }
 
@@ -50,7 +50,7 @@ pub(crate) enum Test {
     Matches(Regex),
     Text(fn(Ordering) -> bool, String),
     Number(fn(Ordering) -> bool, String),
-    /// A date. One in quotes is text for fields that are no time.
+    /// A comparison with a date in milliseconds. If the date was quoted, its text is compared with fields that are not times.
     Time(fn(Ordering) -> bool, i64, Option<String>),
 }
 
@@ -70,16 +70,19 @@ impl Filter {
         }
     }
 
-    /// A test of a key or value passes if its bytes do, or its decoded JSON.
-    pub fn matches(&self, record: &Seen<'_>, decoded: &Decoded) -> bool {
+    /// Whether a record matches. A test of a key or value passes if its bytes do, or its decoded JSON.
+    pub fn matches(&self, record: &RecordView<'_>, decoded: &Decoded) -> bool {
         match self {
             Filter::All(all) => all.iter().all(|it| it.matches(record, decoded)),
             Filter::Any(any) => any.iter().any(|it| it.matches(record, decoded)),
             Filter::Not(filter) => !filter.matches(record, decoded),
             Filter::Anywhere(text) => {
-                let has_text = |part: &[u8]| match text.is_ascii() {
-                    true => memmem::find(&part.to_ascii_lowercase(), text.as_bytes()).is_some(),
-                    false => String::from_utf8_lossy(part).to_lowercase().contains(text),
+                let has_text = |part: &[u8]| {
+                    if text.is_ascii() {
+                        memmem::find(&part.to_ascii_lowercase(), text.as_bytes()).is_some()
+                    } else {
+                        String::from_utf8_lossy(part).to_lowercase().contains(text)
+                    }
                 };
                 let texts = [&decoded.key, &decoded.value].map(|it| Part::text(it.as_ref()));
                 record
@@ -127,8 +130,8 @@ impl Field {
         Part::text(part.as_ref()).is_some_and(|json| passes_at(json, path, test))
     }
 
-    /// A field that is missing or null passes no test.
-    fn passes(&self, record: &Seen<'_>, test: &Test) -> bool {
+    /// Whether this field of the raw record passes `test`. A field that is missing or null passes no test.
+    fn passes(&self, record: &RecordView<'_>, test: &Test) -> bool {
         let (bytes, path) = match self {
             Field::Key(path) => (record.key, &path[..]),
             Field::Value(path) => (record.value, &path[..]),
@@ -147,7 +150,7 @@ impl Field {
     }
 }
 
-/// Tests the content of a JSON string, or the text of any other JSON value.
+/// Whether any value at `path` in `json` passes `test`. Tests the content of a JSON string, or the text of any other value.
 fn passes_at(json: &str, path: &[Step], test: &Test) -> bool {
     let Some((step, rest)) = path.split_first() else {
         return match json {
@@ -162,6 +165,7 @@ fn passes_at(json: &str, path: &[Step], test: &Test) -> bool {
 }
 
 impl Step {
+    /// The children of a JSON array or object that this step selects. `None` if there is no such child, or the text is neither.
     pub(super) fn take<'a>(&self, json: &'a str) -> Option<Vec<&'a RawValue>> {
         let list = || serde_json::from_str::<Vec<_>>(json).ok();
         let object = || serde_json::from_str::<BTreeMap<String, _>>(json).ok();
@@ -175,6 +179,7 @@ impl Step {
 }
 
 impl Test {
+    /// Whether the bytes of a field pass this test.
     fn passes(&self, found: &[u8]) -> bool {
         match self {
             Test::Exists => true,

@@ -1,4 +1,4 @@
-//! Writes the records that a group has given up to its dead-letter topic (KIP-1191).
+//! Writes the records that a group no longer tries to deliver to its dead-letter topic (KIP-1191).
 //!
 //! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it
 //! done. After a failure at any step, this leader or the next one writes the dead letter again.
@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use coordinators::queue::{DeadRange, Letters};
+use coordinators::queue::{DeadLetterBatch, DeadRange};
 use log::Wait;
 use records::Timestamp;
 use replication::Partition;
@@ -14,7 +14,7 @@ use replication::Partition;
 use super::group::{Group, Retries};
 use super::led::LedQueue;
 use super::table::Queues;
-use super::terms::Style;
+use super::terms::ConsumerStyle;
 use replicas::error::ReadRefusal;
 use replicas::read::{BUCKET_WAIT, Cache, Isolation, downloaded, read};
 
@@ -41,7 +41,7 @@ impl Group {
             }
 
             if !has_written && failure.is_none() {
-                // A queue that was kept for its dead records may be led elsewhere by now.
+                // Let the store loop close queues that stayed open for their dead records, because they may be led elsewhere by now.
                 self.signals.store.notify_one();
                 self.signals.dead_letters.notified().await;
             }
@@ -66,7 +66,7 @@ impl Group {
         let group = coordinators::queue::keyed::group_of(&self.id);
         let settings = driver.node.group_settings(group);
         let settings = self.style().settings(&settings);
-        let has_leases = self.style() == Style::Leases;
+        let has_leases = self.style() == ConsumerStyle::Leases;
 
         // Whether the configured topic would show records to users who may not read them.
         let is_revealing = settings.dead_letter_topic.as_ref().is_some_and(|configured| {
@@ -96,6 +96,7 @@ impl Group {
             let origin = (group.into(), source.id().topic.clone(), queue.id.partition);
             let now = Timestamp(driver.node.env.clock.latest_ms());
             let bytes_max = usize::try_from(bytes_max)?;
+
             let copies = settings.dead_letter_copies_record && (has_leases || !is_revealing);
             if copies {
                 driver.node.protect_copies(&source.id().topic, &name).await?;
@@ -104,12 +105,13 @@ impl Group {
             let downloads = driver.replicas.downloads.clone();
             let wanted = dead;
             let composing = downloaded(&driver.replicas.cold_reads, BUCKET_WAIT, move || {
-                let letters = Letters::new(origin.clone(), wanted.clone(), now, bytes_max)
+                let letters = DeadLetterBatch::new(origin.clone(), wanted.clone(), now, bytes_max)
                     .with_topic_id(source.id().topic_id.0.to_string());
                 compose(letters, &downloads, copies.then_some(&source))
             });
             let batch;
             (batch, dead) = composing.await?;
+
             let count = i32::try_from(topic.partition_count())?.max(1);
             driver.replicas.append_anywhere(&topic, queue.id.partition % count, batch).await?;
         }
@@ -126,7 +128,7 @@ impl Group {
 /// Fills a batch of dead letters, with copies of the records from `source` if there is one.
 /// Returns the batch, and the records that it covers.
 fn compose(
-    mut letters: Letters,
+    mut letters: DeadLetterBatch,
     downloads: &Cache,
     source: Option<&Arc<Partition>>,
 ) -> Result<(Bytes, Vec<DeadRange>), ReadRefusal> {
@@ -138,7 +140,18 @@ fn compose(
             continue;
         };
 
-        match read(downloads, source, offset, 0, true, Wait::ForDisk, Isolation::Uncommitted) {
+        // Reads exactly one batch.
+        let bytes_max = 0;
+        let at_least_one = true;
+        match read(
+            downloads,
+            source,
+            offset,
+            bytes_max,
+            at_least_one,
+            Wait::ForDisk,
+            Isolation::Uncommitted,
+        ) {
             Err(ReadRefusal::OutOfRange { start, .. }) if offset < start => letters.add_reference(),
             // The next batch of dead letters has the rest.
             Err(ReadRefusal::Downloading(_)) if Some(offset) != first => break,

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 use log::AppendError;
-use replication::{AppendRefusal, NoMember, Partition, TransactionMember};
+use replication::{AppendRefusal, NotInTransaction, Partition, TransactionMember};
 
 use super::driver::Transactions;
 use crate::groups::{CommitOffsets, GroupError, GroupReply, GroupRequest};
@@ -21,14 +21,14 @@ use coordinators::transactions::{
 use replicas::append::Admission;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 
-/// While the last transaction is being ended, the coordinator is asked again after this time. It doubles,
+/// The first and the longest pause before the coordinator is asked again, while the previous transaction is still ending. It doubles.
 const RETRY_MIN: Duration = Duration::from_millis(1);
 const RETRY_MAX: Duration = Duration::from_millis(20);
 
-/// until so much time has passed. After that, the client has to try again.
+/// How long the coordinator is asked again. After that, the client has to retry.
 const RETRY_FOR: Duration = Duration::from_millis(100);
 
-/// From this version of transactions on, the leader of a partition adds it. Before, the client does.
+/// From this transaction version on, a partition's leader adds the partition to the transaction. Before it, the client does.
 const ADDED_BY_LEADERS_SINCE: i8 = 2;
 
 /// A producer that appends in a transaction.
@@ -50,18 +50,18 @@ impl Transactions {
             && !self.is_open_across_loss(partition, producer.id)
     }
 
-    /// Makes partitions part of a transaction. Returns for each, in order, what its first batch needs.
+    /// Makes partitions part of a transaction. Returns for each, in order, the admission that its first batch needs.
     #[env::boxed]
     pub async fn join_transaction(
         &self,
         participant: &Participant,
         partitions: &[Arc<Partition>],
-    ) -> Vec<Result<Admission, NoMember>> {
+    ) -> Vec<Result<Admission, NotInTransaction>> {
         let until = Deadline::after(RETRY_FOR);
         let mut failures = 0;
         loop {
             let outcomes = self.try_to_join(participant, partitions).await;
-            if !outcomes.contains(&Err(NoMember::Concurrent)) || until.has_passed() {
+            if !outcomes.contains(&Err(NotInTransaction::Concurrent)) || until.has_passed() {
                 return outcomes;
             }
             env::clock::sleep(env::doubled(RETRY_MIN, RETRY_MAX, failures)).await;
@@ -69,31 +69,35 @@ impl Transactions {
         }
     }
 
+    /// One attempt of [`Transactions::join_transaction`]. Asks the coordinator only about the partitions in which the transaction is
+    /// not open yet.
     async fn try_to_join(
         &self,
         participant: &Participant,
         partitions: &[Arc<Partition>],
-    ) -> Vec<Result<Admission, NoMember>> {
+    ) -> Vec<Result<Admission, NotInTransaction>> {
         let Producer { id, epoch } = participant.producer;
-        // Taken before the question, so that a marker in between makes them void.
+        // The verifications are taken before the coordinator is asked, so that a marker in between invalidates them.
         let admissions: Vec<_> = partitions
             .iter()
             .map(|partition| match partition.verification(id, epoch) {
-                Ok(None) if self.is_open_across_loss(partition, id) => Err(NoMember::Missing),
+                Ok(None) if self.is_open_across_loss(partition, id) => {
+                    Err(NotInTransaction::Missing)
+                }
                 Ok(admission) => Ok(admission),
                 Err(AppendRefusal::Log(AppendError::ConcurrentTransactions { .. })) => {
-                    Err(NoMember::Concurrent)
+                    Err(NotInTransaction::Concurrent)
                 }
                 Err(AppendRefusal::Log(AppendError::ProducerFenced { .. })) => {
-                    Err(NoMember::Fenced)
+                    Err(NotInTransaction::Fenced)
                 }
-                // The append says what is wrong.
+                // The append will fail too, and report the cause.
                 Err(_) => Ok(None),
             })
             .collect();
 
-        let places = partitions.iter().zip(&admissions);
-        let asked: Vec<TopicPartition> = places
+        let with_admissions = partitions.iter().zip(&admissions);
+        let asked: Vec<TopicPartition> = with_admissions
             .filter(|(_, admission)| matches!(admission, Ok(Some(_))))
             .map(|(partition, _)| (partition.id().topic.clone(), partition.id().index))
             .collect();
@@ -102,9 +106,9 @@ impl Transactions {
         }
 
         let mut answers = self.ask_coordinator(participant, &asked).await.into_iter();
-        let settle = |admission: Result<Admission, NoMember>| match admission {
+        let settle = |admission: Result<Admission, NotInTransaction>| match admission {
             Ok(Some(verification)) => {
-                let answer = answers.next().unwrap_or(Err(NoMember::Refused));
+                let answer = answers.next().unwrap_or(Err(NotInTransaction::Refused));
                 answer.map(|()| Some(verification.of_version(participant.version)))
             }
             other => other,
@@ -112,17 +116,19 @@ impl Transactions {
         admissions.into_iter().map(settle).collect()
     }
 
+    /// Asks the transaction's coordinator, here or on another node, to add `partitions`. For a client that adds them itself, the
+    /// coordinator only verifies that. Returns an outcome for each partition.
     async fn ask_coordinator(
         &self,
         participant: &Participant,
         partitions: &[TopicPartition],
-    ) -> Vec<Result<(), NoMember>> {
+    ) -> Vec<Result<(), NotInTransaction>> {
         let all = |refused| partitions.iter().map(|_| Err(refused)).collect();
         let number = self.partition_of(&participant.transactional_id);
         let image = self.node.image();
         let leader = number
             .and_then(|number| image.topic(TRANSACTION_STATE_TOPIC)?.partition(number)?.leader);
-        let Some(leader) = leader else { return all(NoMember::Unavailable) };
+        let Some(leader) = leader else { return all(NotInTransaction::Unavailable) };
         let verify_only = participant.version < ADDED_BY_LEADERS_SINCE;
         let Participant { transactional_id, producer, version } = participant.clone();
 
@@ -134,7 +140,7 @@ impl Transactions {
             let answer = self.replicas.peers.join_transaction(leader, &member, partitions).await;
             return answer.unwrap_or_else(|error| {
                 tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
-                all(NoMember::Unavailable)
+                all(NotInTransaction::Unavailable)
             });
         }
 
@@ -149,9 +155,12 @@ impl Transactions {
 
         match self.transaction(request).await {
             TransactionReply::AddPartitions(Ok(missing)) => {
-                let outcome = |partition| match missing.contains(partition) {
-                    true => Err(NoMember::Missing),
-                    false => Ok(()),
+                let outcome = |partition| {
+                    if missing.contains(partition) {
+                        Err(NotInTransaction::Missing)
+                    } else {
+                        Ok(())
+                    }
                 };
                 partitions.iter().map(outcome).collect()
             }
@@ -166,32 +175,33 @@ impl Transactions {
         &self,
         participant: &Participant,
         commit: CommitOffsets,
-    ) -> Result<GroupReply, NoMember> {
+    ) -> Result<GroupReply, NotInTransaction> {
         let request = GroupRequest::CommitOffsets(commit);
         let Some(replica) = request.group_id().and_then(|group| self.groups.replica_of(group))
         else {
             return Ok(request.refuse(GroupError::NotCoordinator));
         };
         let joined = self.join_transaction(participant, &[replica]).await;
-        let admission = joined.into_iter().next().unwrap_or(Err(NoMember::Refused))?;
+        let admission = joined.into_iter().next().unwrap_or(Err(NotInTransaction::Refused))?;
         Ok(self.groups.request_in_transaction(request, admission).await)
     }
 }
 
-fn no_member(error: TransactionError) -> NoMember {
+/// Converts the coordinator's error into the reason why a partition could not be verified as part of a transaction.
+fn no_member(error: TransactionError) -> NotInTransaction {
     match error {
         TransactionError::CoordinatorNotAvailable
         | TransactionError::CoordinatorLoadInProgress
-        | TransactionError::NotCoordinator => NoMember::Unavailable,
-        TransactionError::ConcurrentTransactions => NoMember::Concurrent,
-        TransactionError::ProducerFenced => NoMember::Fenced,
+        | TransactionError::NotCoordinator => NotInTransaction::Unavailable,
+        TransactionError::ConcurrentTransactions => NotInTransaction::Concurrent,
+        TransactionError::ProducerFenced => NotInTransaction::Fenced,
         TransactionError::InvalidProducerIdMapping | TransactionError::Abortable => {
-            NoMember::InvalidMapping
+            NotInTransaction::InvalidMapping
         }
-        TransactionError::InvalidTxnState => NoMember::InvalidState,
+        TransactionError::InvalidTxnState => NotInTransaction::InvalidState,
         TransactionError::InvalidRequest
         | TransactionError::InvalidTransactionTimeout
         | TransactionError::TransactionalIdNotFound
-        | TransactionError::UnknownServerError => NoMember::Refused,
+        | TransactionError::UnknownServerError => NotInTransaction::Refused,
     }
 }

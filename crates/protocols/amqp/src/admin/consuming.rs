@@ -9,13 +9,13 @@ use fields::Table;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::{Eviction, Kind, Result, unavailable};
-use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
+use insight::subscriptions::{self, RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
 use listeners::Outlet;
 use serde_json::Value as Json;
 
 use super::definitions::json_of;
 use crate::agent::AmqpAgent;
-use crate::driver::rpc::{Outcome, Terms};
+use crate::driver::rpc::{Outcome, SubscriptionOptions};
 use crate::session::connection::{HostConnection, NewQueue};
 use crate::session::receiver::{Allowance, Delivery, Event, Receiver, Subscription};
 
@@ -34,13 +34,14 @@ impl AmqpAgent {
         subscriptions::open(self, self.consumer(host, exchange, name)).await
     }
 
+    /// Subscribes to the queue `name`, or with an `exchange` to a new exclusive queue that is bound with the key `name`.
     async fn consumer(&self, host: &str, exchange: Option<&str>, name: &str) -> Result<Consumer> {
         let connection = self.clone().connect(host)?;
         let mut queue = name.to_owned();
         if let Some(exchange) = exchange {
             connection.exchange(exchange, Action::Read)?;
-            let own = NewQueue { is_exclusive: true, ..NewQueue::default() };
-            let target = connection.declare_queue(own).await?.0.declared.name.local.clone();
+            let exclusive = NewQueue { is_exclusive: true, ..NewQueue::default() };
+            let target = connection.declare_queue(exclusive).await?.0.declared.name.local.clone();
             queue = target.to_string();
             connection
                 .set_binding(exchange, name, Target::Queue(target), Table::default(), true)
@@ -53,16 +54,19 @@ impl AmqpAgent {
         )?;
 
         let mut receiver = Receiver::new(connection.clone(), Outlet::default());
-        let terms = Terms { tag: self.client().to_string(), ..Terms::default() };
-        let subscription = receiver.subscribe(&queue, terms, Allowance::Credit(0)).await?;
+        let options = SubscriptionOptions {
+            tag: self.client().to_string(),
+            ..SubscriptionOptions::default()
+        };
+        let subscription = receiver.subscribe(&queue, options, Allowance::Credit(0)).await?;
         let eviction = connection.evicted().boxed();
         Ok(Consumer { connection, receiver, subscription, eviction })
     }
 }
 
 impl Subscriber for Consumer {
-    fn next(&mut self, most: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
-        self.receiver.allow(self.subscription, Allowance::Credit(most), false);
+    fn next(&mut self, max: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
+        self.receiver.allow(self.subscription, Allowance::Credit(max), false);
         Box::pin(poll_fn(|context| {
             if self.eviction.poll_unpin(context).is_ready() {
                 return Poll::Ready(Err(unavailable("The node stops, or has lost its cluster.")));
@@ -96,7 +100,7 @@ impl Subscriber for Consumer {
 
     fn close(&mut self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async {
-            // Nobody has seen these, so they must not count against a delivery limit.
+            // The operator has not seen the unsettled messages, so their deliveries must not count against a delivery limit.
             self.receiver.settle(0..=u64::MAX, Outcome::Release, None);
             let closed = self.receiver.close().await;
             self.connection.close().await;
@@ -105,7 +109,8 @@ impl Subscriber for Consumer {
     }
 }
 
-fn received(delivery: &Delivery) -> Received {
+/// Converts a delivery for the command line. All header values become strings.
+fn received(delivery: &Delivery) -> ReceivedMessage {
     let message = delivery.message();
     let headers = message.parsed().headers.into_iter().flatten().map(|(name, value)| {
         let text = match json_of(value) {
@@ -114,7 +119,7 @@ fn received(delivery: &Delivery) -> Received {
         };
         (String::from_utf8_lossy(name).into_owned(), text)
     });
-    Received {
+    ReceivedMessage {
         name: message.key.to_owned(),
         headers: headers.collect(),
         payload: message.body.to_vec(),

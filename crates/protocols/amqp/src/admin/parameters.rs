@@ -14,7 +14,7 @@ use super::definitions::tags_in;
 use super::type_name;
 use crate::agent::AmqpAgent;
 
-/// Stands for a negative limit. Tools expect to read that back.
+/// The stored value of a negative limit, which means no limit. It is stored because tools expect to read it back.
 const UNLIMITED: u64 = u64::MAX;
 
 /// The routing keys that a user may use at a topic exchange.
@@ -29,7 +29,7 @@ pub(crate) struct TopicPermissionDefinition {
 
 /// Whether a limit belongs to a virtual host or to a user.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Limited {
+pub(crate) enum LimitScope {
     Host,
     User,
 }
@@ -53,12 +53,14 @@ impl TopicPermissionDefinition {
     }
 }
 
-impl Limited {
+impl LimitScope {
     /// The limits that a virtual host or a user can have.
     pub(crate) fn limits(self, name: &str) -> [Limit; 2] {
         match self {
-            Limited::Host => [Limit::HostConnections(name.into()), Limit::HostQueues(name.into())],
-            Limited::User => {
+            LimitScope::Host => {
+                [Limit::HostConnections(name.into()), Limit::HostQueues(name.into())]
+            }
+            LimitScope::User => {
                 [Limit::UserConnections(name.into()), Limit::UserChannels(name.into())]
             }
         }
@@ -80,7 +82,7 @@ impl Limited {
     }
 }
 
-/// RabbitMQ writes some objects as lists of pairs.
+/// Reads a JSON object. Also accepts a list of name-value pairs, which is how RabbitMQ writes some objects.
 pub(crate) fn object_of(value: &Json) -> Map<String, Json> {
     let pairs = value.as_array().into_iter().flatten();
     let listed = pairs.filter_map(|pair| Some((pair[0].as_str()?.to_owned(), pair[1].clone())));
@@ -106,13 +108,13 @@ impl AmqpAgent {
     pub(crate) async fn set_parameter(&self, parameter: Parameter) -> Result<bool> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let subject = format!("{parameter:?}");
-        match self.routing.grant(TopologyRequest::SetParameter(parameter)).await {
+        match self.routing.change_topology(TopologyRequest::SetParameter(parameter)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetParameter", &subject, outcome),
         }
     }
 
-    /// The parameter that describes a virtual host as an entry does. `None` if it is described so already.
+    /// Returns the parameter that gives a virtual host the description in `entry`. `None` if it has that description already.
     #[cfg(all(feature = "amqp", feature = "http"))]
     pub(crate) fn new_description(&self, host: &str, entry: &Json) -> Option<Parameter> {
         let image = self.gateway().image();
@@ -132,12 +134,12 @@ impl AmqpAgent {
         json!({ "name": host, "description": text, "tags": tags, "default_queue_type": kind, "metadata": metadata })
     }
 
-    /// The limits of each virtual host or user that has any. The caller checks the rights.
-    pub(crate) fn limits(&self, limited: Limited) -> BTreeMap<String, Map<String, Json>> {
+    /// The limits of each virtual host or user that has any. The caller checks the permissions.
+    pub(crate) fn limits(&self, scope: LimitScope) -> BTreeMap<String, Map<String, Json>> {
         let image = self.gateway().image();
         let mut all = BTreeMap::<_, Map<_, _>>::new();
         for (limit, value) in image.topology().parameters().limits() {
-            let name = if limited == Limited::Host { limit.host() } else { limit.user() };
+            let name = if scope == LimitScope::Host { limit.host() } else { limit.user() };
             if let Some(name) = name {
                 let shown = if value == UNLIMITED { json!(-1) } else { json!(value) };
                 all.entry(name.to_string()).or_default().insert(limit.name().to_owned(), shown);

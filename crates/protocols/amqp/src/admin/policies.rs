@@ -50,12 +50,12 @@ impl From<&Policy> for PolicyDefinition {
 }
 
 impl PolicyDefinition {
-    /// For the audit log.
+    /// Describes the policy for the audit log.
     fn subject(&self, policy: &Policy) -> String {
         format!("{}: {}", policy.name, serde_json::json!([self.pattern, self.definition]))
     }
 
-    /// The policy that it describes.
+    /// Converts the definition to a policy. Fails if `apply-to` is unknown.
     pub fn policy(&self) -> Result<Policy> {
         let unknown = || {
             Kind::Invalid.because(
@@ -73,7 +73,8 @@ impl PolicyDefinition {
 }
 
 impl AmqpAgent {
-    /// A policy can redirect the messages of all queues in its virtual host.
+    /// Fails unless the caller is an administrator, or a policymaker with a permission in the virtual host. The check is strict because a
+    /// policy can redirect the messages of all queues there.
     fn require_policymaker(&self, host: &str) -> Result<()> {
         let is_member =
             self.may_by_pattern(Action::Describe, host, "", &exchange_resource(host, ""));
@@ -96,6 +97,7 @@ impl AmqpAgent {
         self.shown(host, self.gateway().image().topology().operator_policies())
     }
 
+    /// Converts those of the policies that are in `host`, or in any virtual host that the caller sees.
     fn shown<'a>(
         &self,
         host: Option<&str>,
@@ -114,7 +116,7 @@ impl AmqpAgent {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let policy = definition.policy()?;
         let subject = definition.subject(&policy);
-        match self.routing.grant(TopologyRequest::SetOperatorPolicy(policy)).await {
+        match self.routing.change_topology(TopologyRequest::SetOperatorPolicy(policy)).await {
             Ok(false) => Ok(false),
             outcome => self.audit("SetOperatorPolicy", &subject, outcome),
         }
@@ -124,7 +126,11 @@ impl AmqpAgent {
     pub async fn delete_operator_policy(&self, host: &str, name: &str) -> Result<()> {
         self.require(Action::Alter, Resource::CLUSTER)?;
         let wanted = Name::new(host, name);
-        match self.routing.grant(TopologyRequest::DeleteOperatorPolicy(wanted.clone())).await {
+        match self
+            .routing
+            .change_topology(TopologyRequest::DeleteOperatorPolicy(wanted.clone()))
+            .await
+        {
             Ok(false) => Err(no_such("operator policy", name)),
             outcome => self.audit("DeleteOperatorPolicy", &wanted.to_string(), outcome.map(drop)),
         }
@@ -139,7 +145,11 @@ impl AmqpAgent {
         }
         let subject = definition.subject(&policy);
         let image = self.gateway().image();
-        match self.routing.grant_to(Some(self), &image, TopologyRequest::SetPolicy(policy)).await {
+        match self
+            .routing
+            .change_topology_for(Some(self), &image, TopologyRequest::SetPolicy(policy))
+            .await
+        {
             Ok(false) => Ok(false),
             outcome => self.audit("SetPolicy", &subject, outcome),
         }
@@ -149,7 +159,7 @@ impl AmqpAgent {
     pub async fn delete_policy(&self, host: &str, name: &str) -> Result<()> {
         self.require_policymaker(host)?;
         let wanted = Name::new(host, name);
-        match self.routing.grant(TopologyRequest::DeletePolicy(wanted.clone())).await {
+        match self.routing.change_topology(TopologyRequest::DeletePolicy(wanted.clone())).await {
             Ok(false) => Err(no_such("policy", name)),
             outcome => self.audit("DeletePolicy", &wanted.to_string(), outcome.map(drop)),
         }

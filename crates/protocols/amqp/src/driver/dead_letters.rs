@@ -1,11 +1,11 @@
 //! Publishes the messages that a queue discards to its dead-letter exchange, with RabbitMQ's headers.
 //!
-//! A record is done only after its letter is in all its queues. So a failover can repeat a letter, and loses none.
+//! A record is finished only after all target queues have its dead letter. So a failover can repeat a dead letter, but loses none.
 
 use std::sync::Arc;
 
 use broker::Partition;
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::entries::{Entry, Window};
 use broker::read::Isolation;
 use broker::topology::Queue;
@@ -17,10 +17,10 @@ use records::{Offset, Timestamp};
 
 use super::delays::Delay;
 use super::denials::RouteCheck;
-use super::round::{Miss, MissedCopy, Report, Round, check_keys, keys_of, route};
+use super::round::{MissCause, MissedCopy, Report, Round, check_keys, keys_of, route};
 use super::routing::Routing;
 use crate::message::Message;
-use crate::metrics::Dropped;
+use crate::metrics::DropReason;
 use crate::naming::topic_of;
 
 /// Why a queue discards a message.
@@ -39,9 +39,9 @@ pub(crate) struct DeadLetter {
     pub level: usize,
     pub cause: Cause,
     pub deliveries: i16,
-    /// The ids of the queues that still lack its letter. Empty before the first attempt.
-    pub owed: Vec<u64>,
-    /// A topic has refused its letter before.
+    /// The ids of the queues that still lack the dead letter. Empty before the first attempt.
+    pub missing_queues: Vec<u64>,
+    /// An earlier attempt was refused by a topic, an ACL or a policy.
     pub was_refused: bool,
 }
 
@@ -50,29 +50,31 @@ impl Cause {
         ["rejected", "expired", "maxlen", "delivery_limit"][self as usize]
     }
 
-    /// Counts a message that is gone without a letter.
+    /// Counts the message at `offset` as dropped for this cause, without a dead letter.
     pub(crate) fn count_dropped(self, partition: &Partition, offset: Offset) {
         let id = partition.id();
-        let about = About { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
-        [Dropped::Rejected, Dropped::Expired, Dropped::Full, Dropped::DeliveryLimit][self as usize]
+        let about =
+            DropDetails { topic: Some(&id.topic), place: Some((id.index, offset.0)), detail: "" };
+        [DropReason::Rejected, DropReason::Expired, DropReason::Full, DropReason::DeliveryLimit]
+            [self as usize]
             .count(1, about);
     }
 }
 
-/// What [`add`] has made of a letter.
+/// What [`add`] has done with a dead letter.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
-    /// It has this number in the round.
+enum DeadLetterOutcome {
+    /// The dead letter has this number in the round.
     Added(i32),
-    /// Its exchange is missing, or leads to no queue.
+    /// The dead-letter exchange is missing, or routes it to no queue.
     Unroutable,
-    /// An ACL stops it on its way.
+    /// An ACL denies a hop of its route.
     Denied,
-    /// It would go in a cycle, or its record is gone.
+    /// The dead letter would loop in a cycle, or its record is deleted.
     Dropped,
 }
 
-/// What an attempt has made of some records.
+/// The result of one attempt to publish dead letters.
 #[derive(Default)]
 pub(crate) struct Attempt {
     pub done: Vec<DeadLetter>,
@@ -80,16 +82,18 @@ pub(crate) struct Attempt {
     pub left: Vec<DeadLetter>,
     /// The dead letters that pass only after a change of a setting, an ACL or a policy.
     pub refused: Vec<DeadLetter>,
-    /// The dead letters for which no queue is bound. Only a last attempt tells them from those that are left.
+    /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills this. Others put them in `left`.
     pub unroutable: Vec<DeadLetter>,
-    /// Some of the refused ones are denied, or kept after the end of a policy.
+    /// Some of `refused` are denied by an ACL, or are retained for an at-least-once policy that has ended.
     pub has_protected: bool,
     pub has_failed: bool,
     pub is_last: bool,
 }
 
-/// Publishes the letters for the first of these records. A letter waits for a queue that is full, unless the attempt `is_last`
-/// before the deletion of its own queue.
+/// Makes one attempt to publish the dead letters of the records in `dead`, as many from the front as fit in one batch.
+///
+/// A dead letter normally waits for a target queue that is full. If the attempt `is_last` before the deletion of the source queue, it
+/// exceeds the target's limit instead.
 pub(crate) async fn write(
     routing: Arc<Routing>,
     queue: Arc<Queue>,
@@ -124,11 +128,11 @@ pub(crate) async fn write(
         ];
 
         let entry = window.since(letter.offset).filter(|entry| entry.offset == letter.offset);
-        outcomes.push(entry.map_or(Outcome::Dropped, |entry| {
+        outcomes.push(entry.map_or(DeadLetterOutcome::Dropped, |entry| {
             let place = (&*partition.id().topic, partition.id().index);
             let id = full_id_of(&entry.record(), place, entry.offset.0, entry.timestamp.0);
             let origin = [&origin[..], &[(FIRST_ID, id.into_owned())]].concat();
-            add(&routing, &mut round, &queue, entry, letter.cause, &letter.owed, &origin)
+            add(&routing, &mut round, &queue, entry, letter.cause, &letter.missing_queues, &origin)
         }));
         if round.bytes() >= PACKED_BYTES_MAX {
             break;
@@ -146,16 +150,19 @@ pub(crate) async fn write(
     let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
     missed.sort_unstable_by_key(|copy| copy.number);
 
-    let waits = |it: &Outcome| *it == Outcome::Unroutable && queue.rules.keeps_unroutable_letters;
-    let has_failed = missed.iter().any(|copy| copy.cause != Miss::Refused)
+    let waits = |it: &DeadLetterOutcome| {
+        *it == DeadLetterOutcome::Unroutable && queue.rules.keeps_unroutable_letters
+    };
+    let has_failed = missed.iter().any(|copy| copy.cause != MissCause::Refused)
         || outcomes.is_empty()
         || (!is_last && outcomes.iter().any(waits));
     let mut attempt = Attempt { has_failed, is_last, ..Attempt::default() };
     for (mut letter, outcome) in dead.into_iter().zip(outcomes) {
         let awaits_binding = waits(&outcome);
-        let is_kept =
-            outcome == Outcome::Unroutable && !awaits_binding && letter.offset.0 < kept_end;
-        if is_kept || outcome == Outcome::Denied {
+        let is_retained = outcome == DeadLetterOutcome::Unroutable
+            && !awaits_binding
+            && letter.offset.0 < kept_end;
+        if is_retained || outcome == DeadLetterOutcome::Denied {
             letter.was_refused = true;
             attempt.has_protected = true;
             attempt.refused.push(letter);
@@ -163,16 +170,16 @@ pub(crate) async fn write(
         }
 
         let own_misses = match outcome {
-            Outcome::Added(number) => misses_of(&missed, number),
+            DeadLetterOutcome::Added(number) => misses_of(&missed, number),
             _ if awaits_binding => &[],
             _ => {
                 letter.cause.count_dropped(&partition, letter.offset);
                 &[]
             }
         };
-        letter.owed = own_misses.iter().map(|copy| copy.queue_id).collect();
-        let is_refused =
-            !own_misses.is_empty() && own_misses.iter().all(|copy| copy.cause == Miss::Refused);
+        letter.missing_queues = own_misses.iter().map(|copy| copy.queue_id).collect();
+        let is_refused = !own_misses.is_empty()
+            && own_misses.iter().all(|copy| copy.cause == MissCause::Refused);
 
         if own_misses.is_empty() && !awaits_binding {
             attempt.done.push(letter);
@@ -205,7 +212,7 @@ fn misses_of(missed: &[MissedCopy], number: i32) -> &[MissedCopy] {
     &missed[start..end]
 }
 
-/// Applies the read denials of a queue to the queues that get its letters.
+/// Extends the ACLs that deny reading `source` to the queues that get its dead letters in this round.
 async fn protect_copies(routing: &Routing, source: &Queue, round: &Round) -> gateway::Result<()> {
     let topic = |queue: &Queue| topic_of(&queue.declared.name.host, &queue.declared.name.local);
     for target in round.first_visits.values() {
@@ -214,7 +221,8 @@ async fn protect_copies(routing: &Routing, source: &Queue, round: &Round) -> gat
     Ok(())
 }
 
-/// Publishes letters for messages that full queues have refused. Their publisher learns of the refusal in any case.
+/// Dead-letters the new messages that full queues have refused. A failure is not retried, because the publisher learns of the refusal in
+/// any case.
 pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>, Bytes)>) {
     let timestamp = Timestamp(routing.remote.stamp_ms());
     let mut round = Round::default();
@@ -223,8 +231,8 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     while let Some((queue, bytes)) = refused.next() {
         let entry = Entry { offset: Offset::ZERO, timestamp, bytes };
         let outcome = add(routing, &mut round, &queue, &entry, Cause::Full, &[], &[]);
-        if !matches!(outcome, Outcome::Added(_)) {
-            Dropped::count_refused(1, &queue.declared.name);
+        if !matches!(outcome, DeadLetterOutcome::Added(_)) {
+            DropReason::count_refused(1, &queue.declared.name);
         }
 
         let is_last_of_queue = refused.peek().is_none_or(|(next, _)| next.id != queue.id);
@@ -233,7 +241,7 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
             if protect_copies(routing, &queue, &full).await.is_ok() {
                 full.store(routing.clone()).await;
             } else {
-                Dropped::count_refused(
+                DropReason::count_refused(
                     full.batch.record_count().unsigned_abs() as usize,
                     &queue.declared.name,
                 );
@@ -242,16 +250,17 @@ pub(crate) async fn of_overflow(routing: &Arc<Routing>, refused: Vec<(Arc<Queue>
     }
 }
 
-/// Routes the dead letter of a record, and adds it to a round. `owed` names the queues that an earlier attempt has missed.
+/// Routes the dead letter of a record, and adds it to a round. `missing_queues` has the ids of the queues that an earlier attempt has
+/// missed, and `origin` has extra headers for the record.
 fn add(
     routing: &Routing,
     round: &mut Round,
     queue: &Queue,
     entry: &Entry,
     cause: Cause,
-    owed: &[u64],
+    missing_queues: &[u64],
     origin: &[(&str, String)],
-) -> Outcome {
+) -> DeadLetterOutcome {
     let image = routing.node().image();
     let name = &queue.declared.name;
     let now = Timestamp(routing.remote.stamp_ms());
@@ -261,7 +270,7 @@ fn add(
         .as_ref()
         .and_then(|it| image.topology().exchange(&name.host, it))
     else {
-        return Outcome::Unroutable;
+        return DeadLetterOutcome::Unroutable;
     };
 
     let old = Message::of(&entry.record(), entry.timestamp, &name.local);
@@ -270,16 +279,17 @@ fn add(
     let key = queue.rules.dead_letter_key.as_deref().unwrap_or(old.key);
     let properties =
         Properties { headers: Some(headers.table()), expiration: None, ..old.parsed() };
-    let blind_keys = old.blind_keys.filter(|_| queue.rules.dead_letter_key.is_none());
+    // The blind keys are those of the `BCC` header. A dead-letter key of the queue replaces them too.
+    let blind_keys = if queue.rules.dead_letter_key.is_none() { old.blind_keys } else { None };
     let blind = blind_keys.and_then(|it| Properties::parse(it).ok()).unwrap_or_default();
 
-    // A Kafka producer can put any keys into a record.
+    // A Kafka producer can put any routing keys into a record. If they are invalid, only the main key is used.
     let keys = Some([&keys_of(key, &properties)[..], &keys_of(key, &blind)[1..]].concat())
         .filter(|it| check_keys(it).is_ok())
         .unwrap_or_else(|| vec![key]);
     let mut targets = route(image.topology(), exchange, &keys, &properties, old.jms);
     if targets.is_empty() {
-        return Outcome::Unroutable;
+        return DeadLetterOutcome::Unroutable;
     }
 
     let route_check = RouteCheck {
@@ -291,22 +301,23 @@ fn add(
         jms: old.jms,
     };
 
-    if let Err(denial) = route_check.check_letter(queue) {
+    if let Err(denial) = route_check.check_dead_letter(queue) {
         broker::refusals::note(
             "amqp",
             &format_args!("a dead letter of queue {name} waits, because of the rule '{denial}'"),
         );
-        return Outcome::Denied;
+        return DeadLetterOutcome::Denied;
     }
 
     let history = DeathHistory { headers: headers.table(), added_by_broker: own_deaths };
     targets.retain(|target| !history.forms_cycle_with(&target.declared.name.local));
-    // If the queues that it has waited for are gone, all that are bound now get it. Some may have it already.
-    if targets.iter().any(|it| owed.contains(&it.id)) {
-        targets.retain(|it| owed.contains(&it.id));
+    // A retry goes only to the queues that were missed. If those are gone, it goes to all that are bound now, and some may get a
+    // duplicate.
+    if targets.iter().any(|it| missing_queues.contains(&it.id)) {
+        targets.retain(|it| missing_queues.contains(&it.id));
     }
     if targets.is_empty() {
-        return Outcome::Dropped;
+        return DeadLetterOutcome::Dropped;
     }
 
     let letter = Message {
@@ -318,11 +329,12 @@ fn add(
         ..old.clone()
     };
 
-    // A letter has one number. So it is delayed only if that holds for all its queues.
-    let mut prompt = targets.clone();
+    // A dead letter is one record of the round. So it is delayed only if the delay applies to all its queues.
+    let mut undelayed = targets.clone();
     let number =
-        match Delay::split(image.topology(), exchange, &keys, &letter, &properties, &mut prompt) {
-            Some(delay) if prompt.is_empty() => delay.add(round, &letter, now, origin),
+        match Delay::split(image.topology(), exchange, &keys, &letter, &properties, &mut undelayed)
+        {
+            Some(delay) if undelayed.is_empty() => delay.add(round, &letter, now, origin),
             _ => round.add(&letter, now, &properties, origin),
         };
 
@@ -330,13 +342,15 @@ fn add(
     let first_visits =
         targets.iter().filter(|target| !is_return(&image, history.added_by_broker(), target));
     round.first_visits.extend(first_visits.map(|&target| (target.id, target.clone())));
+    let is_first_attempt = missing_queues.is_empty();
     crate::metrics::DEAD_LETTERS
-        .fetch_add(owed.is_empty().into(), std::sync::atomic::Ordering::Relaxed);
-    Outcome::Added(number)
+        .fetch_add(is_first_attempt.into(), std::sync::atomic::Ordering::Relaxed);
+    DeadLetterOutcome::Added(number)
 }
 
-/// Whether a letter returns to a queue that it has left, and so shows nobody anything new. That does not hold if the queue
-/// was declared anew, and has lost the denials of the queues that the letter had passed before.
+/// Whether a dead letter returns to a queue that it has been in before, and so reveals nothing new to that queue's readers.
+///
+/// That does not hold if `target` was declared anew, and has lost the read denials of the queues that the message had passed earlier.
 fn is_return<'a>(
     image: &broker::Image,
     deaths: impl Iterator<Item = Table<'a>>,

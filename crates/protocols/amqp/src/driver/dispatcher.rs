@@ -1,8 +1,10 @@
-//! Dispatches the records of one partition of a queue, at its leader. One task owns all of that state.
+//! Dispatches the records of one partition of a queue, at the partition's leader. One task owns all of that state.
 //!
-//! Progress is stored by the queue engine, once for each priority. Members and what they hold are not stored: after a
-//! failover they attach again, and claim it. A dispatcher without work ends, and leaves an `IdleSummary` of a few bytes.
-//! A stream queue has no progress: each member has its own position (`streaming`).
+//! A *member* is a consumer's registration at one dispatcher, and a *level* is one message priority. The queue engine stores the progress
+//! of each level. Members and the records that they hold are not stored: after a failover they attach again, and claim those records.
+//!
+//! A dispatcher without work ends, and leaves an `IdleSummary` of a few bytes. A stream queue has no progress: each member has its own
+//! position (`streaming`).
 
 mod backlog;
 mod counting;
@@ -20,7 +22,7 @@ use broker::entries::Window;
 use broker::error::ReadRefusal;
 use broker::queues::{DirectQueue, Holder, progress_names};
 use broker::read::wait_for_more;
-use broker::topology::{Queue, QueueType, Rules, TopologyRequest};
+use broker::topology::{Queue, QueueArguments, QueueType, TopologyRequest};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture, OptionFuture};
@@ -33,19 +35,19 @@ use self::letters::PendingDeadLetters;
 use self::members::Members;
 use super::dead_letters::{self, Attempt, DeadLetter};
 use super::routing::Routing;
-use super::rpc::{Answer, Ask};
-use super::slots::{IdleSummary, Key, Reply, Request, is_eager};
+use super::rpc::{QueueReply, QueueRequest};
+use super::slots::{IdleSummary, Key, Reply, Request, needs_running_dispatcher};
 use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
 
-/// How often a dispatcher with members looks for silent ones and trims its log. One without any ends after two such periods.
+/// How often a dispatcher looks for silent members and trims its log. A dispatcher without members ends after two such periods.
 const TICK: Duration = Duration::from_secs(5);
-/// How long a count waits for records in the bucket.
+/// How long a request for a count waits while records have to be fetched from tiered storage.
 const STALL_WAIT: Duration = Duration::from_secs(1);
 /// How often a new dispatcher checks whether it may begin to dispatch.
 const OPENING_PAUSE: Duration = Duration::from_millis(10);
 /// The pause after a failure.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// Requests that are taken before records are dispatched.
+/// The most requests that are handled between two dispatch passes.
 const REQUESTS_MAX: usize = 256;
 
 struct Dispatcher {
@@ -55,33 +57,33 @@ struct Dispatcher {
     epoch: LeaderEpoch,
     /// Earlier leaders have appended the records below this offset.
     inherited_end: Offset,
-    /// The epochs of earlier leaders, each with its end. An idle log is closed, and cannot tell them.
+    /// The epochs of earlier leaders, each with its end offset. They are cached because an idle log is closed, and cannot be asked.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
-    /// By priority. A stream queue has none.
-    levels: Vec<Level>,
-    /// Only where offsets do not tell how many messages wait.
+    /// The state of each priority, the lowest first. A stream queue has none.
+    levels: Vec<PriorityLevel>,
+    /// Counts the waiting messages. `None` where the offsets alone tell their number.
     backlog: Option<Backlog>,
-    /// The end of the log at the last look for delays and transactions.
+    /// The end of the log when it was last checked for delayed messages and transactions.
     plain_until: Offset,
     members: Members,
-    /// The end of the log at the last complete dispatch pass, or a record with a TTL of zero that waits for a member since.
+    /// The end of the log at the last complete dispatch pass. It stays at a record with a TTL of zero while that waits for a member.
     dispatched_end: Offset,
     /// Nothing is dispatched before this time, so that members of the last leader can claim their records.
     opens_at: Duration,
     /// Requests that are answered after the next complete dispatch pass.
-    later: Vec<(Ask, Reply)>,
-    /// Holds the records that wait for their dead letters.
-    letter_holder: Holder,
+    postponed: Vec<(QueueRequest, Reply)>,
+    /// The name under which the queue engine holds the records that wait for their dead letters.
+    dead_letter_holder: Holder,
     letters: PendingDeadLetters,
-    /// The queue goes once its partitions have stored their dead letters.
+    /// The queue will be deleted once all its partitions have stored their dead letters.
     is_ending: bool,
-    /// The ticks since `is_ending` was set. The second shows that a queue for those letters is unavailable.
+    /// The ticks since `is_ending` was set. A second tick shows that a target queue of the dead letters is unavailable.
     ending_ticks: u8,
-    /// A client has declared the queue while it was ending. So it stays like a new one, until its next last consumer.
+    /// A client has declared the queue while it was ending. So it is treated as new, and stays until its next last consumer leaves.
     is_revived: bool,
     /// The answers to the last consumers of an auto-delete queue. They wait for its deletion.
-    deferred: Vec<(Reply, Answer)>,
-    /// When the dispatcher began, when the queue was last used for `x-expires`, and when it last had any request.
+    deferred: Vec<(Reply, QueueReply)>,
+    /// When the dispatcher began. The next two fields say when the queue was last used for `x-expires`, and when it last had any request.
     began_at: Duration,
     used_at: Duration,
     asked_at: Duration,
@@ -90,18 +92,18 @@ struct Dispatcher {
     limits_kept_at: Duration,
     /// The log start that the last trim has asked for, or a later one that the last dispatch pass has seen.
     trimmed_to: Offset,
-    /// Set if the last dispatch pass has stopped at records in the bucket. The dispatcher must not end for that, which would count as
-    /// a failed delivery of all that its members hold.
+    /// Set if the last dispatch pass has stopped at records that are only in tiered storage. The dispatcher must not end because of that:
+    /// its end would count as a failed delivery of every record that its members hold.
     stall: Option<ReadRefusal>,
     /// A member of a stream queue can take the records of another read at once.
     has_more_to_stream: bool,
 }
 
 /// The state of one priority.
-struct Level {
+struct PriorityLevel {
     progress: DirectQueue,
     window: Window,
-    /// Counts the window in the read-ahead of the node.
+    /// Counts the window against the node's read-ahead budget.
     permit: Option<tokio::sync::OwnedSemaphorePermit>,
     head: Option<WaitingHead>,
 }
@@ -115,7 +117,7 @@ struct WaitingHead {
     expires_ms: Option<i64>,
 }
 
-/// Reads the records of a queue, and notes in `stall` if they wait in the bucket.
+/// Reads committed records from an offset on. If they are not available from tiered storage yet, fails and sets `stall`.
 async fn read(
     routing: &Routing,
     partition: &Arc<Partition>,
@@ -133,7 +135,7 @@ async fn read(
     }
 }
 
-/// The task of a dispatcher. `summary` is what the last dispatcher in this leader epoch has left.
+/// Runs a dispatcher until it is idle or fails. `summary` is what the previous dispatcher in this leader epoch has left.
 pub(crate) async fn run(
     routing: Arc<Routing>,
     key: Key,
@@ -188,7 +190,7 @@ impl Dispatcher {
             backlog: (levels.len() > 1 || queue.rules.is_limited()).then(Backlog::default),
             levels: levels
                 .into_iter()
-                .map(|progress| Level {
+                .map(|progress| PriorityLevel {
                     progress,
                     window: Window::default(),
                     permit: None,
@@ -199,8 +201,8 @@ impl Dispatcher {
             members: Members::default(),
             dispatched_end: Offset::MAX,
             opens_at: if may_be_claimed { now + CLAIM_WAIT } else { now },
-            later: Vec::new(),
-            letter_holder: "dead".into(),
+            postponed: Vec::new(),
+            dead_letter_holder: "dead".into(),
             letters: PendingDeadLetters::default(),
             is_ending: false,
             ending_ticks: 0,
@@ -273,17 +275,17 @@ impl Dispatcher {
 
             self.update_ending(now, is_complete);
             if self.is_ending {
-                ending.get_or_insert_with(|| self.store_letters());
+                ending.get_or_insert_with(|| self.store_dead_letters());
             } else {
                 ending = None;
                 self.ending_ticks = 0;
                 self.answer_deferred();
             }
 
-            // Publishers wait for some of these answers, and must not wait for a bucket that fails or hangs.
+            // Publishers wait for some of these answers, and must not wait for tiered storage that fails or hangs.
             stalled_at = if self.stall.is_some() { stalled_at.or(Some(now)) } else { None };
             if is_complete || stalled_at.is_some_and(|since| now >= since + STALL_WAIT) {
-                self.answer_later();
+                self.answer_postponed();
             }
             self.answer_takes();
 
@@ -300,7 +302,7 @@ impl Dispatcher {
             }
 
             if let Some((letters, is_last)) = self.letters.begin() {
-                storing = Some(self.attempt_letters(letters, is_last));
+                storing = Some(self.attempt_dead_letters(letters, is_last));
             }
 
             let pause = if !is_open {
@@ -310,7 +312,7 @@ impl Dispatcher {
             } else if is_complete && !self.has_more_to_stream {
                 self.pause(now)
             } else {
-                // More records can be dispatched at once, so only other tasks and new requests come first.
+                // More records can be dispatched at once, so this yields only to other tasks and to new requests.
                 tokio::task::yield_now().await;
                 taken.extend(std::iter::from_fn(|| requests.try_recv().ok()).take(REQUESTS_MAX));
                 continue;
@@ -352,7 +354,7 @@ impl Dispatcher {
     /// Puts the messages that wait to be dead-lettered back into the queue, because nothing else has them.
     fn requeue_dead_letters(&mut self) {
         self.letters.clear();
-        self.put_back(&self.letter_holder.clone(), false);
+        self.put_back(&self.dead_letter_holder.clone(), false);
     }
 
     /// What the node keeps of this dispatcher while it is idle.
@@ -383,7 +385,8 @@ impl Dispatcher {
         Kind::Unavailable.unless(leads, "the queue has a new leader")
     }
 
-    /// Limits the promise of an ended at-least-once policy to the messages that the queue has now.
+    /// Bounds the guarantee of an at-least-once dead-letter policy that has ended. It records the high watermark in the metadata, so that
+    /// only the messages below it are still retained until their dead letters are stored.
     fn limit_kept_letters(&mut self, now: Duration) {
         let topic = self.queue.topic;
         let index = self.partition.id().index;
@@ -396,19 +399,20 @@ impl Dispatcher {
             let requested =
                 TopologyRequest::KeepLetters(topic, index, self.partition.high_watermark().0);
             let routing = self.routing.clone();
-            self.routing.remote.spawn(async move { _ = routing.grant(requested).await });
+            self.routing.remote.spawn(async move { _ = routing.change_topology(requested).await });
         }
     }
 
-    /// Whether dead letters wait although a policy has just taken their exchange away.
-    fn has_orphaned_letters(&self, before: &Rules) -> bool {
+    /// Whether dead letters are pending although a policy has just removed the dead-letter exchange. `before` are the queue's earlier
+    /// settings.
+    fn has_orphaned_letters(&self, before: &QueueArguments) -> bool {
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
     }
 
-    /// Forgets the counts and the expiries, which may be wrong after a policy has changed the rules.
-    fn follow_policy(&mut self, before: &Rules) {
+    /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.
+    fn follow_policy(&mut self, before: &QueueArguments) {
         let rules = &self.queue.rules;
         self.backlog = (self.backlog.is_some() || rules.is_limited()).then(Backlog::default);
         self.levels.iter_mut().for_each(|it| it.head = None);
@@ -422,7 +426,8 @@ impl Dispatcher {
         self.levels.iter().filter_map(|it| it.head?.expires_ms).min()
     }
 
-    /// The time until something is due. An idle queue with timers of its own has no ticks.
+    /// How long the dispatcher may sleep: until the next tick, the next expiry of a message, or the deletion of the queue. An idle queue
+    /// that has timers of its own needs no ticks.
     fn pause(&self, now: Duration) -> Duration {
         let until_expiry = match self.next_expiry() {
             Some(expires_ms) => {
@@ -438,7 +443,7 @@ impl Dispatcher {
             && !self.may_trim();
         let due = if self.is_ending {
             self.ticks_at
-        } else if needs_no_tick && is_eager(&self.queue) {
+        } else if needs_no_tick && needs_running_dispatcher(&self.queue) {
             self.ends_at()
         } else {
             self.ticks_at.min(self.ends_at())
@@ -446,7 +451,8 @@ impl Dispatcher {
         due.saturating_sub(now).min(until_expiry).min(Duration::from_secs(3_600))
     }
 
-    /// When the queue is deleted, unless it is used before. The first partition decides that.
+    /// When the queue is deleted because of `x-expires` or auto-delete, unless it is used before. `Duration::MAX` means never. Only the
+    /// dispatcher of partition 0 decides that.
     fn ends_at(&self) -> Duration {
         if self.partition.id().index > 0
             || self.letters.has_protected()
@@ -472,26 +478,32 @@ impl Dispatcher {
     }
 
     /// Asks all partitions to store their dead letters. This dispatcher is asked too, so it has to go on serving meanwhile.
-    fn store_letters(&self) -> BoxFuture<'static, Result<()>> {
+    fn store_dead_letters(&self) -> BoxFuture<'static, Result<()>> {
         let routing = self.routing.clone();
         let queue = self.queue.clone();
-        async move { routing.store_letters(&queue).await }.boxed()
+        async move { routing.store_dead_letters(&queue).await }.boxed()
     }
 
-    /// Keeps an ending queue that a client declares. The declaration waits for the deletion only while that is near.
+    /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending for two ticks. Until then, the
+    /// declaration waits for the deletion.
     fn revive_if_declared(&mut self) {
-        let is_declared =
-            || self.later.iter().any(|(ask, _)| matches!(ask, Ask::Count { is_use: true }));
+        let is_declared = || {
+            self.postponed
+                .iter()
+                .any(|(ask, _)| matches!(ask, QueueRequest::Count { is_use: true }))
+        };
         if self.ending_ticks >= 2 && is_declared() {
             self.is_revived = true;
             self.members.had_consumer = false;
         }
     }
 
-    /// Answers the last consumers, because the queue stays, or its dead letters take long.
+    /// Sends the answers that were waiting for the deletion of the queue. That happens if the queue stays after all, or if storing its
+    /// dead letters takes long.
     fn answer_deferred(&mut self) {
         for (reply, answer) in std::mem::take(&mut self.deferred) {
-            self.reply(reply, answer, true);
+            let waits_until_stored = true;
+            self.reply(reply, answer, waits_until_stored);
         }
     }
 
@@ -528,7 +540,7 @@ impl Dispatcher {
 
         let is_idle =
             self.members.is_empty() && self.letters.len() == 0 && now >= self.asked_at + TICK;
-        is_idle && !self.is_ending && !is_eager(&self.queue)
+        is_idle && !self.is_ending && !needs_running_dispatcher(&self.queue)
     }
 
     /// All records below this offset are done.
@@ -545,7 +557,7 @@ impl Dispatcher {
     }
 
     /// Returns a future that tries once to publish these dead letters, and pauses after a failure.
-    fn attempt_letters(
+    fn attempt_dead_letters(
         &self,
         letters: Vec<DeadLetter>,
         is_last: bool,
@@ -566,11 +578,12 @@ impl Dispatcher {
 
     /// Finishes the records whose dead letters an attempt has stored or dropped.
     fn note_attempt(&mut self, attempt: Attempt) {
-        let (done, begin_to_wait) = self.letters.finish(attempt);
-        for DeadLetter { level, offset, .. } in done {
+        // Of several failed attempts in a row, only the first is logged.
+        let (finished, is_first_failure) = self.letters.finish(attempt);
+        for DeadLetter { level, offset, .. } in finished {
             self.levels[level].progress.with(|it| it.finish(offset..offset.next()));
         }
-        if begin_to_wait {
+        if is_first_failure {
             tracing::warn!(
                 topic = &*self.partition.id().topic,
                 "dead letters wait for a queue that is full, unavailable or not bound; they count as unacknowledged"
@@ -578,7 +591,7 @@ impl Dispatcher {
         }
     }
 
-    /// Makes all records of a holder ready again. With `counts`, that counts as a failed delivery of each.
+    /// Makes all records that `holder` holds ready again. With `counts`, each of them counts as a failed delivery.
     fn put_back(&mut self, holder: &Holder, counts: bool) {
         for level in &self.levels {
             level.progress.with(|it| it.put_back(holder, Offset::ZERO..Offset::MAX, counts));
@@ -592,10 +605,14 @@ impl Dispatcher {
 
 /// Frees all held records, because the queue engine outlives the dispatcher.
 impl Drop for Dispatcher {
+    /// Makes the records that members hold, and those that wait to become dead letters, ready again.
     fn drop(&mut self) {
         for holder in self.members.remove_where(|_| true) {
-            self.put_back(&holder, true);
+            let counts_as_failure = true;
+            self.put_back(&holder, counts_as_failure);
         }
-        self.put_back(&self.letter_holder.clone(), false);
+
+        let counts_as_failure = false;
+        self.put_back(&self.dead_letter_holder.clone(), counts_as_failure);
     }
 }

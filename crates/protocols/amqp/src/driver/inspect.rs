@@ -17,8 +17,8 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
 use insight::{
-    Inspect, Inspector, Need, Pending, Progress, Question, Reader, Routed, Selector, Spot,
-    Standing, State, Step,
+    DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
+    RoutePlan, Selector, State, Step,
 };
 use records::Offset;
 use records::delivery::QueueId;
@@ -26,21 +26,21 @@ use records::delivery::QueueId;
 use crate::agent::AmqpAgent;
 use crate::driver::round::{FreeCapacity, check_keys, route};
 use crate::driver::routing::Routing;
-use crate::driver::rpc::{Answer, Ask, ConsumerView, Depth};
+use crate::driver::rpc::{ConsumerView, Depth, QueueReply, QueueRequest};
 use crate::driver::slots::Slot;
-use crate::message::{Facts, Jms};
+use crate::message::{DispatchInfo, Jms};
 use crate::naming::{exchange_resource, topic_of};
 
 /// How long a view waits for the dispatchers.
 const COUNT_WAIT: Duration = Duration::from_secs(3);
 const COUNTS_AT_ONCE: usize = 256;
-/// The queues of a dead-letter exchange that count for a queue, and the bindings that a route explains.
+/// The most dead-letter target queues that are reported for a queue, and the most bindings that the explanation of a route lists.
 const LETTER_QUEUES_MAX: usize = 8;
 const BINDINGS_MAX: usize = 200;
 
-pub(crate) struct Queues(pub Arc<Routing>);
+pub(crate) struct QueueInspector(pub Arc<Routing>);
 
-impl Inspect for Queues {
+impl Inspect for QueueInspector {
     fn readers<'a>(&'a self, _: &'a Inspector, _: bool) -> BoxFuture<'a, Vec<Reader>> {
         Box::pin(async move {
             let node = self.0.node();
@@ -48,7 +48,7 @@ impl Inspect for Queues {
             let image = node.image();
             let mut counting = Vec::new();
 
-            // Somebody has to report a partition without a leader.
+            // The first live node reports the partitions that have no leader.
             let first = image.brokers().find(|it| !it.fenced).map(|it| it.id);
             // A stream queue has no backlog, because its consumers remove no message.
             let queues = image.topology().queues().filter(|it| !it.rules.is_stream());
@@ -67,8 +67,8 @@ impl Inspect for Queues {
     fn standings<'a>(
         &'a self,
         here: &'a Inspector,
-        spot: &'a Spot,
-    ) -> BoxFuture<'a, Vec<Standing>> {
+        spot: &'a MessageLocation,
+    ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move { Vec::from_iter(self.standing(here, spot).await) })
     }
 
@@ -93,33 +93,42 @@ impl Inspect for Queues {
         Box::pin(async { all })
     }
 
+    /// A test for the records of the priority level that `pending` names. `None` if its reader is no known queue, or it names no level.
     fn selects<'a>(&self, pending: &'a Pending) -> Option<Selector<'a>> {
-        let level: u8 = pending
-            .selector
-            .first()
-            .filter(|_| pending.reader.backlog.kind == "queue")?
-            .parse()
-            .ok()?;
+        if pending.reader.backlog.kind != "queue" {
+            return None;
+        }
+
+        let level: u8 = pending.selector.first()?.parse().ok()?;
         let queue =
             self.0.node().image().topology().queue_of(pending.partition.topic_id())?.clone();
-        Some(Box::new(move |record| queue.rules.level_of(Facts::of(record).priority) == level))
+        Some(Box::new(move |record| {
+            queue.rules.level_of(DispatchInfo::of(record).priority) == level
+        }))
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
         matches!(&*question.protocol, "amqp" | "stomp").then(|| explain(agent, question))
     }
 }
 
-impl Queues {
+impl QueueInspector {
     /// Asks the dispatcher of a partition for its counts. `None` without an answer by `until`.
-    async fn ask(&self, queue: &Queue, number: i32, ask: Ask, until: Duration) -> Option<Depth> {
+    async fn ask(
+        &self,
+        queue: &Queue,
+        number: i32,
+        ask: QueueRequest,
+        until: Duration,
+    ) -> Option<Depth> {
         let left = until.checked_sub(self.0.now())?;
         match timeout(left, Box::pin(self.0.ask(queue, number, ask))).await? {
-            Ok(Answer::Counted(depth)) => Some(depth),
+            Ok(QueueReply::Counted(depth)) => Some(depth),
             _ => None,
         }
     }
 
+    /// Reports the backlog of one partition of a queue. The counts are missing without an answer by `until`, or if that is `None`.
     async fn count(
         &self,
         image: &Image,
@@ -131,26 +140,27 @@ impl Queues {
         let mut reader =
             Reader::new("queue", &shown(&queue.declared.name), Some(&topic.name), Need::Topic);
         reader.letter_topics = letter_topics(image.topology(), queue);
-        let depth =
-            self.ask(queue, number, Ask::Count { is_use: false }, until.unwrap_or_default()).await;
+        let depth = self
+            .ask(queue, number, QueueRequest::Count { is_use: false }, until.unwrap_or_default())
+            .await;
         reader.backlog.waiting = depth.as_ref().map(|it| it.ready);
         reader.backlog.in_flight = depth.as_ref().map(|it| it.unacknowledged);
 
-        // Each consumer is a member at every partition.
+        // Each consumer is a member at every partition, so only the first partition counts the consumers.
         reader.backlog.consumers =
-            depth.as_ref().filter(|_| number == 0).map(|it| it.consumers.len());
+            if number == 0 { depth.as_ref().map(|it| it.consumers.len()) } else { None };
         if depth.is_some_and(|it| it.ready + it.unacknowledged > 0) {
             reader.heads.push((PartitionId::of(topic, number), self.start(queue, number).0));
         }
         reader
     }
 
-    /// The first offset that is not done.
+    /// The first offset of a partition that the queue has not finished with.
     fn start(&self, queue: &Queue, partition: i32) -> Offset {
-        if let Some(Slot::Idle(rest)) =
+        if let Some(Slot::Idle(summary)) =
             self.0.dispatchers.lock().get(&(queue.topic, queue.id, partition))
         {
-            return rest.start;
+            return summary.start;
         }
         let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
         let queues = &self.0.remote.drivers.queues;
@@ -159,27 +169,37 @@ impl Queues {
         levels.map(|it| it.start()).min().unwrap_or_default()
     }
 
-    async fn standing(&self, here: &Inspector, spot: &Spot) -> Option<Standing> {
+    /// Finds the state of one message in the queue of its topic, and the consumer that holds it. `None` if the topic has no queue, or this
+    /// node does not lead the partition.
+    async fn standing(
+        &self,
+        here: &Inspector,
+        location: &MessageLocation,
+    ) -> Option<DeliveryStatus> {
         let image = self.0.node().image();
-        let number = spot.partition.number;
+        let number = location.partition.number;
         let until = self.0.now() + COUNT_WAIT;
-        let topic = image.topic_by_id(spot.partition.topic_id())?;
+        let topic = image.topic_by_id(location.partition.topic_id())?;
         let queue = image.topology().queue_of(topic.id)?;
-        let partition = here.led(spot.partition)?;
+        let partition = here.led(location.partition)?;
         let reader = self.count(&image, queue, topic, number, Some(until)).await;
 
         let mut level = 0;
-        if spot.offset.is_none()
+        if location.offset.is_none()
             && let Some(Ok(Some(capacity))) =
                 timeout(COUNT_WAIT, FreeCapacity::of(&self.0, queue)).await
             && capacity.is_full()
         {
-            return Some(Standing::new(reader, State::Skipped, "it is full, and refuses messages"));
+            return Some(DeliveryStatus::new(
+                reader,
+                State::Skipped,
+                "it is full, and refuses messages",
+            ));
         }
 
         // Each priority has its own progress.
-        if let Some(offset) = spot.offset.filter(|_| queue.rules.level_of(u8::MAX) > 0).map(Offset)
-        {
+        let has_priorities = queue.rules.level_of(u8::MAX) > 0;
+        if has_priorities && let Some(offset) = location.offset.map(Offset) {
             let window = self
                 .0
                 .remote
@@ -187,21 +207,22 @@ impl Queues {
                 .read_entries(&partition, offset, Isolation::Committed)
                 .await
                 .ok()?;
-            level = queue.rules.level_of(Facts::of(&window.since(offset)?.record()).priority);
+            level =
+                queue.rules.level_of(DispatchInfo::of(&window.since(offset)?.record()).priority);
         }
 
         let mut standing =
-            here.in_queue(reader, &progress_names(queue).nth(level.into())?, spot).await;
+            here.in_queue(reader, &progress_names(queue).nth(level.into())?, location).await;
         if let Some(holder) = standing.holder.take() {
             let Ok(member) = holder.parse() else {
-                return Some(Standing::new(
+                return Some(DeliveryStatus::new(
                     standing.reader,
                     State::Waiting,
                     "to become a dead letter",
                 ));
             };
             let who = self
-                .ask(queue, number, Ask::Describe(member), until)
+                .ask(queue, number, QueueRequest::Describe(member), until)
                 .await
                 .and_then(|mut it| it.consumers.pop());
             standing.holder = who.map(|ConsumerView { tag, user, address, .. }| {
@@ -212,11 +233,12 @@ impl Queues {
     }
 }
 
+/// A queue's name for operators: with its virtual host in front, unless that is the default one.
 fn shown(Name { host, local }: &Name) -> String {
     if **host == *DEFAULT_HOST { local.to_string() } else { format!("{host}/{local}") }
 }
 
-/// The topics of the queues that get its dead letters directly.
+/// The topics of the queues that a queue's dead-letter exchange routes to directly.
 fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> Vec<String> {
     let host = &declared.name.host;
     let Some(exchange) =
@@ -242,26 +264,30 @@ fn letter_topics(topology: &Topology, Queue { declared, rules, .. }: &Queue) -> 
     names.into_iter().map(|it| topic_of(host, it)).collect()
 }
 
-fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
+/// Explains how a message would be routed: one step for each binding on its way, and the topics that it reaches. Steps are left out if the
+/// caller may not describe their exchange or queue.
+fn explain(agent: &Agent, question: &Question) -> Result<RoutePlan> {
     let host = question.vhost.as_deref().unwrap_or(DEFAULT_HOST);
     let image = agent.gateway().image();
     let key = question.key.as_deref().or(question.to.as_deref()).unwrap_or_default();
     let name = question.exchange.as_deref().unwrap_or_default();
     #[cfg(feature = "stomp")]
-    let destination = crate::stomp::destination::Destination::parse(key)
-        .ok()
-        .filter(|_| question.protocol == "stomp");
+    let destination = if question.protocol == "stomp" {
+        crate::stomp::destination::Destination::parse(key).ok()
+    } else {
+        None
+    };
     #[cfg(feature = "stomp")]
     let (name, key) = destination.as_ref().map_or((name, key), |it| it.route());
     check_keys(&[key])?;
 
     let connection = AmqpAgent::new(agent.clone()).operate(host)?;
-    let first = match image.topology().exchange(host, name).filter(|_| name.is_empty()) {
-        // As for a publisher, the right to the queue counts.
-        Some(default) => {
+    let first = match image.topology().exchange(host, name) {
+        // The default exchange needs the permission on the queue that the key names, as it does for a publisher.
+        Some(default) if name.is_empty() => {
             connection.require_on_queue(Action::Describe, key).map(|()| default.clone())?
         }
-        None => connection.exchange(name, Action::Describe)?,
+        _ => connection.exchange(name, Action::Describe)?,
     };
 
     Kind::Invalid.unless(
@@ -269,13 +295,14 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         "The name of a header has at most 255 bytes.",
     )?;
     if first.is_internal {
+        let gets_message = false;
         let steps = vec![Step::new(
             "exchange",
             &first.name.local,
-            false,
+            gets_message,
             "it is internal, so only exchanges can send to it",
         )];
-        return Ok(Routed { steps, topics: Vec::new() });
+        return Ok(RoutePlan { steps, topics: Vec::new() });
     }
 
     let topology = image.topology();
@@ -293,7 +320,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
 
     let matched = matched.into_inner();
     let queues = route(topology, &first, &[key], &properties, Jms::default());
-    let sees = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
+    let may_describe = |resource: String| agent.may(Action::Describe, Resource::topic(&resource));
     let mut steps = Vec::new();
     let mut reached = vec![&*first];
     for at in 0.. {
@@ -304,8 +331,8 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
             .bindings_from(&exchange.name, "")
             .map(|it| &**it)
             .partition(|it| matched.contains(&std::ptr::from_ref(*it)));
-        let alternate = exchange.alternate().filter(|_| hits.is_empty());
-        let mut own = Vec::from_iter(alternate.map(|it| {
+        let alternate = if hits.is_empty() { exchange.alternate() } else { None };
+        let mut exchange_steps = Vec::from_iter(alternate.map(|it| {
             let exists = topology.exchange(host, it).is_some();
             (
                 exchange_resource(host, it),
@@ -322,6 +349,7 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         }));
 
         next.extend(alternate);
+
         for (binding, is_hit) in hits
             .iter()
             .map(|it| (it, true))
@@ -329,48 +357,58 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
             .take(BINDINGS_MAX)
         {
             let why = reason(exchange, binding, is_hit);
-            own.push(match &binding.target {
+            exchange_steps.push(match &binding.target {
                 Target::Exchange(target) => {
                     next.extend(is_hit.then_some(&**target));
                     (exchange_resource(host, target), Step::new("exchange", target, is_hit, why))
                 }
                 Target::Queue(target) => {
-                    let gets = is_hit && queues.iter().any(|it| it.declared.name.local == *target);
-                    let why = if is_hit && !gets {
+                    let gets_message =
+                        is_hit && queues.iter().any(|it| it.declared.name.local == *target);
+                    let why = if is_hit && !gets_message {
                         format!("{why}, but its selector does not")
                     } else {
                         why
                     };
                     (
                         topic_of(host, target),
-                        Step::new("queue", &shown(&Name::new(host, target.clone())), gets, why),
+                        Step::new(
+                            "queue",
+                            &shown(&Name::new(host, target.clone())),
+                            gets_message,
+                            why,
+                        ),
                     )
                 }
             });
         }
 
         if name.is_empty() {
-            let gets = !queues.is_empty();
+            let gets_message = !queues.is_empty();
             let name = shown(&Name::new(host, key));
-            let why = if gets {
+            let why = if gets_message {
                 "the default exchange sends to the queue that the key names"
             } else {
                 "there is no such queue"
             };
-            own.push((topic_of(host, key), Step::new("queue", &name, gets, why)));
+            exchange_steps
+                .push((topic_of(host, key), Step::new("queue", &name, gets_message, why)));
         } else if hits.len() + misses.len() == 0 {
-            own.insert(
+            let gets_message = false;
+            exchange_steps.insert(
                 0,
                 (
                     exchange_resource(host, name),
-                    Step::new("exchange", name, false, "it has no binding"),
+                    Step::new("exchange", name, gets_message, "it has no binding"),
                 ),
             );
         }
 
-        if name.is_empty() || sees(exchange_resource(host, name)) {
+        if name.is_empty() || may_describe(exchange_resource(host, name)) {
             steps.extend(
-                own.into_iter().filter_map(|(resource, step)| sees(resource).then_some(step)),
+                exchange_steps
+                    .into_iter()
+                    .filter_map(|(resource, step)| may_describe(resource).then_some(step)),
             );
         }
 
@@ -385,17 +423,16 @@ fn explain(agent: &Agent, question: &Question) -> Result<Routed> {
         .iter()
         .filter_map(|it| Some((image.topic_by_id(it.topic)?.name.clone(), Some(key.into()))));
     let config = agent.gateway().config();
-    let shared = config
-        .mqtt
-        .name_of_key(key)
-        .filter(|_| (host, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE));
-    let named = shared.map(|name| {
+    let is_shared_with_mqtt = (host, name) == (DEFAULT_HOST, broker::topology::SHARED_EXCHANGE);
+    let mqtt_name = if is_shared_with_mqtt { config.mqtt.name_of_key(key) } else { None };
+    let mqtt_topic = mqtt_name.map(|name| {
         let rule = config.mqtt.rule_for(&name);
         (rule.topic.clone(), name.strip_prefix(&*rule.prefix).map(Into::into))
     });
-    Ok(Routed { steps, topics: topics.chain(named).collect() })
+    Ok(RoutePlan { steps, topics: topics.chain(mqtt_topic).collect() })
 }
 
+/// Says why a binding of an exchange matches a message, or why it does not.
 fn reason(exchange: &Exchange, binding: &Binding, is_hit: bool) -> String {
     let name = &exchange.name.local;
     match (exchange.routing(), is_hit) {

@@ -1,37 +1,38 @@
-//! Messages that are stored together, each in its queues.
+//! A *round* is a batch of published messages that are stored together, each in all the queues that it is routed to.
 //!
-//! A round has each record once. Queues that get all of them share one batch, so a fan-out takes little memory.
+//! A round has each record once, under a *number*, which is its index. Queues that get all records share one encoded batch, so a fan-out
+//! takes little memory.
 
 use super::rpc::DirectReplies;
-use crate::message::Selected;
+use crate::message::SelectorInput;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, Rules, Topology, table};
+use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, QueueArguments, Topology, table};
 use broker::{Image, NodeId, TopicImage};
 use bytes::Bytes;
 use fields::{Properties, Value};
 use futures_util::{StreamExt, stream};
 use gateway::filter::Selector;
 use gateway::limits::{CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX};
-use gateway::{Appended, Error, Flow, Kind, Result};
+use gateway::{Error, Flow, Kind, RecoveryCheck, Result};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
 use super::routing::Routing;
-use super::rpc::{Answer, Ask};
+use super::rpc::{QueueReply, QueueRequest};
 use crate::limits::{ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX, ROUTING_WORDS_MAX};
-use crate::message::{Facts, Jms, Message, SELECTOR};
+use crate::message::{DispatchInfo, Jms, Message, SELECTOR};
 use crate::naming::REPLY_QUEUE;
 
 pub(crate) struct Round {
     pub batch: BatchBuilder,
-    /// The numbers of the records for each partition of each queue.
+    /// The numbers of the records for each partition, by queue id and partition.
     pub parts: BTreeMap<(u64, i32), (Arc<Queue>, Vec<i32>)>,
     pub replies: BTreeMap<ReplyAddress, Vec<i32>>,
     pub copies: usize,
-    /// The records with a delay, in order.
+    /// The numbers of the delayed records, in ascending order.
     pub delayed: Vec<i32>,
-    /// A queue with a rejecting limit takes the records although it is full.
+    /// If set, a queue that rejects messages at its limit accepts the records although it is full.
     pub exceeds_limits: bool,
     /// The queues that get a dead letter whose message they have not had before, by id.
     pub first_visits: BTreeMap<u64, Arc<Queue>>,
@@ -39,7 +40,7 @@ pub(crate) struct Round {
     flow: Option<Flow>,
 }
 
-/// The copies that are missing. All others are stored.
+/// The result of storing a round. Every copy that is not in `missed` is stored.
 #[derive(Default)]
 pub(crate) struct Report {
     pub missed: Vec<MissedCopy>,
@@ -47,9 +48,9 @@ pub(crate) struct Report {
     pub overflow: Vec<(Arc<Queue>, Bytes)>,
     /// The full queues, each with the number of messages that it has refused.
     pub full: Vec<(Arc<Queue>, usize)>,
-    /// The cause of the worst miss.
+    /// The most serious error. One with an unknown outcome takes precedence over a refusal.
     pub error: Option<Error>,
-    pub parts: Vec<Part>,
+    pub parts: Vec<PartitionAppend>,
 }
 
 /// A copy of a message that a queue lacks.
@@ -58,41 +59,42 @@ pub(crate) struct MissedCopy {
     pub number: i32,
     /// Zero for a direct reply.
     pub queue_id: u64,
-    pub cause: Miss,
+    pub cause: MissCause,
 }
 
 /// The messages that went to one partition of a queue.
-pub(crate) struct Part {
+pub(crate) struct PartitionAppend {
     queue: Arc<Queue>,
     numbers: Vec<i32>,
-    appended: Appended,
+    appended: RecoveryCheck,
 }
 
 /// Why a queue lacks a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Miss {
+pub(crate) enum MissCause {
     Full,
-    /// Its topic will never take it.
+    /// The queue's topic will never accept the message.
     Refused,
-    /// It may be stored or not.
+    /// The message may or may not be stored.
     Unknown,
 }
 
-impl Miss {
-    fn of(error: &Error) -> Miss {
+impl MissCause {
+    fn of(error: &Error) -> MissCause {
         error.note_limit("amqp");
-        if Miss::is_refusal(error) { Miss::Refused } else { Miss::Unknown }
+        if MissCause::is_refusal(error) { MissCause::Refused } else { MissCause::Unknown }
     }
 
+    /// Whether an error means that the message is certainly not stored, and that a retry would fail too.
     pub(crate) fn is_refusal(error: &Error) -> bool {
         matches!(error.kind, Kind::TooLarge | Kind::Invalid | Kind::BadTime | Kind::Conflict)
     }
 }
 
 impl Report {
-    /// Counts the copies as missing that a recovery may have discarded since their append.
+    /// Checks each append again, and adds the copies to `missed` that a recovery of their partition may have discarded since.
     pub(crate) fn confirm(mut self, routing: &Routing) -> Report {
-        for Part { queue, numbers, appended } in std::mem::take(&mut self.parts) {
+        for PartitionAppend { queue, numbers, appended } in std::mem::take(&mut self.parts) {
             if let Err(error) = appended.confirm(routing.node()) {
                 self.note(queue.id, &numbers, error);
             }
@@ -102,9 +104,9 @@ impl Report {
 
     /// Records that an error has kept these messages out of a queue.
     fn note(&mut self, queue_id: u64, numbers: &[i32], error: Error) {
-        let missed = |&number| MissedCopy { number, queue_id, cause: Miss::of(&error) };
+        let missed = |&number| MissedCopy { number, queue_id, cause: MissCause::of(&error) };
         self.missed.extend(numbers.iter().map(missed));
-        if self.error.is_none() || Miss::of(&error) == Miss::Unknown {
+        if self.error.is_none() || MissCause::of(&error) == MissCause::Unknown {
             self.error = Some(error);
         }
     }
@@ -117,6 +119,7 @@ pub(crate) fn keys_of<'a>(key: &'a str, properties: &Properties<'a>) -> Vec<&'a 
     [key].into_iter().chain(more.filter_map(Value::as_text)).collect()
 }
 
+/// Fails if a routing key is too long, or if all keys together have too many words.
 pub(crate) fn check_keys(keys: &[&str]) -> Result<()> {
     Kind::Invalid.unless(
         keys.iter().all(|it| it.len() <= u8::MAX.into()),
@@ -140,7 +143,7 @@ pub(crate) fn route<'a>(
     route_over(topology, exchange, keys, properties, jms, &|_| true)
 }
 
-/// The queues that get a message over the wanted steps.
+/// The queues that a message reaches over the hops that `is_wanted` accepts. A binding with a JMS selector also has to match the message.
 pub(crate) fn route_over<'a>(
     topology: &'a Topology,
     exchange: &'a Exchange,
@@ -152,14 +155,15 @@ pub(crate) fn route_over<'a>(
     let admits = |hop: Hop<'_>| {
         let Hop::Binding(binding) = hop else { return is_wanted(hop) };
         let selector = table(&binding.arguments).get(SELECTOR).and_then(Value::as_text);
-        let passes =
-            |text| Selector::parse(text).is_ok_and(|it| it.matches(&Selected(properties, jms)));
+        let passes = |text| {
+            Selector::parse(text).is_ok_and(|it| it.matches(&SelectorInput(properties, jms)))
+        };
         selector.is_none_or(passes) && is_wanted(hop)
     };
     topology.route(exchange, Envelope { keys, properties }, &admits)
 }
 
-/// Whether a target of a round still exists. One without a name stands for the topic of an MQTT rule.
+/// Whether a target of a round still exists. A queue without a name stands for the Kafka topic of an MQTT topic mapping.
 pub(crate) fn exists(image: &Image, queue: &Queue) -> bool {
     if queue.declared.name.local.is_empty() {
         image.topic_by_id(queue.topic).is_some()
@@ -176,7 +180,7 @@ pub(crate) struct ReplyAddress {
 }
 
 /// Parses the routing key of a direct reply.
-pub(crate) fn replier(key: &str) -> Option<ReplyAddress> {
+pub(crate) fn parse_reply_address(key: &str) -> Option<ReplyAddress> {
     let (node, token) = key.strip_prefix(REPLY_QUEUE)?.strip_prefix('.')?.split_once('.')?;
     Some(ReplyAddress {
         node: NodeId(node.parse().ok()?),
@@ -212,7 +216,7 @@ impl Round {
         self.batch.is_empty() || self.bytes() + message.body.len() <= PACKED_BYTES_MAX
     }
 
-    /// Adds a message that goes nowhere yet. Returns its number.
+    /// Adds a message without addressing it to any queue yet. Returns its number. `more` has extra headers for the record.
     pub(crate) fn add(
         &mut self,
         message: &Message<'_>,
@@ -253,7 +257,8 @@ impl Round {
         self.replies.entry(replier).or_default().push(number);
     }
 
-    /// Waits until all in-sync replicas of all queues have their messages.
+    /// Appends the messages to their queues, waits for all in-sync replicas, and then sends the direct replies. Reports the copies that
+    /// are missing.
     pub(crate) async fn store(self, routing: Arc<Routing>) -> Report {
         let Round { batch, parts, replies, delayed, exceeds_limits, flow, .. } = self;
         let mut report = Report::default();
@@ -284,8 +289,8 @@ impl Round {
                 ),
                 Err(error) => (vec![(std::mem::take(&mut numbers), error)], Vec::new()),
             };
-            let appended = Appended::now(routing.node(), queue.topic, partition);
-            (failures, refused, Part { queue, numbers, appended })
+            let appended = RecoveryCheck::now(routing.node(), queue.topic, partition);
+            (failures, refused, PartitionAppend { queue, numbers, appended })
         });
 
         let parallel = (ROUND_COPIES_BYTES_MAX / bytes.len()).clamp(2, ROUND_COPIES_MAX);
@@ -293,7 +298,7 @@ impl Round {
         while let Some((failures, refused, part)) = outcomes.next().await {
             let queue = part.queue.clone();
             report.parts.push(part);
-            // A queue that is deleted meanwhile takes its messages with it.
+            // A failure does not count if the queue was deleted meanwhile, because its messages are gone in any case.
             for (numbers, error) in failures {
                 if exists(&routing.node().image(), &queue) {
                     report.note(queue.id, &numbers, error);
@@ -307,7 +312,7 @@ impl Round {
             if !refused.is_empty() {
                 report.full.push((queue.clone(), refused.len()));
             }
-            let missed = |number| MissedCopy { number, queue_id: queue.id, cause: Miss::Full };
+            let missed = |number| MissedCopy { number, queue_id: queue.id, cause: MissCause::Full };
             report.missed.extend(refused.into_iter().map(missed));
         }
 
@@ -317,13 +322,14 @@ impl Round {
             reply(routing, to, all, &numbers).await.unwrap_or(numbers)
         });
         let refused = futures_util::future::join_all(Vec::from_iter(replying)).await;
-        let missed = |number| MissedCopy { number, queue_id: 0, cause: Miss::Full };
+        let missed = |number| MissedCopy { number, queue_id: 0, cause: MissCause::Full };
         report.missed.extend(refused.into_iter().flatten().map(missed));
         report
     }
 }
 
-/// Returns the direct replies for which their consumer has no room. `None` if its node does not answer.
+/// Sends the records with these numbers as direct replies. Returns the numbers for which the consumer has no room. `None` if its node does
+/// not answer.
 pub(crate) async fn reply(
     routing: &Routing,
     to: ReplyAddress,
@@ -332,7 +338,8 @@ pub(crate) async fn reply(
 ) -> Option<Vec<i32>> {
     let task = DirectReplies(to.token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
     let asking = routing.remote.router.at_node(to.node, &task);
-    let Answer::Updated { sent, .. } = env::clock::timeout(NODE_WAIT, asking).await?.ok()? else {
+    let QueueReply::Updated { sent, .. } = env::clock::timeout(NODE_WAIT, asking).await?.ok()?
+    else {
         return Some(Vec::new());
     };
     Some(numbers.iter().copied().skip(sent.try_into().unwrap_or(usize::MAX)).collect())
@@ -377,7 +384,7 @@ impl<'a> Records<'a> {
         self.batch.slice_ref(self.get(number).bytes)
     }
 
-    /// A batch of the first of these records that fit, and how many those are.
+    /// Builds a batch of as many of these records as fit in `bytes_max`, but at least one. Returns it with the number of its records.
     pub(crate) fn pack(&self, numbers: &[i32], bytes_max: usize) -> Result<(Bytes, usize)> {
         if numbers.len() == self.each.len() && self.batch.len() <= bytes_max {
             return Ok((self.batch.clone(), numbers.len()));
@@ -398,15 +405,16 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Counts the messages of a queue that refuses more at its limit. Publishers that ask at the same moment can each fill it.
+/// Tracks the room in a queue that rejects messages at its limit. It starts from a snapshot, so concurrent publishers can each fill the
+/// queue.
 pub(crate) struct FreeCapacity<'a> {
-    rules: &'a Rules,
+    rules: &'a QueueArguments,
     ready: i64,
     bytes: i64,
 }
 
 impl<'a> FreeCapacity<'a> {
-    /// `None` if the queue refuses nothing.
+    /// Counts the messages in a queue. `None` if the queue has no limit at which it rejects messages.
     pub(crate) async fn of(
         routing: &Routing,
         queue: &'a Queue,
@@ -415,7 +423,7 @@ impl<'a> FreeCapacity<'a> {
         if rules.overflow == Overflow::DropHead || !rules.is_limited() {
             return Ok(None);
         }
-        let depth = Box::pin(routing.depth(queue, Ask::Count { is_use: false })).await?;
+        let depth = Box::pin(routing.depth(queue, QueueRequest::Count { is_use: false })).await?;
         Ok(Some(FreeCapacity { rules, ready: depth.ready, bytes: depth.bytes }))
     }
 
@@ -425,10 +433,10 @@ impl<'a> FreeCapacity<'a> {
             || self.rules.bytes_max.is_some_and(|it| self.bytes >= it)
     }
 
-    /// Counts a record. Returns false if it does not fit.
+    /// Reserves room for the record with this number. Returns false if it does not fit.
     pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
         let ready = self.ready + 1;
-        let bytes = self.bytes + Facts::of(&all.get(number).record).bytes;
+        let bytes = self.bytes + DispatchInfo::of(&all.get(number).record).bytes;
         let fits = self.rules.length_max.is_none_or(|it| ready <= it)
             && self.rules.bytes_max.is_none_or(|it| bytes <= it);
         if fits {
@@ -439,7 +447,7 @@ impl<'a> FreeCapacity<'a> {
     }
 }
 
-/// Takes out the records that a queue has no room for.
+/// Removes the records that a queue has no room for from `numbers`, and returns them.
 async fn refuse_overflow(
     routing: &Routing,
     queue: &Queue,
@@ -450,7 +458,8 @@ async fn refuse_overflow(
     Ok(numbers.extract_if(.., |it| !capacity.take(all, *it)).collect())
 }
 
-/// Returns the records that are not stored, with the reasons. None follows one whose outcome is unknown.
+/// Appends the records with these numbers to one partition of a queue, in order. Returns those that are not stored, with the errors. It
+/// stops after a batch whose outcome is unknown, so that the order holds.
 async fn append(
     routing: &Routing,
     flow: Option<&Flow>,
@@ -468,13 +477,14 @@ async fn append(
 
     let bytes_max = routing.batch_bytes_max(&topic);
     let is_delayed = |number: &i32| delayed.binary_search(number).is_ok();
-    // So many records of a refused batch go one by one, because the fault may be that of a few.
-    let mut alone = 0_usize;
+    // How many records are still to be appended one by one. That follows a refused batch, because only a few of its records may be at
+    // fault.
+    let mut singles_left = 0_usize;
     while let Some(has_delay) = numbers.first().map(is_delayed) {
-        let most = if alone > 0 { 1 } else { numbers.len() };
-        alone = alone.saturating_sub(1);
+        let max = if singles_left > 0 { 1 } else { numbers.len() };
+        singles_left = singles_left.saturating_sub(1);
         let mut count =
-            numbers.iter().take(most).take_while(|it| is_delayed(it) == has_delay).count();
+            numbers.iter().take(max).take_while(|it| is_delayed(it) == has_delay).count();
         let storing = async {
             if has_delay {
                 Box::pin(routing.allow_delays(queue, &topic)).await?;
@@ -496,10 +506,10 @@ async fn append(
 
         if let Err(error) = storing.await {
             if count > 1 && error.is(Kind::Invalid) {
-                alone = count;
+                singles_left = count;
                 continue;
             }
-            count = if Miss::of(&error) == Miss::Unknown { numbers.len() } else { count };
+            count = if MissCause::of(&error) == MissCause::Unknown { numbers.len() } else { count };
             failures.push((numbers[..count].to_vec(), error));
         }
         numbers = &numbers[count..];
@@ -508,6 +518,7 @@ async fn append(
 }
 
 impl Routing {
+    /// The size of the largest batch that a topic accepts.
     pub(crate) fn batch_bytes_max(&self, topic: &TopicImage) -> usize {
         let known = self.remote.replicas.topic(broker::TopicRef::Id(topic.id));
         known.map(|it| it.config()).map_or(PACKED_BYTES_MAX, |it| {
@@ -515,7 +526,8 @@ impl Routing {
         })
     }
 
-    /// The topic of a queue gets `delivery.delay` with its first delayed message. That cannot be undone, so other topics do not.
+    /// Turns `delivery.delay` on for the topic of a queue, before its first delayed message. That cannot be undone, so it fails for a
+    /// topic that the queue does not own.
     pub(crate) async fn allow_delays(&self, queue: &Queue, topic: &TopicImage) -> Result<()> {
         let replicas = &self.remote.replicas;
         if replicas.topic(broker::TopicRef::Id(topic.id)).is_ok_and(|it| it.config().delivery_delay)

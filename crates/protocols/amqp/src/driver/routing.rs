@@ -1,8 +1,8 @@
-//! What one node keeps for routed messages, and how it reaches the dispatchers and the topology of its cluster.
+//! A node's state for AMQP and STOMP, and how the node reaches the dispatchers and the topology of its cluster.
 //!
-//! All of it acts with a node's rights.
+//! All of it acts with the node's permissions, not a client's.
 
-use super::rpc::AskDispatcher;
+use super::rpc::DispatcherRequest;
 use env::clock::timeout;
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use broker::activity::Connections;
 use broker::queues::progress_names;
-use broker::topology::{Declaration, Objection, Queue, TopologyRequest};
+use broker::topology::{Declaration, Queue, TopologyRefusal, TopologyRequest};
 use broker::{Node, TopicId, TopicRef};
 use bytes::Bytes;
 use env::clock::sleep;
@@ -20,14 +20,14 @@ use futures_util::{StreamExt, stream};
 use gateway::Remote;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::transactions::Transactor;
-use gateway::{Eviction, Kind, Patience, Result, incomplete};
+use gateway::{Eviction, Kind, RequestDeadlines, Result, incomplete};
 use parking_lot::Mutex;
 use records::delivery::QueueId;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use super::clients::Client;
-use super::rpc::{Answer, Ask, Depth};
+use super::rpc::{Depth, QueueReply, QueueRequest};
 use super::slots::Dispatchers;
 use super::traffic::Traffic;
 use crate::naming::topic_of;
@@ -45,16 +45,16 @@ pub(crate) struct Routing {
     pub(crate) transactor: Transactor,
     /// The open connections, by their tokens.
     pub(crate) connections: Mutex<HashMap<u64, Arc<Client>>>,
-    /// Those of all protocols.
+    /// The connections of all protocols.
     pub(crate) all_connections: Arc<Connections>,
     pub(crate) traffic: Traffic,
     pub(crate) ports: Mutex<Vec<OpenPort>>,
     pub(crate) began_at: Duration,
     /// The consumers of direct replies.
     pub(crate) repliers: Mutex<HashMap<u128, Weak<dyn Replier>>>,
-    /// Each change ends all connections.
+    /// Every value that is sent here closes all connections.
     pub(crate) evictions: watch::Sender<Eviction>,
-    /// Each socket that has got messages without acknowledgements keeps a clone. It may be their only holder.
+    /// Each socket that was given messages which need no acknowledgement keeps a clone. Its buffer may have their only copy.
     pub(crate) sockets: Arc<()>,
 }
 
@@ -68,9 +68,9 @@ pub(crate) struct OpenPort {
 
 /// A consumer of direct replies.
 pub(crate) trait Replier: Send + Sync {
-    /// Returns false if it has no room.
+    /// Delivers a reply to the subscription with this token. Returns false if that has no room.
     fn take_reply(&self, token: u128, record: Bytes) -> bool;
-    /// Replies for it are dropped. It learns that after those that it has.
+    /// Notes that replies for the subscription with this token were dropped. Its client learns that after the replies that have arrived.
     fn note_missed(&self, token: u128);
 }
 
@@ -99,22 +99,30 @@ impl Routing {
         self.remote.router.now()
     }
 
-    /// Asks the dispatcher of a partition, through a failover.
-    pub(crate) async fn ask(&self, queue: &Queue, partition: i32, ask: Ask) -> Result<Answer> {
-        let task = AskDispatcher((queue.topic, queue.id, partition), ask);
-        let patience =
-            Patience { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
+    /// Sends a request to the dispatcher of a partition. Retries during a failover, for up to `CALL_TIME_MAX`.
+    pub(crate) async fn ask(
+        &self,
+        queue: &Queue,
+        partition: i32,
+        ask: QueueRequest,
+    ) -> Result<QueueReply> {
+        let task = DispatcherRequest((queue.topic, queue.id, partition), ask);
+        let deadlines =
+            RequestDeadlines { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
         let mut pause = Duration::from_millis(1);
         loop {
             let name = {
                 let image = self.node().image();
                 let topic =
                     image.topic_by_id(queue.topic).filter(|_| image.topology().has_queue(queue));
-                topic.ok_or_else(|| Objection::no("queue", &queue.declared.name))?.name.clone()
+                topic
+                    .ok_or_else(|| TopologyRefusal::no("queue", &queue.declared.name))?
+                    .name
+                    .clone()
             };
-            match self.remote.router.at_leader(&(name, partition), &task, patience).await {
+            match self.remote.router.at_leader(&(name, partition), &task, deadlines).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) if self.now() >= patience.until => return Err(error),
+                Err(error) if self.now() >= deadlines.until => return Err(error),
                 Err(_) => sleep(pause).await,
             }
             pause = RETRY_PAUSE.min(2 * pause);
@@ -131,16 +139,17 @@ impl Routing {
 
     /// Asks the leaders to open a queue. Each leader then fits the stored progress to its log.
     pub(crate) async fn open(&self, queue: &Queue) -> Result<()> {
-        self.depth(queue, Ask::Count { is_use: false }).await.map(drop)
+        self.depth(queue, QueueRequest::Count { is_use: false }).await.map(drop)
     }
 
     /// Counts or purges all partitions of a queue.
-    pub(crate) async fn depth(&self, queue: &Queue, ask: Ask) -> Result<Depth> {
+    pub(crate) async fn depth(&self, queue: &Queue, ask: QueueRequest) -> Result<Depth> {
         let mut sum = Depth::default();
         let asking: Vec<_> =
             self.partitions_of(queue).map(|it| self.ask(queue, it, ask.clone())).collect();
         for answer in join_all(asking).await.into_iter().rev() {
-            let Answer::Counted(Depth { ready, bytes, unacknowledged, consumers }) = answer? else {
+            let QueueReply::Counted(Depth { ready, bytes, unacknowledged, consumers }) = answer?
+            else {
                 return Err(incomplete());
             };
             sum = Depth {
@@ -155,13 +164,15 @@ impl Routing {
 
     /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.
     /// Returns false if there was nothing to change.
-    pub(crate) async fn grant(&self, request: TopologyRequest) -> Result<bool> {
-        self.grant_to(None, &self.node().image(), request).await
+    pub(crate) async fn change_topology(&self, request: TopologyRequest) -> Result<bool> {
+        self.change_topology_for(None, &self.node().image(), request).await
     }
 
-    /// Grants the request of a client. On a broker with logins, the client becomes the author of a new route, and a super user takes
-    /// an existing one over.
-    pub(crate) async fn grant_to(
+    /// Changes the topology for a client, or for the node if `client` is `None`. Returns whether the request is a change to `image`.
+    ///
+    /// On a broker with authentication, the client is recorded as the author of a new route, so that its ACLs apply to the messages on
+    /// that route. A super user takes an existing route over.
+    pub(crate) async fn change_topology_for(
         &self,
         client: Option<&gateway::Agent>,
         image: &broker::Image,
@@ -219,6 +230,7 @@ impl Routing {
         Ok(TopologyRequest::DeclareQueue { declared, id, topic, may_adopt })
     }
 
+    /// Fails unless all nodes of the cluster are new enough to understand the request.
     pub(crate) fn require_level(&self, request: &TopologyRequest) -> Result<()> {
         Kind::Invalid.unless(
             self.node().image().knows(request.level()),
@@ -232,14 +244,14 @@ impl Routing {
         for (partition, name) in Vec::from_iter(self.partitions_of(queue).flat_map(of_partition)) {
             let id = QueueId { topic: queue.topic.0.into_bytes(), partition };
             if self.remote.drivers.queues.delete_anchored(&name, id).await.is_err() {
-                // What is left takes a few bytes, and goes with the topic.
+                // The remaining progress takes a few bytes, and is deleted with the topic.
                 return;
             }
         }
     }
 
     pub(crate) async fn delete(&self, queue: &Queue) -> Result<()> {
-        self.grant(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(drop)
+        self.change_topology(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(drop)
     }
 
     /// Ends all connections, and waits for that.
@@ -250,17 +262,20 @@ impl Routing {
         }
     }
 
-    /// Waits until no socket is left that may hold messages which are done.
+    /// Waits until no socket is left whose buffer may hold messages that their queues have already finished with.
     pub(crate) async fn until_sockets_close(&self) {
         while Arc::strong_count(&self.sockets) > 1 {
             sleep(Duration::from_millis(5)).await;
         }
     }
 
-    /// Deletes queues whose owner has gone. One whose dead letters still wait is left to a later patrol.
+    /// Deletes exclusive queues whose owner has gone. A queue whose dead letters cannot be stored yet is left to a later
+    /// [`Routing::patrol`].
     pub(crate) async fn delete_all(&self, queues: Vec<Arc<Queue>>) {
         let delete = |queue: Arc<Queue>| async move {
-            if timeout(LETTERS_WAIT, self.store_letters(&queue)).await.is_some_and(|it| it.is_ok())
+            if timeout(LETTERS_WAIT, self.store_dead_letters(&queue))
+                .await
+                .is_some_and(|it| it.is_ok())
             {
                 drop(self.delete(&queue).await);
             }
@@ -269,23 +284,33 @@ impl Routing {
     }
 
     /// Stores the dead letters of a queue that is about to go.
-    pub(crate) async fn store_letters(&self, queue: &Queue) -> Result<()> {
-        self.store_letters_of(queue, self.partitions_of(queue).collect()).await
+    pub(crate) async fn store_dead_letters(&self, queue: &Queue) -> Result<()> {
+        self.store_dead_letters_of(queue, self.partitions_of(queue).collect()).await
     }
 
-    pub(crate) async fn store_letters_of(&self, queue: &Queue, partitions: Vec<i32>) -> Result<()> {
+    /// Asks these partitions of a queue to store their pending dead letters. A queue that is already deleted is no error.
+    pub(crate) async fn store_dead_letters_of(
+        &self,
+        queue: &Queue,
+        partitions: Vec<i32>,
+    ) -> Result<()> {
         if queue.rules.dead_letter_exchange.is_none()
             || !self.node().image().knows(broker::Level::FRAMES)
         {
             return Ok(());
         }
-        let asking = partitions.into_iter().map(|it| self.ask(queue, it, Ask::StoreLetters));
+        let asking =
+            partitions.into_iter().map(|it| self.ask(queue, it, QueueRequest::StoreDeadLetters));
         let mut errors = join_all(Vec::from_iter(asking)).await.into_iter().filter_map(Result::err);
         errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(()), Err)
     }
 
-    /// A partition that this node leads.
-    pub(crate) fn led(&self, topic: TopicId, number: i32) -> Result<Arc<broker::Partition>> {
+    /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.
+    pub(crate) fn led_partition(
+        &self,
+        topic: TopicId,
+        number: i32,
+    ) -> Result<Arc<broker::Partition>> {
         Kind::Unavailable
             .unless(!self.node().is_cut_off(), "the leader has lost contact to its cluster")?;
         Ok(self.remote.replicas.topic(TopicRef::Id(topic))?.partition(number)?)

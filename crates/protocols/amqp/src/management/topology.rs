@@ -26,25 +26,26 @@ fn escaped(text: &str) -> String {
 }
 
 /// Identifies one of the bindings between two ends. For a binding with arguments, it differs from RabbitMQ's key.
-fn properties_key(it: &BindingDefinition) -> String {
-    let key = escaped(&it.routing_key).replace("%20", "+");
-    match (key.is_empty(), it.arguments.is_empty()) {
+fn properties_key(binding: &BindingDefinition) -> String {
+    let key = escaped(&binding.routing_key).replace("%20", "+");
+    match (key.is_empty(), binding.arguments.is_empty()) {
         (true, true) => "~".to_owned(),
         (false, true) => key,
         (_, false) => format!(
             "{key}~{:08x}",
-            records::crc::crc32c_parts(&[&table_of(&it.arguments).table().normalized()])
+            records::crc::crc32c_parts(&[&table_of(&binding.arguments).table().normalized()])
         ),
     }
 }
 
-fn binding(it: &BindingDefinition) -> Json {
-    let mut json = json!(it);
-    json["properties_key"] = json!(properties_key(it));
+fn binding(definition: &BindingDefinition) -> Json {
+    let mut json = json!(definition);
+    json["properties_key"] = json!(properties_key(definition));
     json
 }
 
 impl Request {
+    /// Serves the paths about virtual hosts, exchanges, bindings, policies and definitions.
     pub(super) async fn serve_topology(&self, method: &str, path: &[&str]) -> Result<Response> {
         let agent = &self.agent;
         let host = path.get(1).copied();
@@ -142,7 +143,7 @@ impl Request {
         json
     }
 
-    /// The default exchange has a binding to each queue.
+    /// The bindings of a virtual host, or of all. They include the implicit binding from the default exchange to each queue.
     fn bindings(&self, host: Option<&str>) -> Result<Vec<BindingDefinition>> {
         let implied = self.shown_queues(host)?.into_iter().map(|it| BindingDefinition {
             vhost: it.declared.name.host.to_string(),
@@ -155,6 +156,8 @@ impl Request {
         Ok(implied.chain(self.agent.bindings(host)?).collect())
     }
 
+    /// Lists, shows, adds or deletes the bindings between the source and the destination of `given`. `key` is the `properties_key` of one
+    /// of them.
     async fn serve_binding(
         &self,
         method: &str,
@@ -176,7 +179,8 @@ impl Request {
             ("GET", None) => Ok(ok(Vec::from_iter(between.iter().map(binding)))),
             ("GET", Some(_)) => self.found(named.map(binding)),
             ("POST", None) => {
-                self.agent.set_binding(&given, true).await?;
+                let is_wanted = true;
+                self.agent.set_binding(&given, is_wanted).await?;
                 let mut response = done(true);
                 let key = escaped(&properties_key(&given)).replace("%7E", "~");
                 http::response::set(
@@ -188,13 +192,14 @@ impl Request {
             }
             ("DELETE", Some(_)) => {
                 let named = named.ok_or_else(missing)?;
-                Ok(self.agent.set_binding(named, false).await.map(|_| done(false))?)
+                let is_wanted = false;
+                Ok(self.agent.set_binding(named, is_wanted).await.map(|_| done(false))?)
             }
             _ => Err(Code::WrongMethod.says("The route has no such method.")),
         }
     }
 
-    /// As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
+    /// Creates or updates a virtual host. As in RabbitMQ, the user who adds a virtual host gets all permissions in it.
     async fn put_host(&self, host: &str) -> Result<Response> {
         let agent = &self.agent;
         let kind = self.body["default_queue_type"].as_str();
@@ -218,7 +223,7 @@ impl Request {
         Ok(done(is_new))
     }
 
-    /// Its queues and permissions go with it.
+    /// Deletes a virtual host with its queues and permissions.
     async fn delete_host(&self, host: &str) -> Result<Response> {
         let permissions = self.agent.permissions()?;
         if host == broker::topology::DEFAULT_HOST {
@@ -234,16 +239,19 @@ impl Request {
             self.clear_permission(&permission.user, host).await?;
         }
 
-        self.remove_needless(self.topic_permissions_of("vhosts", host)?).await?;
+        self.remove_unneeded_topic_permissions(self.topic_permissions_of("vhosts", host)?).await?;
         Ok(done(false))
     }
 
-    /// The caller cannot be asked, so a refusal that a dry run finds stops the whole import.
+    /// Imports the definitions in the body. The API cannot ask the caller how to go on, so a dry run comes first, and any refusal in it
+    /// stops the whole import.
     async fn import(&self, host: Option<&str>) -> Result<Response> {
         self.agent.require_host(host)?;
         let mut file = self.body.clone();
         // If the path names a virtual host, every entry goes into it, and no user or other host changes.
-        if let Some(sections) = file.as_object_mut().filter(|_| host.is_some()) {
+        if host.is_some()
+            && let Some(sections) = file.as_object_mut()
+        {
             sections.retain(|name, _| {
                 ["parameters", "policies", "exchanges", "queues", "bindings"].contains(&&**name)
             });
@@ -262,11 +270,11 @@ impl Request {
                     imported.refused.join("; ")
                 )));
             }
-            imported
-                .notes
-                .iter()
-                .filter(|_| !is_dry_run)
-                .for_each(|note| tracing::warn!(note, "definitions were imported"));
+            if !is_dry_run {
+                for note in &imported.notes {
+                    tracing::warn!(note, "definitions were imported");
+                }
+            }
         }
         Ok(done(false))
     }

@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use broker::access::QuotaKind;
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::topology::Queue;
 use broker::transactions::TRANSACTION_STATE_TOPIC;
 use broker::{Level, TopicImage};
@@ -21,21 +21,21 @@ use futures_util::future::{OptionFuture, join, join_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use gateway::limits::{COMMIT_TIMEOUT, NODE_WAIT};
 use gateway::transactions::Transaction;
-use gateway::{Appended, Error, Flow, Kind, Place, Result};
+use gateway::{Error, Flow, Kind, RecoveryCheck, Result, TopicAndPartition};
 use listeners::Reservation;
 use records::sequence;
 
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
 use super::receiver::{Receiver, Settlement};
-use crate::driver::round::{FreeCapacity, Miss, Records, ReplyAddress, Round, exists, reply};
+use crate::driver::round::{FreeCapacity, MissCause, Records, ReplyAddress, Round, exists, reply};
 use crate::driver::routing::Routing;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
     ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX,
 };
 use crate::message::Message;
-use crate::metrics::{Dropped, FULL, PUBLISHED};
+use crate::metrics::{DropReason, FULL, PUBLISHED};
 
 /// The memory for the number of a record in a partition's list, which may be half empty.
 const COPY_BYTES: usize = 8;
@@ -81,11 +81,11 @@ struct Plan<'a> {
 
 /// A commit whose messages are stored.
 #[derive(Default)]
-struct Stored<'a> {
+struct StoredCommit<'a> {
     /// The transaction of the log, if it took one. That one is committed.
     transaction: Option<Transaction<'a>>,
     /// [`Plan::appends`] from when the messages were appended.
-    appends: Vec<Appended>,
+    appends: Vec<RecoveryCheck>,
 }
 
 /// The error of a commit whose outcome is unknown. Each protocol closes the connection for it.
@@ -95,7 +95,7 @@ fn in_doubt(cause: &Error) -> Error {
 
 /// The error of a commit that has certainly failed. Unless a queue has refused it, the client should try another node.
 fn rolled_back(cause: &Error) -> Error {
-    let kind = if Miss::is_refusal(cause) { cause.kind } else { Kind::Unavailable };
+    let kind = if MissCause::is_refusal(cause) { cause.kind } else { Kind::Unavailable };
     kind.because(format_args!("{}; the transaction is rolled back", cause.message))
 }
 
@@ -185,9 +185,9 @@ impl Commit {
             .await
             .and_then(|()| receiver.check(settlements))
             .map_err(|it| rolled_back(&it))?;
-        let Stored { transaction, appends } = plan.store().await?;
+        let StoredCommit { transaction, appends } = plan.store().await?;
         PUBLISHED.fetch_add(routed, Relaxed);
-        Dropped::Unroutable.count(unroutable, About::detail("in a transaction"));
+        DropReason::Unroutable.count(unroutable, DropDetails::detail("in a transaction"));
 
         // A program may look into a queue as soon as it has the answer, so that waits for the markers.
         let closing = OptionFuture::from(transaction.map(Transaction::close));
@@ -208,7 +208,8 @@ impl Commit {
     }
 }
 
-/// Direct replies are not stored, so they follow the outcome and cannot change it. A requester that may miss one is cancelled.
+/// Sends the direct replies of a committed transaction, and retries while the requester makes room. Direct replies are not stored, so they
+/// follow the outcome and cannot change it. A requester that may have missed one is cancelled.
 async fn reply_or_cancel(
     routing: &Arc<Routing>,
     to: ReplyAddress,
@@ -230,7 +231,7 @@ async fn reply_or_cancel(
         sleep(REPLY_PAUSE).await;
     }
 
-    Dropped::Full.count(numbers.len(), About::detail(FULL));
+    DropReason::Full.count(numbers.len(), DropDetails::detail(FULL));
     routing.remote.spawn(cancel_requester(routing.clone(), to));
 }
 
@@ -252,14 +253,14 @@ impl RoundRecords<'_> {
 }
 
 impl<'a> Target<'a> {
-    /// `None` if the queue is deleted. It takes its messages with it.
+    /// A target without records yet. `None` if the queue is deleted, in which case its messages are dropped.
     fn of(routing: &Routing, queue: Arc<Queue>, partition: i32) -> Option<Target<'a>> {
         let topic = routing.node().image().topic_by_id(queue.topic)?.clone();
         let batch_bytes_max = routing.batch_bytes_max(&topic);
         Some(Target { queue, topic, partition, batch_bytes_max, rounds: Vec::new() })
     }
 
-    fn place(&self) -> Place {
+    fn place(&self) -> TopicAndPartition {
         (self.topic.name.clone(), self.partition)
     }
 
@@ -299,7 +300,7 @@ impl<'a> Plan<'a> {
         exists(&self.routing.node().image(), queue)
     }
 
-    /// The failure of a queue that is deleted meanwhile does not count.
+    /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile.
     fn unless_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
         outcome.or_else(|error| if self.exists(queue) { Err(error) } else { Ok(()) })
     }
@@ -309,7 +310,7 @@ impl<'a> Plan<'a> {
         stream::iter(work).buffer_unordered(self.parallel).try_collect().await
     }
 
-    /// Finds the refusals that need no write.
+    /// Checks the limits of all target queues, so that a commit that they refuse writes nothing.
     async fn admit(&self) -> Result<()> {
         let queues = self.targets.chunk_by(|one, other| one.queue.id == other.queue.id);
         let mut work = Vec::new();
@@ -340,7 +341,7 @@ impl<'a> Plan<'a> {
             has_delay |= round.has_delay(&round.numbers);
         }
 
-        Dropped::count_refused(refused, name);
+        DropReason::count_refused(refused, name);
         Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
         if has_delay {
             Box::pin(self.routing.allow_delays(queue, topic)).await?;
@@ -348,24 +349,25 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// Notes the appends to all targets. The coordinators follow, because a transaction whose outcome is lost gets aborted.
-    fn appends(&self) -> Vec<Appended> {
+    /// Snapshots the recovery state of all target partitions, so that a later loss of their records can be detected. The partitions of the
+    /// transaction coordinators are included, because a transaction whose outcome is lost gets aborted.
+    fn appends(&self) -> Vec<RecoveryCheck> {
         let node = self.routing.node();
         let targets = self.targets.iter();
         let mut appends =
-            Vec::from_iter(targets.map(|it| Appended::now(node, it.topic.id, it.partition)));
+            Vec::from_iter(targets.map(|it| RecoveryCheck::now(node, it.topic.id, it.partition)));
 
         if let Some(states) = node.image().topic(TRANSACTION_STATE_TOPIC) {
             let numbers = (0..).take(states.partitions.len());
-            appends.extend(numbers.map(|number| Appended::now(node, states.id, number)));
+            appends.extend(numbers.map(|number| RecoveryCheck::now(node, states.id, number)));
         }
         appends
     }
 
     /// Appends the messages to all targets, in a transaction of the log unless they are one batch.
-    async fn store(&self) -> Result<Stored<'a>> {
+    async fn store(&self) -> Result<StoredCommit<'a>> {
         let is_one_batch = match &self.targets[..] {
-            [] => return Ok(Stored::default()),
+            [] => return Ok(StoredCommit::default()),
             [only] => only.is_one_batch(),
             _ => false,
         };
@@ -389,17 +391,17 @@ impl<'a> Plan<'a> {
         }
 
         self.each(work).await.map_err(|error| {
-            if is_one_batch && Miss::is_refusal(&error) {
+            if is_one_batch && MissCause::is_refusal(&error) {
                 rolled_back(&error)
             } else {
                 in_doubt(&error)
             }
         })?;
-        Ok(Stored { transaction: None, appends: self.appends() })
+        Ok(StoredCommit { transaction: None, appends: self.appends() })
     }
 
     /// Appends the messages in a transaction of the log. Retries if that is aborted through no fault of the messages.
-    async fn transact(&self) -> Result<Stored<'a>> {
+    async fn transact(&self) -> Result<StoredCommit<'a>> {
         let transactor = &self.routing.transactor;
         let mut attempt = 0;
         let timeout = self.timeout();
@@ -417,7 +419,7 @@ impl<'a> Plan<'a> {
                     // The coordinator refuses the commit after a recovery that comes before its decision.
                     let appends = self.appends();
                     if appended.is_ok() && transaction.commit().await.map_err(|it| in_doubt(&it))? {
-                        return Ok(Stored { transaction: Some(transaction), appends });
+                        return Ok(StoredCommit { transaction: Some(transaction), appends });
                     }
 
                     transaction.abort().await;
@@ -428,7 +430,7 @@ impl<'a> Plan<'a> {
             };
 
             attempt += 1;
-            if attempt == COMMIT_ATTEMPTS_MAX || Miss::is_refusal(&cause) {
+            if attempt == COMMIT_ATTEMPTS_MAX || MissCause::is_refusal(&cause) {
                 return Err(rolled_back(&cause));
             }
         }

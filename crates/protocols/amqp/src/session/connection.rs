@@ -8,8 +8,8 @@ use broker::Image;
 use broker::Level;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
-    Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Objection, Owner, Queue,
-    Rules, Target, TopologyRequest,
+    Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Owner, Queue,
+    QueueArguments, Target, TopologyRefusal, TopologyRequest,
 };
 use fields::Table;
 use gateway::limits::HELD_AFTER;
@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use crate::agent::AmqpAgent;
 use crate::driver::clients::{Client, Greeting};
 use crate::driver::routing::Routing;
-use crate::driver::rpc::{Ask, Depth};
+use crate::driver::rpc::{Depth, QueueRequest};
 use crate::driver::traffic::HostTraffic;
 use crate::message::{SELECTOR, check_selector};
 use crate::naming::{exchange_resource, topic_of};
@@ -39,7 +39,8 @@ struct Inner {
     has_queues: AtomicBool,
     /// The checksum of the name that the client has last published to.
     last_target: AtomicU32,
-    /// An operator may look at the exclusive queues of others. With permission to alter the cluster, it may change them.
+    /// The connection serves an operator's request. An operator may look at the exclusive queues of others, and with permission to alter
+    /// the cluster may change them.
     is_operator: bool,
     evictions: watch::Receiver<Eviction>,
     flow: Flow,
@@ -67,7 +68,7 @@ pub struct NewQueue<'a> {
     pub is_exclusive: bool,
     /// The queue is deleted when its last consumer leaves.
     pub is_auto_delete: bool,
-    /// See [`Rules`].
+    /// See [`QueueArguments`].
     pub arguments: Table<'a>,
 }
 
@@ -96,7 +97,8 @@ impl AmqpAgent {
             self.may_enter(host),
             format_args!("access to vhost '{host}' refused for user '{user}'"),
         )?;
-        self.connect_as(host, false).inspect(|it| broker::activity::note_host(it.host()))
+        let is_operator = false;
+        self.connect_as(host, is_operator).inspect(|it| broker::activity::note_host(it.host()))
     }
 
     /// Registers a connection to a virtual host, without checking that the user may enter it.
@@ -167,17 +169,17 @@ impl HostConnection {
         let host = self.host();
         let user = &self.0.client.greeting.get_or_init(|| greeting).user;
 
-        let refusal = if let Some(most) =
+        let refusal = if let Some(max) =
             self.routing().exceeded(Limit::HostConnections(host.clone())).await
         {
             format!(
-                "access to vhost '{host}' refused for user '{user}': connection limit ({most}) is reached"
+                "access to vhost '{host}' refused for user '{user}': connection limit ({max}) is reached"
             )
-        } else if let Some(most) =
+        } else if let Some(max) =
             self.routing().exceeded(Limit::UserConnections(user.clone())).await
         {
             format!(
-                "connection refused for user '{user}': user connection limit ({most}) is reached"
+                "connection refused for user '{user}': user connection limit ({max}) is reached"
             )
         } else {
             return Ok(());
@@ -279,7 +281,7 @@ impl HostConnection {
     pub fn queue(&self, name: &str, action: Action) -> Result<Arc<Queue>> {
         self.require_on_queue(action, name)?;
         let queue = self.agent().gateway().image().topology().queue(self.host(), name).cloned();
-        let queue = queue.ok_or_else(|| Objection::no("queue", &self.name(name)))?;
+        let queue = queue.ok_or_else(|| TopologyRefusal::no("queue", &self.name(name)))?;
         let may_intrude = || {
             self.0.is_operator
                 && (action == Action::Describe
@@ -288,7 +290,7 @@ impl HostConnection {
         if queue.declared.owner.is_none_or(|it| it == self.0.owner) || may_intrude() {
             Ok(queue)
         } else {
-            Err(Objection::locked(&queue.declared.name).into())
+            Err(TopologyRefusal::locked(&queue.declared.name).into())
         }
     }
 
@@ -297,7 +299,7 @@ impl HostConnection {
         self.require_on_exchange(action, name)?;
         let exchange =
             self.agent().gateway().image().topology().exchange(self.host(), name).cloned();
-        Ok(exchange.ok_or_else(|| Objection::no("exchange", &self.name(name)))?)
+        Ok(exchange.ok_or_else(|| TopologyRefusal::no("exchange", &self.name(name)))?)
     }
 
     /// Applies a change of the topology within the user's limits, and audits it as `what`. Returns whether anything has changed.
@@ -314,8 +316,8 @@ impl HostConnection {
         name: &str,
         request: TopologyRequest,
     ) -> Result<bool> {
-        self.agent().require_share(&request)?;
-        let outcome = self.routing().grant_to(Some(self.agent()), image, request).await;
+        self.agent().require_user_limit(&request)?;
+        let outcome = self.routing().change_topology_for(Some(self.agent()), image, request).await;
         if !matches!(outcome, Ok(true)) {
             return outcome;
         }
@@ -333,7 +335,7 @@ impl HostConnection {
 
         self.require_on_queue(Action::Create, &name)?;
         let found = gateway.image().topology().queue(self.host(), &name).cloned();
-        // Such a queue may be about to go, and the answer waits for that.
+        // An auto-delete queue with dead letters may be about to be deleted. Counting it waits for that deletion.
         if let Some(queue) =
             found.filter(|it| it.declared.is_auto_delete && it.rules.dead_letter_exchange.is_some())
         {
@@ -341,7 +343,7 @@ impl HostConnection {
             counted.or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?;
         }
 
-        // An existing queue needs fewer rights. With a later image, the request could create it after a deletion.
+        // An existing queue needs fewer permissions. With a later image, the request could create it after a deletion.
         let image = gateway.image();
         let exists = image.topology().queue(self.host(), &name).is_some();
         Kind::Denied.unless(
@@ -362,8 +364,8 @@ impl HostConnection {
             "Cannot declare a server-named queue for type rabbit_stream_queue",
         )?;
         if !exists
-            && let Rules { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
-                Rules::read(&declared)?
+            && let QueueArguments { dead_letter_exchange: Some(exchange), dead_letter_key, .. } =
+                QueueArguments::read(&declared)?
         {
             if !(new.name.is_empty() && new.is_exclusive) {
                 self.require_on_queue(Action::Read, &name)?;
@@ -387,13 +389,13 @@ impl HostConnection {
         match key {
             Some(queue) if exchange.is_empty() => self.require_sending_to(queue),
             // Without a key of their own, dead letters can reach any queue through the default exchange.
-            _ => self.require_detour(exchange),
+            _ => self.require_forwarding_to(exchange),
         }
     }
 
     /// Counts the messages and the consumers of a queue. That is a use of it, unless an operator asks.
     pub async fn count(&self, queue: &Queue) -> Result<Depth> {
-        self.routing().depth(queue, Ask::Count { is_use: !self.0.is_operator }).await
+        self.routing().depth(queue, QueueRequest::Count { is_use: !self.0.is_operator }).await
     }
 
     /// Drops the messages of a queue that wait for a consumer. Returns their number.
@@ -404,7 +406,7 @@ impl HostConnection {
             !queue.rules.is_stream(),
             format_args!("queue.purge not supported by stream queues: {}", queue.declared.name),
         )?;
-        let outcome = self.routing().depth(&queue, Ask::Purge).await.map(|it| it.ready);
+        let outcome = self.routing().depth(&queue, QueueRequest::Purge).await.map(|it| it.ready);
         self.agent().audit("PurgeQueue", &queue.declared.name.to_string(), outcome)
     }
 
@@ -416,10 +418,10 @@ impl HostConnection {
         };
         let mut depth = self.check_deletion(&queue, if_unused, if_empty).await?;
         if queue.rules.dead_letter_exchange.is_some() {
-            // A person can delete a queue although its dead letters cannot be stored, for example to free a disk.
+            // An operator can delete a queue although its dead letters cannot be stored, for example to free a disk.
             let led =
                 self.routing().partitions_of(&queue).filter(|it| self.has_leader(&queue, *it));
-            let _ = Box::pin(self.routing().store_letters_of(&queue, led.collect())).await;
+            let _ = Box::pin(self.routing().store_dead_letters_of(&queue, led.collect())).await;
             if if_unused || if_empty {
                 depth = self.check_deletion(&queue, if_unused, if_empty).await?;
             }
@@ -446,9 +448,9 @@ impl HostConnection {
     ) -> Result<Depth> {
         let has_leaders = self.routing().partitions_of(queue).all(|it| self.has_leader(queue, it));
         let ask = if if_empty && self.agent().gateway().image().knows(Level::FRAMES) {
-            Ask::CountAll
+            QueueRequest::CountAll
         } else {
-            Ask::Count { is_use: false }
+            QueueRequest::Count { is_use: false }
         };
         let depth = if has_leaders || if_unused || if_empty {
             self.routing()
@@ -470,13 +472,15 @@ impl HostConnection {
         Ok(depth)
     }
 
-    /// Deletes a queue that a front end has declared for a subscription of this client. The right to create it is enough.
+    /// Deletes a queue that a front end has declared for a subscription of this client. The permission to create it is enough.
     pub async fn discard(&self, queue: &Queue) -> Result<()> {
         if queue.declared.owner == Some(self.0.owner) {
-            Box::pin(self.routing().store_letters(queue)).await?;
+            Box::pin(self.routing().store_dead_letters(queue)).await?;
             self.routing().delete(queue).await
         } else {
-            self.delete_queue(&queue.declared.name.local, false, false).await.map(drop)
+            let if_unused = false;
+            let if_empty = false;
+            self.delete_queue(&queue.declared.name.local, if_unused, if_empty).await.map(drop)
         }
     }
 
@@ -500,7 +504,7 @@ impl HostConnection {
 
         if let Some(alternate) = exchange.alternate() {
             self.require_on_exchange(Action::Read, name)?;
-            self.require_detour(alternate)?;
+            self.require_forwarding_to(alternate)?;
             self.agent().require_passing_on(self.user(), &self.name(alternate), None)?;
         }
         self.change("DeclareExchange", name, TopologyRequest::DeclareExchange(exchange)).await

@@ -1,6 +1,7 @@
 //! Routes the messages of one channel, and stores them in their order.
 //!
-//! One round is under way at a time, and the next collects what arrives meanwhile. So the order holds through a failover.
+//! One [`Round`], a batch of messages, is in flight at a time, and the next collects what arrives meanwhile. So the order holds through a
+//! failover.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,10 +10,10 @@ use std::task::{Context, Poll, ready};
 
 use broker::Image;
 use broker::access::{Action, QuotaKind};
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::security::Decision;
 use broker::topology::{
-    DEFAULT_HOST, Declaration, Exchange, Objection, Queue, Rules, SHARED_EXCHANGE,
+    DEFAULT_HOST, Declaration, Exchange, Queue, QueueArguments, SHARED_EXCHANGE, TopologyRefusal,
 };
 use fields::{Properties, TableBuilder};
 use futures_util::FutureExt;
@@ -25,11 +26,13 @@ use super::connection::HostConnection;
 use crate::driver::dead_letters;
 use crate::driver::delays::Delay;
 use crate::driver::denials::RouteCheck;
-use crate::driver::round::{Miss, Report, Round, check_keys, keys_of, replier, route};
+use crate::driver::round::{
+    MissCause, Report, Round, check_keys, keys_of, parse_reply_address, route,
+};
 use crate::driver::traffic::Event;
 use crate::limits::{PROPERTIES_BYTES_MAX, PUBLISHER_BYTES_MAX};
 use crate::message::{Message, expiration_ms};
-use crate::metrics::{Dropped, FULL, PUBLISHED};
+use crate::metrics::{DropReason, FULL, PUBLISHED};
 
 /// Publishes messages, which it numbers from 1.
 pub struct Publisher {
@@ -136,7 +139,7 @@ impl Publisher {
         self.last = number;
         if !is_routed {
             let detail = format!("exchange '{}', key '{}'", message.exchange, message.key);
-            Dropped::Unroutable.count(1, About::detail(&detail));
+            DropReason::Unroutable.count(1, DropDetails::detail(&detail));
         }
         Ok(is_routed)
     }
@@ -169,12 +172,12 @@ impl Publisher {
             );
 
             // The misses that no full queue explains are direct replies.
-            let mut replies = report.missed.iter().filter(|it| it.cause == Miss::Full).count();
+            let mut replies = report.missed.iter().filter(|it| it.cause == MissCause::Full).count();
             for (queue, messages) in &report.full {
-                Dropped::count_refused(*messages, &queue.declared.name);
+                DropReason::count_refused(*messages, &queue.declared.name);
                 replies = replies.saturating_sub(*messages);
             }
-            Dropped::Full.count(replies, About::detail(FULL));
+            DropReason::Full.count(replies, DropDetails::detail(FULL));
 
             refused.sort_unstable();
             refused.dedup();
@@ -195,8 +198,8 @@ impl Publisher {
     }
 }
 
-/// Adds a message to a round, with its queues. Returns false if it has none, and asks for no round then.
-/// `round` learns how many records the message takes.
+/// Routes a message, and adds it to a round with its queues. `round` supplies that round, given the number of records that the message
+/// takes. Returns false if the message is unroutable, and does not call `round` then.
 pub(crate) fn route_into<'a>(
     connection: &HostConnection,
     flow: &Flow,
@@ -216,7 +219,7 @@ pub(crate) fn route_into<'a>(
     )?;
     flow.require_tenure()?;
 
-    let reply = replier(message.key).filter(|_| message.exchange.is_empty());
+    let reply = if message.exchange.is_empty() { parse_reply_address(message.key) } else { None };
     let mut queues = route(image.topology(), exchange, &keys, &properties, message.jms);
     let is_on_compacted_topic = |queue: &Queue| {
         !queue.owns_topic
@@ -231,7 +234,7 @@ pub(crate) fn route_into<'a>(
 
     let for_mqtt = mqtt_copy(connection, &image, message);
     connection.traffic().count_message(exchange, &queues);
-    // The address of a direct reply is a secret.
+    // The address of a direct reply is a secret, so it must not show up in the activity of the connection.
     if reply.is_none() {
         connection.note_target(message.exchange, message.key);
         if queues.is_empty() && for_mqtt.is_none() {
@@ -241,8 +244,8 @@ pub(crate) fn route_into<'a>(
     }
 
     // Consumers must not see BCC. Its keys stay with the message only if a dead letter may need them.
-    let routes_letter =
-        |it: &Rules| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
+    let keeps_routing_keys =
+        |it: &QueueArguments| it.dead_letter_exchange.is_some() && it.dead_letter_key.is_none();
     let (shown, blind, without_blind);
     let (message, properties) = match properties.header("BCC") {
         None => (message, properties),
@@ -255,7 +258,8 @@ pub(crate) fn route_into<'a>(
             blind = Properties { headers: Some(headers(true).table()), ..Properties::default() }
                 .encode();
 
-            let blind_keys = queues.iter().any(|it| routes_letter(&it.rules)).then_some(&*blind);
+            let blind_keys =
+                queues.iter().any(|it| keeps_routing_keys(&it.rules)).then_some(&*blind);
             let properties = Properties { headers: Some(shown.table()), ..properties };
             without_blind =
                 Message { properties: properties.encode().into(), blind_keys, ..message.clone() };
@@ -264,13 +268,15 @@ pub(crate) fn route_into<'a>(
     };
 
     let delay = Delay::split(image.topology(), exchange, &keys, message, &properties, &mut queues);
-    let is_prompt = !queues.is_empty() || reply.is_some();
+    let has_undelayed_target = !queues.is_empty() || reply.is_some();
     let round = round(
-        usize::from(is_prompt) + usize::from(delay.is_some()) + usize::from(for_mqtt.is_some()),
+        usize::from(has_undelayed_target)
+            + usize::from(delay.is_some())
+            + usize::from(for_mqtt.is_some()),
     );
     let now = Timestamp(gateway.env().clock.latest_ms());
 
-    if is_prompt {
+    if has_undelayed_target {
         let number = round.add(message, now, &properties, &[]);
         if let Some(address) = reply {
             round.reply_to(number, address);
@@ -310,9 +316,13 @@ fn mqtt_copy(
     let name = config.mqtt.name_of_key(message.key)?;
     let rule = config.mqtt.rule_for(&name);
     let who = (agent.caller().principal(), agent.caller().address(), "");
-    let found = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
-    let topic =
-        image.topic(&rule.topic).filter(|_| !matches!(found, Decision::Rule(it) if !it.allows))?;
+    let decision = agent.gateway().guard().explain_names(who, Action::Write, (&name, &rule.topic));
+    let is_denied = matches!(decision, Decision::Rule(acl) if !acl.allows);
+    if is_denied {
+        return None;
+    }
+
+    let topic = image.topic(&rule.topic)?;
 
     let declared = Declaration {
         name: connection.name(""),
@@ -340,10 +350,10 @@ fn admit<'a, 'b>(
     )?;
 
     match message.exchange {
-        // The address of a direct reply is a secret.
+        // The address of a direct reply is a secret, so knowing it is permission enough.
         "" => keys
             .iter()
-            .filter(|it| replier(it).is_none())
+            .filter(|it| parse_reply_address(it).is_none())
             .try_for_each(|it| connection.require_sending_to(it))?,
         exchange => connection.require_on_exchange(Action::Write, exchange)?,
     }
@@ -366,8 +376,8 @@ fn admit<'a, 'b>(
     }
 
     let exchange = image.topology().exchange(connection.host(), message.exchange);
-    let exchange =
-        exchange.ok_or_else(|| Objection::no("exchange", &connection.name(message.exchange)))?;
+    let exchange = exchange
+        .ok_or_else(|| TopologyRefusal::no("exchange", &connection.name(message.exchange)))?;
     Kind::Denied.unless(
         !exchange.is_internal,
         format_args!("cannot publish to internal exchange {}", exchange.name),

@@ -18,13 +18,13 @@ use wire::messages::add_partitions_to_txn::{
 };
 use wire::{ErrorCode, Str};
 
-use super::transaction_fields::known;
+use super::transaction_fields::fenced_if_supported;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
-/// The first version of leaders. It has several transactions.
+/// The first version that partition leaders send. It can have several transactions.
 const LEADERS_SINCE: i16 = 4;
 
 /// The first version that knows `ProducerFenced`.
@@ -33,6 +33,7 @@ const FENCED_SINCE: i16 = 2;
 /// The first version that knows `TransactionAbortable`.
 const ABORTABLE_SINCE: i16 = 5;
 
+/// Adds partitions to a producer's transaction. From `LEADERS_SINCE`, a partition's leader asks, for several transactions at once.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -88,7 +89,7 @@ fn detached(transaction: AddPartitionsToTxnTransaction) -> AddPartitionsToTxnTra
     }
 }
 
-/// The results if some partitions do not exist.
+/// The results that refuse the whole request because some of its partitions do not exist. `None` if all exist.
 fn missing(
     broker: &Broker,
     topics: &[AddPartitionsToTxnTopic],
@@ -97,8 +98,8 @@ fn missing(
     let exists = |name: &Str, number: i32| {
         image.topic(name).is_some_and(|topic| topic.partition(number).is_some())
     };
-    let mut places = topics.iter().flat_map(|it| it.partitions.iter().map(|at| (&it.name, *at)));
-    if places.all(|(name, number)| exists(name, number)) {
+    let mut requested = topics.iter().flat_map(|it| it.partitions.iter().map(|at| (&it.name, *at)));
+    if requested.all(|(name, number)| exists(name, number)) {
         return None;
     }
 
@@ -111,6 +112,8 @@ fn missing(
     }))
 }
 
+/// Adds the partitions of one transaction at its coordinator, or only verifies them. Returns a result for each partition.
+/// `version` is the transaction version, not that of the request.
 async fn add(
     broker: &Broker,
     call: &Call,
@@ -139,7 +142,7 @@ async fn add(
         other => unreachable!("a request to add was answered with {other:?}"),
     };
     results(&topics, |name, number| match &outcome {
-        Err(error) => known(error.code(), call.version >= FENCED_SINCE),
+        Err(error) => fenced_if_supported(error.code(), call.version >= FENCED_SINCE),
         Ok(missing) if missing.iter().any(|(topic, at)| **topic == **name && *at == number) => {
             if call.version >= ABORTABLE_SINCE {
                 ErrorCode::TransactionAbortable
@@ -151,6 +154,7 @@ async fn add(
     })
 }
 
+/// Builds a result for each partition of `topics`, with the error that `code` returns for it.
 fn results(
     topics: &[AddPartitionsToTxnTopic],
     code: impl Fn(&Str, i32) -> ErrorCode,

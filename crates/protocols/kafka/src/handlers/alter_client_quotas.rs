@@ -14,6 +14,7 @@ use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Changes the quotas of each entity in the request, or only validates the changes. Each entity has its own result.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterClientQuotasRequest) -> Reply {
     let broker = shared.broker.clone();
     let mut items: Vec<Item> = request.entries.iter().map(|entry| item(&broker, entry)).collect();
@@ -32,6 +33,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterClientQuota
     })
 }
 
+/// Converts one entry of the request into quota changes, or into the entry's error.
 fn item(broker: &Broker, entry: &RequestEntryData) -> Item {
     let parts = entry.entity.iter().map(|it| (it.entity_type.as_str(), it.entity_name.as_deref()));
     let entity = Entity::from_parts(parts).ok_or_else(|| {

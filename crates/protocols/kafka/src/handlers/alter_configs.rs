@@ -1,6 +1,6 @@
 //! AlterConfigs (33), versions 0 to 2: replaces all settings of a resource. Old clients only.
 //!
-//! What is not named goes back to its default. Otherwise as
+//! Settings that the request does not name go back to their defaults. Everything else works as in
 //! [`super::incremental_alter_configs`].
 
 use std::collections::BTreeMap;
@@ -11,30 +11,31 @@ use wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
 };
 
-use super::resources::{Altered, check_keys, doubled, doubled_fault, to_alter};
+use super::resources::{ConfigAlterations, check_keys, duplicate_fault, duplicates, to_alter};
 use crate::answer::Reply;
 use crate::call::Call;
 use crate::errors::Fault;
 use crate::shared::Shared;
 
+/// Replaces the settings of each resource, or only validates them. A resource that is named twice is refused.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequest) -> Reply {
     let named = request.resources.iter().map(|r| (r.resource_type, &r.resource_name));
-    let doubled = doubled(named);
-    let mut altered = Altered::default();
+    let duplicates = duplicates(named);
+    let mut alterations = ConfigAlterations::default();
     for resource in &request.resources {
         let key = (resource.resource_type, &resource.resource_name);
-        let requested = if doubled.contains(&key) {
-            Err(doubled_fault())
+        let requested = if duplicates.contains(&key) {
+            Err(duplicate_fault())
         } else {
             to_request(&shared.broker, resource)
         };
-        altered.take_up(resource.resource_type, &resource.resource_name, requested);
+        alterations.add(resource.resource_type, &resource.resource_name, requested);
     }
 
     let broker = shared.broker.clone();
     let validate_only = request.validate_only;
     Reply::later(async move {
-        let outcomes = altered.carry_out(&broker, validate_only).await;
+        let outcomes = alterations.apply(&broker, validate_only).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
             let (error_code, error_message) = Fault::fields(outcome);
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
@@ -46,6 +47,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
     })
 }
 
+/// Converts one resource of the request into a change that replaces all its settings.
 fn to_request(broker: &Broker, resource: &AlterConfigsResource) -> Result<AlterRequest, Fault> {
     check_keys(resource.configs.iter().map(|config| (&config.name, config.value.is_some())))?;
     let target = to_alter(broker, resource.resource_type, &resource.resource_name)?;

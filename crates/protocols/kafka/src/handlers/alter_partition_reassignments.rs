@@ -11,9 +11,10 @@ use wire::messages::alter_partition_reassignments::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::{Coded, text};
+use crate::errors::{HasErrorCode, text};
 use crate::shared::Shared;
 
+/// Starts or cancels the reassignment of each requested partition, and answers for each in the order of the request.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -38,7 +39,7 @@ pub(crate) fn handle(
         let error_code = outcome.code().number();
         let error_message = outcome.as_ref().err().and_then(text);
 
-        // The Java client reports an error of the whole only for partitions that the response has.
+        // The Java client reports a top-level error only for the partitions in the response, so repeat it for each.
         let failed = std::iter::repeat((error_code, error_message.clone()));
         let answers = outcome.unwrap_or_default().into_iter();
         let mut answers = answers

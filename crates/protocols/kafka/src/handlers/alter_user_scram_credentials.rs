@@ -26,6 +26,7 @@ struct Alteration<'a> {
     upsertion: Option<&'a ScramCredentialUpsertion>,
 }
 
+/// Sets and deletes SCRAM credentials, with one result for each user.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -56,6 +57,7 @@ pub(crate) fn users(request: &AlterUserScramCredentialsRequest) -> Vec<Str> {
     by_user(request).into_keys().map(Str::from).collect()
 }
 
+/// Groups the upsertions and deletions of a request by user name.
 fn by_user(request: &AlterUserScramCredentialsRequest) -> BTreeMap<&str, Vec<Alteration<'_>>> {
     let mut all = BTreeMap::<&str, Vec<_>>::new();
     for upsertion in &request.upsertions {

@@ -24,12 +24,14 @@ pub(crate) fn respond(
     version: i16,
     request: &ApiVersionsRequest,
 ) -> ApiVersionsResponse {
-    if !is_name(&request.client_software_name) || !is_name(&request.client_software_version) {
+    if !is_valid_software_name(&request.client_software_name)
+        || !is_valid_software_name(&request.client_software_version)
+    {
         return malformed();
     }
 
     let image = shared.broker.image();
-    // A client may say whom it means to reach, in case another node has taken over the address (KIP-1242).
+    // A client may name the cluster and node that it means to reach, in case another node has taken over the address (KIP-1242).
     match (request.cluster_id.as_deref(), request.node_id) {
         (None, -1) => {}
         (None, _) | (_, -1) => return malformed(),
@@ -48,7 +50,7 @@ pub(crate) fn respond(
         max_version_level: feature.level(&image),
         min_version_level: feature.level(&image),
     });
-    let own = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
+    let walser_feature = (&*request.client_software_name == WALSER).then(|| FinalizedFeatureKey {
         name: Str::from_static(WALSER),
         max_version_level: broker::read::STORED_SINCE,
         min_version_level: 1,
@@ -59,7 +61,10 @@ pub(crate) fn respond(
         supported_features: supported
             .filter(|key| key.min_version > 0 || version >= ZERO_SINCE)
             .collect(),
-        finalized_features: finalized.filter(|key| key.max_version_level > 0).chain(own).collect(),
+        finalized_features: finalized
+            .filter(|key| key.max_version_level > 0)
+            .chain(walser_feature)
+            .collect(),
         finalized_features_epoch: image.feature_epoch(),
         ..ApiVersionsResponse::default()
     }
@@ -85,6 +90,7 @@ fn refused(error: ErrorCode) -> ApiVersionsResponse {
     ApiVersionsResponse { error_code: error.number(), ..ApiVersionsResponse::default() }
 }
 
+/// The APIs and versions to advertise to clients, sorted by key.
 fn api_keys() -> Vec<ApiVersion> {
     let for_clients = served().into_iter().filter(|api| api.key != ApiKey::Envelope);
     let mut keys: Vec<ApiVersion> = for_clients
@@ -99,7 +105,7 @@ fn api_keys() -> Vec<ApiVersion> {
 }
 
 /// Whether a client's name or version is valid (KIP-511). Both are empty before version 3.
-fn is_name(name: &str) -> bool {
+fn is_valid_software_name(name: &str) -> bool {
     let inside = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.');
     name.is_empty()
         || (name.chars().all(inside)

@@ -15,9 +15,10 @@ use super::group_fields::text;
 use super::managed_fields::{describe, described, named_topics, texts};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Describes each requested consumer group, with its assignor and its members.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -40,6 +41,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts a member's description for the response. Its type is 0 if it uses the classic protocol, and otherwise 1.
 fn show(image: &Image, member: &MemberDescription) -> Member {
     let profile = &member.profile;
     Member {

@@ -10,12 +10,13 @@ use wire::messages::create_delegation_token::{
 use super::policy_fields::split;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The first version that tells the requester from the owner.
 pub(super) const REQUESTER_SINCE: i16 = 3;
 
+/// Creates a delegation token, and answers with its id, its times and its secret.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -32,24 +33,26 @@ pub(crate) fn handle(
     let lifetime_ms = Some(request.max_lifetime_ms).filter(|ms| *ms > 0);
     Reply::later(async move {
         let created = broker.accounts().create_token(&caller, owner, renewers, lifetime_ms).await;
-        let mut it = CreateDelegationTokenResponse {
+        let mut response = CreateDelegationTokenResponse {
             error_code: created.code().number(),
             ..Default::default()
         };
 
         if let Ok((token, secret)) = created {
-            (it.principal_type, it.principal_name) = split(&token.owner);
+            (response.principal_type, response.principal_name) = split(&token.owner);
             if call.version >= REQUESTER_SINCE {
-                (it.token_requester_principal_type, it.token_requester_principal_name) =
-                    split(&token.requester);
+                (
+                    response.token_requester_principal_type,
+                    response.token_requester_principal_name,
+                ) = split(&token.requester);
             }
-            it.issue_timestamp_ms = token.issued_ms;
-            it.expiry_timestamp_ms = token.expires_ms;
-            it.max_timestamp_ms = token.expires_ms_max;
-            it.token_id = token.id.into();
-            it.hmac = secret.expose().to_vec().into();
+            response.issue_timestamp_ms = token.issued_ms;
+            response.expiry_timestamp_ms = token.expires_ms;
+            response.max_timestamp_ms = token.expires_ms_max;
+            response.token_id = token.id.into();
+            response.hmac = secret.expose().to_vec().into();
         }
-        call.answer(&it)
+        call.answer(&response)
     })
 }
 

@@ -5,7 +5,7 @@
 //!
 //! Unlike Kafka, it also describes consumer groups (KIP-848), so that older tools show their members.
 //!
-//! Gap: without an authorizer, the authorized operations (KIP-430) are always all.
+//! The handler reports all authorized operations (KIP-430), and [`crate::table`] removes those that the client may not perform.
 
 use std::sync::Arc;
 
@@ -19,12 +19,13 @@ use super::group_fields::{bytes, text};
 use super::permissions;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version with an error for a group that does not exist.
 const NOT_FOUND_SINCE: i16 = 6;
 
+/// Asks the coordinator for the state and the members of each requested group, one group after another.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeGroupsRequest) -> Reply {
     let names: Vec<String> = request.groups.iter().map(|name| name.to_string()).collect();
     let operations = request.include_authorized_operations;
@@ -46,6 +47,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DescribeGroupsRe
     })
 }
 
+/// Converts a group's description for a response of this version. `operations` says whether to include the authorized operations.
 fn show(version: i16, group: GroupDescription, operations: bool) -> DescribedGroup {
     let (error, message) = match group.error {
         None => (ErrorCode::None, None),

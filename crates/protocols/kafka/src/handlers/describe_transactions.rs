@@ -11,9 +11,10 @@ use wire::messages::describe_transactions::{
 use super::transaction_fields::by_topic;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Asks the coordinator for the state, the producer and the partitions of each requested transactional id.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

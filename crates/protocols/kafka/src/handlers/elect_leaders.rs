@@ -12,7 +12,7 @@ use wire::{ErrorCode, Str};
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::{Coded, text};
+use crate::errors::{HasErrorCode, text};
 use crate::shared::Shared;
 
 /// Election types.
@@ -22,6 +22,7 @@ const UNCLEAN: i8 = 1;
 /// The first version with an error for the whole response.
 const ERROR_SINCE: i16 = 1;
 
+/// Holds a preferred or an unclean election for the requested partitions, or for all if the list is null.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequest) -> Reply {
     if ![PREFERRED, UNCLEAN].contains(&request.election_type) {
         return Reply::Now(call.answer(&failed(&call, ErrorCode::InvalidRequest)));
@@ -30,7 +31,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequ
     let broker = shared.broker.clone();
     let image = broker.image();
     let mut results = Vec::new();
-    let partitions = request.topic_partitions.map(|topics| known(&image, topics, &mut results));
+    let partitions =
+        request.topic_partitions.map(|topics| existing_partitions(&image, topics, &mut results));
     if partitions.as_ref().is_some_and(Vec::is_empty) {
         return Reply::Now(call.answer(&response(results)));
     }
@@ -54,17 +56,17 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ElectLeadersRequ
 }
 
 /// The partitions that exist. Adds a result for each of the others.
-fn known(
+fn existing_partitions(
     image: &Image,
     topics: Vec<TopicPartitions>,
     results: &mut Vec<ReplicaElectionResult>,
 ) -> Vec<(TopicId, i32)> {
-    let mut found = Vec::new();
+    let mut existing = Vec::new();
     for asked in topics {
         let topic = image.topic(&asked.topic);
         for number in asked.partitions {
             match topic.filter(|topic| topic.partition(number).is_some()) {
-                Some(topic) => found.push((topic.id, number)),
+                Some(topic) => existing.push((topic.id, number)),
                 None => {
                     let refusal = Refusal::UnknownTopic { name: asked.topic.to_string() };
                     add(results, asked.topic.detach(), number, Err(refusal));
@@ -72,9 +74,10 @@ fn known(
             }
         }
     }
-    found
+    existing
 }
 
+/// Adds the outcome for one partition to the result of its topic.
 fn add(
     results: &mut Vec<ReplicaElectionResult>,
     topic: Str,
@@ -86,8 +89,8 @@ fn add(
         error_code: outcome.code().number(),
         error_message: outcome.as_ref().err().and_then(text),
     };
-    match results.iter_mut().find(|known| known.topic == topic) {
-        Some(known) => known.partition_result.push(result),
+    match results.iter_mut().find(|entry| entry.topic == topic) {
+        Some(entry) => entry.partition_result.push(result),
         None => results.push(ReplicaElectionResult { topic, partition_result: vec![result] }),
     }
 }

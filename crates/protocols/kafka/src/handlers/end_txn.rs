@@ -1,6 +1,6 @@
 //! EndTxn (26), versions 0 to 5: commits or aborts the transaction of a producer.
 //!
-//! The reply comes as soon as the outcome is decided and stored. Until all partitions know it, the next
+//! The reply is sent as soon as the outcome is decided and stored. Until all partitions have their marker, the next
 //! transaction is refused with ConcurrentTransactions, which clients retry. From version 5 the producer gets
 //! another epoch for its next transaction (KIP-890).
 
@@ -12,10 +12,10 @@ use broker::transactions::{
 use records::{ProducerEpoch, ProducerId};
 use wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 
-use super::transaction_fields::known;
+use super::transaction_fields::fenced_if_supported;
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The first version that gives the producer a new epoch.
@@ -24,6 +24,7 @@ const EPOCH_SINCE: i16 = 5;
 /// The first version that knows `ProducerFenced`.
 const FENCED_SINCE: i16 = 2;
 
+/// Asks the coordinator to commit or abort a transaction, and answers with the producer's id and epoch after that.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -> Reply {
     let producer = Producer {
         id: ProducerId(request.producer_id),
@@ -61,7 +62,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EndTxnRequest) -
                 }
             }
             TransactionReply::End(Err(error)) => EndTxnResponse {
-                error_code: known(error.code(), call.version >= FENCED_SINCE).number(),
+                error_code: fenced_if_supported(error.code(), call.version >= FENCED_SINCE)
+                    .number(),
                 ..EndTxnResponse::default()
             },
             other => unreachable!("an end was answered with {other:?}"),

@@ -8,9 +8,10 @@ use wire::messages::expire_delegation_token::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Sets when the token with the given secret expires, and answers with that time.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -8,11 +8,11 @@
 //!
 //! Fetches of followers are answered by [`follower`].
 //!
-//! Readers of committed records get those before the first open transaction, and the list of aborted ones.
+//! A `read_committed` consumer gets the records before the first open transaction, and the list of aborted transactions.
 //!
 //! A consumer that names its rack may read from a follower there ([`nearby`]).
 //!
-//! A consumer of records that are not in memory pauses as the budget of their disk demands. An export over loopback gets
+//! A consumer of records that are not in memory is paused as the I/O budget of their disk demands. An export over loopback gets
 //! its pause as a throttle time.
 //!
 //! Gap: no diverging epochs for clients.
@@ -37,12 +37,12 @@ use wire::messages::fetch::{
 };
 use wire::{ErrorCode, Records};
 
-use self::pass::{Found, Limits, Pass};
+use self::pass::{Limits, PartitionFetch, Pass};
 use self::regions::{copy_max, records};
 use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::fetch_sessions::{IDS_SINCE, Plan, RequestedPartition, TopicKey};
 use crate::output::FilePiece;
 use crate::rights::Rights;
@@ -54,7 +54,7 @@ const LEADERS_SINCE: i16 = 16;
 /// Some clients with older versions cannot skip markers: kafka-go, kafka-python 2.0 and rskafka.
 const MARKERS_SKIPPED_SINCE: i16 = 11;
 
-/// How the command line names itself. Of its verbs, only the export obeys a throttle time.
+/// The client id of the command line. Of its commands, only `export` obeys a throttle time.
 const CLI_CLIENT_ID: &str = "walser-cli";
 
 /// The isolation level that hides open transactions.
@@ -72,6 +72,8 @@ pub(super) fn note_reads<'a>(broker: &Broker, topics: impl Iterator<Item = Topic
     }
 }
 
+/// Serves the fetch of a consumer, and passes that of a follower on. It answers at once if a first pass without the disk finds enough or
+/// the client does not wait, and otherwise reads until there is enough or the wait ends.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) -> Reply {
     if let Some(node) = follower::node(&request) {
         return follower::handle(shared, call, &request, node);
@@ -80,7 +82,8 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     let broker = shared.broker.clone();
     let now = broker.env().clock.monotonic();
 
-    // Hidden records are those of all producers, and their readers must not have them yet.
+    // The stored level also returns hidden records, of all producers, which consumers must not get yet. So it needs a cluster
+    // permission.
     if request.isolation_level == STORED_LEVEL
         && let Some(rights) = &call.rights
         && let Err(error) = rights.cluster(Action::DescribeConfigs)
@@ -132,6 +135,7 @@ fn refuse_request(call: &Call, error: ErrorCode) -> Reply {
     Reply::Now(call.answer(&response))
 }
 
+/// The sizes, the isolation level and the version's options that apply to a fetch. The broker's setting caps the size.
 fn limits_of(broker: &Broker, version: i16, request: &FetchRequest) -> Limits {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
     Limits {
@@ -215,31 +219,33 @@ impl Reader {
         self.broker.cold_reads().run(run).await
     }
 
-    /// Runs a pass whenever a partition has more records, until one finds enough or `wait` is over.
+    /// Waits until the fetch has enough records to answer, or `wait` is over. A *pass* looks once for records in all partitions of the
+    /// fetch, and `first` is the one that found too few. Another pass runs whenever a partition gets more records, or a download of
+    /// its records from tiered storage ends. Returns the last pass.
     async fn long_poll(&self, first: Pass, wait: Duration) -> io::Result<Pass> {
-        let mut seen = first.watermarks();
+        let mut watermarks = first.watermarks();
         let mut downloads = first.downloads();
-        let unknown = first.unknown;
+        let unknown_partitions_before = first.unknown;
         drop(first);
 
         let enough = async {
             loop {
                 if downloads.is_empty() {
-                    wait_for_more(&seen).await;
+                    wait_for_more(&watermarks).await;
                 } else {
                     tokio::select! {
-                        () = wait_for_more(&seen) => {}
-                        _ = select_all(downloads.drain(..).map(|it| Box::pin(it.ended()))) => {}
+                        () = wait_for_more(&watermarks) => {}
+                        _ = select_all(downloads.drain(..).map(|download| Box::pin(download.ended()))) => {}
                     }
                 }
 
                 let pass = self.pass().await?;
-                // Report a partition that was deleted meanwhile at once.
-                if pass.suffices(self.limits) || pass.unknown > unknown {
+                // If more partitions are unknown than before, one was deleted meanwhile. Report that at once.
+                if pass.suffices(self.limits) || pass.unknown > unknown_partitions_before {
                     return Ok(pass);
                 }
 
-                seen = pass.watermarks();
+                watermarks = pass.watermarks();
                 downloads = pass.downloads();
             }
         };
@@ -334,7 +340,7 @@ fn is_local_export(call: &Call) -> bool {
 /// The response for one partition. Adds the regions that it refers to to `files`.
 fn partition_data(
     requested: &RequestedPartition,
-    found: Found,
+    found: PartitionFetch,
     limits: Limits,
     files: &mut Vec<FilePiece>,
 ) -> PartitionData {
@@ -368,6 +374,7 @@ fn partition_data(
     }
 }
 
+/// The response for a partition with an error. It has the high watermark and the log start offset if the log was found.
 fn refused(
     requested: &RequestedPartition,
     log: Option<&Partition>,

@@ -21,7 +21,7 @@ use super::brokers;
 use super::leadership::Leadership;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::errors::{Coded, Fault};
+use crate::errors::{Fault, HasErrorCode};
 use crate::shared::Shared;
 
 /// The first version with several keys.
@@ -35,6 +35,7 @@ pub(crate) const GROUP: i8 = 0;
 pub(crate) const TRANSACTION: i8 = 1;
 const SHARE: i8 = 2;
 
+/// Names the coordinator of each key. If the coordinators' internal topic is missing, it is created first.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FindCoordinatorRequest) -> Reply {
     let keys =
         if call.version >= BATCHED_SINCE { request.coordinator_keys } else { vec![request.key] };
@@ -82,6 +83,8 @@ fn topic_of(key_type: i8, version: i16) -> Result<&'static str, Fault> {
     }
 }
 
+/// Finds the coordinator of each key: the leader of the key's partition in the internal `topic`, with its address on the listener
+/// `via`.
 fn locate(broker: &Broker, via: &str, topic: &str, keys: Vec<Str>) -> Vec<Coordinator> {
     let image = broker.image();
     let partition_of = |key: &str| match topic {
@@ -138,6 +141,7 @@ fn refused(key: Str, fault: Fault) -> Coordinator {
     }
 }
 
+/// Encodes the response: all coordinators from version 4, and the fields of the only one before.
 fn answer(call: &Call, coordinators: Vec<Coordinator>) -> Answer {
     if call.version >= BATCHED_SINCE {
         return call.answer(&FindCoordinatorResponse {

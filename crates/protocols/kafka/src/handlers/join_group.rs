@@ -18,7 +18,7 @@ use wire::{ErrorCode, Str};
 use super::group_fields::{bytes, check_names, name, opaque, text};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version in which a new member has to join twice.
@@ -30,6 +30,7 @@ const NULL_PROTOCOL_SINCE: i16 = 7;
 /// First version with `skip_assignment`.
 const SKIP_ASSIGNMENT_SINCE: i16 = 9;
 
+/// Passes a member's request to join a classic group to the coordinator, and waits for the outcome.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest) -> Reply {
     let instance = request.group_instance_id.as_deref();
     if let Err(error) = check_names(&request.group_id, &request.member_id, instance) {
@@ -55,8 +56,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: JoinGroupRequest
     })
 }
 
+/// Converts the request for the group coordinator. Copies its fields, and adds random bits for a new member id.
 fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest {
-    let own_timeout = call.version >= 1 && request.rebalance_timeout_ms >= 0;
+    let has_rebalance_timeout = call.version >= 1 && request.rebalance_timeout_ms >= 0;
     let protocols = request.protocols.iter().map(|protocol| Protocol {
         name: Arc::from(protocol.name.as_str()),
         metadata: opaque(&protocol.metadata),
@@ -68,7 +70,7 @@ fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest 
         client_id: call.client_name(),
         client_host: format!("/{}", call.peer.ip()),
         session_timeout_ms: request.session_timeout_ms,
-        rebalance_timeout_ms: if own_timeout {
+        rebalance_timeout_ms: if has_rebalance_timeout {
             request.rebalance_timeout_ms
         } else {
             request.session_timeout_ms
@@ -81,6 +83,7 @@ fn join(shared: &Shared, call: &Call, request: JoinGroupRequest) -> JoinRequest 
     }
 }
 
+/// The response to a successful join, with the fields that this version has.
 fn accepted(version: i16, joined: &Joined) -> JoinGroupResponse {
     let members = joined.members.iter().map(|member| JoinGroupResponseMember {
         member_id: text(&member.member_id),

@@ -1,4 +1,4 @@
-//! ListConfigResources (74), versions 0 to 1: what DescribeConfigs can be asked about (KIP-1142).
+//! ListConfigResources (74), versions 0 to 1: lists the resources that DescribeConfigs can describe (KIP-1142).
 //!
 //! A group is listed if it has settings of its own. Version 0 lists subscriptions to client metrics
 //! (KIP-714), which Walser does not have.
@@ -17,6 +17,8 @@ use crate::shared::Shared;
 
 const TYPES: [i8; 5] = [GROUP, CLIENT_METRICS, BROKER_LOGGER, BROKER, TOPIC];
 
+/// Lists the resources with settings that have one of the requested types, or any type if none is given. Version 0 asks only for client
+/// metrics, of which there are none.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -14,6 +14,7 @@ use crate::answer::Reply;
 use crate::call::Call;
 use crate::shared::Shared;
 
+/// Lists the running reassignments of the requested partitions, or of all if the list is null.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -32,6 +33,7 @@ pub(crate) fn handle(
     Reply::Now(call.answer(&ListPartitionReassignmentsResponse { topics, ..Default::default() }))
 }
 
+/// The ongoing reassignments among the partitions `numbers` of a topic. `None` if there are none.
 fn show<'a>(
     topic: &TopicImage,
     numbers: impl Iterator<Item = &'a i32>,

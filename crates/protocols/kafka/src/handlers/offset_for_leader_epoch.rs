@@ -18,9 +18,10 @@ use wire::messages::offset_for_leader_epoch::{
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Looks up where the requested leader epoch ends in each partition, from which a client can tell whether the log was truncated.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -50,6 +51,8 @@ pub(crate) fn handle(
     Reply::Now(call.answer(&response))
 }
 
+/// The largest epoch up to the requested one, and its end offset. Fails unless this node leads the partition in the client's
+/// current epoch.
 fn look_up(
     topic: &Topic,
     asked: &OffsetForLeaderPartition,

@@ -2,14 +2,14 @@
 //!
 //! The handler appends inline, in the order of the request. With acks=all, the response waits until the high
 //! watermark of every partition has passed its batches: every in-sync replica has them then. With acks=1 it
-//! waits for this broker alone. On a topic with `durability=fsync`, to have a batch means to have it on stable
-//! storage. With acks=0 there is no response, and an error does not close the connection as it does in Kafka:
-//! such clients ignore both.
+//! waits for this broker alone. On a topic with `durability=fsync`, a replica has a batch only once that is on stable storage.
+//! With acks=0 there is no response, and an error does not close the connection as it does in Kafka: such clients ignore both.
 //!
 //! `timeout_ms` limits the wait for other replicas, as in Kafka. It does not limit the wait for this
 //! broker's disk: the records are stored, and a producer that gets an error writes them again.
 //!
-//! A broker that has lost contact to the metadata quorum takes nothing: others may lead its partitions.
+//! A broker that has lost contact with the metadata quorum accepts no records, because other brokers may lead its partitions by
+//! now.
 //!
 //! Internal topics are refused with InvalidTopicException: only the broker writes to them.
 //!
@@ -37,14 +37,14 @@ use wire::messages::produce::{
     ProduceResponse, TopicProduceResponse,
 };
 
-use self::joining::{Admissions, Joining};
+use self::joining::{Admissions, TransactionJoin};
 use self::position::{Position, topic_ref};
 use self::refusals::{failed, refused};
 use self::schemas::Refusals;
 use super::new_leaders::NewLeaders;
 use crate::answer::{Answer, Reply};
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// The shortest time between two checks of records that are not stored here yet.
@@ -54,23 +54,24 @@ const RECHECK_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const LEADERS_SINCE: i16 = 10;
 
 /// The batches of one partition, appended and not acknowledged yet.
-struct Pending {
+struct PendingAck {
     position: Position,
     acknowledgement: Acknowledgement,
 }
 
 /// A request that waits for acknowledgements.
-struct Waiting {
+struct PendingProduce {
     shared: Arc<Shared>,
     call: Call,
     response: ProduceResponse,
-    pending: SmallVec<[Pending; 1]>,
+    pending: SmallVec<[PendingAck; 1]>,
     /// How long followers may take, as the client asked.
     timeout: Duration,
     /// Runs while records wait for followers.
     timer: Option<Timer>,
 }
 
+/// Appends the batches of a request. If schemas have to be verified, or partitions have to join a transaction, that comes first.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) -> Reply {
     let acks = match request.acks {
         0 => Acks::None,
@@ -83,7 +84,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ProduceRequest) 
     };
 
     let unverified = schemas::unverified(&shared.broker, call.version, &request);
-    match Joining::of(shared, &call, &request) {
+    match TransactionJoin::of(shared, &call, &request) {
         Ok(None) if unverified.is_empty() => {
             append_all(shared, call, request, acks, &Admissions::default(), &Refusals::default())
         }
@@ -174,7 +175,7 @@ fn append_all(
 
     let timeout = Duration::from_millis(request.timeout_ms.max(0).unsigned_abs().into());
     let shared = shared.clone();
-    let mut waiting = Waiting { shared, call, response, pending, timeout, timer: None };
+    let mut waiting = PendingProduce { shared, call, response, pending, timeout, timer: None };
     Reply::passing(poll_fn(move |context| waiting.poll(context)))
 }
 
@@ -187,7 +188,7 @@ struct Appender<'a> {
     refusals: &'a Refusals,
     /// The node has lost contact to the metadata quorum.
     is_cut_off: bool,
-    pending: SmallVec<[Pending; 1]>,
+    pending: SmallVec<[PendingAck; 1]>,
 }
 
 impl Appender<'_> {
@@ -223,7 +224,7 @@ impl Appender<'_> {
         if partition.high_watermark() < appended.acknowledged_at {
             let acknowledgement =
                 Acknowledgement::of(partition, appended.acknowledged_at, appended.epoch, self.acks);
-            self.pending.push(Pending { position, acknowledgement });
+            self.pending.push(PendingAck { position, acknowledgement });
         }
         response
     }
@@ -243,7 +244,7 @@ impl Appender<'_> {
         }
     }
 
-    /// Appends the batches, unless their producer id is reserved or exceeds the user's share of new producers.
+    /// Appends the batches, unless their producer id is reserved or exceeds the per-user limit on new producers.
     fn append_batches(
         &self,
         partition: &Arc<Partition>,
@@ -262,7 +263,7 @@ impl Appender<'_> {
     }
 }
 
-impl Waiting {
+impl PendingProduce {
     /// Waits for one partition after the other, from the last to the first.
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<Answer> {
         while let Some(next) = self.pending.last_mut() {
@@ -288,7 +289,7 @@ impl Waiting {
 fn poll_timeout(
     timer: &mut Option<Timer>,
     timeout: Duration,
-    next: &Pending,
+    next: &PendingAck,
     context: &mut Context<'_>,
 ) -> Poll<()> {
     if !next.acknowledgement.waits_for_followers() {
@@ -368,7 +369,8 @@ fn refuse(request: ProduceRequest, error: ErrorCode) -> ProduceResponse {
     ProduceResponse { responses: responses.collect(), ..ProduceResponse::default() }
 }
 
-/// Refuses a producer id of the broker. With such an id, a client could make the partition take a gateway's batch for a duplicate.
+/// The refusal for a producer id that is reserved for the broker. With such an id, a client could make the partition mistake a
+/// gateway's batch for a duplicate.
 #[cold]
 fn reserved_producer() -> AppendRefusal {
     let message = "producer ids from 2^61 on belong to the broker".to_owned();

@@ -13,6 +13,7 @@ use crate::errors::Fault;
 use crate::session::{LoginState, Peer};
 use crate::shared::Shared;
 
+/// Runs one step of the SASL exchange, and answers with the broker's next message and the lifetime of the session.
 pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateRequest) -> Reply {
     // A longer message fails as a malformed one.
     let message = if request.auth_bytes.len() <= LOGIN_REQUEST_BYTES_MAX {
@@ -36,7 +37,8 @@ pub(crate) fn handle(_: &Arc<Shared>, call: Call, request: SaslAuthenticateReque
     })
 }
 
-/// Takes a message of the client. Returns the answer, and how long the login lasts; 0 is no limit.
+/// Passes one SASL message of the client to the running login. Returns the answer, and the lifetime of a completed login in
+/// milliseconds; 0 means no limit.
 pub(crate) async fn step(peer: &Peer, message: &[u8]) -> Result<(String, i64), Fault> {
     let login = peer.login.lock().take().ok_or_else(no_login)?;
     let stepped = login.step(message).await;

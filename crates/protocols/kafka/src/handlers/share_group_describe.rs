@@ -13,9 +13,10 @@ use super::group_fields::text;
 use super::managed_fields::{describe, described, named_topics, texts};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Describes each requested share group, with its assignor and its members.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,

@@ -9,6 +9,7 @@ use records::delivery::{QueueState, StateError, StateOperation, StateOutcome};
 /// if it is invalid, and `result` translates the state for the response.
 macro_rules! handler {
     ($operation:ident: $request:ident => $response:ident, $topic:ident) => {
+        /// Carries out the operation on the state of each requested share partition, and answers in the order of the request.
         pub(crate) fn handle(
             shared: &std::sync::Arc<crate::shared::Shared>,
             call: crate::call::Call,
@@ -50,7 +51,8 @@ macro_rules! handler {
 }
 pub(super) use handler;
 
-/// Refuses all queues if one is invalid or named twice: repeats would multiply the size of the answer.
+/// Runs `operation` on the queues at this node's share coordinator. Refuses all of them if one is invalid (`None`) or named
+/// twice, because repeats would multiply the size of the response.
 pub(super) async fn carry_out(
     broker: &Broker,
     group: &str,

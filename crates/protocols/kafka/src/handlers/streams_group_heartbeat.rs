@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use broker::groups::GroupError;
 use broker::groups::managed::{
-    self, Accepted, Copartition, EndpointPartitions, Heartbeat, InternalTopic, Kind, Refused,
+    self, Copartition, EndpointPartitions, Heartbeat, HeartbeatReply, InternalTopic, Kind, Refused,
     Source, StreamsHeartbeat, TaskOffsets, Unit, Units,
 };
 use wire::messages::streams_group_heartbeat::{
@@ -20,9 +20,10 @@ use super::group_fields::text;
 use super::managed_fields::{copies, copy, heartbeat, ms, refusal, reported, tasks};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
+/// Passes the heartbeat of a streams group's member to its coordinator, and answers with the outcome and the group's settings.
 pub(crate) fn handle(
     shared: &Arc<Shared>,
     call: Call,
@@ -46,6 +47,7 @@ pub(crate) fn handle(
     })
 }
 
+/// Converts the request into the coordinator's heartbeat, with copies of its fields.
 fn translated(call: &Call, request: &StreamsGroupHeartbeatRequest) -> Result<Heartbeat, Refused> {
     let endpoint = request.user_endpoint.as_ref();
     Ok(Heartbeat {
@@ -73,6 +75,7 @@ fn translated(call: &Call, request: &StreamsGroupHeartbeatRequest) -> Result<Hea
     })
 }
 
+/// The tasks that the member says it runs; `None` if they have not changed. Warm-up tasks count as standby tasks.
 fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Units>, Refused> {
     fn units(tasks: &[TaskIds], role: fn(Arc<str>) -> Source) -> impl Iterator<Item = Unit> {
         tasks
@@ -89,6 +92,7 @@ fn owned(request: &StreamsGroupHeartbeatRequest) -> Result<Option<Units>, Refuse
     }
 }
 
+/// Converts the topology in a request to the coordinator's form.
 fn topology(topology: &Topology) -> managed::Topology {
     let topic = |topic: &TopicInfo| InternalTopic {
         name: copy(&topic.name),
@@ -127,7 +131,8 @@ fn offsets(offsets: &[TaskOffset]) -> TaskOffsets {
     offsets.iter().map(|at| (task(at), at.offset)).collect()
 }
 
-fn response(accepted: Accepted) -> StreamsGroupHeartbeatResponse {
+/// The response to an accepted heartbeat, without the member's id and the group's settings. It never has warm-up tasks.
+fn response(accepted: HeartbeatReply) -> StreamsGroupHeartbeatResponse {
     let ids = |subtopology_id, partitions| TaskIds { subtopology_id, partitions };
     let (active_tasks, standby_tasks) = accepted.assignment.map(|units| tasks(&units, ids)).unzip();
     let streams = accepted.streams;

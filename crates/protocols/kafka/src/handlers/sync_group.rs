@@ -1,5 +1,5 @@
 //! SyncGroup (14), versions 0 to 5: the leader of a classic group sends the assignment, and each member
-//! gets its share.
+//! gets its own part.
 //!
 //! From version 5 a request has to name the group's protocol type and protocol (KIP-559).
 
@@ -12,21 +12,22 @@ use wire::messages::sync_group::{SyncGroupRequest, SyncGroupResponse};
 use super::group_fields::{bytes, name, opaque, text};
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::Coded;
+use crate::errors::HasErrorCode;
 use crate::shared::Shared;
 
 /// First version that names the protocol.
 const PROTOCOL_SINCE: i16 = 5;
 
+/// Passes a member's sync, with any assignments, to the coordinator of its classic group, and answers with its own assignment.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: SyncGroupRequest) -> Reply {
     let is_named = request.protocol_type.is_some() && request.protocol_name.is_some();
     if call.version >= PROTOCOL_SINCE && !is_named {
         return Reply::Now(call.answer(&refused(ErrorCode::InconsistentGroupProtocol)));
     }
 
-    let assignments = request.assignments.iter().map(|share| Assignment {
-        member_id: share.member_id.to_string(),
-        assignment: opaque(&share.assignment),
+    let assignments = request.assignments.iter().map(|entry| Assignment {
+        member_id: entry.member_id.to_string(),
+        assignment: opaque(&entry.assignment),
     });
     let sync = SyncRequest {
         group_id: request.group_id.to_string(),

@@ -7,9 +7,10 @@ use wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBroke
 
 use crate::answer::Reply;
 use crate::call::Call;
-use crate::errors::{Coded, text};
+use crate::errors::{HasErrorCode, text};
 use crate::shared::Shared;
 
+/// Asks the controller to remove a broker's registration.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: UnregisterBrokerRequest) -> Reply {
     let broker = shared.broker.clone();
     Reply::later(async move {

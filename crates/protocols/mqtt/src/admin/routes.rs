@@ -12,7 +12,7 @@ use http::routes::{Need, Route, route};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::machine::{Census, Kept, Message, Summary};
+use crate::machine::{Census, Message, RetainedMessage, Summary};
 
 /// The routes.
 #[must_use]
@@ -176,7 +176,8 @@ impl From<Summary> for MqttSession {
     }
 }
 
-fn shown(Kept { timestamp, message, .. }: Kept, bytes: usize) -> MqttMessage {
+/// Converts a retained message for the API. `bytes` is the size of the whole payload, of which the message may have only the start.
+fn shown(RetainedMessage { timestamp, message, .. }: RetainedMessage, bytes: usize) -> MqttMessage {
     let Message { name, payload, qos, .. } = message;
     let text = match str::from_utf8(&payload) {
         // The beginning of a payload can end inside a character.
@@ -189,6 +190,7 @@ fn shown(Kept { timestamp, message, .. }: Kept, bytes: usize) -> MqttMessage {
     MqttMessage { name, qos, timestamp, bytes, payload: text.map(str::to_owned), payload_base64 }
 }
 
+/// Answers with the numbers of sessions and retained messages, and with the topic mappings.
 async fn show(call: Call, (): ()) -> Result<Json<Mqtt>> {
     let Census { sessions, connected, shares, retained, retained_bytes } =
         agent(&call).count_sessions().await?;
@@ -207,12 +209,13 @@ async fn show(call: Call, (): ()) -> Result<Json<Mqtt>> {
     }))
 }
 
+/// Lists one page of sessions. The cursor is the client id of the last one, if more follow.
 async fn sessions(call: Call, Query(wanted): Query<Clients>) -> Result<Json<Part<MqttSession>>> {
     let count = limit(wanted.limit, 100)?;
     let mut all = agent(&call).sessions(&wanted.prefix, &wanted.cursor, count + 1).await?;
     let has_more = all.len() > count;
     all.truncate(count);
-    let cursor = all.last().filter(|_| has_more).map(|it| it.client.to_string());
+    let cursor = if has_more { all.last().map(|it| it.client.to_string()) } else { None };
     Ok(Json(Part { items: all.into_iter().map(MqttSession::from).collect(), cursor }))
 }
 
@@ -236,6 +239,7 @@ async fn disconnect(call: Call, (): ()) -> Result<()> {
     Ok(agent(&call).disconnect(call.name("client")).await?)
 }
 
+/// Lists one level of the tree of retained messages: the messages directly under a prefix, and the longer prefixes.
 async fn names(
     call: Call,
     Query(PrefixQuery { prefix }): Query<PrefixQuery>,
@@ -267,6 +271,7 @@ async fn retained(call: Call, Query(wanted): Query<Selection>) -> Result<Json<Pa
     Ok(Json(Part { items: items.collect(), cursor: page.resume }))
 }
 
+/// Publishes one message, whose payload is given as text or as Base64. The default QoS is 1.
 async fn publish(call: Call, Json(new): Json<NewMqttMessage>) -> Result<()> {
     let payload = match (new.payload, new.payload_base64) {
         (Some(text), None) => text.into_bytes(),

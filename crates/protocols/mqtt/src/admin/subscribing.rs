@@ -6,7 +6,7 @@ use std::task::Poll;
 use broker::security::random_text;
 use futures_util::future::BoxFuture;
 use gateway::{Agent, Kind, Result, unavailable};
-use insight::subscriptions::{self, RECEIVED_BYTES_MAX, Received, Subscriber};
+use insight::subscriptions::{self, RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
 
 use crate::agent::MqttAgent;
 use crate::machine::{Progress, Subscription};
@@ -25,6 +25,7 @@ impl MqttAgent {
         subscriptions::open(self, self.listener(filter)).await
     }
 
+    /// Opens a clean session with a random client id, and subscribes it to `filter` with QoS 1.
     async fn listener(&self, filter: &str) -> Result<Listener> {
         Kind::Invalid.unless(
             names::is_filter(filter) && !filter.starts_with("$share/") && !filter.starts_with("$queue/"),
@@ -55,7 +56,7 @@ impl MqttAgent {
 }
 
 impl Subscriber for Listener {
-    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let Listener(session) = self;
         Box::pin(poll_fn(|context| {
             if session.poll_eviction(context).is_ready() {
@@ -73,7 +74,7 @@ impl Subscriber for Listener {
                     let headers =
                         message.properties.iter().flat_map(|it| it.user.clone()).collect();
                     bytes += MESSAGE_BYTES + message.payload.len();
-                    all.push(Received {
+                    all.push(ReceivedMessage {
                         name: message.name.clone(),
                         headers,
                         payload: message.payload.to_vec(),

@@ -14,7 +14,7 @@ use super::{Client, End};
 use crate::codec::encode::{self, Outgoing};
 use crate::codec::packets::{Ack, Reason};
 use crate::limits::DELIVERY_BYTES_MAX;
-use crate::machine::{Message, Sent, Source};
+use crate::machine::{Message, SentMessage, Source};
 use crate::metrics::{DELIVERED, Dropped};
 use crate::session::delivering::{Delivery, Origin};
 
@@ -89,7 +89,7 @@ impl Client {
             Origin::Shared(lease) => (Source::Arrived, Some(lease)),
         };
         let id = if qos > 0 { self.window.next_id() } else { 0 };
-        let sent = Sent { id, qos, is_retained, subscription_ids, source };
+        let sent = SentMessage { id, qos, is_retained, subscription_ids, source };
 
         let has_expired = message.expires_ms.is_some_and(|it| it <= now_ms);
         if has_expired {
@@ -98,7 +98,8 @@ impl Client {
             self.hold_output();
         }
 
-        let is_sent = !has_expired && self.write_publish(&message, &sent, false, now_ms);
+        let is_repeated = false;
+        let is_sent = !has_expired && self.write_publish(&message, &sent, is_repeated, now_ms);
         if is_sent && qos > 0 {
             self.window.in_flight.push_back(InFlight {
                 sent,
@@ -119,11 +120,11 @@ impl Client {
     fn write_publish(
         &mut self,
         message: &Message,
-        sent: &Sent,
+        sent: &SentMessage,
         is_repeated: bool,
         now_ms: i64,
     ) -> bool {
-        let Sent { id, qos, is_retained, ref subscription_ids, .. } = *sent;
+        let SentMessage { id, qos, is_retained, ref subscription_ids, .. } = *sent;
         let outgoing =
             Outgoing { message, qos, id, is_retained, is_repeated, subscription_ids, now_ms };
         let fits = encode::publish(self.output.tail(), self.negotiated.recipient(), &outgoing);
@@ -150,8 +151,9 @@ impl Client {
             let found = ready!(reread.message.poll_unpin(context));
             self.window.rereading = None;
 
+            let is_repeated = true;
             if let Some(message) = found?
-                && self.write_publish(&message, &sent, true, self.now_ms())
+                && self.write_publish(&message, &sent, is_repeated, self.now_ms())
             {
                 self.window.unsent -= 1;
                 return Poll::Ready(Ok(()));

@@ -21,47 +21,53 @@ use gateway::{Disposition, Result};
 
 use super::client::ShardClient;
 use super::lease::{LeaseKey, OpenLeases, RETURN};
-use super::rpc::Takers;
+use super::rpc::AskReadiness;
 use crate::limits::{SHARED_KEPT_TIME, SHARED_WAIT};
 use crate::machine::{Reply, Request};
 use crate::metrics::Dropped;
 
-/// A message waits this long for each message of its lease if a node does not tell who takes it, so that it keeps no core busy.
+/// If a node does not answer which messages its members take, each message is suspended this long per hidden message of its lease. That
+/// avoids a busy loop.
 const PAUSE_EACH: Duration = Duration::from_millis(40);
-/// This node leases nothing for so long for each message that it gives back to another. Otherwise it would get them again.
+/// This node pauses its leasing this long per message that it returns for another node. Otherwise it would lease them again itself.
 const YIELD_EACH: Duration = Duration::from_millis(1);
-/// How often a node that keeps messages asks whether a member has left for good.
+/// How often a node with suspended messages asks whether an offline member has left for good.
 const MEMBERS_PERIOD: Duration = Duration::from_secs(3);
 
 /// The state of the members that may read a message. A later variant outranks an earlier one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Reader {
+enum ReaderState {
     Nobody,
     Away,
     Taking,
 }
 
-/// The messages that this node keeps in one queue. They are suspended at its leader, so they take no work until their time is over.
-pub(crate) struct Suspended {
+/// The messages of one queue that this node holds back for offline members. They are suspended at the queue's leader, so they cause no
+/// work until the suspension ends.
+pub(crate) struct SuspendedMessages {
     /// The name of the share.
     share: Arc<str>,
     generation: u64,
     leases: Arc<OpenLeases>,
     /// The end of each suspension, with the message's lease. The oldest comes first.
     messages: VecDeque<(Deadline, LeaseKey)>,
-    /// The last count of the share's news that has released them.
+    /// The value of the shared subscription's `news` counter at the last release.
     news: u64,
     next_release: Deadline,
-    /// The members that were away when messages were kept.
+    /// The members that were offline when messages were suspended.
     away: BTreeSet<u64>,
     /// When the shard is next asked whether those members still exist.
     next_members_check: Deadline,
 }
 
-impl Suspended {
-    pub(crate) fn new(share: Arc<str>, generation: u64, leases: Arc<OpenLeases>) -> Suspended {
+impl SuspendedMessages {
+    pub(crate) fn new(
+        share: Arc<str>,
+        generation: u64,
+        leases: Arc<OpenLeases>,
+    ) -> SuspendedMessages {
         let now = Deadline::after(Duration::ZERO);
-        Suspended {
+        SuspendedMessages {
             share,
             generation,
             leases,
@@ -73,7 +79,8 @@ impl Suspended {
         }
     }
 
-    /// Offers the messages again if a member or a rule has come since. Members that come all the time keep no core busy.
+    /// Releases the suspended messages if `news` has changed, which means a new member or ACL. It does so at most once per
+    /// `SHARED_WAIT`, so that a stream of new members causes no busy loop.
     pub(crate) fn follow(&mut self, news: u64) {
         if news != self.news && self.next_release.has_passed() {
             self.news = news;
@@ -99,6 +106,7 @@ impl Suspended {
         }
     }
 
+    /// Returns all suspended messages to the queue, which offers them again.
     pub(crate) fn release(&mut self) {
         self.away.clear();
         for (_, key) in std::mem::take(&mut self.messages) {
@@ -106,7 +114,9 @@ impl Suspended {
         }
     }
 
-    /// Decides about messages of one lease, given their offsets and names. Returns how many of them no member takes now.
+    /// Returns, suspends or drops each message of one lease that no local member takes. `hidden` has their offsets and topic names.
+    ///
+    /// Returns how many of them no member on any node takes now.
     pub(crate) async fn settle(
         &mut self,
         remote: &ShardClient,
@@ -125,18 +135,18 @@ impl Suspended {
             let key = LeaseKey { offset: *offset, token };
             let disposition = match readers.as_ref().and_then(|it| it.get(&**name)) {
                 None => Disposition::Suspend(pause.max(RETRY_PAUSE)),
-                Some(Reader::Taking) => {
+                Some(ReaderState::Taking) => {
                     for_other_nodes += 1;
                     Disposition::Suspend(RETRY_PAUSE)
                 }
-                Some(Reader::Away) => {
+                Some(ReaderState::Away) => {
                     // A suspension gives the lease the next token.
                     let suspended = LeaseKey { token: token.saturating_add(1), ..key };
                     self.messages.push_back((Deadline::after(SHARED_KEPT_TIME), suspended));
                     untaken += 1;
                     Disposition::Suspend(SHARED_KEPT_TIME)
                 }
-                Some(Reader::Nobody) => {
+                Some(ReaderState::Nobody) => {
                     Dropped::Hidden.count();
                     untaken += 1;
                     Disposition::Accept
@@ -151,27 +161,29 @@ impl Suspended {
         untaken
     }
 
-    /// Finds the reader of each name. Returns `None` if a node does not answer.
+    /// Finds for each MQTT topic name the best state among the members that may read it. Returns `None` if a node does not answer.
     async fn readers<'a>(
         &mut self,
         remote: &ShardClient,
         topic: &Arc<str>,
         names: BTreeSet<&'a str>,
-    ) -> Option<BTreeMap<&'a str, Reader>> {
+    ) -> Option<BTreeMap<&'a str, ReaderState>> {
         let share = &self.share;
-        let question = Takers {
+        let question = AskReadiness {
             generation: self.generation,
             topic: topic.clone(),
             names: names.iter().map(|it| (*it).into()).collect(),
         };
 
-        let mut readers: BTreeMap<_, _> = names.iter().map(|it| (*it, Reader::Nobody)).collect();
+        let mut readers: BTreeMap<_, _> =
+            names.iter().map(|it| (*it, ReaderState::Nobody)).collect();
         let mut connected = BTreeSet::new();
         for answer in ask_nodes(remote, question).await? {
             let Reply::Takers(members, flags) = answer?.ok()? else { return None };
             connected.extend(members);
             for (reader, flag) in readers.values_mut().zip(flags) {
-                let here = flag.map(|takes| if takes { Reader::Taking } else { Reader::Away });
+                let here =
+                    flag.map(|takes| if takes { ReaderState::Taking } else { ReaderState::Away });
                 *reader = here.map_or(*reader, |it| it.max(*reader));
             }
         }
@@ -183,17 +195,20 @@ impl Suspended {
             all.into_iter().filter(|(member, _)| !connected.contains(member)).unzip();
         self.away.extend(away);
 
-        for (name, reader) in readers.iter_mut().filter(|(_, reader)| **reader == Reader::Nobody) {
+        for (name, reader) in
+            readers.iter_mut().filter(|(_, reader)| **reader == ReaderState::Nobody)
+        {
             let hides = |user: &str| remote.guard.hides_name(user, name);
             if !users.iter().all(|it| it.as_deref().is_some_and(hides)) {
-                *reader = Reader::Away;
+                *reader = ReaderState::Away;
             }
         }
         Some(readers)
     }
 }
 
-/// The answers of all live nodes. `None` while some may not know the task.
+/// Sends `task` to all live nodes. An answer is `None` after a timeout. The result is `None` while some nodes are too old to know the
+/// request.
 pub(crate) async fn ask_nodes<R: Rpc>(
     remote: &ShardClient,
     task: R,

@@ -12,22 +12,23 @@ use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use gateway::{Agent, Kind, PartitionId, Result};
 use insight::{
-    Inspect, Inspector, Need, Pending, Progress, Question, Reader, Routed, Selector, Spot,
-    Standing, State, Step,
+    DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
+    RoutePlan, Selector, State, Step,
 };
 use records::{Offset, Record};
 
 use crate::driver::client::ShardClient;
 use crate::driver::mapping;
-use crate::machine::{Generation, Reached, Request, SessionShard, SessionView, mark_of};
+use crate::machine::{Generation, RecordDelivery, Request, SessionShard, SessionView, mark_of};
 use crate::record::{has_qos_0, key_of, name_of};
 use crate::special;
 use broker::topology::SHARED_EXCHANGE;
 
 /// How long a view waits for the scans, and again for the leaders of the shares.
 const WAIT: Duration = Duration::from_secs(2);
-/// The sessions with a backlog that one shard reports, and those that it reports for one message.
+/// The most backlogs of sessions that one shard reports.
 const BACKLOGS_MAX: usize = 10_000;
+/// The most sessions of one shard, and the most shared subscriptions, that are reported for one message.
 const STANDINGS_MAX: usize = 200;
 /// The sessions of one shard that a route names because they nearly match.
 const MISSES_MAX: usize = 5;
@@ -72,54 +73,62 @@ impl Inspect for Sessions {
         })
     }
 
+    /// The state of one message for each session and shared subscription whose shard this node leads. For a message without an offset, it
+    /// also lists the sessions whose filters nearly match.
     fn standings<'a>(
         &'a self,
         here: &'a Inspector,
-        spot: &'a Spot,
-    ) -> BoxFuture<'a, Vec<Standing>> {
+        location: &'a MessageLocation,
+    ) -> BoxFuture<'a, Vec<DeliveryStatus>> {
         Box::pin(async move {
-            let Some(mapped) = mapping::find(self.0.node(), spot.partition) else {
+            let Some(mapped) = mapping::find(self.0.node(), location.partition) else {
                 return Vec::new();
             };
 
-            let name =
-                name_of(&mapped.rule, &Record { key: spot.key.as_deref(), ..Record::default() });
+            let name = name_of(
+                &mapped.rule,
+                &Record { key: location.key.as_deref(), ..Record::default() },
+            );
             let mut all = Vec::new();
             let mut shares = Vec::new();
             self.0.drivers.look(|shard: &SessionShard| {
                 let standings = shard.sessions().filter_map(|view| {
-                    let standing = standing(view, &name, spot)?;
-                    Some(
-                        match self.0.guard.permits_names(
-                            view.owner(),
-                            Action::Read,
-                            (&name, &spot.topic),
-                        ) {
-                            true => standing,
-                            false => Standing::new(
-                                standing.reader,
-                                State::Skipped,
-                                "its user may not read this name",
-                            ),
-                        },
-                    )
+                    let standing = standing(view, &name, location)?;
+                    if self.0.guard.permits_names(
+                        view.owner(),
+                        Action::Read,
+                        (&name, &location.topic),
+                    ) {
+                        return Some(standing);
+                    }
+
+                    Some(DeliveryStatus::new(
+                        standing.reader,
+                        State::Skipped,
+                        "its user may not read this name",
+                    ))
                 });
 
                 all.extend(standings.take(STANDINGS_MAX));
-                let others = shard.sessions().filter(|_| spot.offset.is_none());
-                all.extend(others.filter_map(|it| near_miss(it, &name, spot)).take(MISSES_MAX));
-                let own = shard.shares().filter(|it| names::matches(filter_of(it.0), &name));
-                shares.extend(
-                    own.map(|(name, it)| (share(name, &spot.topic), queue_of(it, spot.partition))),
-                );
+                if location.offset.is_none() {
+                    let misses = shard.sessions().filter_map(|it| near_miss(it, &name, location));
+                    all.extend(misses.take(MISSES_MAX));
+                }
+                let matching = shard.shares().filter(|it| names::matches(filter_of(it.0), &name));
+                shares.extend(matching.map(|(name, it)| {
+                    (share(name, &location.topic), queue_of(it, location.partition))
+                }));
             });
 
             let asking = shares.into_iter().take(STANDINGS_MAX).map(|(reader, queue)| async move {
-                match spot.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
-                    true => {
-                        Standing::new(reader, State::Skipped, "the share began after this message")
-                    }
-                    false => Standing { holder: None, ..here.in_queue(reader, &queue, spot).await },
+                if location.offset.is_some_and(|it| Some(Offset(it)) < anchored::start_of(&queue)) {
+                    DeliveryStatus::new(
+                        reader,
+                        State::Skipped,
+                        "the share began after this message",
+                    )
+                } else {
+                    DeliveryStatus { holder: None, ..here.in_queue(reader, &queue, location).await }
                 }
             });
             let shared: Vec<_> =
@@ -155,7 +164,7 @@ impl Inspect for Sessions {
         }))
     }
 
-    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<Routed>> {
+    fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {
         (question.protocol == "mqtt").then(|| {
             let name =
                 question.to.as_deref().or(question.key.as_deref()).filter(|it| names::is_name(it));
@@ -196,16 +205,16 @@ impl Inspect for Sessions {
                     format!("the name is shared with it as the key '{key}'"),
                 ));
             }
-            Ok(Routed { steps, topics })
+            Ok(RoutePlan { steps, topics })
         })
     }
 }
 
 impl Sessions {
-    /// One for each partition that the filter of a share reaches.
+    /// Describes the queue of a shared subscription in each partition that its filter can match.
     fn of_share(&self, name: &str, generation: &Generation) -> Vec<Pending> {
         let reached = mapping::all(self.0.node(), |prefix| names::reaches(filter_of(name), prefix));
-        let pending = |it: mapping::Mapped| Pending {
+        let pending = |it: mapping::MappedPartition| Pending {
             reader: share(name, &it.rule.topic),
             partition: it.id,
             progress: Progress::Queue(queue_of(generation, it.id).to_string()),
@@ -215,7 +224,7 @@ impl Sessions {
     }
 }
 
-/// A share has no index, so its count reads the log.
+/// Counts the backlog of a shared subscription, until `until` at the latest. It has no index, so this reads the log.
 async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Reader {
     let mut reader = pending.reader.clone();
     let left = until.saturating_sub(here.remote.router.now());
@@ -227,6 +236,7 @@ async fn count_share(here: &Inspector, pending: Pending, until: Duration) -> Rea
     reader
 }
 
+/// Describes what waits for a session in each partition: its cursor, its unacknowledged offsets and its filters.
 fn of_session(image: &Image, view: SessionView<'_>) -> Vec<Pending> {
     let pending = |reader: Reader| {
         let (partition, _) = *reader.heads.first()?;
@@ -264,7 +274,7 @@ fn session(view: SessionView<'_>, topic: &str) -> Reader {
     reader
 }
 
-/// One for each partition in which it has messages.
+/// The backlog of a session in each partition in which it has unsent or unacknowledged messages.
 fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader> + use<> {
     let mut all = BTreeMap::<PartitionId, Reader>::new();
     let unsent = view.waiting().map(|it| (it.partition, it.first, Some(it)));
@@ -284,43 +294,49 @@ fn backlogs(image: &Image, view: SessionView<'_>) -> impl Iterator<Item = Reader
     all.into_values()
 }
 
-fn standing(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
+/// The delivery state of one message for a session, with the reason. `None` if no unshared subscription matches `name`.
+fn standing(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
     let (subscription, reached) =
         view.reached(name, spot.partition, spot.offset.unwrap_or(i64::MAX))?;
     let filter = &subscription.filter;
     let is_connected = view.is_connected();
     let (state, why) = match reached {
-        Reached::TooOld => (State::Skipped, ", but began after this message"),
-        Reached::Untracked if !is_connected && spot.offset.is_none() => {
+        RecordDelivery::TooOld => (State::Skipped, ", but began after this message"),
+        RecordDelivery::Untracked if !is_connected && spot.offset.is_none() => {
             (State::Skipped, " with QoS 0, but the client is away")
         }
-        Reached::Untracked if spot.offset.is_none() => (State::Waiting, ""),
-        Reached::Untracked => (State::Unknown, "; QoS 0 and clean sessions keep no progress"),
-        Reached::Unsent if spot.has_qos_0 && !is_connected => {
+        RecordDelivery::Untracked if spot.offset.is_none() => (State::Waiting, ""),
+        RecordDelivery::Untracked => {
+            (State::Unknown, "; QoS 0 and clean sessions keep no progress")
+        }
+        RecordDelivery::Unsent if spot.has_qos_0 && !is_connected => {
             (State::Skipped, ", but a message with QoS 0 waits for nobody")
         }
-        Reached::Passed if spot.has_qos_0 => {
+        RecordDelivery::Passed if spot.has_qos_0 => {
             (State::Unknown, "; with QoS 0, it got the message only if it was connected")
         }
-        Reached::Unsent => (State::Waiting, ""),
-        Reached::Sent if is_connected => (State::Held, ""),
-        Reached::Sent => (State::Waiting, "; it was sent and not acknowledged"),
-        Reached::Passed => (State::Done, "; it got the message, or subscribed after it"),
+        RecordDelivery::Unsent => (State::Waiting, ""),
+        RecordDelivery::Sent if is_connected => (State::Held, ""),
+        RecordDelivery::Sent => (State::Waiting, "; it was sent and not acknowledged"),
+        RecordDelivery::Passed => (State::Done, "; it got the message, or subscribed after it"),
     };
 
-    let standing = Standing::new(
+    let standing = DeliveryStatus::new(
         session(view, &spot.topic),
         state,
         &format!("its filter '{filter}' matches{why}"),
     );
-    Some(Standing { holder: (state == State::Held).then(|| view.client.to_owned()), ..standing })
+    Some(DeliveryStatus {
+        holder: (state == State::Held).then(|| view.client.to_owned()),
+        ..standing
+    })
 }
 
-/// A session that does not get a name, although one of its filters looks meant for it.
-fn near_miss(view: SessionView<'_>, name: &str, spot: &Spot) -> Option<Standing> {
+/// Explains why a session does not get the MQTT topic `name`, if none of its filters matches but one nearly does.
+fn near_miss(view: SessionView<'_>, name: &str, spot: &MessageLocation) -> Option<DeliveryStatus> {
     let filter = view.all_filters().find(|it| insight::route::is_near(it, name, '/'))?;
     view.all_filters().all(|it| !names::matches(it, name)).then(|| {
         let why = format!("its filter '{filter}' does not match the name '{name}'");
-        Standing::new(session(view, &spot.topic), State::Skipped, &why)
+        DeliveryStatus::new(session(view, &spot.topic), State::Skipped, &why)
     })
 }

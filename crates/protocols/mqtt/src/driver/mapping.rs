@@ -1,23 +1,23 @@
-//! The partitions that the rules map, and whether offsets in them are still right.
+//! The partitions that the topic mappings (`Rule`) cover, and whether stored offsets in them are still valid.
 
 use std::sync::Arc;
 
 use broker::Node;
-use broker::activity::drops::About;
+use broker::activity::drops::DropDetails;
 use broker::config::Rule;
 use gateway::PartitionId;
 
 use crate::metrics::Dropped;
 
-/// A partition with its rule.
+/// A partition with the mapping of its topic.
 #[derive(Clone, Debug)]
-pub(crate) struct Mapped {
+pub(crate) struct MappedPartition {
     pub id: PartitionId,
     pub rule: Rule,
 }
 
-/// The partitions of the rules whose prefixes are wanted, sorted.
-pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> {
+/// The partitions of all mappings whose prefix `is_wanted` accepts, sorted.
+pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<MappedPartition> {
     let config = node.config();
     let image = node.image();
     let mut found = Vec::new();
@@ -25,7 +25,7 @@ pub(crate) fn all(node: &Node, is_wanted: impl Fn(&str) -> bool) -> Vec<Mapped> 
         if let Some(topic) = image.topic(&rule.topic) {
             let ids =
                 (0..).take(topic.partitions.len()).map(|number| PartitionId::of(topic, number));
-            found.extend(ids.map(|id| Mapped { id, rule: rule.clone() }));
+            found.extend(ids.map(|id| MappedPartition { id, rule: rule.clone() }));
         }
     }
 
@@ -38,13 +38,13 @@ pub(crate) fn undated_epoch(node: &Node, id: PartitionId) -> Option<i32> {
     Some(id.in_image(&node.image())?.safety.undated_epoch()?.0)
 }
 
-/// Counts and logs messages that waited in a partition when it lost its names.
+/// Counts and logs the waiting messages that are dropped because a partition was deleted, unmapped or given another prefix.
 pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
     if messages > 0 {
         let reason = loss_of(node, id);
         let image = node.image();
         let topic = image.topic_by_id(id.topic_id()).map(|it| &*it.name);
-        reason.add_about(messages, About { topic, ..About::default() });
+        reason.add_about(messages, DropDetails { topic, ..DropDetails::default() });
         tracing::warn!(
             topic,
             partition = id.number,
@@ -55,13 +55,16 @@ pub(crate) fn report_loss(node: &Node, id: PartitionId, messages: u64) {
     }
 }
 
-/// Why what waited in a partition is for nobody.
+/// The reason to report for dropped messages of a partition: its topic is deleted, or else its mapping has changed.
 pub(crate) fn loss_of(node: &Node, id: PartitionId) -> Dropped {
     id.in_image(&node.image()).map_or(Dropped::TopicDeleted, |_| Dropped::Unmapped)
 }
 
-/// `None` if the topic is deleted, or has no rule.
-pub(crate) fn find(node: &Node, id: PartitionId) -> Option<Mapped> {
+/// Looks up the mapping of a partition. `None` if its topic is deleted or not mapped.
+pub(crate) fn find(node: &Node, id: PartitionId) -> Option<MappedPartition> {
     let topic: Arc<str> = node.image().topic_by_id(id.topic_id())?.name.clone();
-    Some(Mapped { id, rule: node.config().mqtt.rules().find(|it| it.topic == topic)?.clone() })
+    Some(MappedPartition {
+        id,
+        rule: node.config().mqtt.rules().find(|it| it.topic == topic)?.clone(),
+    })
 }

@@ -15,7 +15,7 @@ use broker::internal::SESSIONS_TOPIC;
 use records::{ProducerId, Timestamp};
 use tokio::sync::{Mutex, mpsc};
 
-use broker::coordinator::{Coordinator, Due, Machine, Shard, Step, Unavailable};
+use broker::coordinator::{Coordinator, DueTask, Machine, Shard, Step, Unavailable};
 
 /// How long a reply waits for other replicas.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,14 +25,14 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Sessions {
     node: Arc<Node>,
     pub(crate) coordinator: Arc<Coordinator<SessionShard>>,
-    jobs: Mutex<mpsc::UnboundedReceiver<Due<Work>>>,
+    jobs: Mutex<mpsc::UnboundedReceiver<DueTask<Work>>>,
 }
 
 /// Work of a shard.
 #[derive(Debug)]
-pub struct Job(Due<Work>);
+pub struct Job(DueTask<Work>);
 
-/// What a change of a shard is told.
+/// What [`Sessions::change`] passes to its closure beside the shard.
 #[derive(Clone, Copy, Debug)]
 pub struct ShardContext {
     /// The shard's partition.
@@ -138,6 +138,7 @@ impl Sessions {
         self.coordinator.shard(job.0.shard).filter(|it| it.epoch() == job.0.epoch)
     }
 
+    /// Calls `change` with a shard, and appends the resulting records. Returns false if the shard could not be changed now.
     fn change_one(
         &self,
         shard: &Arc<Shard<SessionShard>>,

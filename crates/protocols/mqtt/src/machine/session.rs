@@ -43,17 +43,17 @@ pub struct Subscription {
     pub membership: Option<Box<Membership>>,
     /// The highest quality of service.
     pub qos: u8,
-    /// Whether it leaves out the session's own messages.
+    /// The No Local option: whether it leaves out the session's own messages.
     pub skips_own: bool,
-    /// Whether new messages keep their flag for retaining.
+    /// The Retain As Published option: whether new messages keep their retain flag.
     pub keeps_retain: bool,
-    /// A number that its messages carry.
+    /// The subscription identifier, which its messages carry.
     pub id: Option<u32>,
-    /// Earlier records are not for it.
+    /// The offsets at which it began. Earlier records are not for it.
     pub since: Marks,
 }
 
-/// A place in a shared subscription.
+/// A session's membership in a shared subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
     /// The group, a slash and the filter.
@@ -73,9 +73,9 @@ pub struct Will {
     pub lifetime_seconds: Option<u32>,
 }
 
-/// A batch with a producer id of its session, so that appending it again does no harm.
+/// A batch of QoS 2 messages. It has a producer id of its session, so that appending it again makes no duplicate.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parcel {
+pub struct PackedBatch {
     /// Where it belongs.
     pub partition: PartitionId,
     /// The batch.
@@ -97,7 +97,7 @@ pub enum Source {
 
 /// A message that its subscriber has not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Sent {
+pub struct SentMessage {
     /// The id of its packet.
     pub id: u16,
     /// 1 or 2.
@@ -112,7 +112,7 @@ pub struct Sent {
 
 /// Retained messages that a subscription has not got yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Owed {
+pub struct PendingRetained {
     /// Its filter.
     pub filter: Box<str>,
     /// It has got those up to this name.
@@ -125,15 +125,15 @@ pub struct Progress {
     /// The first offsets that were not sent.
     pub cursors: Marks,
     /// What was sent and is not acknowledged, in order.
-    pub sent: Vec<Sent>,
+    pub sent: Vec<SentMessage>,
     /// The id of the last packet that was sent.
     pub last_id: u16,
-    /// See [`Owed`].
-    pub owed: Vec<Owed>,
-    /// The id and a checksum of each message that arrived for exactly once, until the client releases the id.
+    /// See [`PendingRetained`].
+    pub owed: Vec<PendingRetained>,
+    /// The packet id and a checksum of each QoS 2 message from the client, until the client releases the id.
     pub received: Vec<(u16, u32)>,
-    /// The newest of those messages, while they may be missing in their topics.
-    pub outbox: Vec<Parcel>,
+    /// The batches with the newest of those messages, while they may be missing in their topics.
+    pub outbox: Vec<PackedBatch>,
     /// How many outboxes the session has had.
     pub outboxes: u64,
     /// The epochs of all offsets of the session. Records and messages carry them separately.
@@ -145,7 +145,7 @@ pub struct Progress {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionTask {
     /// Append a part of the outbox.
-    Append(Parcel),
+    Append(PackedBatch),
     /// Publish a will, if this peer still may.
     Publish(Box<Will>, Peer),
     /// End a membership.
@@ -173,7 +173,7 @@ pub(super) struct Session {
     pub subscriptions: Vec<Subscription>,
     pub progress: Progress,
     pub tasks: Vec<SessionTask>,
-    /// Whether a record of its progress alone follows its own.
+    /// Whether the log has a separate progress record after the session's record.
     #[serde(skip)]
     pub has_progress_record: bool,
 }
@@ -207,9 +207,9 @@ impl Subscription {
 }
 
 impl Session {
-    /// When it ends, unless its client comes back.
+    /// When the session expires, unless its client comes back. `None` if it is connected, is over already, or never expires.
     pub(super) fn ends_ms(&self) -> Option<i64> {
-        self.after(self.expiry_seconds).filter(|_| self.expiry_seconds != FOR_EVER)
+        if self.expiry_seconds == FOR_EVER { None } else { self.after(self.expiry_seconds) }
     }
 
     pub(super) fn will_due_ms(&self) -> Option<i64> {
@@ -227,6 +227,7 @@ impl Session {
             .filter(|it| self.is_lasting && it.qos > 0 && it.membership.is_none())
     }
 
+    /// The time `seconds` after the client disconnected. `None` while it is connected, or once the session is over.
     fn after(&self, seconds: u32) -> Option<i64> {
         (self.holder.is_none() && !self.is_over).then(|| self.since_ms + 1_000 * i64::from(seconds))
     }

@@ -6,13 +6,13 @@ use std::task::{Context, Poll, ready};
 use broker::access::{Action, QuotaKind};
 use env::clock::{Deadline, Timer};
 
-use super::{Current, Hit, Session};
+use super::{CurrentChunk, Hit, Session};
 use crate::driver::inbox::Portion;
 use crate::driver::lease::Lease;
-use crate::machine::{Kept, Message, Source, Subscription, mark_of};
+use crate::machine::{Message, RetainedMessage, Source, Subscription, mark_of};
 use crate::metrics::Dropped;
 
-/// Steps without a message, after which other connections get their turn.
+/// After this many steps without a message, the connection yields to others.
 const STEPS_MAX: usize = 256;
 
 /// A message for a client.
@@ -44,7 +44,8 @@ impl Delivery {
         Delivery { message, qos: 0, is_retained: false, subscription_ids: Vec::new(), origin }
     }
 
-    /// Subscriptions that overlap give one message, with the best of their options.
+    /// Applies the options of one more matching subscription. Overlapping subscriptions give one message, with the highest QoS and all
+    /// their identifiers.
     fn add(&mut self, subscription: &Subscription) {
         self.qos = self.qos.max(subscription.qos.min(self.message.qos));
         self.is_retained |= subscription.keeps_retain && self.message.is_retained;
@@ -52,14 +53,16 @@ impl Delivery {
     }
 }
 
-impl Current {
+impl CurrentChunk {
     /// Merges the matches of a portion's subscriptions, and leaves out those before its first offset.
-    fn of(portion: Portion) -> Current {
+    fn of(portion: Portion) -> CurrentChunk {
         let Portion { chunk, first, others, from } = portion;
         let mut hits: Vec<_> = others
             .iter()
             .chain([&first])
-            .flat_map(|(slot, places)| places.iter().rev().map(|&place| Hit { place, slot: *slot }))
+            .flat_map(|(slot, indexes)| {
+                indexes.iter().rev().map(|&place| Hit { place, slot: *slot })
+            })
             .collect();
         if !others.is_empty() {
             hits.sort_unstable_by(|one, other| other.cmp(one));
@@ -70,7 +73,7 @@ impl Current {
             *offset < from
         };
         while hits.pop_if(|hit| is_early(hit)).is_some() {}
-        Current { chunk, hits, online_from: 0 }
+        CurrentChunk { chunk, hits, online_from: 0 }
     }
 }
 
@@ -98,7 +101,7 @@ impl Session {
         Poll::Pending
     }
 
-    /// Keeps only the cursors until the client takes messages again.
+    /// Frees all messages that the session holds in memory, and keeps only its cursors until the client takes messages again.
     pub fn stall(&mut self) {
         self.shed();
         if let Some(catch_up) = &mut self.catch_up {
@@ -115,7 +118,7 @@ impl Session {
 
     /// Frees the messages that are queued behind a long wait. The session may be waiting for that very memory.
     pub fn shed(&mut self) {
-        self.inbox.stall(self.current.take().as_ref().and_then(Current::cursor));
+        self.inbox.stall(self.current.take().as_ref().and_then(CurrentChunk::cursor));
         if let Some(catch_up) = &mut self.catch_up {
             catch_up.read = None;
             if self.pause.is_some() {
@@ -149,7 +152,7 @@ impl Session {
         for source in (first..first + 3).map(|it| it % 3) {
             match source {
                 0 if let Some(portion) = self.inbox.take() => {
-                    self.current = Some(Current::of(portion));
+                    self.current = Some(CurrentChunk::of(portion));
                     return Poll::Ready(None);
                 }
                 1 if let Some((slot, message, lease)) = self.inbox.take_leased() => {
@@ -181,8 +184,9 @@ impl Session {
         Delivery { is_retained, ..delivery }
     }
 
-    /// Returns `None` if the subscription is gone or skips the message, or if the client may not read it.
-    fn retained_delivery(&self, slot: u64, kept: Kept) -> Option<Delivery> {
+    /// The delivery of a retained message to the subscription in `slot`. `None` if that is gone or skips the message, or if the client
+    /// may not read it.
+    fn retained_delivery(&self, slot: u64, kept: RetainedMessage) -> Option<Delivery> {
         let subscription = self.subscription(slot)?;
         if !self.wants(subscription, &kept.message) || !self.agent.may_read_kept(&kept) {
             return None;
@@ -195,7 +199,8 @@ impl Session {
         Some(Delivery { is_retained: true, ..delivery })
     }
 
-    /// Returns `None` if the subscription is gone. The message then goes to another member.
+    /// The delivery of a leased message to the shared subscription in `slot`. `None` if that is gone; the message then goes to another
+    /// member.
     fn shared_delivery(&self, slot: u64, lease: Lease, message: Arc<Message>) -> Option<Delivery> {
         let subscription = self.subscription(slot)?;
         let mut delivery = Delivery::new(message, Origin::Shared(lease));

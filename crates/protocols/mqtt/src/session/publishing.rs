@@ -11,7 +11,7 @@ use broker::topology::SHARED_EXCHANGE;
 use broker::{Image, TopicImage, TopicRef};
 use futures_util::future::join_all;
 use gateway::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
-use gateway::{Appended, Flow, Kind, PartitionId, Result};
+use gateway::{Flow, Kind, PartitionId, RecoveryCheck, Result};
 use messages::EXCHANGE;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use registry::Mark;
@@ -20,13 +20,14 @@ use super::Session;
 use crate::driver::client::ShardClient;
 use crate::driver::exchange::SharedName;
 use crate::limits::COPIES_BYTES_MAX;
-use crate::machine::{Message, Parcel};
+use crate::machine::{Message, PackedBatch};
 use crate::record;
 use crate::special::split_delay;
 
-/// An outbox is an epoch of its session's producer id. So the partition knows a repeated one, and refuses an older one.
+/// The number of producer epochs. Each outbox is an epoch of its session's producer id, so the partition recognizes a repeated one, and
+/// refuses an older one.
 const EPOCHS: u64 = i16::MAX as u64;
-/// Most rounds have one batch. Copies for queues can make thousands.
+/// How many open batches are searched linearly. Most rounds have one batch, but copies for queues can make thousands.
 const SEARCHED_MAX: usize = 16;
 
 /// Collects messages, in one batch for each partition.
@@ -42,7 +43,7 @@ struct Batches<'a> {
     client: &'a str,
     now: Timestamp,
     open: Vec<OpenBatch>,
-    /// The places of the batches after the first [`SEARCHED_MAX`].
+    /// The indexes of the batches after the first [`SEARCHED_MAX`].
     further: BTreeMap<PartitionId, usize>,
     bytes: usize,
 }
@@ -73,11 +74,11 @@ impl PayloadForm {
     }
 }
 
-/// The indexes of the parcels that have a message.
-pub struct Places {
-    /// The parcel for its own topic.
+/// The indexes of the batches that have a message.
+pub struct BatchIndexes {
+    /// The batch for its own topic.
     pub own: usize,
-    /// The parcels for the queues that `amq.topic` routes it to.
+    /// The batches for the queues that `amq.topic` routes it to.
     pub copies: Box<[usize]>,
 }
 
@@ -87,9 +88,10 @@ fn has_delays(remote: &ShardClient, topic: &TopicImage) -> bool {
 }
 
 impl Packer<'_> {
-    /// Adds a message with a valid name, which its publisher may write. `id` is for [`Parcel::ids`]. Returns `None` if it has
-    /// to wait for the next packer. [`Kind::NoTopic`] asks for [`ShardClient::prepare`].
-    pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<Places>> {
+    /// Adds a message with a valid name, which its publisher may write. `id` is its packet id for [`PackedBatch::ids`], if it has QoS 2.
+    ///
+    /// Returns `None` if it has to wait for the next packer. After [`Kind::NoTopic`], the caller has to call [`ShardClient::prepare`].
+    pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<BatchIndexes>> {
         let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
         let size = record::size_of(message) + batches.client.len();
@@ -99,7 +101,7 @@ impl Packer<'_> {
         let queues =
             shared.iter().flat_map(|key| shared_name.queues(image.topology(), key, *publisher));
 
-        // A queue on the topic of a rule would give MQTT's subscribers the copy too.
+        // Leave out a queue on a mapped topic, which would give MQTT's subscribers the copy too.
         let is_plain =
             |topic: &&Arc<TopicImage>| config.mqtt.rules().all(|it| it.topic != topic.name);
         let queues =
@@ -129,8 +131,10 @@ impl Packer<'_> {
             return Ok(None);
         };
 
-        let copies =
-            queues.into_iter().map(|it| batches.place(it, routing_key, message, size, false));
+        let is_copy_delayed = false;
+        let copies = queues
+            .into_iter()
+            .map(|it| batches.place(it, routing_key, message, size, is_copy_delayed));
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for at in &copies {
             batches.push(*at, routing_key, message, Some((EXCHANGE, SHARED_EXCHANGE)));
@@ -147,11 +151,11 @@ impl Packer<'_> {
         }
 
         batches.open[own].ids.extend(id);
-        Ok(Some(Places { own, copies }))
+        Ok(Some(BatchIndexes { own, copies }))
     }
 
-    /// Builds the parcels. Given a session and the number of its outbox, it makes them idempotent.
-    pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<Parcel>> {
+    /// Builds the batches. Given a session and the number of its outbox, it makes them idempotent.
+    pub fn finish(self, outbox: Option<(&Session, u64)>) -> Result<Vec<PackedBatch>> {
         let finish = |OpenBatch { partition, mut batch, ids, .. }| {
             if let Some((session, number)) = outbox {
                 // A recovered session repeats numbers that the partition has seen, so it is another producer. An id drops three bits.
@@ -161,7 +165,7 @@ impl Packer<'_> {
                 batch =
                     batch.producer(id, ProducerEpoch((number % EPOCHS).try_into().unwrap_or(0)), 0);
             }
-            Ok(Parcel {
+            Ok(PackedBatch {
                 partition,
                 batch: batch.build().map_err(|it| Kind::TooLarge.because(it))?,
                 ids,
@@ -260,10 +264,10 @@ impl Session {
         async move { remote.prepare(name).await }
     }
 
-    /// Appends the parcels of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
+    /// Appends the batches of a [`Packer`], and waits for all in-sync replicas. Returns the outcome of each.
     pub fn append(
         &self,
-        parcels: Vec<Parcel>,
+        parcels: Vec<PackedBatch>,
         is_outbox: bool,
     ) -> impl Future<Output = Vec<Result<()>>> + Send + use<> {
         let agent = self.agent.clone();
@@ -272,7 +276,7 @@ impl Session {
             let remote = &agent.fanout.remote;
             let mut appends = parcels.iter().map(|parcel| async {
                 remote.unless_deleted(parcel, remote.append(&flow, parcel, is_outbox).await)?;
-                Ok(Appended::now(
+                Ok(RecoveryCheck::now(
                     remote.node(),
                     parcel.partition.topic_id(),
                     parcel.partition.number,
@@ -280,7 +284,7 @@ impl Session {
             });
 
             // Most clients publish one message at a time, and a join would allocate and move its future twice.
-            let outcomes: Vec<Result<Appended>> = if parcels.len() == 1
+            let outcomes: Vec<Result<RecoveryCheck>> = if parcels.len() == 1
                 && let Some(append) = appends.next()
             {
                 vec![append.await]
@@ -327,16 +331,18 @@ impl ShardClient {
         )?;
 
         let rule = config.mqtt.rule_for(name);
-        let known = self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
-        let is_own =
-            rule.prefix.is_empty() && known.as_ref().is_none_or(|it| !it.log.cleanup.compact);
+        let topic_config =
+            self.replicas.topic(TopicRef::Name(&rule.topic)).ok().map(|it| it.config());
+        let is_default_topic = rule.prefix.is_empty()
+            && topic_config.as_ref().is_none_or(|it| !it.log.cleanup.compact);
         Kind::Invalid.unless(
-            is_own || known.is_some_and(|it| it.delivery_delay),
+            is_default_topic || topic_config.is_some_and(|it| it.delivery_delay),
             format_args!("Delayed messages need delivery.delay=true on topic {}.", rule.topic),
         )
     }
 
-    /// Creates the topic of a name, or enables delays on it if it exists. An operator has named it, so the right to publish is enough.
+    /// Creates the topic that stores an MQTT topic name, or enables delays on it if it exists. An operator has named it in a mapping, so
+    /// the permission to publish is enough.
     pub(crate) async fn prepare(&self, name: &str) -> Result<()> {
         let config = self.node().config();
         let (seconds, name) = split_delay(name)?;
@@ -355,7 +361,7 @@ impl ShardClient {
     }
 
     /// Ignores the failure to append copies for a queue that has been deleted meanwhile.
-    pub(crate) fn unless_deleted(&self, parcel: &Parcel, outcome: Result<()>) -> Result<()> {
+    pub(crate) fn unless_deleted(&self, parcel: &PackedBatch, outcome: Result<()>) -> Result<()> {
         let is_gone = || self.node().image().topic_by_id(parcel.partition.topic_id()).is_none();
         match outcome {
             Err(_) if is_gone() && record::begins_with(&parcel.batch, EXCHANGE) => Ok(()),
@@ -363,13 +369,14 @@ impl ShardClient {
         }
     }
 
-    fn topic_for(&self, parcel: &Parcel) -> Result<Arc<TopicImage>> {
+    fn topic_for(&self, parcel: &PackedBatch) -> Result<Arc<TopicImage>> {
         let topic = self.node().image().topic_by_id(parcel.partition.topic_id()).cloned();
         topic.ok_or_else(|| Kind::NoTopic.because("The topic was deleted."))
     }
 
-    async fn append(&self, flow: &Flow, parcel: &Parcel, is_outbox: bool) -> Result<()> {
-        let Parcel { partition, batch, .. } = parcel;
+    /// Appends a batch through a connection's flow. An outbox batch keeps its own producer id, and any other gets that of the node.
+    async fn append(&self, flow: &Flow, parcel: &PackedBatch, is_outbox: bool) -> Result<()> {
+        let PackedBatch { partition, batch, .. } = parcel;
         let topic = self.topic_for(parcel)?;
         if is_outbox {
             flow.write((&topic.name, partition.number), |patience| {

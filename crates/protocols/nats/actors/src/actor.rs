@@ -8,27 +8,27 @@ use subjects::{NOTICES, Owned, Peer};
 
 use crate::answer::encode_state;
 use crate::limits::ENTRY_BYTES;
-use crate::store::{CallKey, Kept, Reminder};
+use crate::store::{CallKey, Reminder, StoredActor};
 use crate::turn::{Call, Effect, Id, Ticket};
 
 #[derive(Debug, Default)]
 pub(crate) struct Actor {
     pub activation: Option<Activation>,
-    /// The worker that has last let a call time out.
+    /// The worker that has last let a call time out. The actor avoids it if there is another one.
     pub suspect: Option<Peer>,
-    pub mailbox: VecDeque<Waiting>,
-    pub running: Option<Box<Running>>,
-    /// The connection whose session it is.
+    pub mailbox: VecDeque<QueuedCall>,
+    pub running: Option<Box<RunningWork>>,
+    /// For a per-session actor, the connection that it belongs to.
     pub session: Option<Peer>,
-    /// Whose call has made it, if it had nothing stored then.
+    /// The principal whose call has created the actor, if it had nothing stored then. The actor counts against that user's limit.
     pub founder: Option<Arc<str>>,
     /// When the activation ends unless a call comes.
     pub idle_ms: i64,
-    /// That connection has ended.
+    /// Whether the connection in `session` has ended.
     pub is_orphan: bool,
     /// Reminders that have failed, each with the time of its next attempt.
     pub retries: Vec<(String, i64)>,
-    /// The worker and the session under which the shard's index has it.
+    /// The worker and the session under which `Shard::by_peer` lists the actor.
     pub indexed: [Option<Peer>; 2],
     /// The time of its entry among the shard's timers. It may be too early.
     pub timer_ms: Option<i64>,
@@ -42,7 +42,7 @@ pub(crate) struct Activation {
 }
 
 #[derive(Debug)]
-pub(crate) struct Waiting {
+pub(crate) struct QueuedCall {
     pub call: Call,
     pub since_ms: i64,
     pub attempts: u8,
@@ -50,12 +50,12 @@ pub(crate) struct Waiting {
 
 #[derive(Debug)]
 pub(crate) enum Work {
-    Call(Waiting),
+    Call(QueuedCall),
     Reminder(Reminder),
 }
 
 #[derive(Debug)]
-pub(crate) struct Running {
+pub(crate) struct RunningWork {
     pub work: Work,
     pub ticket: Ticket,
     pub worker: Peer,
@@ -97,12 +97,17 @@ impl Work {
         }
     }
 
-    /// What the worker receives.
-    pub(crate) fn message(&self, id: &Id, activation: Activation, kept: Option<&Kept>) -> Owned {
-        let state = kept.and_then(|it| it.state.as_deref()).map(encode_state);
+    /// Builds the message for the worker, with the actor's id, epoch and stored state in its headers.
+    pub(crate) fn message(
+        &self,
+        id: &Id,
+        activation: Activation,
+        stored: Option<&StoredActor>,
+    ) -> Owned {
+        let state = stored.and_then(|it| it.state.as_deref()).map(encode_state);
         let block = activation.block(id).with_some(headers::STATE, state);
         let (block, payload) = match self {
-            Work::Call(Waiting { call: Call { principal, message, .. }, .. }) => (
+            Work::Call(QueuedCall { call: Call { principal, message, .. }, .. }) => (
                 block
                     .with(headers::PRINCIPAL, &**principal)
                     .with_those(&message.headers, headers::is_allowed),

@@ -181,6 +181,7 @@ impl From<Mode> for Declaration {
     }
 }
 
+/// Lists the declared services, with their workers and their counts of calls.
 async fn list(call: Call, (): ()) -> Result<Json<All<DeclaredService>>> {
     let show = |Service {
                     pattern,
@@ -228,6 +229,7 @@ async fn instances(call: Call, (): ()) -> Result<Json<All<Instance>>> {
     Ok(Json(All { items: agent(&call).service_instances().await? }))
 }
 
+/// Sends the body as a request to a subject, and answers with the reply. An idempotency key becomes the message's id.
 async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Result<Response> {
     let wait_ms = Some(wait_ms.unwrap_or(10_000)).filter(|it| (1..=WAIT_MS_MAX).contains(it));
     let within = Duration::from_millis(
@@ -252,7 +254,8 @@ async fn call(call: Call, Request(CallQuery { wait_ms }, body): Request) -> Resu
     }
 }
 
-/// A worker chooses the status of its errors. A 401, 503 or 504 would look like the broker's own.
+/// Turns a worker's reply into an HTTP response. The worker chooses the status of its errors, but 401, 503 and 504 become 502, because
+/// they would look like the broker's own.
 fn respond(Reply { headers: block, payload }: Reply) -> Response {
     let code = headers::get(&block, headers::ERROR_CODE);
     let status = code.map(|it| {
@@ -295,6 +298,7 @@ fn respond(Reply { headers: block, payload }: Reply) -> Response {
     response
 }
 
+/// Streams the messages that match a filter as server-sent events. The stream ends with the first failure.
 async fn subscribe(call: Call, (): ()) -> Result<Response> {
     let state = (stream_place(&call)?, agent(&call).watch(call.name("filter")).await?);
     let events = stream::unfold(Some(state), |state| async move {
@@ -317,6 +321,7 @@ async fn subscribe(call: Call, (): ()) -> Result<Response> {
     Ok(event_stream(Body::from_stream(ready.chain(events).map(Ok::<_, Infallible>))))
 }
 
+/// A message as the JSON of an event. A payload that is not UTF-8 is in `payload_base64`.
 fn shown(message: &Owned) -> Value {
     let lossy = |it| String::from_utf8_lossy(it).into_owned();
     let named: Map<String, Value> = headers::all(&message.headers)

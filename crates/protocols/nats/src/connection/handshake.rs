@@ -13,7 +13,7 @@ use env::clock::timeout;
 use env::net::{Listener, Stream};
 use gateway::{Agent, Gateway};
 use listeners::{BEARER, Counts, Input, Limits, Output, Service, Serving, Tls, linger, websocket};
-use subjects::codec::{self, Op, Parsed};
+use subjects::codec::{self, Op, ParseOutcome};
 use tokio::io::AsyncWriteExt;
 
 use super::ClientConnection;
@@ -98,7 +98,7 @@ impl Server {
         });
     }
 
-    /// Sends its clients to other nodes, and ends.
+    /// Sends the server's clients to other nodes, and stops serving.
     pub async fn stop(self) {
         self.service.close();
         self.gateway
@@ -162,7 +162,10 @@ async fn open(
     };
 
     // The client gets `INFO` again if the first was incomplete, or came before TLS and so could be forged.
-    if listener_info.has_tls || info != listener_info.info(address, options.payload_max, true) {
+    let is_admitted = true;
+    if listener_info.has_tls
+        || info != listener_info.info(address, options.payload_max, is_admitted)
+    {
         outbox.notify(Notice::Changed);
     }
 
@@ -172,7 +175,7 @@ async fn open(
     Ok((Box::pin(connection.run()), Some(caller)))
 }
 
-/// Sets the transport up, and sends the first `INFO` at its place in that.
+/// Sets up TLS or WebSocket, and sends the first `INFO`: before TLS on plain TCP, and after the handshake on WebSocket.
 async fn greet(
     listener_info: &ListenerInfo,
     mut stream: Stream,
@@ -193,7 +196,7 @@ async fn greet(
     let (stream, certified) =
         listeners::secure_with_login(guard, stream, &mut entrance, tls, &[b"http/1.1"]).await?;
     let origins = listener_info.gateway.config().http().allowed_origins;
-    let terms = websocket::Terms {
+    let terms = websocket::HandshakeOptions {
         subprotocols: &[],
         origins: guard.is_open().then_some(&origins),
         message_bytes_max: WEBSOCKET_BYTES_MAX,
@@ -206,15 +209,18 @@ async fn greet(
     Ok((stream, (entrance, certified)))
 }
 
-/// The options in the first line, which stays in the input. As in nats-server, a client may begin without them.
+/// Reads the options of the `CONNECT` in the first line, which stays in the input. As in nats-server, a client that begins without one
+/// gets the defaults. The inner error is the text for `-ERR`.
 async fn read_connect(
     stream: &mut Stream,
     input: &mut Input,
 ) -> io::Result<Result<Connect, &'static str>> {
     loop {
         match codec::parse(input.bytes(), 0) {
-            Ok(Parsed::Part(_)) => poll_fn(|context| input.poll_fill(context, stream)).await?,
-            Ok(Parsed::Whole(Op::Connect(json), _)) => {
+            Ok(ParseOutcome::Part(_)) => {
+                poll_fn(|context| input.poll_fill(context, stream)).await?;
+            }
+            Ok(ParseOutcome::Whole(Op::Connect(json), _)) => {
                 return Ok(serde_json::from_slice(json).map_err(|_| "Parser Error"));
             }
             Ok(_) | Err(_) => return Ok(Ok(Connect::default())),

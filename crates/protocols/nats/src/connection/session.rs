@@ -8,7 +8,7 @@ use std::task::Context;
 
 use broker::refusals::note;
 use subjects::Message;
-use subjects::codec::{self, Fault, Op, Parsed};
+use subjects::codec::{self, Fault, Op, ParseOutcome};
 
 use super::outbox::{Outbox, put_error};
 use crate::driver::clients::Refusal;
@@ -62,7 +62,7 @@ impl Session {
         self.outbox.write(|it| it.tail().extend_from_slice(line));
     }
 
-    /// Drives the pause. Once it is over, this sends the `PONG` that has waited for it.
+    /// Polls the pause, and returns whether it still lasts. Once it is over, this sends the `PONG` that has waited for it.
     pub(crate) fn is_paused(&mut self, context: &mut Context<'_>) -> bool {
         self.pause.take_if(|it| it.as_mut().poll(context).is_ready());
         if self.pause.is_none() && std::mem::take(&mut self.owes_pong) {
@@ -76,7 +76,7 @@ impl Session {
         self.write_line(b"PONG\r\n");
     }
 
-    /// Wakes the subscribers of what the client has published. A pause for that follows the current one.
+    /// Wakes the subscribers of what the client has published. If they cannot keep up, it adds a pause after the current one.
     pub(crate) fn end_round(&mut self) {
         self.pause = match (self.pause.take(), self.client.end_round()) {
             (Some(first), Some(second)) => Some(Box::pin(async {
@@ -95,11 +95,13 @@ impl Session {
                 break Ok(Next::Yield);
             }
             match codec::parse(rest, self.options.payload_max) {
-                Ok(Parsed::Whole(op, len)) if self.pause.is_none() => match self.perform(op) {
-                    Ok(()) => rest = &rest[len..],
-                    Err(end) => break Err(end),
-                },
-                Ok(Parsed::Whole(_, len) | Parsed::Part(len)) => {
+                Ok(ParseOutcome::Whole(op, len)) if self.pause.is_none() => {
+                    match self.perform(op) {
+                        Ok(()) => rest = &rest[len..],
+                        Err(end) => break Err(end),
+                    }
+                }
+                Ok(ParseOutcome::Whole(_, len) | ParseOutcome::Part(len)) => {
                     break Ok(Next::Operation { len_max: len });
                 }
                 // The error is reported in its turn, after the pause.
@@ -119,6 +121,7 @@ impl Session {
         (bytes.len() - rest.len(), next)
     }
 
+    /// Carries out one operation of the client. An error ends the connection.
     fn perform(&mut self, op: Op<'_>) -> Result<(), End> {
         if matches!(op, Op::Connect(_) | Op::Publish(_) | Op::Unsubscribe(..)) {
             self.confirm();
@@ -143,6 +146,7 @@ impl Session {
         Ok(())
     }
 
+    /// Publishes a message, and reports a refusal with `-ERR`. Only a pedantic client is told of an invalid subject.
     fn publish(&mut self, message: Message<'_>) {
         let Message { subject, reply, .. } = message;
         match self.client.publish(message) {
@@ -158,6 +162,7 @@ impl Session {
         }
     }
 
+    /// Adds the subscription `sid`, in the queue group `queue` if there is one, or reports the refusal with `-ERR`.
     fn subscribe(&mut self, sid: &[u8], filter: &str, queue: Option<&str>) {
         match self.client.subscribe(sid, filter, queue) {
             Ok(pause) => {

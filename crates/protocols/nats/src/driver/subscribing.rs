@@ -16,7 +16,8 @@ use crate::limits::MEMBERS_MAX;
 const REMOVED_MAX: usize = 256;
 
 impl SubjectRouter {
-    /// Adds a subscription that its connection may have. As in NATS, a `sid` that is in use changes nothing.
+    /// Adds a subscription whose permission is checked already, and announces a new interest. As in NATS, a `sid` that is in use changes
+    /// nothing.
     pub(crate) fn subscribe(
         self: &Arc<SubjectRouter>,
         subscription: Subscription,
@@ -123,6 +124,7 @@ impl SubjectRouter {
         }
     }
 
+    /// Removes a subscription, unless it is gone already. With the last one of an interest, it withdraws that and stops its timer.
     fn remove(self: &Arc<SubjectRouter>, table: &mut Table, subscription: &Subscription) {
         let Subscription { id, client, sid, filter, queue, .. } = subscription;
         {
@@ -135,7 +137,9 @@ impl SubjectRouter {
 
         subscription.most.store(0, Relaxed);
         table.router.remove(filter, queue.as_deref(), Peer { node: self.here, id: *id });
-        match table.plain.get_mut(filter).filter(|_| queue.is_none()) {
+        // Outside of queue groups, the subscriptions with the same filter share one interest, which counts them.
+        let shared_interest = if queue.is_none() { table.plain.get_mut(filter) } else { None };
+        match shared_interest {
             None => self.withdraw(table, *id),
             Some((_, count @ 2..)) => {
                 *count -= 1;

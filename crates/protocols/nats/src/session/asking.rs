@@ -7,14 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
-use broker::budget::Room;
+use broker::budget::DeliveryReservation;
 use broker::security::{Logout, random_text};
 use bytes::Bytes;
 use env::clock::{Deadline, Timer, timeout};
 use futures_util::future::{BoxFuture, OptionFuture};
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Error, Kind, Result};
-use insight::subscriptions::{RECEIVED_BYTES_MAX, Received, Subscriber};
+use insight::subscriptions::{RECEIVED_BYTES_MAX, ReceivedMessage, Subscriber};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use subjects::headers::{self, Block};
@@ -53,12 +53,12 @@ pub struct Watch {
 struct WatchBuffer {
     buffered: Mutex<Buffered>,
     /// Counts their bytes in the node's memory budget. Locked after `buffered`.
-    room: Mutex<Room>,
+    room: Mutex<DeliveryReservation>,
 }
 
 #[derive(Default)]
 struct Buffered {
-    /// Each with its share of `bytes`.
+    /// The messages, each with its part of `bytes`.
     messages: VecDeque<(Owned, usize)>,
     bytes: usize,
     end: Option<Error>,
@@ -161,9 +161,9 @@ impl Watch {
 }
 
 impl Subscriber for Watch {
-    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<Received>>> {
+    fn next(&mut self, _: u32) -> BoxFuture<'_, Result<Vec<ReceivedMessage>>> {
         let lossy = |it: &[u8]| String::from_utf8_lossy(it).into_owned();
-        let received = move |message: Owned| Received {
+        let received = move |message: Owned| ReceivedMessage {
             name: message.subject.to_string(),
             headers: headers::all(&message.headers)
                 .map(|(name, value)| (lossy(name), lossy(value)))
@@ -219,9 +219,9 @@ impl NatsAgent {
         // Only the replies of actors and of stored events pass through the broker, which reserves these two codes.
         let is_from_broker = matches!(mode, Some(Mode::Keyed(_) | Mode::Bound(_)));
         let reason = headers::get(&headers, headers::ERROR).unwrap_or_default();
-        match headers::get(&headers, headers::ERROR_CODE).filter(|_| is_from_broker) {
-            Some("503") => Err(Kind::Unavailable.because(reason)),
-            Some("504") => Err(Kind::TimedOut.because(reason)),
+        match headers::get(&headers, headers::ERROR_CODE) {
+            Some("503") if is_from_broker => Err(Kind::Unavailable.because(reason)),
+            Some("504") if is_from_broker => Err(Kind::TimedOut.because(reason)),
             _ => Ok(Reply { headers, payload }),
         }
     }

@@ -1,41 +1,41 @@
-//! What nodes ask of each other for RocketMQ. It travels by position, so new variants go to the end.
+//! The requests between nodes for RocketMQ. The encoding identifies variants by position, so new variants go to the end.
 
 use futures_util::future::BoxFuture;
 use gateway::rpc::{Effect, Reply, Rpc};
-use gateway::{Pull, Pulled, Response};
+use gateway::{Pull, PullResult, Response};
 use std::sync::Arc;
 
 use broker::groups::member_list;
 use bytes::Bytes;
-use gateway::{Place, Stored};
+use gateway::{Stored, TopicAndPartition};
 use serde::{Deserialize, Serialize};
 
 /// Passes a half message to a producer that is connected to the node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Check {
+pub(crate) struct CheckRequest {
     pub topic: Arc<str>,
     pub half: Stored,
     pub only_proven: bool,
 }
 
-impl Rpc for Check {
+impl Rpc for CheckRequest {
     const ID: &'static [u8] = &[4];
     type Reply = Response;
 }
 
-/// For consumers that pull. It is sent only after all nodes are upgraded.
+/// A request on behalf of consumers that pull. It is sent only after all nodes are upgraded.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
     MemberList(Arc<str>, member_list::Call),
     Pull(Pull),
-    Bounds(Place),
+    Bounds(TopicAndPartition),
     Notify(Notification),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum NodeReply {
     MemberList(member_list::Answer),
-    Pulled(Pulled),
+    Pulled(PullResult),
     Bounds(Bounds),
     /// Whether a client got the notification.
     Delivered(bool),
@@ -78,7 +78,7 @@ pub enum Notification {
     /// A group has other members now, with this fingerprint.
     Changed(Arc<str>, u64),
     /// An operator has moved a group to these offsets.
-    Moved(Arc<str>, Vec<(Place, i64)>),
+    Moved(Arc<str>, Vec<(TopicAndPartition, i64)>),
     /// Bytes for the connection with this number.
     Reply(u64, Bytes),
 }

@@ -4,10 +4,10 @@ use std::sync::{Arc, OnceLock, Weak};
 
 use broker::groups::member_list::Call;
 use broker::groups::{GroupError, GroupReply, GroupRequest};
-use gateway::{Kind, Place, Remote, Response, Result, unavailable};
+use gateway::{Kind, Remote, Response, Result, TopicAndPartition, unavailable};
 use parking_lot::Mutex;
 
-use super::rpc::{Bounds, Check, Checker, NodeReply, NodeRequest, NotificationSink};
+use super::rpc::{Bounds, CheckRequest, Checker, NodeReply, NodeRequest, NotificationSink};
 use super::trace::Trace;
 
 /// What a node keeps for RocketMQ.
@@ -21,6 +21,7 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
+    /// Carries out a request that a node's RocketMQ front end has sent to this node.
     pub(crate) async fn answer(self: Arc<Driver>, ask: NodeRequest) -> Result<NodeReply> {
         Ok(match ask {
             NodeRequest::MemberList(group, call) => {
@@ -37,9 +38,10 @@ impl Driver {
         })
     }
 
+    /// Passes a half message to a producer on this node, through any front end. Fails if there is none.
     pub(crate) async fn ask_producer(
         self: Arc<Driver>,
-        Check { topic, half, only_proven }: Check,
+        CheckRequest { topic, half, only_proven }: CheckRequest,
     ) -> Result<Response> {
         let checkers: Vec<_> = self.checkers.lock().iter().filter_map(Weak::upgrade).collect();
         for checker in checkers {
@@ -50,6 +52,7 @@ impl Driver {
         Err(unavailable("no producer"))
     }
 
+    /// Passes a call about a classic group's member list to the coordinator, and words its refusals for RocketMQ's clients.
     async fn call_member_list(&self, group: Arc<str>, call: Call) -> Result<NodeReply> {
         let request =
             GroupRequest::MemberList { group_id: group.to_string(), call: Box::new(call) };
@@ -67,7 +70,8 @@ impl Driver {
         })
     }
 
-    async fn bounds(&self, place: Place) -> Result<NodeReply> {
+    /// The log start offset, the last stable offset and the size of a partition that this node leads.
+    async fn bounds(&self, place: TopicAndPartition) -> Result<NodeReply> {
         let partition = self.remote.led(&place)?;
         Kind::Unavailable
             .unless(partition.knows_high_watermark(), "the new leader is not ready")?;

@@ -18,7 +18,7 @@ use crate::proto::{DeadLetterOrigin, Digest, Message, Name, SystemProperties, Ti
 /// Clients disagree on the text of a CRC-32, and log an error for each message without a digest.
 const MD5: i32 = 2;
 
-/// `asked` is the client's name of `topic`. See [`message_group`] for `all_keys`.
+/// Converts a stored record to a message for a consumer. `asked` is the client's name of `topic`. See [`message_group`] for `all_keys`.
 pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: bool) -> Message {
     let entry = stored.entry();
     let lossy = |bytes| String::from_utf8_lossy(bytes).into_owned();
@@ -67,8 +67,12 @@ pub(crate) fn to_message(stored: &Stored, topic: &str, asked: &Name, all_keys: b
         system.keys.extend(record.key.map(lossy));
     }
 
-    system.deliver_at.take_if(|_| is_transactional);
-    system.message_group.take_if(|_| system.lite_topic.is_some());
+    if is_transactional {
+        system.deliver_at = None;
+    }
+    if system.lite_topic.is_some() {
+        system.message_group = None;
+    }
     system.message_type = match system {
         SystemProperties { lite_topic: Some(_), .. } => message_type::LITE,
         _ if is_transactional => message_type::TRANSACTION,

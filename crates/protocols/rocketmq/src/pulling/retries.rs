@@ -1,6 +1,6 @@
 //! Stores a failed message for another attempt, or as a dead letter.
 //!
-//! The right to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
+//! The permission to read as a group covers both topics, unless an ACL denies writing to them. The broker creates them when they are
 //! first needed.
 
 use crate::agent::RocketAgent;
@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, Resource};
-use broker::groups::queue::{Cause, DeadRange, Letters};
+use broker::groups::queue::{Cause, DeadLetterBatch, DeadRange};
 use broker::{CreateTopic, TopicImage};
 use bytes::Bytes;
-use gateway::{Error, Kind, Place, Result, insist, unavailable};
+use gateway::{Error, Kind, Result, TopicAndPartition, insist, unavailable};
 use records::{Offset, Record, Timestamp};
 
 use crate::limits::RETRY_BYTES_MAX;
@@ -31,10 +31,10 @@ pub struct Retry {
     /// The failed deliveries so far.
     pub failures: i32,
     /// Its first partition.
-    pub place: Place,
+    pub place: TopicAndPartition,
     /// Its offset there, or -1 if that is not known.
     pub offset: i64,
-    /// The consumer's name of that topic.
+    /// The name of that first topic, as the consumer spells it.
     pub asked: String,
 }
 
@@ -67,7 +67,7 @@ impl fmt::Display for Retry {
 
 impl RocketAgent {
     /// Appends a delayed message to the retry topic of a group. Returns its offset.
-    pub async fn put_back(
+    pub async fn store_retry(
         &self,
         group: &str,
         retry: &Retry,
@@ -93,7 +93,7 @@ impl RocketAgent {
     }
 
     /// Writes a message to the dead-letter topic of a group. Returns its offset.
-    pub async fn give_up(
+    pub async fn store_dead_letter(
         &self,
         group: &str,
         retry: &Retry,
@@ -104,8 +104,8 @@ impl RocketAgent {
         let gateway = self.gateway();
         let Retry { place: (source, partition), offset, failures, .. } = retry;
         let deliveries = (*failures).try_into().unwrap_or(i16::MAX);
-        let own = gateway.group_settings(group).leases.dead_letter_topic.clone();
-        let own = own.filter(|it| {
+        let configured = gateway.group_settings(group).leases.dead_letter_topic.clone();
+        let configured = configured.filter(|it| {
             !broker::security::Decision::reveals_letters(
                 &gateway.config().security,
                 gateway.guard().policy().acls(),
@@ -115,11 +115,14 @@ impl RocketAgent {
             )
         });
 
-        let name = own.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
+        let name =
+            configured.unwrap_or_else(|| gateway.config().dead_letter_topic_of(group).into());
         self.require_not_denied(Action::Write, &name)?;
         let replicas = &self.driver.remote.replicas;
-        let topic =
-            insist(|| async { replicas.dead_letter_topic(&name, true).await.map_err(unavailable) });
+        let is_required = true;
+        let topic = insist(|| async {
+            replicas.dead_letter_topic(&name, is_required).await.map_err(unavailable)
+        });
         let config = Box::pin(topic).await?.config();
         let bytes_max = config
             .log
@@ -134,15 +137,20 @@ impl RocketAgent {
             deliveries,
         };
         let now = Timestamp(gateway.env().clock.latest_ms());
-        let mut letters =
-            Letters::new((group.into(), source.clone(), *partition), vec![dead], now, bytes_max);
+        let mut letters = DeadLetterBatch::new(
+            (group.into(), source.clone(), *partition),
+            vec![dead],
+            now,
+            bytes_max,
+        );
         letters.add(Some(record));
 
         let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;
         let topic = self.await_topic(&name).await?;
         let partition = partition.rem_euclid(topic.partitions.len().try_into().unwrap_or(1).max(1));
         self.driver.remote.node().protect_copies(source, &name).await?;
-        self.store_for_group((&topic, partition), batch, false, within).await
+        let is_delayed = false;
+        self.store_for_group((&topic, partition), batch, is_delayed, within).await
     }
 
     /// Deletes the retry topic of a group, if it has one.
@@ -154,6 +162,7 @@ impl RocketAgent {
         self.audit("DeleteTopics", &topic.name, outcome.map(drop).map_err(Into::into))
     }
 
+    /// Creates a group's retry topic, with one partition and delayed delivery. It succeeds if the topic exists already.
     async fn create_retry_topic(&self, name: &str) -> Result<()> {
         let bytes_max = RETRY_BYTES_MAX.to_string();
         let configs = [
@@ -169,7 +178,9 @@ impl RocketAgent {
             ..CreateTopic::default()
         };
 
-        let mut outcomes = self.driver.remote.replicas.create_topics(vec![topic], false).await;
+        let validate_only = false;
+        let mut outcomes =
+            self.driver.remote.replicas.create_topics(vec![topic], validate_only).await;
         match outcomes.pop().transpose().map_err(Error::from) {
             // Another call was faster.
             Err(error) if error.is(Kind::Conflict) => Ok(()),
@@ -177,6 +188,7 @@ impl RocketAgent {
         }
     }
 
+    /// Looks up a topic that was just created, and retries while this node does not know it yet.
     async fn await_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
         insist(|| {
             std::future::ready(self.gateway().topic(name).map_err(|it| unavailable(it.message)))
@@ -184,6 +196,7 @@ impl RocketAgent {
         .await
     }
 
+    /// Appends a batch to a partition of a group's retry or dead-letter topic, within the caller's produce quota. Returns its offset.
     async fn store_for_group(
         &self,
         to: (&TopicImage, i32),

@@ -37,7 +37,8 @@ impl Default for Properties {
 }
 
 impl Properties {
-    /// Leaves out what would corrupt the message, or the rest of its pull.
+    /// Appends a property. One with a separator byte, or beyond the size limit, is left out, because it would corrupt the message or the
+    /// rest of its pull.
     pub(crate) fn add(&mut self, name: &str, value: &str) {
         let is_clean = |text: &str| !text.bytes().any(|it| matches!(it, 1 | 2));
         if is_clean(name)
@@ -53,21 +54,25 @@ impl Properties {
 }
 
 /// A message as its producer has written it.
-pub(crate) struct Draft<'a> {
+pub(crate) struct ProducerMessage<'a> {
     pub flag: i32,
     pub body: &'a [u8],
     pub properties: Cow<'a, str>,
 }
 
 /// Takes the next message of a batch. `None` if it is malformed.
-pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<Draft<'a>> {
+pub(crate) fn next_draft<'a>(batch: &mut &'a [u8]) -> Option<ProducerMessage<'a>> {
     // The size, a magic number and a checksum. Clients leave the last two at 0.
     batch.split_off(..12)?;
     let flag = batch.try_get_i32().ok()?;
     let len = batch.try_get_u32().ok()?.try_into().ok()?;
     let body = batch.split_off(..len)?;
     let len = batch.try_get_u16().ok()?.into();
-    Some(Draft { flag, body, properties: String::from_utf8_lossy(batch.split_off(..len)?) })
+    Some(ProducerMessage {
+        flag,
+        body,
+        properties: String::from_utf8_lossy(batch.split_off(..len)?),
+    })
 }
 
 /// The plain body. `None` if it is damaged, or longer than `bytes_max`.
@@ -87,7 +92,7 @@ pub(crate) fn unpack(body: &[u8], system_flag: i32, bytes_max: usize) -> Option<
     Some(plain).filter(|it| it.len() <= bytes_max)
 }
 
-/// The place of a message, which clients know as `commitLogOffset`. The topic does not fit in.
+/// The partition and the offset of a message, which clients know as one number, `commitLogOffset`. The topic does not fit in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Position {
     pub is_retry: bool,
@@ -111,7 +116,7 @@ impl Position {
             | self.offset & ((1 << OFFSET_BITS) - 1)
     }
 
-    /// The id that names a message by its place. Tools connect to the address in it.
+    /// The message id that encodes this position and a broker's address. Tools connect to that address.
     pub(crate) fn id(self, host: SocketAddrV4) -> String {
         let address = u128::from(host.ip().to_bits()) << 32 | u128::from(host.port());
         let bits = address << 64 | u128::from(self.number().cast_unsigned());
@@ -136,12 +141,14 @@ pub(crate) struct Delivery<'a> {
 }
 
 impl Delivery<'_> {
+    /// Appends the message in the binary layout in which classic clients receive it.
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         /// All but the body, the topic and the properties.
         const FIXED_LEN: usize = 91;
         let properties = self.properties.0.as_bytes();
         let crc = crc_fast::crc32_iso_hdlc(self.body);
         let len = FIXED_LEN + self.body.len() + self.topic.len() + properties.len();
+
         out.reserve(len);
         out.put_u32(len32(len));
         out.put_u32(MAGIC);
@@ -161,6 +168,7 @@ impl Delivery<'_> {
         out.put_i32(self.failures);
         // The position of the half message.
         out.put_i64(0);
+
         for (len_len, bytes) in [(4, self.body), (1, self.topic.as_bytes()), (2, properties)] {
             out.put_uint(len32(bytes.len()).into(), len_len);
             out.put_slice(bytes);

@@ -27,13 +27,13 @@ const LISTENERS: ListenerSetting = ListenerSetting {
 mod built {
     use std::time::Duration;
 
-    use broker::Waiting;
+    use broker::WaitingNode;
     use broker::config::{BrokerConfig, HttpConfig, Listener, Protocol};
     use gateway::Gateway;
     use http::Server;
     use listeners::{Tls, bind};
 
-    use crate::serve::adapter::{Adapter, Endless, Node, StopPhase, run_all};
+    use crate::serve::adapter::{Adapter, EndlessFuture, Node, StopPhase, run_all};
     use crate::serve::failure::{StartError, cannot_listen};
     use crate::serve::sockets::{Binder, BoundSocket, Sockets, start_server};
 
@@ -47,6 +47,8 @@ mod built {
     }
 
     impl Adapter for Http {
+        /// Binds the HTTP listeners, and records the console's URL for each. If no setting names a listener, a taken port gives way to a
+        /// free one.
         #[env::boxed]
         async fn bind(&mut self, binder: &mut Binder<'_>) -> Result<(), StartError> {
             let config = binder.config;
@@ -87,12 +89,12 @@ mod built {
         }
 
         /// Reports on every listener whom the node waits for.
-        fn serve_waiting<'a>(&'a mut self, waiting: &'a Waiting) -> Option<Endless<'a>> {
+        fn serve_waiting<'a>(&'a mut self, waiting: &'a WaitingNode) -> Option<EndlessFuture<'a>> {
             Some(Box::pin(async move {
                 // An ordinary restart is over by then, and the requests that came meanwhile are served.
                 env::clock::sleep(SILENT_FOR).await;
 
-                let mut serving: Vec<Endless<'_>> = Vec::new();
+                let mut serving: Vec<EndlessFuture<'_>> = Vec::new();
                 for BoundSocket { socket, tls, .. } in &mut self.sockets {
                     serving.push(Box::pin(http::serve_waiting(waiting, socket, *tls)));
                 }
@@ -121,6 +123,7 @@ mod built {
         }
     }
 
+    /// Fails if the path prefix has unsafe characters, or if an allowed origin has no scheme, or has a path or a wildcard.
     fn check_settings(settings: &HttpConfig) -> Result<(), StartError> {
         let prefix = &settings.path_prefix;
         if !prefix.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"/-_.".contains(&byte)) {

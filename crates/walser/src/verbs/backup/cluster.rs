@@ -1,10 +1,10 @@
 //! `walser backup restore --data-dir`: writes the data directory of a new cluster.
 //!
-//! The unfinished directory has a note of its backup, so the same command goes on in it.
+//! The unfinished directory has a note that names its backup, so that the same command can resume an interrupted restore.
 
 use std::path::Path;
 
-use backup::{Backup, BackupError, OnLoss, Progress, Saved};
+use backup::{Backup, BackupError, OnLoss, Progress, SavedPartition};
 use broker::bucket::Bucket;
 use broker::config::{BrokerConfig, TopicConfig};
 use env::{Disk, Env};
@@ -15,31 +15,34 @@ use metadata::{
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::place::{choose, headline, password, require_answers, require_none, selection, time};
+use super::place::{
+    choose, fail_on_problems, headline, password, require_bucket_answers, selection, time,
+};
 use super::showing::with_progress;
 use crate::cli::OutputFormat;
 use crate::cli::backup::RestoreArgs;
 use crate::failure::Failure;
 use crate::output::{self, Rows, size};
-use crate::verbs::new_folder::{NewFolder, Work};
+use crate::verbs::new_folder::{BuildKind, NewDataDir};
 
 const NOTE_FILE: &str = "restore.json";
 const NOTE_BYTES_MAX: u64 = 64 << 20;
 const REST_ADVICE: &str = "--incomplete restores all the rest";
 
-/// What a data directory was restored from. It stays there, so that an incomplete restore can be told later.
+/// Records which backup a data directory was restored from. The file stays there, so that an incomplete restore can be recognized later.
 #[derive(Serialize, Deserialize)]
-struct Note {
+struct RestoreNote {
     backup: String,
     cluster_id: String,
     excluded: Vec<String>,
     /// Whether a run was allowed to skip lost objects.
     incomplete: bool,
+    /// A description of each part that could not be restored.
     lacks: Vec<String>,
 }
 
-impl Note {
-    fn read(disk: &dyn Disk, dir: &Path) -> Option<Note> {
+impl RestoreNote {
+    fn read(disk: &dyn Disk, dir: &Path) -> Option<RestoreNote> {
         serde_json::from_slice(&disk.read(&dir.join(NOTE_FILE), NOTE_BYTES_MAX).ok()?).ok()
     }
 
@@ -48,6 +51,7 @@ impl Note {
     }
 }
 
+/// Restores a backup into the data directory of a new cluster of one. Resumes an interrupted restore of the same backup.
 #[env::boxed(?Send)]
 pub(super) async fn restore(
     args: &RestoreArgs,
@@ -56,8 +60,8 @@ pub(super) async fn restore(
 ) -> Result<(), Failure> {
     let env = Env::system();
     let disk = &*env.disk;
-    let into = NewFolder { data: &args.data_dir, node: args.node_id, work: Work::RESTORE };
-    let earlier = Note::read(disk, &into.unfinished()?);
+    let new_dir = NewDataDir { data: &args.data_dir, node: args.node_id, work: BuildKind::RESTORE };
+    let earlier = RestoreNote::read(disk, &new_dir.unfinished()?);
 
     let id = args.id.as_deref().or(earlier.as_ref().map(|it| &*it.backup));
     let mut backup = choose(bucket, id).await?;
@@ -76,24 +80,24 @@ pub(super) async fn restore(
         .for_each(|it| *it = it.emptied());
     print_ends(args.remote.output, &backup)?;
 
-    let fits = |it: &Note| {
+    let fits = |it: &RestoreNote| {
         it.backup == backup.id
             && it.excluded == chosen.excluded
             && (args.incomplete || !it.incomplete)
     };
     let earlier = earlier.filter(fits);
     match earlier {
-        Some(_) => into.check_target(disk)?,
-        None => check_new(&into, disk, &backup)?,
+        Some(_) => new_dir.check_target(disk)?,
+        None => check_new(&new_dir, disk, &backup)?,
     }
     let image = backup.image(password().as_deref())?;
-    // The names become paths.
+    // Topic names become paths, so a damaged backup must not bring invalid ones.
     image
         .topics()
         .try_for_each(|it| metadata::check_topic_name(&it.name))
         .map_err(|it| Failure::failed(it.to_string()))?;
     if !args.incomplete {
-        require_none(
+        fail_on_problems(
             &backup.lacks(),
             &format!("the backup is incomplete; {REST_ADVICE}, and --id chooses another backup"),
         )?;
@@ -113,7 +117,7 @@ pub(super) async fn restore(
         || log::names::id_text(metadata::TopicId::random(&*env.random).0),
         |it| it.cluster_id,
     );
-    let mut note = Note {
+    let mut note = RestoreNote {
         backup: backup.id.clone(),
         cluster_id,
         excluded: chosen.excluded,
@@ -122,7 +126,7 @@ pub(super) async fn restore(
     };
 
     crate::descriptors::raise(0);
-    let dir = into.open(&env, &note.cluster_id)?;
+    let dir = new_dir.open(&env, &note.cluster_id)?;
     note.write(disk, dir.path())?;
     let on_loss = if args.incomplete { OnLoss::Skip } else { OnLoss::Fail };
     let writer = Writer {
@@ -141,19 +145,20 @@ pub(super) async fn restore(
     if disk.exists(&half_founded) {
         disk.remove_dir_all(&half_founded)?;
     }
-    into.finish(&env, dir, &note.cluster_id, founding(NodeId(args.node_id), &image)?).await?;
+    new_dir.finish(&env, dir, &note.cluster_id, founding(NodeId(args.node_id), &image)?).await?;
     if args.remote.output == OutputFormat::Table {
         print_next_steps(args, &backup, &image)?;
     }
-    require_none(
+    fail_on_problems(
         &note.lacks,
         &format!("the restore is incomplete; {NOTE_FILE} in the data directory has this list"),
     )
 }
 
-fn check_new(into: &NewFolder<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(), Failure> {
-    into.check_free(disk)?;
-    match into.room(disk)? {
+/// Checks that a new restore overwrites nothing, and that the disk has room for the backup.
+fn check_new(new_dir: &NewDataDir<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(), Failure> {
+    new_dir.check_free(disk)?;
+    match new_dir.room(disk)? {
         room if room < backup.bytes() => Err(Failure::failed(format!(
             "the backup has {}, and only {} are free; leave out large topics with --exclude, and restore them later with --topics",
             size(backup.bytes()),
@@ -163,6 +168,7 @@ fn check_new(into: &NewFolder<'_>, disk: &dyn Disk, backup: &Backup) -> Result<(
     }
 }
 
+/// Prints the first and the end offset of each partition in the backup.
 fn print_ends(format: OutputFormat, backup: &Backup) -> Result<(), Failure> {
     if backup.selection != backup::Selection::default() {
         eprintln!(
@@ -197,11 +203,11 @@ fn print_next_steps(args: &RestoreArgs, backup: &Backup, image: &Image) -> std::
     ))
 }
 
-/// The operations that give the new cluster its metadata.
+/// The operations that give the new cluster the backup's metadata. They also suspend retention, so that it deletes no restored records.
 fn founding(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
     let hold = ConfigChange::Incremental(vec![
         ("log.retention.hold".to_owned(), ConfigEdit::Set("true".to_owned())),
-        // The new cluster has a folder of its own in the bucket.
+        // The new cluster has its own prefix in the bucket, so it may write there.
         ("remote.storage.read.only".to_owned(), ConfigEdit::Delete),
     ]);
     let alterations =
@@ -222,7 +228,8 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// Writes all partitions that it can, and fails afterwards if some have not worked. Returns what it has skipped.
+    /// Restores the logs of all partitions. Continues after a failed partition, and fails at the end. Returns a description of each lost
+    /// object that it has skipped.
     async fn write_all(&self, backup: &Backup) -> Result<Vec<String>, Failure> {
         let mut skipped = Vec::new();
         let mut failures = Vec::new();
@@ -231,7 +238,7 @@ impl Writer<'_> {
             match self.write(saved).await {
                 Ok(losses) => skipped.extend(losses),
                 Err(error) => {
-                    require_answers(self.bucket, &error).await?;
+                    require_bucket_answers(self.bucket, &error).await?;
                     if !error.is_loss() {
                         advice = "the same command goes on";
                     }
@@ -239,10 +246,12 @@ impl Writer<'_> {
                 }
             }
         }
-        require_none(&failures, &format!("the restore is not finished; {advice}")).map(|()| skipped)
+        fail_on_problems(&failures, &format!("the restore is not finished; {advice}"))
+            .map(|()| skipped)
     }
 
-    async fn write(&self, saved: &Saved) -> Result<Vec<String>, BackupError> {
+    /// Restores the log of one partition. Returns a description of each lost object that it has skipped.
+    async fn write(&self, saved: &SavedPartition) -> Result<Vec<String>, BackupError> {
         let topic = self.image.topic(&saved.topic).filter(|it| it.id.0 == saved.topic_id);
         let topic = topic.ok_or_else(|| {
             BackupError::Malformed("the backup has a partition that its metadata lacks".to_owned())
@@ -252,7 +261,7 @@ impl Writer<'_> {
             .config(&ConfigResource::Topic(saved.topic.clone()))
             .cloned()
             .unwrap_or_default();
-        // One sync at the end is enough. A journal would write all twice.
+        // One sync at the end is enough. The journal would write everything twice.
         let config = LogConfig {
             durability: Durability::Relaxed,
             uses_journal: false,

@@ -4,13 +4,15 @@ use backup::{Backup, BackupError, OnLoss, Plan, Progress, TopicOptions};
 use broker::bucket::Bucket;
 use serde_json::json;
 
-use super::place::{choose, password, require_none, selection, time};
+use super::place::{choose, fail_on_problems, password, selection, time};
 use super::showing::with_progress;
 use crate::cli::OutputFormat;
 use crate::cli::backup::RestoreArgs;
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
+/// Restores the selected topics of a backup into a running cluster, after it has printed the plan. Fails if something could not be
+/// restored, which `plan.lacks` lists.
 #[env::boxed(?Send)]
 pub(super) async fn restore(
     args: &RestoreArgs,
@@ -26,12 +28,12 @@ pub(super) async fn restore(
     let image = backup.image(password().as_deref())?;
     let mut plan = Plan::make(&cluster, bucket, &backup, &image, &options, progress).await?;
     if plan.topics.is_empty() {
-        return require_none(&plan.lacks, "nothing was restored");
+        return fail_on_problems(&plan.lacks, "nothing was restored");
     }
 
     print_plan(args.remote.output, &backup, &plan)?;
     if args.dry_run {
-        return require_none(&plan.lacks, "the restore would be incomplete");
+        return fail_on_problems(&plan.lacks, "the restore would be incomplete");
     }
 
     let total = plan.topics.iter().flat_map(|it| &it.partitions).map(|it| it.saved.bytes).sum();
@@ -53,9 +55,10 @@ pub(super) async fn restore(
             ))?;
         }
     }
-    require_none(&plan.lacks, "the restore is incomplete")
+    fail_on_problems(&plan.lacks, "the restore is incomplete")
 }
 
+/// Validates the flags of a topic restore, and converts them to its options.
 fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
     args.new_name
         .as_deref()
@@ -79,7 +82,8 @@ fn options(args: &RestoreArgs) -> Result<TopicOptions, Failure> {
     })
 }
 
-/// Prefers the running cluster's own backups, because those of a trial may be newer.
+/// Finds the backup to restore topics from. Prefers backups of the running cluster, `cluster_id`, because those of a trial cluster may
+/// be newer. Fails if no backup has the topics.
 async fn find(
     bucket: &Bucket,
     options: &TopicOptions,
@@ -103,7 +107,8 @@ async fn find(
     )))
 }
 
-/// The newest backup that has the topics. With a time, the first one after it, from which retention has taken least.
+/// The newest backup that has the selected topics, and is of the cluster `cluster_id` if that is given. With `--until`, it is the first
+/// backup after that time, from which retention has deleted least.
 async fn find_of(
     bucket: &Bucket,
     options: &TopicOptions,
@@ -124,7 +129,9 @@ async fn find_of(
         }
 
         let is_after_time = options.until_ms.is_some_and(|it| backup.time_ms() >= it);
-        if let Some(later) = found.as_ref().filter(|_| !is_after_time) {
+        if let Some(later) = &found
+            && !is_after_time
+        {
             warn_of_namesakes(later, &backup, options);
             break;
         }
@@ -133,7 +140,8 @@ async fn find_of(
     Ok(found)
 }
 
-/// A producer often creates a deleted topic again, and the newest backup then has only that one.
+/// Warns of each selected topic that the `earlier` backup has and the `chosen` one lacks, by topic id. A producer often creates a
+/// deleted topic again, and the newest backup then has only the new topic.
 fn warn_of_namesakes(chosen: &Backup, earlier: &Backup, options: &TopicOptions) {
     let firsts =
         earlier.partitions.iter().filter(|it| it.partition == 0 && !broker::is_internal(&it.topic));
@@ -150,6 +158,8 @@ fn warn_of_namesakes(chosen: &Backup, earlier: &Backup, options: &TopicOptions) 
     }
 }
 
+/// Prints a restore's warnings, the offset range of each partition, and its consumer groups. The JSON also has the `lifted` settings: those
+/// that the restore changes because they would soon delete restored records.
 fn print_plan(format: OutputFormat, backup: &Backup, plan: &Plan<'_>) -> Result<(), Failure> {
     plan.warnings.iter().for_each(|it| eprintln!("warning: {}", output::harmless(it)));
 

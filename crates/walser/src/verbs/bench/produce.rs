@@ -12,7 +12,7 @@ use client::{Acks, Delivery, NewRecord, NewTopic, Producer, ProducerOptions};
 use env::{Clock, JoinSet};
 use tokio::sync::mpsc;
 
-use super::tally::Tally;
+use super::tally::Measurements;
 use crate::cli::BenchProduceArgs;
 use crate::failure::Failure;
 use crate::output;
@@ -23,9 +23,11 @@ const POOL_BYTES: usize = 4 << 20;
 /// Unacknowledged records of one partition.
 const PENDING_MAX: usize = 1 << 16;
 
-/// A record on its way, and when its latency began.
-type Pending = (Delivery, Duration);
+/// An unacknowledged record, and the time from which its latency counts.
+type PendingRecord = (Delivery, Duration);
 
+/// Sends records with random content to a topic, which it creates if needed, and prints the throughput and the latency. The first stop
+/// signal ends the sending, and the second ends the wait for acknowledgements.
 pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let wanted = NewTopic {
@@ -62,17 +64,19 @@ pub(super) async fn run(args: &BenchProduceArgs) -> Result<(), Failure> {
         () = signals.asked() => return Err(Failure::failed("stopped with unacknowledged records")),
     };
     let time = clock.monotonic().saturating_sub(began);
-    let mut all = Tally::new()?;
+    let mut all = Measurements::new()?;
     tallies.into_iter().try_for_each(|tally| all.add(&tally?))?;
     all.print("record", time, args.remote.output)
 }
 
+/// Sends the run's records, at `--rate` if that is given. Their values are slices of `pool`. Adds a task to `waiters` for each
+/// partition, which measures the acknowledgements.
 async fn send(
     args: &BenchProduceArgs,
     producer: &Producer,
     pool: Bytes,
     clock: &Arc<dyn Clock>,
-    waiters: &mut JoinSet<Result<Tally, Failure>>,
+    waiters: &mut JoinSet<Result<Measurements, Failure>>,
 ) -> Result<(), Failure> {
     let total = args.duration.is_none().then_some(args.records);
     let bar = output::progress(total);
@@ -113,12 +117,13 @@ async fn send(
     Ok(())
 }
 
+/// Waits for the acknowledgement of each record in `queue`, and measures its latency. Each record has `size` bytes.
 async fn wait(
-    mut queue: mpsc::Receiver<Pending>,
+    mut queue: mpsc::Receiver<PendingRecord>,
     clock: Arc<dyn Clock>,
     size: usize,
-) -> Result<Tally, Failure> {
-    let mut tally = Tally::new()?;
+) -> Result<Measurements, Failure> {
+    let mut tally = Measurements::new()?;
     let mut pending = Vec::new();
     while queue.recv_many(&mut pending, PENDING_MAX).await > 0 {
         for (delivery, due) in pending.drain(..) {

@@ -14,6 +14,7 @@ use crate::verbs::recover::Node;
 /// How long all nodes may take to learn of a removal.
 const KNOWN_WITHIN: std::time::Duration = std::time::Duration::from_secs(10);
 
+/// Removes a node from the cluster. A live node first hands its replicas to the others, unless `--force` is given.
 pub(super) async fn run(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let nodes = if args.and_higher { nodes_from(args).await? } else { vec![args.node] };
     if nodes.is_empty() {
@@ -41,6 +42,8 @@ async fn nodes_from(args: &RemoveNodeArgs) -> Result<Vec<i32>, Failure> {
     Ok(nodes)
 }
 
+/// Removes a node from the cluster. The replicas of a live node move away first. With `--force`, for a dead node, or in a cluster that is
+/// not known to be upgraded, the node is unregistered at once.
 async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let node = args.node;
@@ -80,8 +83,13 @@ async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
         if is_there(&balance::follow(&args.remote, &others, is_over).await?) {
             return Err(Failure::failed(format!("somebody has ended the removal of node {node}")));
         }
+    } else if args.and_higher && !args.force {
+        return Err(Failure::failed(format!(
+            "node {node} is down, or the cluster cannot move its replicas now; try again when all nodes are up, or remove that node \
+             without --and-higher"
+        )));
     } else {
-        at_once(&admin, args).await?;
+        unregister_now(&admin, args).await?;
     }
 
     if nodes.len() <= 3 {
@@ -99,17 +107,20 @@ fn print(args: &RemoveNodeArgs, state: &str, text: &str) -> Result<(), Failure> 
     }?)
 }
 
-async fn at_once(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
+/// Unregisters a node without moving its replicas. Without `--force`, fails if a partition has no other in-sync replica.
+async fn unregister_now(admin: &Admin, args: &RemoveNodeArgs) -> Result<(), Failure> {
     let topics = admin.list_topics().await?;
     let node = args.node;
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(move |it| (topic, it)));
 
-    // Without an in-sync replica, this one may be the last that is eligible, or the longest.
+    // A partition without any in-sync replica counts too: this node's replica may be the last eligible one, or the longest.
     let only_there: Vec<_> = partitions
         .filter(|(_, it)| it.replicas.contains(&node) && it.isr.iter().all(|other| *other == node))
         .collect();
-    if let Some((topic, first)) = only_there.first().filter(|_| !args.force) {
+    if let Some((topic, first)) = only_there.first()
+        && !args.force
+    {
         return Err(Failure::failed(format!(
             "nothing was changed: no other node than {node} is in sync for {} partitions, such as {}-{}. Let other replicas catch up, \
              or move these partitions. With --force they lose their leader, and need 'walser topic recover'",

@@ -4,9 +4,9 @@ use client::{Admin, Cluster, ConfigChange, ConfigEntry, ConfigResource, ConfigRe
 use insight::Backlog;
 
 use crate::cli::remote::Remote;
-use crate::verbs::waiting::Readers;
+use crate::verbs::waiting::Backlogs;
 
-/// Settings that keep less when they get lower. A negative value sets no limit.
+/// Settings with which a lower value retains fewer messages. A negative value sets no limit.
 const LIMITS: [&str; 8] = [
     "retention.ms",
     "retention.bytes",
@@ -18,7 +18,7 @@ const LIMITS: [&str; 8] = [
     "share.delivery.count.limit",
 ];
 
-/// Prints the readers whose messages the changes put at risk.
+/// For each of `changes` that can drop messages, prints the consumers of `resource` that still have such messages waiting.
 #[env::boxed(?Send)]
 pub(crate) async fn warn(
     remote: &Remote,
@@ -31,8 +31,11 @@ pub(crate) async fn warn(
         Some(broker) if resource.name.is_empty() => &ConfigResource::broker(broker.id),
         _ => resource,
     };
-    let entries =
-        Admin::new(cluster).describe_configs(described, None, false).await.unwrap_or_default();
+    let with_documentation = false;
+    let entries = Admin::new(cluster)
+        .describe_configs(described, None, with_documentation)
+        .await
+        .unwrap_or_default();
 
     for (key, change) in changes {
         let Some(entry) = entries.iter().find(|entry| entry.name == *key) else { continue };
@@ -59,7 +62,7 @@ pub(crate) async fn warn(
             _ => it.topic.is_some() && it.kind != "queue",
         };
         let old = entry.value.as_deref().unwrap_or_default();
-        Readers::all(remote)
+        Backlogs::all(remote)
             .await
             .filter(is_affected)
             .with_messages()
@@ -67,7 +70,8 @@ pub(crate) async fn warn(
     }
 }
 
-/// `new` is `None` for a return to a default, which may be any value.
+/// Whether changing the setting `entry` to `new` can retain fewer messages than now. `new` is `None` for a return to the default, which
+/// may be any value.
 fn keeps_less(entry: &ConfigEntry, new: Option<&str>) -> bool {
     let old = entry.value.as_deref().unwrap_or_default();
     let limit = |text: &str| text.parse::<u64>().unwrap_or(u64::MAX);

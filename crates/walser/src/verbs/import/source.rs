@@ -86,7 +86,8 @@ impl Plan {
         self.partitions().map(|partition| partition.bytes).sum()
     }
 
-    /// Reads every batch. Fails at the first one that is damaged or in an unsupported format.
+    /// Reads every batch, and fails at the first one that is damaged or in an unsupported format. Calls `done` with the size of each
+    /// checked partition. Notes open transactions in `left_out`.
     pub fn check(&mut self, disk: &dyn Disk, done: &dyn Fn(u64)) -> Result<(), Failure> {
         for topic in &mut self.topics {
             let mut open = 0;
@@ -107,7 +108,8 @@ impl Plan {
 }
 
 impl Partition {
-    /// Returns whether a transaction is open.
+    /// Checks every batch of the partition, and fills in `log_end`, `records` and `gaps`. Returns whether a transaction is still open at
+    /// the end.
     fn check(&mut self, disk: &dyn Disk) -> Result<bool, Failure> {
         let mut open = BTreeSet::new();
         let epochs = disk.read(&self.dir.join(names::EPOCHS), SMALL_FILE_MAX);
@@ -177,7 +179,8 @@ impl Partition {
     }
 }
 
-/// Plans the import.
+/// Reads Kafka's metadata, and finds each of its partitions in the log directories `from`. Fails if a partition is missing, or if the
+/// directories are of different clusters.
 pub(super) fn plan(
     disk: &dyn Disk,
     from: &[PathBuf],
@@ -256,11 +259,11 @@ pub(super) fn plan(
     }
 
     plan.topics.sort_by(|left, right| left.name.cmp(&right.name));
-    leave_out(&kraft, &mut plan);
+    plan_other_metadata(&kraft, &mut plan);
     Ok(plan)
 }
 
-/// The cluster id of a log directory, if it may be imported.
+/// Checks that `dir` is a log directory of a Kafka broker that has shut down cleanly. Returns its cluster id.
 fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
     let shown = dir.display();
     let Ok(meta) = disk.read(&dir.join(META), SMALL_FILE_MAX) else {
@@ -290,6 +293,7 @@ fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
     Ok(cluster.trim().to_owned())
 }
 
+/// Lists the files to copy from the directory of one partition. Fails unless the directory belongs to the topic with the id `topic`.
 fn partition(
     disk: &dyn Disk,
     dir: PathBuf,
@@ -297,9 +301,9 @@ fn partition(
     leader_epoch: i32,
     log_start: Offset,
 ) -> Result<Partition, Failure> {
-    let whose = disk.read(&dir.join(names::PARTITION_METADATA), SMALL_FILE_MAX)?;
-    let whose = String::from_utf8_lossy(&whose).into_owned();
-    let id = whose.lines().find_map(|line| line.strip_prefix("topic_id:"));
+    let metadata_file = disk.read(&dir.join(names::PARTITION_METADATA), SMALL_FILE_MAX)?;
+    let metadata_file = String::from_utf8_lossy(&metadata_file).into_owned();
+    let id = metadata_file.lines().find_map(|line| line.strip_prefix("topic_id:"));
     if id.and_then(|id| names::parse_id(id.trim())) != Some(topic) {
         return Err(Failure::failed(format!(
             "{} belongs to another topic than the one that the metadata has under this name",
@@ -312,14 +316,14 @@ fn partition(
     for entry in disk.read_dir(&dir)? {
         // The other files can be rebuilt from these, or belong to operations that Kafka had not
         // finished.
-        let wanted = match names::parse_segment_file(&entry.name) {
+        let is_needed = match names::parse_segment_file(&entry.name) {
             Some((_, kind)) => {
                 [names::LOG, names::INDEX, names::TIME_INDEX, names::TXN_INDEX, names::SNAPSHOT]
                     .contains(&kind)
             }
             None => [names::EPOCHS, names::PARTITION_METADATA].contains(&entry.name.as_str()),
         };
-        if wanted {
+        if is_needed {
             bytes += disk.open(&dir.join(&entry.name), OpenMode::Read)?.len()?;
             files.push(entry.name);
         }
@@ -349,7 +353,8 @@ fn read_log_starts(disk: &dyn Disk, dir: &Path) -> BTreeMap<(String, i32), Offse
     String::from_utf8_lossy(&bytes).lines().skip(2).filter_map(entry).collect()
 }
 
-/// The settings of a topic that are supported here.
+/// Returns those settings of a topic that Walser supports on one node, as text and typed. Adds a description of each other one to
+/// `left_out`.
 fn topic_configs(
     topic: &str,
     configs: Option<&BTreeMap<String, String>>,
@@ -358,20 +363,20 @@ fn topic_configs(
     let broker = BrokerConfig::default();
     let mut kept = BTreeMap::new();
     for (key, value) in configs.into_iter().flatten() {
-        let alone = key == "min.insync.replicas" && value != "1";
-        let checked = validate_topic_override(key, value).ok().filter(|_| !alone);
-        let together = checked.is_some_and(|checked| {
+        let needs_replicas = key == "min.insync.replicas" && value != "1";
+        let checked = validate_topic_override(key, value).ok().filter(|_| !needs_replicas);
+        let is_kept = checked.is_some_and(|checked| {
             let before = kept.insert(key.clone(), checked);
-            let goes = TopicConfig::resolve(&broker, &kept).is_ok();
-            if !goes {
+            let is_consistent = TopicConfig::resolve(&broker, &kept).is_ok();
+            if !is_consistent {
                 match before {
                     Some(before) => kept.insert(key.clone(), before),
                     None => kept.remove(key),
                 };
             }
-            goes
+            is_consistent
         });
-        if !together {
+        if !is_kept {
             left_out.push(format!("topic {topic}: {key}={value}"));
         }
     }
@@ -381,12 +386,14 @@ fn topic_configs(
     (kept, resolved)
 }
 
-fn leave_out(kraft: &Kraft, plan: &mut Plan) {
+/// Copies the supported settings for all brokers into `plan`. Lists the other broker settings, and the kinds of metadata that are not
+/// imported, in `plan.left_out`.
+fn plan_other_metadata(kraft: &Kraft, plan: &mut Plan) {
     for (node, configs) in &kraft.broker_configs {
         for (key, value) in configs {
-            let alone = key == "min.insync.replicas" && value != "1";
+            let needs_replicas = key == "min.insync.replicas" && value != "1";
             match validate_broker_override(key, value) {
-                Ok(value) if node.is_empty() && !alone => {
+                Ok(value) if node.is_empty() && !needs_replicas => {
                     plan.broker_configs.insert(key.clone(), value);
                 }
                 _ => {

@@ -27,6 +27,8 @@ const AFTER: Duration = Duration::from_secs(4);
 /// How long the replicas may take to be in sync, and the records to come back.
 const WITHIN: Duration = Duration::from_secs(60);
 
+/// Starts a local cluster, and demonstrates that it survives the loss of a leader. The nodes then keep serving until a stop signal arrives,
+/// unless `--exit` is given.
 pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     let env = Env::system();
     let mut signals = StopSignals::listen()?;
@@ -62,12 +64,14 @@ pub(super) async fn run(args: &QuickstartArgs) -> Result<(), Failure> {
     nodes.stop_all().await
 }
 
+/// Writes records while it kills their leader, checks that every acknowledged record can be read, and starts the node again.
 async fn demonstrate(env: &Env, nodes: &mut Nodes) -> Result<(), Failure> {
     let options = ClientOptions::named("walser-quickstart");
     let cluster = Cluster::connect(env, &nodes.addresses(), options).await?;
     let admin = Admin::new(&cluster);
     let topic = NewTopic { name: TOPIC.to_owned(), partitions: Some(1), ..NewTopic::default() };
-    match admin.create_topic(&topic, false).await {
+    let validate_only = false;
+    match admin.create_topic(&topic, validate_only).await {
         Err(error) if error.code() != Some(ErrorCode::TopicAlreadyExists) => {
             return Err(error.into());
         }
@@ -148,7 +152,7 @@ async fn in_sync(env: &Env, admin: &Admin, nodes: usize) -> Result<(i32, usize),
     }
 }
 
-/// Reads the topic from its start. Returns how many of the records are missing.
+/// Reads the topic from its start. Returns how many of the `sent` records that begin with `mark` are missing.
 async fn missing(env: &Env, cluster: &Cluster, mark: &str, sent: u64) -> Result<u64, Failure> {
     let mut consumer = Consumer::new(cluster, ConsumerOptions::default());
     consumer.assign_topic(TOPIC, OffsetSpec::Earliest).await?;

@@ -17,8 +17,10 @@ use crate::verbs::has_consent;
 /// How long the survivors may take to start and to elect their leaders.
 const WORKS_WITHIN: Duration = Duration::from_secs(60);
 
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
+/// Recovers a cluster that has lost its majority, on the nodes that survive. Prints the plan and asks for consent first, and then waits
+/// until the cluster works.
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
     let plan: ClusterPlan = node.ask(&Question::PlanCluster { is_forwarded: false }).await?;
@@ -57,6 +59,7 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Waits until a node answers and reports no critical problem. Fails after [`WORKS_WITHIN`].
 async fn until_working(remote: &Remote) -> Result<(), Failure> {
     let until = Deadline::after(WORKS_WITHIN);
     while !until.has_passed() {
@@ -66,13 +69,14 @@ async fn until_working(remote: &Remote) -> Result<(), Failure> {
         {
             return Ok(());
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
     Err(Failure::failed(
         "the cluster does not work yet; 'walser cluster status' says what it waits for",
     ))
 }
 
+/// A table with the node that keeps each partition, and what the partition may lose.
 fn rows(plan: &ClusterPlan) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
     for PartitionRisk { topic, partition, kept_by, kept_end, risk, .. } in &plan.partitions {
@@ -93,6 +97,7 @@ fn rows(plan: &ClusterPlan) -> Rows {
     rows
 }
 
+/// Formats a cluster's recovery plan for a person: the surviving and the lost nodes, the partitions, and the consequences.
 fn text(plan: &ClusterPlan) -> String {
     let survivors = named(&plan.survivors);
     let gone = named(&plan.gone);

@@ -10,6 +10,8 @@ use crate::failure::Failure;
 use crate::output::{self, Rows};
 use crate::verbs::{connect, has_consent, topics};
 
+/// Elects leaders for partitions that have none: the node `--node`, or the replica with the longest log. Prints what each may lose, and
+/// asks for consent first.
 pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
     let mut plans: Vec<PartitionPlan> =
@@ -17,7 +19,9 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
     plans.retain(|plan| args.partition.is_none_or(|number| number == plan.of.partition));
 
     let is_json = args.remote.output == OutputFormat::Json;
-    if let Some(name) = args.name.as_ref().filter(|_| plans.is_empty()) {
+    if let Some(name) = &args.name
+        && plans.is_empty()
+    {
         let topic = topics::existing(&connect(&args.remote).await?, name).await?;
         if let Some(number) =
             args.partition.filter(|number| topic.partitions.iter().all(|it| it.id != *number))
@@ -42,7 +46,7 @@ pub(crate) async fn run(args: &RecoverTopicArgs) -> Result<(), Failure> {
             }
         };
 
-        let leader = leader.filter(|_| loss.is_some());
+        let leader = if loss.is_some() { leader } else { None };
         rows.push([
             json!(plan.topic),
             json!(plan.of.partition),
@@ -83,7 +87,7 @@ fn failure(plan: &PartitionPlan, reason: &str) -> Failure {
     Failure::failed(format!("{}-{} is not recovered: {reason}", plan.topic, plan.of.partition))
 }
 
-/// What each replica holds.
+/// Describes the state of each replica of a partition, in one line.
 fn replicas(plan: &PartitionPlan) -> String {
     let told = plan.replicas.iter().map(|(node, state)| match state {
         ReplicaState::Holds { last_epoch: ..0, log_end, .. } => {
@@ -100,7 +104,8 @@ fn replicas(plan: &PartitionPlan) -> String {
     told.collect::<Vec<_>>().join("; ")
 }
 
-/// What the election of `leader` may lose, or why there can be none.
+/// Describes which records the election of `leader` may lose. The error says why there can be no election. Known acknowledged records
+/// are discarded only if the user has named the leader, which `is_chosen` tells.
 fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result<String, String> {
     let nodes = |is_meant: fn(&ReplicaState) -> bool| -> Vec<NodeId> {
         plan.replicas.iter().filter(|(_, state)| is_meant(state)).map(|(node, _)| *node).collect()

@@ -15,7 +15,8 @@ use crate::verbs::produce::decoded;
 /// Room for the largest schema in UTF-16.
 const FILE_BYTES_MAX: u64 = 4 * TEXT_BYTES_MAX as u64;
 
-/// Its references have numbers, because not every registry takes "latest" there.
+/// Reads a schema from `file`, and builds what the registry needs to register or check it. References to the latest version get its
+/// number, because not every registry accepts "latest" there.
 pub(super) async fn submission(
     server: &Server,
     file: &Path,
@@ -44,6 +45,7 @@ pub(super) async fn submission(
     Ok(Submission { schema, schema_type: format.to_string(), references, ..Submission::default() })
 }
 
+/// Reads the text of a schema from a file, or from standard input for `-`. Fails if it is too large.
 fn read(file: &Path) -> io::Result<String> {
     let mut bytes = Vec::new();
     if file == "-" {
@@ -62,7 +64,8 @@ fn read(file: &Path) -> io::Result<String> {
     io::read_to_string(decoded(bytes.as_slice())?)
 }
 
-/// `None` for a text such as `{"type": "string"}`, which is valid in two languages. Both use `.json`.
+/// Guesses the language of a schema from its file's extension and its text. `None` for a text such as `{"type": "string"}`, which is
+/// valid as Avro and as JSON Schema. Both use `.json`.
 fn format_of(file: &Path, text: &str) -> Option<Format> {
     match file.extension().unwrap_or_default().to_ascii_lowercase().to_str() {
         Some("avsc" | "avro") => return Some(Format::Avro),

@@ -6,7 +6,7 @@ use broker::access::Secret;
 use broker::config::{Store, TlsSettings};
 use env::Env;
 use gateway::dialing::{ClientFile, RegistryAccess};
-use schema_client::Meaning;
+use schema_client::RegistryFailureKind;
 pub(super) use schema_client::Server;
 
 use crate::cli::RegistryArgs;
@@ -14,7 +14,7 @@ use crate::cli::remote::Remote;
 use crate::failure::{ExitMeaning, Failure};
 use crate::verbs::credentials;
 
-/// Checks the arguments, and does not connect yet.
+/// Chooses the registry: the one at `--registry`, or else the broker's own. It checks the arguments, and does not connect yet.
 ///
 /// The registry in `--command-config` counts only for a broker without one. A file from before a move still names the old registry.
 pub(super) fn open(remote: &Remote, args: &RegistryArgs) -> Result<Server, Failure> {
@@ -40,7 +40,8 @@ pub(super) fn open(remote: &Remote, args: &RegistryArgs) -> Result<Server, Failu
     })
 }
 
-/// Fills in what the options leave out, if the file names the same registry. Its login goes to no other.
+/// Completes `given` with the credentials and TLS settings of the client `file`, if that names the same registry. The file's credentials
+/// go to no other registry.
 pub(super) fn with_login_of(
     file: &ClientFile,
     given: RegistryAccess,
@@ -61,7 +62,8 @@ pub(super) fn with_login_of(
     Ok(RegistryAccess { tls, ..login })
 }
 
-/// The registry that an option names. Its password or token comes from the environment.
+/// Builds the access to the registry that the command-line `option` names. Its password or token comes from the environment variables
+/// for that option.
 pub(super) fn access(
     option: &str,
     url: &str,
@@ -87,12 +89,12 @@ pub(super) fn access(
 impl From<schema_client::Failure> for Failure {
     fn from(schema_client::Failure { meaning, mut lines }: schema_client::Failure) -> Failure {
         let meaning = match meaning {
-            Meaning::Failed => ExitMeaning::Failed,
-            Meaning::Usage => ExitMeaning::Usage,
-            Meaning::Unreachable => ExitMeaning::Unreachable,
-            Meaning::Denied => ExitMeaning::Denied,
-            Meaning::NotFound => ExitMeaning::NotFound,
-            Meaning::Broker(error) => {
+            RegistryFailureKind::Failed => ExitMeaning::Failed,
+            RegistryFailureKind::Usage => ExitMeaning::Usage,
+            RegistryFailureKind::Unreachable => ExitMeaning::Unreachable,
+            RegistryFailureKind::Denied => ExitMeaning::Denied,
+            RegistryFailureKind::NotFound => ExitMeaning::NotFound,
+            RegistryFailureKind::Broker(error) => {
                 let cause = Failure::from(*error);
                 lines.extend(cause.lines);
                 cause.meaning
@@ -105,11 +107,11 @@ impl From<schema_client::Failure> for Failure {
 impl From<Failure> for schema_client::Failure {
     fn from(Failure { meaning, lines }: Failure) -> schema_client::Failure {
         let meaning = match meaning {
-            ExitMeaning::Usage => Meaning::Usage,
-            ExitMeaning::Unreachable => Meaning::Unreachable,
-            ExitMeaning::Denied => Meaning::Denied,
-            ExitMeaning::NotFound => Meaning::NotFound,
-            _ => Meaning::Failed,
+            ExitMeaning::Usage => RegistryFailureKind::Usage,
+            ExitMeaning::Unreachable => RegistryFailureKind::Unreachable,
+            ExitMeaning::Denied => RegistryFailureKind::Denied,
+            ExitMeaning::NotFound => RegistryFailureKind::NotFound,
+            _ => RegistryFailureKind::Failed,
         };
         schema_client::Failure { meaning, lines }
     }

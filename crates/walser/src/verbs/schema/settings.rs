@@ -4,10 +4,11 @@ use registry::{Call, Config, Level, Mode, ModeView};
 use serde_json::{Value, json};
 
 use super::subjects::open;
-use crate::cli::schema::{LevelArgs, ModeArgs, Target};
+use crate::cli::schema::{LevelArgs, ModeArgs, RegistryTarget};
 use crate::failure::Failure;
 use crate::output::{self, harmless};
 
+/// Prints the compatibility level of a subject or of the registry, after it has applied `--set` or `--unset`.
 pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let subject = args.subject.clone();
@@ -32,6 +33,7 @@ pub(super) async fn level(args: &LevelArgs) -> Result<(), Failure> {
     report(&args.target, args.subject.as_deref(), "level", level.name(), own.is_some())
 }
 
+/// Prints the mode of a subject or of the registry, after it has applied `--set` or `--unset`.
 pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     let server = open(&args.target)?;
     let subject = args.subject.clone();
@@ -52,9 +54,10 @@ pub(super) async fn mode(args: &ModeArgs) -> Result<(), Failure> {
     report(&args.target, args.subject.as_deref(), "mode", mode.name(), own == Some(mode))
 }
 
-/// The settings of a subject or of the registry, without inherited ones.
+/// Prints that `setting`, the level or the mode, has the value `name` for a subject or for the registry. `is_own` is false if a subject
+/// inherits the value.
 fn report(
-    target: &Target,
+    target: &RegistryTarget,
     subject: Option<&str>,
     setting: &str,
     name: &str,

@@ -17,12 +17,12 @@ use crate::failure::Failure;
 /// The texts of the schemas in memory. A parsed schema takes a small multiple of its text.
 const TEXT_BYTES_MAX: usize = 16 << 20;
 const SCHEMAS_MAX: usize = 4_096;
-/// Binary data that only looks marked can name any number of ids.
+/// The most unknown ids that are remembered. Binary data that only looks as if it had a schema id can name any number of them.
 const MISSES_MAX: usize = 65_536;
-/// An import can bring a schema later.
+/// How long an id counts as unknown. An import can bring its schema later.
 const MISS_LASTS: Duration = Duration::from_millis(500);
 
-/// Schemas by their marks.
+/// Looks up schemas by their id or GUID in a registry, and caches them.
 pub(crate) struct Source {
     server: Server,
     /// Held during a call, so that a schema is fetched once.
@@ -30,11 +30,11 @@ pub(crate) struct Source {
 }
 
 /// A schema with its id. Some registries do not tell the id of a GUID.
-pub(super) type Found = (Option<i32>, Arc<Schema>);
+pub(super) type FetchedSchema = (Option<i32>, Arc<Schema>);
 
 #[derive(Default)]
 struct Cache {
-    schemas: HashMap<Mark, Found>,
+    schemas: HashMap<Mark, FetchedSchema>,
     text_bytes: usize,
     misses: HashMap<Mark, Deadline>,
 }
@@ -64,7 +64,9 @@ impl Source {
         self.server.is_absent()
     }
 
-    pub(super) async fn find(&self, mark: Mark) -> Result<Option<Found>, Failure> {
+    /// The schema with the id or GUID `mark`, from the cache or else from the registry. `None` if there is no such schema, or no
+    /// registry.
+    pub(super) async fn find(&self, mark: Mark) -> Result<Option<FetchedSchema>, Failure> {
         if matches!(mark, Mark::Id(..0)) {
             return Ok(None);
         }
@@ -92,7 +94,8 @@ impl Source {
 }
 
 impl Cache {
-    fn keep(&mut self, mark: Mark, bundle: &Bundle) -> Result<Found, Failure> {
+    /// Parses a fetched schema and adds it to the cache. A full cache is emptied first.
+    fn keep(&mut self, mark: Mark, bundle: &Bundle) -> Result<FetchedSchema, Failure> {
         let Bundle { definition, imports } = bundle;
         let schema = Schema::parse(definition.schema_type, &definition.schema, imports)
             .map_err(|why| Failure::failed(format!("schema {mark} cannot be read: {why}")))?;

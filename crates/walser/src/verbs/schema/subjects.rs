@@ -4,11 +4,11 @@ use registry::{Call, Code, Format, Shown, Version, Which};
 use serde_json::Value;
 
 use super::server::Server;
-use crate::cli::schema::Target;
+use crate::cli::schema::RegistryTarget;
 use crate::failure::Failure;
 use crate::verbs::similar;
 
-pub(super) fn open(target: &Target) -> Result<Server, Failure> {
+pub(super) fn open(target: &RegistryTarget) -> Result<Server, Failure> {
     super::server::open(&target.remote, &target.registry)
 }
 
@@ -34,6 +34,7 @@ pub(super) async fn version(
     }
 }
 
+/// The failure for a subject that does not exist. It suggests a similar subject if there is one.
 pub(super) async fn no_subject(server: &Server, subject: &str) -> Failure {
     // This is only a hint, so a failure to list the subjects does not matter.
     let call = Call::Subjects { prefix: String::new(), shown: Shown::Live };

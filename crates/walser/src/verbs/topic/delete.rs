@@ -6,19 +6,21 @@ use serde_json::json;
 use crate::cli::{DeleteTopicsArgs, OutputFormat};
 use crate::failure::Failure;
 use crate::output;
-use crate::verbs::waiting::Readers;
+use crate::verbs::waiting::Backlogs;
 use crate::verbs::{agrees, connect, similar, topics};
 
 const LOSS: &str =
     "these consumers lose their messages, and a queue is deleted with its topic and its bindings";
 
+/// Deletes the named topics or all with `--prefix`, after a warning about their consumers. A failure for one topic does not stop the
+/// others.
 pub(super) async fn run(args: &DeleteTopicsArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let names = match &args.prefix {
         Some(prefix) => beginning_with(&cluster, prefix).await?,
         None => crate::verbs::topics::names(&args.names).map(str::to_owned).collect(),
     };
-    let readers = Readers::all(&args.remote)
+    let readers = Backlogs::all(&args.remote)
         .await
         .filter(|it| it.topic.as_ref().is_some_and(|topic| names.contains(topic)));
     readers.warn(LOSS);
@@ -52,10 +54,11 @@ async fn beginning_with(cluster: &Cluster, prefix: &str) -> Result<Vec<String>, 
     Ok(topics.iter().map(|topic| topic.name.to_string()).collect())
 }
 
+/// Prints the topics and queues that would be deleted, for `--dry-run`. Fails if a topic does not exist.
 async fn preview(
     cluster: &Cluster,
     names: &[String],
-    readers: &Readers,
+    readers: &Backlogs,
     format: OutputFormat,
 ) -> Result<(), Failure> {
     let mut text = String::new();

@@ -10,9 +10,10 @@ use crate::output::{self, Rows, thousands};
 use crate::verbs::consume::select;
 use crate::verbs::ranges::{self, Ranges};
 use crate::verbs::topics::existing;
-use crate::verbs::waiting::Readers;
+use crate::verbs::waiting::Backlogs;
 use crate::verbs::{connect, has_consent};
 
+/// Deletes a topic's records before an offset or a time, or all of them. Works out the ranges and asks for consent first.
 pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     let cluster = connect(&args.remote).await?;
     let topic = existing(&cluster, &args.name).await?;
@@ -22,8 +23,10 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 
     let admin = Admin::new(&cluster);
     let resource = ConfigResource::topic(&args.name);
+    let with_documentation = false;
     // The right to trim does not include the right to see settings.
-    let settings = admin.describe_configs(&resource, None, false).await.unwrap_or_default();
+    let settings =
+        admin.describe_configs(&resource, None, with_documentation).await.unwrap_or_default();
     let setting = |name| settings.iter().find(|it| it.name == name)?.value.as_deref();
 
     if setting("cleanup.policy").is_some_and(|it| !it.contains("delete")) {
@@ -33,16 +36,20 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
         )));
     }
 
-    let places = select::partitions(&[topic], args.partition)?;
+    let topic_partitions = select::partitions(&[topic], args.partition)?;
     let before = args.before.unwrap_or(Position::End);
     if matches!(before, Position::Time(time) if time.as_millisecond() > cluster.env().clock.wall_ms())
     {
         return Err(Failure::usage("that time is in the future; for all records, give --all"));
     }
 
-    let plan =
-        ranges::between(&cluster, Isolation::ReadUncommitted, &places, Position::Start..before)
-            .await?;
+    let plan = ranges::between(
+        &cluster,
+        Isolation::ReadUncommitted,
+        &topic_partitions,
+        Position::Start..before,
+    )
+    .await?;
 
     // Such an offset is more likely a time or a slip than a wish to delete everything.
     if let Position::Offset(offset) = before
@@ -72,7 +79,7 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     }
 
     if count > 0 {
-        Readers::of_topic(&args.remote, &args.name)
+        Backlogs::of_topic(&args.remote, &args.name)
             .await
             .with_messages()
             .warn("the trim can drop messages of");
@@ -83,8 +90,8 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
     } else if has_consent(&args.consent, &format!("delete {} for good?", records(count)))? {
         let mut deleted = 0;
         let mut failures = Vec::new();
-        for (place, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
-            match admin.delete_records(place, Some(range.end)).await {
+        for (topic_partition, range) in plan.iter().filter(|(_, range)| !range.is_empty()) {
+            match admin.delete_records(topic_partition, Some(range.end)).await {
                 Ok(_) => deleted += (range.end - range.start).unsigned_abs(),
                 Err(error) => failures.push(explain(error, setting("cleanup.policy").is_some())),
             }
@@ -106,18 +113,20 @@ pub(super) async fn run(args: &TrimArgs) -> Result<(), Failure> {
 
 fn rows(plan: &Ranges) -> Rows {
     let mut rows = Rows::new(&["partition", "start", "new start", "records"]);
-    for (place, range) in plan {
+    for (topic_partition, range) in plan {
         let start = range.start.0;
         let end = range.end.0;
-        rows.push([json!(place.partition), json!(start), json!(end), json!(end - start)]);
+        rows.push([json!(topic_partition.partition), json!(start), json!(end), json!(end - start)]);
     }
     rows
 }
 
+/// Converts the error of a trim, and adds the possible causes of a policy violation. `knows_policy` tells whether the topic's
+/// `cleanup.policy` was checked already.
 fn explain(error: ClientError, knows_policy: bool) -> Failure {
     let is_policy = error.code() == Some(ErrorCode::PolicyViolation);
     let mut failure = Failure::from(error);
-    if let Some(line) = failure.lines.first_mut().filter(|_| is_policy) {
+    if is_policy && let Some(line) = failure.lines.first_mut() {
         line.push_str(
             "; one of the records still waits for its delivery, or the topic is a mirror",
         );

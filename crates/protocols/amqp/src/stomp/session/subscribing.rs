@@ -10,7 +10,7 @@ use fields::Table;
 
 use super::Session;
 use super::subscriber::{Acks, Subscriber, destination_of};
-use crate::driver::rpc::{Outcome, StreamStart, Terms};
+use crate::driver::rpc::{Outcome, StreamStart, SubscriptionOptions};
 use crate::session::connection::NewQueue;
 use crate::session::receiver::{Allowance, Delivery, Event, Settlement};
 use crate::stomp::codec::{Frame, Version, Writer};
@@ -52,6 +52,7 @@ fn stream_start(frame: &Frame<'_>) -> Result<Option<StreamStart>, Error> {
 }
 
 impl Session {
+    /// Handles `SUBSCRIBE`: declares and binds a queue if the destination calls for that, and starts to consume from it.
     pub(super) async fn subscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let destination = destination_of(frame)?;
         let id = frame.get("id");
@@ -72,12 +73,12 @@ impl Session {
             }
         };
 
-        let terms = Terms {
+        let options = SubscriptionOptions {
             tag: name.chars().take(255).collect(),
             priority: frame.number("x-priority")?.unwrap_or(0),
             is_settled: acks == Acks::None,
             start: stream_start(frame)?,
-            ..Terms::default()
+            ..SubscriptionOptions::default()
         };
 
         let allowance = Allowance::Prefetch(frame.number("prefetch-count")?.unwrap_or(0));
@@ -92,7 +93,7 @@ impl Session {
             }
         };
 
-        let subscription = self.receiver.subscribe(&queue, terms, allowance).await?;
+        let subscription = self.receiver.subscribe(&queue, options, allowance).await?;
         let is_to_exchange = matches!(destination, Destination::Exchange(..));
         let durable = (is_durable(frame) && is_to_exchange).then_some(queue);
         self.subscribers.insert(
@@ -113,9 +114,12 @@ impl Session {
         )?;
         self.connection.exchange(exchange, broker::access::Action::Read)?;
 
-        let made_up =
-            frame.get("id").filter(|_| is_durable).map(|id| durable_name(id, exchange, key));
-        let name = frame.get("x-queue-name").or(made_up.as_deref()).unwrap_or_default();
+        let derived_name = if is_durable {
+            frame.get("id").map(|id| durable_name(id, exchange, key))
+        } else {
+            None
+        };
+        let name = frame.get("x-queue-name").or(derived_name.as_deref()).unwrap_or_default();
         let is_exclusive = name.is_empty() || frame.flag("exclusive") == Some(true);
         let is_auto_delete = frame.flag("auto-delete").unwrap_or(!is_durable);
         let (queue, _) = self
@@ -130,12 +134,14 @@ impl Session {
             .await?;
 
         let name = &queue.declared.name.local;
+        let is_wanted = true;
         self.connection
-            .set_binding(exchange, key, Target::Queue(name.clone()), Table::default(), true)
+            .set_binding(exchange, key, Target::Queue(name.clone()), Table::default(), is_wanted)
             .await?;
         Ok(name.clone())
     }
 
+    /// Handles `UNSUBSCRIBE`. The queue of a durable subscription is deleted only if this frame is marked as durable too.
     pub(super) async fn unsubscribe(&mut self, frame: &Frame<'_>) -> Result<(), Error> {
         let name = frame.get("id").or(frame.get("destination"));
         let name = name.ok_or_else(|| {
@@ -151,19 +157,25 @@ impl Session {
         })?;
         self.reply_queues.remove(name);
         self.receiver.cancel(subscription).await?;
-        self.ended.extend((subscriber.acks == Acks::Cumulative).then_some(subscription));
+        if subscriber.acks == Acks::Cumulative {
+            self.ended.push(subscription);
+        }
 
         // Each look scans all open messages, so a long list is pruned only when its length is a power of two.
         if self.ended.len().is_power_of_two() {
             self.ended.retain(|it| !self.receiver.tags_of(*it).is_empty());
         }
-        if let Some(queue) = subscriber.durable.filter(|_| is_durable(frame)) {
-            self.connection.delete_queue(&queue, false, false).await?;
+        if let Some(queue) = subscriber.durable
+            && is_durable(frame)
+        {
+            let if_unused = false;
+            let if_empty = false;
+            self.connection.delete_queue(&queue, if_unused, if_empty).await?;
         }
         Ok(())
     }
 
-    /// What an ACK or a NACK means now. It has no effect on a message that is settled already.
+    /// Translates an ACK or a NACK to a settlement. It has no effect on a message that is settled already.
     pub(super) fn settlement_of(&self, frame: &Frame<'_>) -> Result<Settlement, Error> {
         let (usual, other) =
             if self.version == Version::V12 { ("id", "message-id") } else { ("message-id", "id") };
@@ -201,25 +213,27 @@ impl Session {
         })
     }
 
+    /// Writes MESSAGE frames while the output has room. Fails if a subscription has ended, or an acknowledgement has timed out.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Error> {
         while self.outlet.has_room(context)
             && let Poll::Ready(event) = self.receiver.poll(context)
         {
             match event {
-                Event::Delivery(delivery) => self
-                    .subscribers
-                    .get(&delivery.subscription)
-                    .into_iter()
-                    .for_each(|it| self.send_message(it, &delivery)),
+                Event::Delivery(delivery) => {
+                    if let Some(subscriber) = self.subscribers.get(&delivery.subscription) {
+                        self.send_message(subscriber, &delivery);
+                    }
+                }
                 Event::Ended(_, cause) => {
                     return Err(error("Server cancelled subscription", cause.message));
                 }
                 Event::Drained(_) => {}
             }
         }
-        Ok(self.receiver.keep_time(context)?)
+        Ok(self.receiver.poll_timers(context)?)
     }
 
+    /// Writes a delivery to the client as a `MESSAGE` frame.
     fn send_message(&self, subscriber: &Subscriber, delivery: &Delivery) {
         let message = delivery.message();
         let id = format!("{}{}", self.id_prefix, delivery.tag);
@@ -241,7 +255,7 @@ impl Session {
                 frame.header("ack", &id);
             }
 
-            // The destination of such a message names only its queue.
+            // For a message of the default exchange, the destination names only the queue. So a different key needs its own header.
             if message.exchange.is_empty()
                 && message.key != queue
                 && message.parsed().header("x-routing-key").is_none()

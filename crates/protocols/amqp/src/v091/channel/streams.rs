@@ -5,12 +5,13 @@ use broker::topology::Name;
 use fields::{Table, Value};
 
 use super::Channel;
-use crate::driver::rpc::{StreamFilter, StreamStart, Terms};
+use crate::driver::rpc::{StreamFilter, StreamStart, SubscriptionOptions};
 use crate::v091::exception::{Code, Exception};
 
 const OFFSET: &str = "x-stream-offset";
 const FILTER: &str = "x-stream-filter";
 
+/// Reads `x-stream-offset` from the arguments of a consumer of the queue `name`.
 fn start_in(arguments: Table<'_>, name: &Name) -> Result<Option<StreamStart>, Exception> {
     let start = match arguments.get(OFFSET) {
         None => return Ok(None),
@@ -27,7 +28,7 @@ fn start_in(arguments: Table<'_>, name: &Name) -> Result<Option<StreamStart>, Ex
     Ok(start)
 }
 
-/// One text, or a list of texts.
+/// Reads the stream filter from the arguments of a consumer. `x-stream-filter` is one string, or a list of strings.
 fn filter_in(arguments: Table<'_>) -> Option<StreamFilter> {
     let given = arguments.get(FILTER)?;
     let texts = given.items().chain([given]).filter_map(Value::as_text);
@@ -39,25 +40,26 @@ fn filter_in(arguments: Table<'_>) -> Option<StreamFilter> {
 impl Channel {
     /// Fails for a stream queue, which does not have this method.
     pub(super) fn refuse_stream(&self, name: &str, method: &str) -> Result<(), Exception> {
-        let queue = self.terms.connection.queue(name, Action::Read)?;
+        let queue = self.setup.connection.queue(name, Action::Read)?;
         Code::NOT_IMPLEMENTED.unless(
             !queue.rules.is_stream(),
             format_args!("{method} not supported by stream queues queue {}", queue.declared.name),
         )
     }
 
-    /// Adds to the terms of a new consumer what it reads of a stream queue.
-    pub(super) fn stream_terms(
+    /// Adds the start offset and the filter in `arguments` to a new consumer's options. Fails if the consumer breaks a restriction of
+    /// stream queues.
+    pub(super) fn with_stream_options(
         &self,
         name: &str,
-        terms: Terms,
+        options: SubscriptionOptions,
         arguments: Table<'_>,
-    ) -> Result<Terms, Exception> {
-        let queue = self.terms.connection.queue(name, Action::Read)?;
+    ) -> Result<SubscriptionOptions, Exception> {
+        let queue = self.setup.connection.queue(name, Action::Read)?;
         let name = &queue.declared.name;
         let start = start_in(arguments, name)?;
         if !queue.rules.is_stream() {
-            return Ok(Terms { start, ..terms });
+            return Ok(SubscriptionOptions { start, ..options });
         }
 
         Code::PRECONDITION_FAILED.unless(
@@ -71,7 +73,7 @@ impl Channel {
             format_args!("consumer prefetch count is not set for stream queue {name}"),
         )?;
         Code::NOT_IMPLEMENTED.unless(
-            !terms.is_settled,
+            !options.is_settled,
             format_args!("automatic acknowledgement not supported by stream queue {name}"),
         )?;
         Code::NOT_IMPLEMENTED.unless(
@@ -79,6 +81,11 @@ impl Channel {
             format_args!("queue {name} does not support global qos"),
         )?;
 
-        Ok(Terms { start, stream_filter: filter_in(arguments), is_exclusive: false, ..terms })
+        Ok(SubscriptionOptions {
+            start,
+            stream_filter: filter_in(arguments),
+            is_exclusive: false,
+            ..options
+        })
     }
 }

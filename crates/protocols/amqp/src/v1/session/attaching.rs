@@ -6,7 +6,7 @@ use broker::access::Action;
 use broker::security::random_text;
 
 use super::{Link, Role, Session, required};
-use crate::driver::rpc::{StreamStart, Terms};
+use crate::driver::rpc::{StreamStart, SubscriptionOptions};
 use crate::limits::{LINK_CREDIT, LINKS_MAX};
 use crate::session::connection::NewQueue;
 use crate::session::receiver::Allowance;
@@ -15,7 +15,7 @@ use crate::v1::failure::{Failure, INVALID_FIELD, NOT_FOUND, failure, require};
 use crate::v1::frames::{ATTACH, COORDINATOR, DETACH, SOURCE, TARGET};
 use crate::v1::types::{NO_LOCAL, SELECTOR, Value};
 
-/// The places of fields in a source or a target.
+/// The indexes of fields in a source or a target.
 pub(super) const DURABLE: usize = 1;
 const DYNAMIC: usize = 4;
 const TARGET_CAPABILITIES: usize = 6;
@@ -71,6 +71,8 @@ fn echo<'a>(code: u64, terminus: &Value<'a>, address: Option<&'a str>) -> Value<
 }
 
 impl Session {
+    /// Handles `attach`: sets the link up, and answers. A refused link is attached without a terminus and then detached, as the standard
+    /// demands.
     pub(super) async fn attach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         let handle = required(frame, 1)?;
         let receives = frame.at(2).is_true();
@@ -94,13 +96,13 @@ impl Session {
             Ok(address) => (address, None),
             Err(failure) => (None, Some(failure.unless_forced()?)),
         };
-        let stored =
+        let durable_source =
             Value::composite(SOURCE, [Value::Null, Value::uint(2), Value::Symbol("never")]);
-        let ours = match (receives, &refusal) {
+        let broker_terminus = match (receives, &refusal) {
             (_, Some(_)) => Value::Null,
             (true, None) => echo(
                 SOURCE,
-                if *source == Value::Null { &stored } else { source },
+                if *source == Value::Null { &durable_source } else { source },
                 address.as_deref(),
             ),
             (false, None) if target.code() == Some(COORDINATOR) => {
@@ -109,11 +111,11 @@ impl Session {
             (false, None) => echo(TARGET, target, address.as_deref()),
         };
 
-        let theirs = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
+        let is_kind = |code, terminus: &'_ Value<'_>| terminus.code() == Some(code);
         let (source, target) = if receives {
             (
-                ours,
-                if theirs(TARGET, target) {
+                broker_terminus,
+                if is_kind(TARGET, target) {
                     echo(TARGET, target, target.at(0).text())
                 } else {
                     Value::Null
@@ -121,39 +123,39 @@ impl Session {
             )
         } else {
             (
-                if theirs(SOURCE, source) {
+                if is_kind(SOURCE, source) {
                     echo(SOURCE, source, source.at(0).text())
                 } else {
                     Value::Null
                 },
-                ours,
+                broker_terminus,
             )
         };
 
         let bytes_max =
-            self.terms.connection.agent().gateway().config().amqp.message_bytes_max as u64;
+            self.setup.connection.agent().gateway().config().amqp.message_bytes_max as u64;
         let (count, bytes_max) = if receives {
             (Value::uint(0), Value::Null)
         } else {
             (Value::Null, Value::Unsigned(bytes_max, 8))
         };
         let name = frame.at(0).clone();
-        let settling = frame.at(3).clone();
-        let first = Value::Unsigned(0, 1);
+        let sender_settle_mode = frame.at(3).clone();
+        let settle_first = Value::Unsigned(0, 1);
         let offered = if receives {
             Value::symbols(&["SHARED-SUBS"])
         } else {
             Value::symbols(&["DELAYED_DELIVERY"])
         };
-        let second = if receives { frame.at(4).clone() } else { first };
+        let receiver_settle_mode = if receives { frame.at(4).clone() } else { settle_first };
         self.send(
             ATTACH,
             [
                 name,
                 Value::uint(handle),
                 Value::Bool(!receives),
-                settling,
-                second,
+                sender_settle_mode,
+                receiver_settle_mode,
                 source,
                 target,
                 Value::Null,
@@ -168,7 +170,7 @@ impl Session {
             (_, Some(why)) => {
                 self.send(DETACH, [Value::uint(handle), Value::Bool(true), why.value()]);
             }
-            (Role::Delivering { subscription, .. }, None) => {
+            (Role::Outgoing { subscription, .. }, None) => {
                 self.handles.extend(subscription.zip(Some(handle)));
             }
             _ => {
@@ -191,24 +193,24 @@ impl Session {
         is_topic: bool,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
-        let connection = &self.terms.connection;
-        Ok(match terminus.at(DYNAMIC).is_true() {
-            false => terminus.at(0).text().map(str::to_owned),
-            true if is_topic => {
-                Some(format!("temporary-{}", random_text(connection.agent().gateway().env())))
-            }
-            true => {
-                let (queue, _) = connection
-                    .declare_queue(NewQueue { is_exclusive: true, ..NewQueue::default() })
-                    .await?;
-                Some(link.temporary.insert(queue).declared.name.local.to_string())
-            }
-        })
+        let connection = &self.setup.connection;
+        if !terminus.at(DYNAMIC).is_true() {
+            return Ok(terminus.at(0).text().map(str::to_owned));
+        }
+        if is_topic {
+            let env = connection.agent().gateway().env();
+            return Ok(Some(format!("temporary-{}", random_text(env))));
+        }
+
+        let (queue, _) = connection
+            .declare_queue(NewQueue { is_exclusive: true, ..NewQueue::default() })
+            .await?;
+        Ok(Some(link.temporary.insert(queue).declared.name.local.to_string()))
     }
 
     /// Declares the queue of a bare name, unless it exists. A temporary queue that is gone stays gone.
     pub(super) async fn declare_on_demand(&self, name: &str) -> Result<(), Failure> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         if !connection.has_queue(name) && !name.starts_with("amq.") {
             connection
                 .declare_queue(NewQueue { name, is_durable: true, ..NewQueue::default() })
@@ -217,13 +219,14 @@ impl Session {
         Ok(())
     }
 
+    /// Sets up a link on which the client sends, and checks its permission. Returns the link's address, if it has one.
     async fn attach_target(
         &mut self,
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<Option<String>, Failure> {
         let target = frame.at(6);
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let is_coordinator = target.code() == Some(COORDINATOR);
         let is_topic = is_topic(target.at(TARGET_CAPABILITIES));
         let text =
@@ -246,10 +249,12 @@ impl Session {
             Some((exchange, _)) => drop(connection.exchange(exchange, Action::Write)?),
         }
 
-        link.role = Role::Taking { address: address.map(Arc::new), is_coordinator, arrival: None };
+        link.role =
+            Role::Incoming { address: address.map(Arc::new), is_coordinator, arrival: None };
         Ok(text)
     }
 
+    /// Sets up a link on which the client receives, and subscribes to its queue. Returns the link's address.
     async fn attach_source(
         &mut self,
         frame: &Value<'_>,
@@ -259,7 +264,7 @@ impl Session {
         let is_settled = frame.at(3).number() == Some(1_u8);
         if *source == Value::Null {
             let topic = self.find_durable(frame, link)?;
-            link.role = Role::Delivering { subscription: None, is_settled };
+            link.role = Role::Outgoing { subscription: None, is_settled };
             return Ok(Some(topic));
         }
 
@@ -269,7 +274,7 @@ impl Session {
             .await?
             .ok_or_else(|| failure(INVALID_FIELD, "the source has no address"))?;
         let is_browser = source.at(DISTRIBUTION).has("copy");
-        let mut terms = Terms {
+        let mut options = SubscriptionOptions {
             tag: frame.at(0).text().unwrap_or_default().chars().take(255).collect(),
             priority: frame
                 .at(13)
@@ -279,7 +284,7 @@ impl Session {
                 .unwrap_or(0),
             selector: filter(source, SELECTOR).and_then(Value::text).map(str::to_owned),
             is_settled,
-            ..Terms::default()
+            ..SubscriptionOptions::default()
         };
 
         let (queue, is_new_subscription): (Arc<str>, _) = match Address::parse(&text, is_topic)? {
@@ -289,29 +294,31 @@ impl Session {
             }
             address => {
                 let (exchange, key) = address.route();
-                (self.bind(frame, exchange, key, &mut terms, link).await?, true)
+                (self.bind(frame, exchange, key, &mut options, link).await?, true)
             }
         };
 
-        terms.is_browser = is_browser && !is_new_subscription;
-        terms.is_passing = terms.is_browser;
-        terms.start = stream_start(source)?;
+        options.is_browser = is_browser && !is_new_subscription;
+        options.is_transient = options.is_browser;
+        options.start = stream_start(source)?;
         let subscription = self
             .receiver
-            .subscribe(&queue, terms, Allowance::Credit(0))
+            .subscribe(&queue, options, Allowance::Credit(0))
             .await
             .inspect_err(|_| link.durable = None)?;
-        link.role = Role::Delivering { subscription: Some(subscription), is_settled };
+        link.role = Role::Outgoing { subscription: Some(subscription), is_settled };
         Ok(Some(text))
     }
 
+    /// Handles `detach`: puts back the link's unsettled messages, and deletes its temporary queue, or its durable one if the link is
+    /// closed.
     pub(super) async fn detach(&mut self, frame: &Value<'_>) -> Result<(), Failure> {
         let handle = required(frame, 0)?;
         let is_closed = frame.at(1).is_true();
         self.store_unless_held().await?;
         let link = std::mem::take(self.link(handle)?);
         self.links.remove(&handle);
-        if let Role::Taking { arrival: Some(partial), .. } = &link.role {
+        if let Role::Incoming { arrival: Some(partial), .. } = &link.role {
             self.doom(partial.arrival.transaction, "a message of the transaction is incomplete");
         }
         if self.sending.take_if(|it| it.handle == handle).is_some() {
@@ -333,16 +340,19 @@ impl Session {
             self.receiver.cancel(subscription).await?;
         }
 
-        if matches!(link.role, Role::Taking { is_coordinator: true, .. }) {
+        if matches!(link.role, Role::Incoming { is_coordinator: true, .. }) {
             for transaction in std::mem::take(&mut self.transactions).into_values() {
                 self.roll_back(transaction);
             }
         }
 
-        let deleted = match (&link.temporary, link.durable.filter(|_| is_closed)) {
-            (Some(queue), _) => self.terms.connection.discard(queue).await,
+        let closed_durable = if is_closed { link.durable } else { None };
+        let deleted = match (&link.temporary, closed_durable) {
+            (Some(queue), _) => self.setup.connection.discard(queue).await,
             (None, Some(queue)) => {
-                self.terms.connection.delete_queue(&queue, true, false).await.map(drop)
+                let if_unused = true;
+                let if_empty = false;
+                self.setup.connection.delete_queue(&queue, if_unused, if_empty).await.map(drop)
             }
             (None, None) => Ok(()),
         };

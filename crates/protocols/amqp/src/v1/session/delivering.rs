@@ -6,7 +6,7 @@ use bytes::Bytes;
 use gateway::Kind;
 
 use super::taking::transaction_of;
-use super::transfers::Sending;
+use super::transfers::OutgoingTransfer;
 use super::{Role, Session, required};
 use crate::driver::rpc::Outcome;
 use crate::session::receiver::{Allowance, Delivery, Event};
@@ -25,7 +25,8 @@ fn id_of(tag: u64) -> u32 {
     u32::try_from(tag.wrapping_sub(1) & u64::from(u32::MAX)).unwrap_or(0)
 }
 
-/// What a limit leaves after a count. Both wrap, so more than half of the range means that the count has passed it.
+/// How much of a window or a credit is left, if the client has `allowed` so many from `base` on and the sender is at `count`. The numbers
+/// wrap, so a `count` that is more than half of the range ahead is really behind `base`.
 fn left(base: u32, allowed: u32, count: u32) -> u32 {
     allowed.saturating_sub(count.wrapping_sub(base).cast_signed().max(0).unsigned_abs())
 }
@@ -38,7 +39,7 @@ impl Session {
         let handle = frame.at(4).number();
         let drains = frame.at(8).is_true();
         if let Some(link) = handle.map(|it| self.link(it)).transpose()?
-            && let Role::Delivering { subscription, .. } = link.role
+            && let Role::Outgoing { subscription, .. } = link.role
         {
             let delivery_count = frame.at(5).number().unwrap_or(0);
             let link_credit = frame.at(6).number().unwrap_or(0);
@@ -53,7 +54,8 @@ impl Session {
 
         let wants_echo = frame.at(9).is_true();
         if wants_echo && !drains {
-            self.send_flow(handle, false);
+            let is_drained = false;
+            self.send_flow(handle, is_drained);
         }
         Ok(())
     }
@@ -119,7 +121,7 @@ impl Session {
 
     /// Writes transfer frames while the client's window and the output have room.
     pub(super) fn deliver(&mut self, context: &mut Context<'_>) -> Result<(), Failure> {
-        while self.window > 0 && self.terms.outlet.has_room(context) {
+        while self.window > 0 && self.setup.outlet.has_room(context) {
             if self.sending.is_some() {
                 self.send_frame();
                 continue;
@@ -145,9 +147,9 @@ impl Session {
             }
         }
 
-        self.receiver.keep_time(context)?;
+        self.receiver.poll_timers(context)?;
         self.withheld = (self.sending.is_some() || self.receiver.has_copies())
-            .then(|| self.terms.outlet.withhold());
+            .then(|| self.setup.outlet.withhold());
         Ok(())
     }
 
@@ -159,13 +161,13 @@ impl Session {
         link.credit = link.credit.saturating_sub(1);
 
         let message = delivery.message();
-        let is_settled = matches!(link.role, Role::Delivering { is_settled: true, .. });
+        let is_settled = matches!(link.role, Role::Outgoing { is_settled: true, .. });
         let head = head_of(
             &message,
             delivery.failures().max(delivery.is_redelivered().into()),
             delivery.is_first(),
         );
-        self.sending = Some(Sending {
+        self.sending = Some(OutgoingTransfer {
             handle,
             tag: delivery.tag,
             is_settled,
@@ -175,12 +177,12 @@ impl Session {
 
     /// Writes the next transfer frame of the message that is being sent.
     fn send_frame(&mut self) {
-        let Some(Sending { handle, tag, is_settled, parts }) = &mut self.sending else {
+        let Some(OutgoingTransfer { handle, tag, is_settled, parts }) = &mut self.sending else {
             return;
         };
 
-        let mut room = self.terms.frame_bytes_max - TRANSFER_BYTES_MAX;
-        let now = parts.each_mut().map(|it| {
+        let mut room = self.setup.frame_bytes_max - TRANSFER_BYTES_MAX;
+        let frame_parts = parts.each_mut().map(|it| {
             let part = it.split_to(it.len().min(room));
             room -= part.len();
             part
@@ -196,14 +198,14 @@ impl Session {
             Value::Bool(has_more),
         ];
 
-        self.terms.outlet.write(|output| {
+        self.setup.outlet.write(|output| {
             put_frame(
                 output,
                 self.channel,
                 &Value::composite(TRANSFER, fields),
-                now.iter().map(Bytes::len).sum(),
+                frame_parts.iter().map(Bytes::len).sum(),
             );
-            now.iter().for_each(|it| output.put_payload(it));
+            frame_parts.iter().for_each(|it| output.put_payload(it));
         });
         if !has_more {
             self.sending = None;

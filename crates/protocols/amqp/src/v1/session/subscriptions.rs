@@ -8,7 +8,7 @@ use fields::TableBuilder;
 
 use super::attaching::{DURABLE, SOURCE_CAPABILITIES, filter};
 use super::{Link, Session};
-use crate::driver::rpc::Terms;
+use crate::driver::rpc::SubscriptionOptions;
 use crate::message::{SELECTOR, check_selector};
 use crate::session::connection::NewQueue;
 use crate::v1::address::encoded;
@@ -16,16 +16,17 @@ use crate::v1::failure::{Failure, INVALID_FIELD, LOCKED, require};
 use crate::v1::message::ORIGIN;
 use crate::v1::types::{NO_LOCAL, Value};
 
-/// The place of the capabilities that an `attach` desires.
+/// The index of the field with the capabilities that an `attach` desires.
 const DESIRED: usize = 12;
 
 impl Session {
-    /// Qpid JMS adds to the name of a subscription after a `|`. A global one belongs to no client id.
+    /// The name of the queue for a `durable` or `shared` JMS subscription. Qpid JMS appends a suffix to the link's name after a `|`, which
+    /// is dropped. A global subscription belongs to no client id.
     fn subscription_queue(&self, frame: &Value<'_>, kind: &str, is_global: bool) -> String {
         let name = frame.at(0).text().unwrap_or_default().split('|').next().unwrap_or_default();
         format!(
             "jms.{kind}.{}.{name}",
-            encoded(if is_global { "" } else { self.terms.connection.agent().client() }, b"-_")
+            encoded(if is_global { "" } else { self.setup.connection.agent().client() }, b"-_")
         )
     }
 
@@ -35,7 +36,7 @@ impl Session {
         frame: &Value<'_>,
         link: &mut Link,
     ) -> Result<String, Failure> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let queue = connection.queue(
             &self.subscription_queue(frame, "durable", frame.at(DESIRED).has("global")),
             Action::Read,
@@ -44,31 +45,33 @@ impl Session {
         Ok(connection.bindings_of(&queue).first().map(|it| it.key.to_string()).unwrap_or_default())
     }
 
-    /// Declares and binds the queue of a subscription. The selector moves from `terms` into the binding.
+    /// Declares and binds the queue of a subscription, and returns its name. The selector moves from `options` into the binding.
     pub(super) async fn bind(
         &self,
         frame: &Value<'_>,
         exchange: &str,
         key: &str,
-        terms: &mut Terms,
+        options: &mut SubscriptionOptions,
         link: &mut Link,
     ) -> Result<Arc<str>, Failure> {
-        let connection = &self.terms.connection;
+        let connection = &self.setup.connection;
         let source = frame.at(5);
         let mut arguments = TableBuilder::default();
         connection.exchange(exchange, Action::Read)?;
 
-        let own = terms.selector.take().filter(|it| !it.trim().is_empty());
-        own.as_deref().map_or(Ok(()), check_selector)?;
-        let foreign = filter(source, NO_LOCAL).map(|_| {
+        let client_selector = options.selector.take().filter(|it| !it.trim().is_empty());
+        client_selector.as_deref().map_or(Ok(()), check_selector)?;
+        let no_local_selector = filter(source, NO_LOCAL).map(|_| {
             format!(
                 "\"{ORIGIN}\" IS NULL OR \"{ORIGIN}\" <> '{}'",
                 connection.agent().client().replace('\'', "''")
             )
         });
 
-        if let Some(selector) =
-            own.into_iter().chain(foreign).reduce(|one, other| format!("({one}\n) AND ({other})"))
+        if let Some(selector) = client_selector
+            .into_iter()
+            .chain(no_local_selector)
+            .reduce(|one, other| format!("({one}\n) AND ({other})"))
         {
             arguments.put(SELECTOR, fields::Value::text(&selector));
         }
@@ -108,18 +111,21 @@ impl Session {
                 LOCKED,
                 "the subscription has consumers with another topic or selector",
             )?;
-            connection.delete_queue(new.name, true, false).await?;
+            let if_unused = true;
+            let if_empty = false;
+            connection.delete_queue(new.name, if_unused, if_empty).await?;
             queue = connection.declare_queue(new).await?.0;
         }
 
         let name = queue.declared.name.local.clone();
         link.durable = is_durable.then(|| name.clone());
         link.temporary = (!is_named).then_some(queue);
+        let is_wanted = true;
         connection
-            .set_binding(exchange, key, Target::Queue(name.clone()), arguments.table(), true)
+            .set_binding(exchange, key, Target::Queue(name.clone()), arguments.table(), is_wanted)
             .await
             .inspect_err(|_| link.durable = None)?;
-        terms.is_exclusive = is_durable && !capabilities.has("shared");
+        options.is_exclusive = is_durable && !capabilities.has("shared");
         Ok(name)
     }
 }

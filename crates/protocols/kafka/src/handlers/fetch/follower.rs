@@ -1,8 +1,8 @@
 //! A fetch of a follower: another node of the cluster that copies partitions from this one. Only a cluster with
 //! nodes of an older release uses it; see [`crate::follower_stream`].
 //!
-//! Followers see records above the high watermark, name only the partitions whose position changed, and tell
-//! with their position what they have stored.
+//! Followers see records above the high watermark, and name only the partitions whose position has changed. A follower's fetch
+//! offset tells the leader how much it has stored.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,6 +29,7 @@ pub(super) fn node(request: &FetchRequest) -> Option<i32> {
     [request.replica_state.replica_id, request.replica_id].into_iter().find(|id| *id >= 0)
 }
 
+/// Serves the fetch of the follower `node`. It is refused except on the listener for nodes, in a version with topic ids.
 pub(super) fn handle(shared: &Arc<Shared>, call: Call, request: &FetchRequest, node: i32) -> Reply {
     if *shared.listener != *shared.broker.config().node_listener || call.version < IDS_SINCE {
         return Reply::Now(call.answer(&refused(ErrorCode::ClusterAuthorizationFailed)));
@@ -55,6 +56,7 @@ fn refused(error: ErrorCode) -> FetchResponse {
     FetchResponse { error_code: error.number(), ..FetchResponse::default() }
 }
 
+/// Converts a follower's Fetch request into the replicator's form. `node` is the follower's id.
 fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
     let positions = request.topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(|partition| ReplicaPosition {
@@ -86,6 +88,7 @@ fn translate(request: &FetchRequest, node: i32) -> ReplicaFetch {
     }
 }
 
+/// Encodes the replicator's answer as a Fetch response. Regions of up to `copy_max` bytes are copied into it.
 fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
     let mut files = Vec::new();
     let mut responses: Vec<FetchableTopicResponse> = Vec::new();
@@ -108,6 +111,7 @@ fn respond(call: &Call, answer: FollowerAnswer, copy_max: usize) -> Answer {
     call.answer_with(&response, &files)
 }
 
+/// Converts the replicator's answer for one partition, with its records, for the response.
 fn partition_data(part: AnswerPart, records: Option<Records>) -> PartitionData {
     let partition_index = part.position.partition;
     match part.outcome {

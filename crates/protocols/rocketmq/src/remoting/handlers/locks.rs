@@ -5,7 +5,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use broker::access::Action;
-use gateway::Place;
+use gateway::TopicAndPartition;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -31,15 +31,16 @@ struct Queue {
     queue_id: i32,
 }
 
-struct Locking {
+struct LockRequest {
     group: Arc<str>,
     client: Arc<str>,
-    /// Those that exist, and that the caller may read.
-    queues: Vec<(Place, Queue)>,
+    /// The requested queues that exist and that the caller may read.
+    queues: Vec<(TopicAndPartition, Queue)>,
 }
 
-impl Locking {
-    fn read(call: &Call) -> Result<Locking> {
+impl LockRequest {
+    /// Parses and checks the body of a request about queue locks. Leaves out the queues that are invalid or that the caller may not read.
+    fn read(call: &Call) -> Result<LockRequest> {
         let Body { consumer_group, client_id, mq_set } = call.json()?;
         let group = call.group(&consumer_group, Action::Read)?;
         Code::Illegal.unless(
@@ -50,27 +51,24 @@ impl Locking {
         let place = |it: Queue| {
             Some((call.topic(&it.topic, Action::Read).ok()?.place(it.queue_id).ok()?, it))
         };
-        Ok(Locking {
+        Ok(LockRequest {
             group,
             client: client_id,
             queues: mq_set.into_iter().flatten().filter_map(place).collect(),
         })
     }
 
-    fn places(&self) -> Vec<Place> {
+    fn places(&self) -> Vec<TopicAndPartition> {
         self.queues.iter().map(|it| it.0.clone()).collect()
     }
 }
 
+/// Asks the coordinator for the locks on some queues, and answers with those that were granted. Marks the client as an ordered consumer.
 pub(crate) async fn lock(call: &Call) -> Result<Frame> {
-    let locking = Locking::read(call)?;
-    call.client
-        .state
-        .lock()
-        .groups
-        .get_mut(&locking.group)
-        .into_iter()
-        .for_each(|it| it.is_orderly = true);
+    let locking = LockRequest::read(call)?;
+    if let Some(membership) = call.client.state.lock().groups.get_mut(&locking.group) {
+        membership.is_orderly = true;
+    }
 
     let asked = member_list::Call::Lock(locking.client.clone(), locking.places());
     let locked: HashSet<_> = call
@@ -80,14 +78,18 @@ pub(crate) async fn lock(call: &Call) -> Result<Frame> {
         .locked
         .into_iter()
         .collect();
-    let granted: Vec<_> =
-        locking.queues.iter().filter(|it| locked.contains(&it.0)).map(|it| &it.1).collect();
+    let granted: Vec<_> = locking
+        .queues
+        .iter()
+        .filter(|(place, _)| locked.contains(place))
+        .map(|(_, queue)| queue)
+        .collect();
     Ok(Frame::of(json!({"lockOKMQSet": granted})))
 }
 
 pub(crate) async fn unlock(call: &Call) -> Result<Frame> {
-    let locking = Locking::read(call)?;
-    // The next holder has to find the last offset. Without it, the lock stays until it ends.
+    let locking = LockRequest::read(call)?;
+    // The next owner of the lock has to find the last offset. If that cannot be stored, the lock stays until it expires.
     offsets::store_for(call, &locking.group).await?;
     let asked = member_list::Call::Unlock(locking.client.clone(), locking.places());
     call.agent.call_member_list(&locking.group, asked, call.time_left()).await?;

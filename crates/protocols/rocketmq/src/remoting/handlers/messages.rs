@@ -1,10 +1,10 @@
-//! Finds single messages: by key, by id, or by their place.
+//! Finds single messages: by key, by id, or by their partition and offset.
 
 use std::time::Duration;
 
 use broker::access::Action;
-use gateway::finding::{Sought, Term};
-use gateway::{Expression, Place, Pull, Stored};
+use gateway::finding::{SearchQuery, Term};
+use gateway::{Expression, Pull, Stored, TopicAndPartition};
 
 use crate::remoting::call::Call;
 use crate::remoting::frame::Frame;
@@ -14,7 +14,7 @@ use crate::remoting::refusal::{Code, Result};
 use crate::remoting::wire::Position;
 
 /// The first message at or after an offset, if one is near.
-async fn read_from(call: &Call, place: &Place, offset: i64) -> Result<Option<Stored>> {
+async fn read_from(call: &Call, place: &TopicAndPartition, offset: i64) -> Result<Option<Stored>> {
     let pull = Pull {
         place: place.clone(),
         offset,
@@ -26,13 +26,17 @@ async fn read_from(call: &Call, place: &Place, offset: i64) -> Result<Option<Sto
     Ok(call.agent.pull_queue(pull, call.time_left()).await?.messages.pop())
 }
 
-pub(crate) async fn read_one(call: &Call, place: &Place, offset: i64) -> Result<Option<Stored>> {
+pub(crate) async fn read_one(
+    call: &Call,
+    place: &TopicAndPartition,
+    offset: i64,
+) -> Result<Option<Stored>> {
     Ok(read_from(call, place, offset).await?.filter(|it| it.offset == offset))
 }
 
 /// The time of the last message before an offset. 0 if there is none, or if the caller may not read it.
-pub(crate) async fn time_before(call: &Call, place: &Place, offset: i64) -> i64 {
-    /// The mark of a delayed message, or the note of a commit, may follow it.
+pub(crate) async fn time_before(call: &Call, place: &TopicAndPartition, offset: i64) -> i64 {
+    /// How far back each read starts. The marker of a delayed message or of a commit may lie between the message and the offset.
     const STEPS: [i64; 2] = [1, 3];
     if call.agent.may(Action::Read, broker::access::Resource::topic(&place.0)) {
         for from in STEPS.map(|step| (offset - step).max(0)) {
@@ -46,6 +50,7 @@ pub(crate) async fn time_before(call: &Call, place: &Place, offset: i64) -> i64 
     0
 }
 
+/// Answers a query for messages by key or by unique id.
 pub(crate) async fn find(call: &Call) -> Result<Frame> {
     let asked = call.text("topic")?;
     let key = call.text("key")?;
@@ -54,8 +59,8 @@ pub(crate) async fn find(call: &Call) -> Result<Frame> {
     let count = call.number::<usize>("maxNum")?.clamp(1, QUERY_MESSAGES_MAX);
     let sought = match (fields.get("_UNIQUE_KEY_QUERY"), fields.get("indexType")) {
         // Clients guess the time from the id, and often guess wrong.
-        (Some("true"), _) | (_, Some("U")) => Sought::ever(Term::Id(key.to_owned()), count),
-        (_, None | Some("K" | "")) => Sought {
+        (Some("true"), _) | (_, Some("U")) => SearchQuery::ever(Term::Id(key.to_owned()), count),
+        (_, None | Some("K" | "")) => SearchQuery {
             term: Term::Key(key.into()),
             times: call.number("beginTimestamp")?..=call.number("endTimestamp")?,
             count,
@@ -76,6 +81,7 @@ pub(crate) async fn find(call: &Call) -> Result<Frame> {
         .with("indexLastUpdatePhyoffset", 0))
 }
 
+/// Answers with the message at the partition and offset that a message id encodes.
 pub(crate) async fn view(call: &Call) -> Result<Frame> {
     let asked = call.request.fields.get("topic");
     let asked = asked.ok_or_else(|| {
@@ -86,18 +92,20 @@ pub(crate) async fn view(call: &Call) -> Result<Frame> {
     let topic = call.topic(asked, Action::Read)?;
     let position = Position::from_number(call.number("offset")?);
     let found = read_one(call, &topic.place(position.partition)?, position.offset).await?;
-    let found = found.filter(|_| topic.is_retry == position.is_retry);
+    let is_id_of_topic = topic.is_retry == position.is_retry;
+    let found = if is_id_of_topic { found } else { None };
     let found =
         found.ok_or_else(|| Code::Failed.because("the topic has no visible message with this id; find a delayed or transactional one by its unique key"))?;
     deliver(call, &topic.name, asked, &[found]).await
 }
 
+/// Encodes messages as an answer, and waits until the connection can take it. `asked` is the client's name of `topic`.
 async fn deliver(call: &Call, topic: &str, asked: &str, messages: &[Stored]) -> Result<Frame> {
     let (body, _) = Source {
         topic,
         asked,
         host: call.client.endpoint.host,
-        has_letters: call.has_letters(topic),
+        is_dead_letter_topic: call.is_dead_letter_topic(topic),
     }
     .encode(messages, FRAME_BYTES_MAX / 4);
     let held = call.client.hold(Frame { body, ..Frame::default() }).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use broker::access::Action;
 use broker::groups::member_list::{self, Commit};
-use gateway::{Kind, Place};
+use gateway::{Kind, TopicAndPartition};
 
 use crate::agent::RocketAgent;
 use crate::driver::rpc::Bounds;
@@ -25,7 +25,11 @@ fn found(offset: i64) -> Frame {
     Frame::default().with("offset", offset)
 }
 
-pub(crate) async fn bounds(call: &Call, topic: &Topic, place: &Place) -> Result<Bounds> {
+pub(crate) async fn bounds(
+    call: &Call,
+    topic: &Topic,
+    place: &TopicAndPartition,
+) -> Result<Bounds> {
     match topic.image {
         Some(_) => Ok(call.agent.bounds(place, call.time_left()).await?),
         None => Ok(Bounds::default()),
@@ -69,11 +73,14 @@ pub(crate) async fn committed(call: &Call) -> Result<Frame> {
         }
         state.groups.get(&group).is_some_and(|it| it.starts_at_time)
     };
-    if let Some(offset) = call.agent.pulled_until(&group, place.clone(), call.time_left()).await? {
+    if let Some(offset) =
+        call.agent.committed_pull_offset(&group, place.clone(), call.time_left()).await?
+    {
         return Ok(found(offset));
     }
 
-    // Programs rely on this: their producer creates the topic, and their consumer finds it some seconds later.
+    // A new group reads a small queue from its start. Programs rely on this: their producer creates the topic, and their consumer finds it
+    // some seconds later.
     let may_start_early =
         !starts_at_time && call.request.fields.get("setZeroIfNotFound") != Some("false");
     let is_small = |it: Bounds| it.start == 0 && it.bytes < SMALL_QUEUE_BYTES;
@@ -105,7 +112,7 @@ pub(crate) async fn store_for(call: &Call, group: &str) -> Result<()> {
 pub(crate) async fn store(client: &Client, within: Duration) -> HashMap<Arc<str>, Refusal> {
     let until = client.directory.now() + within;
     let mut failures = HashMap::new();
-    for (group, Unstored { agent, commits: noted }) in take_unstored(client) {
+    for (group, UnstoredOffsets { agent, commits: noted }) in take_unstored(client) {
         let mut all = Vec::with_capacity(noted.len());
         for commit in noted {
             if Box::pin(is_from_before_recovery(client, &agent, &group, &commit, within)).await {
@@ -145,8 +152,8 @@ fn mark_unstored(client: &Client, group: &Arc<str>, commits: &[Commit]) {
     state.has_unstored = true;
 }
 
-/// Whether a commit may carry its group past the records after a recovery. A new connection can commit before its first pull,
-/// which sends the client back.
+/// Whether a commit may be from before a recovery of its partition, and would make the group skip the records written since. A new
+/// connection can commit before its first pull, which is what moves the client back.
 async fn is_from_before_recovery(
     client: &Client,
     agent: &RocketAgent,
@@ -168,13 +175,15 @@ async fn is_from_before_recovery(
         return false;
     }
 
-    let Ok(cuts) = cuts_of(agent, &topic, *number).await else { return true };
-    let Ok(stored) = agent.pulled_until(group, queue.clone(), within).await else { return true };
-    stored.is_some_and(|stored| cuts.iter().any(|it| (stored..*offset).contains(it)))
+    let Ok(truncations) = truncation_offsets(agent, &topic, *number).await else { return true };
+    let Ok(stored) = agent.committed_pull_offset(group, queue.clone(), within).await else {
+        return true;
+    };
+    stored.is_some_and(|stored| truncations.iter().any(|it| (stored..*offset).contains(it)))
 }
 
-/// Where a partition lost its end for the first time, and for the last.
-pub(super) async fn cuts_of(
+/// The offsets at which a partition's log was truncated by its first recovery and by its last.
+pub(super) async fn truncation_offsets(
     agent: &RocketAgent,
     topic: &broker::TopicImage,
     number: i32,
@@ -189,13 +198,13 @@ pub(super) async fn cuts_of(
 }
 
 /// The offsets of one group that a connection has yet to store.
-struct Unstored {
+struct UnstoredOffsets {
     agent: Arc<RocketAgent>,
     commits: Vec<Commit>,
 }
 
 /// Takes the offsets to store, by group, and marks their cursors as stored.
-fn take_unstored(client: &Client) -> HashMap<Arc<str>, Unstored> {
+fn take_unstored(client: &Client) -> HashMap<Arc<str>, UnstoredOffsets> {
     let mut state = client.state.lock();
     let image = client.directory.gateway.image();
     let mut groups = HashMap::new();
@@ -212,9 +221,10 @@ fn take_unstored(client: &Client) -> HashMap<Arc<str>, Unstored> {
         let Some(topic) = cursor.topic.and_then(|id| image.topic_by_id(id)) else { continue };
         let Some(offset) = cursor.committed else { continue };
         let commit = Commit { queue: queue.clone(), topic_id: topic.id.0.into_bytes(), offset };
-        let unstored = groups
-            .entry(group.clone())
-            .or_insert_with(|| Unstored { agent: cursor.agent.clone(), commits: Vec::new() });
+        let unstored = groups.entry(group.clone()).or_insert_with(|| UnstoredOffsets {
+            agent: cursor.agent.clone(),
+            commits: Vec::new(),
+        });
         unstored.commits.push(commit);
     }
     groups

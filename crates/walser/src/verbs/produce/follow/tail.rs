@@ -75,7 +75,8 @@ impl Tail {
         Position { done_before_ms: self.done_before_ms, files }
     }
 
-    /// Opens the files that have appeared. Returns false if the log changed meanwhile.
+    /// Lists the log's files, and gives each new one a cursor: a new cursor, or that of the file it was copied from. Returns false if a
+    /// file was truncated meanwhile, so that the caller has to look again.
     pub fn look(&mut self) -> io::Result<bool> {
         self.drop_truncated()?;
         let found = files::list(&*self.env.disk, &self.path)?;
@@ -96,16 +97,16 @@ impl Tail {
             {
                 continue;
             }
-            match self.place_of(&mut file) {
+            match self.role_of(&mut file) {
                 // The copy of a file that was truncated just now would look new.
                 Ok(_) if self.drop_truncated()? => return Ok(false),
-                Ok(Place::Copy) => {}
-                Ok(Place::Heir(at)) => {
+                Ok(FileRole::Copy) => {}
+                Ok(FileRole::Successor(at)) => {
                     let entry = &mut self.entries[at];
                     entry.cursor.id = Some(file.id);
                     entry.file = Some(file);
                 }
-                Ok(Place::New) => self.add(Cursor::at_start(&file), Some(file)),
+                Ok(FileRole::New) => self.add(Cursor::at_start(&file), Some(file)),
                 Err(error) if !file.is_compressed() => return Err(error),
                 // It is still being written.
                 Err(error)
@@ -129,8 +130,9 @@ impl Tail {
         self.forget_old()?;
         for at in 0..self.entries.len() {
             let Some(file) = &self.entries[at].file else { continue };
-            let is_left = self.is_left(at)?;
-            let is_finished = file.is_compressed() || (is_left && self.is_quiet(file, QUIET_MS)?);
+            let has_writer_moved_on = self.has_writer_moved_on(at)?;
+            let is_finished =
+                file.is_compressed() || (has_writer_moved_on && self.is_quiet(file, QUIET_MS)?);
             let Entry { cursor, file: Some(file) } = &mut self.entries[at] else { continue };
             let before = cursor.bytes;
             let lines = match cursor.read(file, is_finished) {
@@ -141,13 +143,14 @@ impl Tail {
                 lines => lines?,
             };
 
-            let is_at_end = match file.is_compressed() {
-                true => cursor.bytes == before,
-                false => cursor.bytes >= file.file.len()?,
+            let is_at_end = if file.is_compressed() {
+                cursor.bytes == before
+            } else {
+                cursor.bytes >= file.file.len()?
             };
             cursor.is_done = is_at_end && !file.is_current;
             cursor.modified_ms = file.file.modified_ms()?;
-            if cursor.bytes > before || (is_left && !is_at_end) {
+            if cursor.bytes > before || (has_writer_moved_on && !is_at_end) {
                 return Ok(lines);
             }
         }
@@ -159,7 +162,7 @@ impl Tail {
         let mut found = false;
         for entry in &mut self.entries {
             if let Some(file) = entry.file.as_mut().filter(|it| !it.is_compressed())
-                && !entry.cursor.fits(file)?
+                && !entry.cursor.matches_content(file)?
             {
                 entry.cursor.id = None;
                 entry.file = None;
@@ -169,14 +172,14 @@ impl Tail {
         Ok(found)
     }
 
-    /// Gives a file back to its cursor. Returns the file if it has none.
+    /// Attaches `file` to the cursor that has its id. Returns the file if there is no such cursor, or if the content has changed.
     fn reopen(&mut self, mut file: LogFile) -> io::Result<Option<LogFile>> {
         let entry = self.entries.iter_mut().find(|it| it.cursor.id == Some(file.id));
         let Some(entry) = entry else { return Ok(Some(file)) };
         if entry.file.is_some() || (file.is_compressed() && entry.cursor.is_done) {
             return Ok(None);
         }
-        if !file.is_compressed() && !entry.cursor.fits(&mut file)? {
+        if !file.is_compressed() && !entry.cursor.matches_content(&mut file)? {
             entry.cursor.id = None;
             return Ok(Some(file));
         }
@@ -185,9 +188,11 @@ impl Tail {
         Ok(None)
     }
 
-    fn place_of(&mut self, file: &mut LogFile) -> io::Result<Place> {
+    /// Finds out by its content whether a file without a cursor is new, a copy of an open file, or the successor of a file that is gone
+    /// or truncated. Prepares the original's cursor for the takeover.
+    fn role_of(&mut self, file: &mut LogFile) -> io::Result<FileRole> {
         if file.is_current {
-            return Ok(Place::New);
+            return Ok(FileRole::New);
         }
 
         let start = file.read(0, COMPARED_BYTES)?;
@@ -202,31 +207,31 @@ impl Tail {
                     let may_be_longer = original.is_current || !is_listed;
                     if theirs == start || (may_be_longer && theirs.starts_with(&start)) {
                         cursor.id = if is_listed { cursor.id } else { Some(file.id) };
-                        return Ok(Place::Copy);
+                        return Ok(FileRole::Copy);
                     }
                 }
                 None if !is_listed && (file.is_compressed() || cursor.id.is_none()) => {
-                    if cursor.bytes == 0 && cursor.is_done || !cursor.starts(file)? {
+                    if cursor.bytes == 0 && cursor.is_done || !cursor.has_same_start(file)? {
                         continue;
                     }
 
-                    // A line can be read between the copy and the truncation.
+                    // The cursor can be past the end of the copy, if a line was read between the copy and the truncation.
                     let is_shorter = cursor.id.is_none() && file.read(cursor.bytes, 1)?.is_empty();
                     if is_shorter && !file.is_compressed() {
                         let len = file.file.len()?;
                         cursor.move_to(file, len)?;
                     }
-                    if is_shorter || cursor.fits(file)? {
-                        return Ok(Place::Heir(at));
+                    if is_shorter || cursor.matches_content(file)? {
+                        return Ok(FileRole::Successor(at));
                     }
                 }
                 _ => {}
             }
         }
-        Ok(Place::New)
+        Ok(FileRole::New)
     }
 
-    /// The current file stays the last.
+    /// Adds an entry before that of the current file, which stays the last.
     fn add(&mut self, cursor: Cursor, file: Option<LogFile>) {
         let is_current = |it: &Entry| it.file.as_ref().is_some_and(|it| it.is_current);
         let at = self.entries.iter().position(is_current).unwrap_or(self.entries.len());
@@ -247,7 +252,7 @@ impl Tail {
                 }
                 Some(file) if cursor.is_done && !file.is_compressed() => {
                     !self.listed.contains(&file.id)
-                        && self.is_left(at)?
+                        && self.has_writer_moved_on(at)?
                         && self.is_quiet(file, CLOSE_AFTER_MS)?
                         && cursor.bytes >= file.file.len()?
                 }
@@ -267,8 +272,8 @@ impl Tail {
         Ok(())
     }
 
-    /// Whether the writer has gone on to a later file.
-    fn is_left(&self, at: usize) -> io::Result<bool> {
+    /// Whether the writer has moved on from the entry at the index `at`: a later file has content.
+    fn has_writer_moved_on(&self, at: usize) -> io::Result<bool> {
         for later in self.entries.iter().skip(at + 1).filter_map(|it| it.file.as_ref()) {
             if !later.file.is_empty()? {
                 return Ok(true);
@@ -277,16 +282,17 @@ impl Tail {
         Ok(false)
     }
 
+    /// Whether nobody has written to `file` for `for_ms` milliseconds.
     fn is_quiet(&self, file: &LogFile, for_ms: u64) -> io::Result<bool> {
         Ok(self.env.clock.wall_ms().abs_diff(file.file.modified_ms()?) >= for_ms)
     }
 }
 
 /// What a file without a cursor is.
-enum Place {
+enum FileRole {
     /// A copy of an open file.
     Copy,
-    /// It continues the cursor of the entry at this place.
-    Heir(usize),
+    /// The file takes over the cursor of the entry at this index.
+    Successor(usize),
     New,
 }

@@ -1,9 +1,9 @@
 //! Deliveries that need no acknowledgement. Each is done once the socket has its last byte, and goes back if the
 //! connection is cut before that. Its subscription stays until then, even if it is stopped.
 
-use listeners::Handed;
+use listeners::SendProgress;
 
-use super::{ChannelState, HeldDeliveries, Outcome, UNWRITTEN, Unsent};
+use super::{ChannelState, HeldDeliveries, Outcome, UNWRITTEN, UnsentDelivery};
 
 impl ChannelState {
     /// Turns an unsettled delivery into one that is done once the socket has it.
@@ -13,7 +13,7 @@ impl ChannelState {
         subscription.unsettled -= 1;
         subscription.partitions[held.partition].unsettled -= 1;
         subscription.unsent += 1;
-        self.unsent.push_back(Unsent { held, end: UNWRITTEN });
+        self.unsent.push_back(UnsentDelivery { held, end: UNWRITTEN });
     }
 
     pub(crate) fn has_unsent(&self) -> bool {
@@ -28,8 +28,8 @@ impl ChannelState {
     }
 
     /// Accepts the deliveries that the socket has got. If the connection is cut, releases all others.
-    pub(crate) fn follow_output(&mut self, handed: Handed) {
-        while let Some(Unsent { held, end }) =
+    pub(crate) fn follow_output(&mut self, handed: SendProgress) {
+        while let Some(UnsentDelivery { held, end }) =
             self.unsent.pop_front_if(|it| it.end <= handed.end || handed.is_cut)
         {
             // The client has not seen a delivery that was cut off, so that delivery does not count.
@@ -51,7 +51,7 @@ impl ChannelState {
     fn conclude(&mut self, held: HeldDeliveries, outcome: Outcome) {
         if let Some(subscription) = self.subscriptions.get_mut(&held.subscription) {
             subscription.unsent -= 1;
-            subscription.partitions[held.partition].settle(held.tickets, outcome);
+            subscription.partitions[held.partition].settle(held.range, outcome);
             subscription.wake();
         }
     }
