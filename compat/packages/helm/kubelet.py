@@ -230,7 +230,9 @@ class Pod:
         has_started = False
         failures = 0
         while not self.deleted.wait(readiness["periodSeconds"]) and container.is_running():
-            self.volumes()
+            # Helm deletes a hook's secret before it creates it again. A kubelet keeps the old files meanwhile.
+            with suppress(HTTPError):
+                self.volumes()
             has_started = has_started or self.probe("startup")
             if not has_started:
                 continue

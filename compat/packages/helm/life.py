@@ -1,5 +1,6 @@
 """The life of a default installation, while a client of each protocol writes and reads."""
 
+import json
 import socket
 import ssl
 import time
@@ -48,7 +49,15 @@ def run(release: Release) -> None:
         grow_again(release)
         traffic.check()
     with step("replace the authority"):
+        revision = json.loads(output_of(helm_program(), "status", "walser", "--output=json"))["version"]
         replace_authority(release, traffic)
+        traffic.check()
+    with step("a rollback does not bring the old authority back"):
+        before = secrets(release)
+        with release.rollout():
+            output_of(helm_program(), "rollback", "walser", str(revision), "--wait")
+        expect("whether the secrets have stayed", secrets(release) == before, True)
+        expect_published_authority(release)
         traffic.check()
 
     traffic.stop()
@@ -178,6 +187,10 @@ def grow_again(release: Release) -> None:
     release.walser("topic", "delete", "single")
 
 
+def expect_published_authority(release: Release) -> None:
+    expect("the ConfigMap", kubectl("get", "configmap/walser-ca", r"-o=jsonpath={.data.ca\.crt}"), release.authority.read_text())
+
+
 def replace_authority(release: Release, traffic: Traffic) -> None:
     def advance(phase: str, *, waits: bool = True) -> str:
         return release.upgrade({"tls": {"replaceAuthority": phase}}, waits=waits)
@@ -206,7 +219,7 @@ def replace_authority(release: Release, traffic: Traffic) -> None:
     with release.rollout():
         release.follow_notes(advance("finish"))
 
-    expect("the ConfigMap", kubectl("get", "configmap/walser-ca", r"-o=jsonpath={.data.ca\.crt}"), release.authority.read_text())
+    expect_published_authority(release)
     expect("the trusted authorities", release.authority.read_text().count("BEGIN CERTIFICATE"), 1)
     expect("whether the old key is kept", old_key in release.control.secret("walser-authority").values(), False)
     ssl.get_server_certificate((SERVICE, 9092), ca_certs=str(release.authority))
@@ -250,5 +263,5 @@ def reinstall(release: Release, traffic: Traffic) -> None:
 
 def purge(release: Release) -> None:
     stop_all(release, partial(output_of, helm_program(), "uninstall", "walser"))
-    kubectl("delete", "pvc,secret", "--selector=app.kubernetes.io/instance=walser")
-    expect("what is left", kubectl("get", "pvc,secret,service,statefulset,pdb", "--output=name"), "")
+    kubectl("delete", "pvc,secret,configmap", "--selector=app.kubernetes.io/instance=walser")
+    expect("what is left", kubectl("get", "pvc,secret,configmap,service,statefulset,pdb", "--output=name"), "")

@@ -9,7 +9,7 @@ from urllib.request import urlopen
 
 from harness.lab import expect
 from packages.helm import authority, machine
-from packages.helm.chart import NAMESPACE, Json, output_of, render, render_text
+from packages.helm.chart import NAMESPACE, Json, helm_program, output_of, render, render_text
 from packages.helm.control import ZONES, kubectl
 from packages.helm.release import OUTSIDE, SHARED_MACHINE, Release, expect_refusal, step
 from packages.helm.traffic import Traffic
@@ -76,7 +76,9 @@ def from_outside(release: Release) -> None:
     traffic.stop()
 
     release.upgrade({})
-    expect("the password after an upgrade", release.control.secret("walser-admin")["password"], b"correct-horse")
+    output_of(helm_program(), "rollback", "walser", "1", "--wait")
+    expect("the password after an upgrade and a rollback",
+           release.control.secret("walser-admin")["password"], b"correct-horse")
 
 
 def tier(release: Release, bucket: store.Store) -> None:
