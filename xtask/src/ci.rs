@@ -166,6 +166,12 @@ const INBOX: Step = Step {
     needs: &[&PYTHON],
     run: || pytest::ci("packages/test_python.py"),
 };
+pub(crate) const HELM: Step = Step {
+    name: "helm",
+    about: "the chart's lints and refusals, and a broker with the settings that it renders",
+    needs: &[&PYTHON, &IP],
+    run: || pytest::ci("packages/test_helm.py"),
+};
 const SIMULATION: Step = Step {
     name: "sim",
     about: "a whole cluster under simulated faults: each seed of sim/seeds.txt, twice",
@@ -186,8 +192,9 @@ const FREE_GIB_MIN: u64 = 7;
 const FIRST: [&Step; 4] = [&FMT, &TIDY, &HARNESS, &TESTS];
 const WAITING: [&Step; 8] =
     [&CLIENTS, &KILLS, &QUICKSTART, &GUIDE, &HTTP, &MQTT, &SCHEMAS, &CONTRACT];
-const ISOLATED: [&Step; 10] =
-    [&ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS, &INBOX];
+const ISOLATED: [&Step; 11] = [
+    &ROCKETMQ, &QUEUES, &NATS, &NOTIFY, &REMOTING, &OUTBOX, &TIERS, &MIRROR, &SLIPS, &INBOX, &HELM,
+];
 const COMPUTING: [&Step; 4] = [&CLIPPY, &PYTHON_LINTS, &CONSOLE, &SIMULATION];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
