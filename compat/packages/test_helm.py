@@ -45,6 +45,8 @@ REFUSALS = {
     "no-outside-host": ({"external": {"enabled": True}}, "needs external.nodeHost"),
     "one-outside-address": ({"external": OUTSIDE | {"nodeHost": "walser.example"}}, "an address of its own"),
     "one-node-port": ({"external": OUTSIDE | {"type": "NodePort"}}, "a port of its own"),
+    "ranges-for-node-ports": ({"external": OUTSIDE | {"type": "NodePort", "nodePort": "3190{node}", "sourceRanges": ["10.0.0.0/8"]}},
+                              "only with load balancers"),
     "port-too-high": ({"replicas": 11, "external": OUTSIDE | {"nodePort": "3190{node}"}}, "above 65535"),
     "zones-without-label": ({"zones": {"enabled": True}}, "Kubernetes 1.35"),
     "backup-into-folder": ({"backup": {"url": "/backups"}}, "/backup/url"),
@@ -90,6 +92,16 @@ def test_existing_secrets_leave_nothing_random():
     objects = render(values)
     assert objects == render(values)
     assert [it for it in objects if it.startswith("Secret/")] == []
+
+
+def test_a_host_may_end_with_a_colon():
+    arguments = template_of(render({"tls": {"extraHosts": ["fd00::"]}}))["spec"]["containers"][0]["args"]
+    assert any(re.fullmatch(r"--set=ssl\.certificate\.hosts=.*,fd00::", it) for it in arguments)
+
+
+def test_prometheus_gets_the_authority_without_its_key():
+    [endpoint] = render({"monitoring": {"enabled": True}})["PodMonitor/walser"]["spec"]["podMetricsEndpoints"]
+    assert endpoint["tlsConfig"]["ca"] == {"configMap": {"name": "walser-ca", "key": "ca.crt"}}
 
 
 def test_scaling_restarts_no_pod():

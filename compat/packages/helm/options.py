@@ -32,8 +32,8 @@ def run(release: Release) -> None:
             tier(release, bucket)
         with step("the nightly backup brings a topic back"):
             back_up(release, bucket)
-    with step("Prometheus scrapes all nodes as the user monitor, and evaluates the alerts"):
-        monitor(release)
+        with step("Prometheus scrapes all nodes as the user monitor, and evaluates the alerts"):
+            monitor(release)
 
 
 def install(release: Release, bucket: store.Store) -> None:

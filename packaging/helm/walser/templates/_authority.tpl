@@ -37,7 +37,7 @@ Each phase changes an annotation of the pods. So a complete rollout shows that e
   {{- $isUpdated := eq (dig "updatedReplicas" 0 .status | int) $wanted -}}
   {{- $isReady := eq (dig "readyReplicas" 0 .status | int) $wanted -}}
   {{- if not (and $hasPhase $isSeen $isUpdated $isReady) -}}
-    {{- fail (printf "not all nodes run with the phase %s yet; wait for 'kubectl rollout status statefulset/%s'" (last $) $name) -}}
+    {{- fail (printf "not all nodes run with the phase %s yet; wait for 'kubectl rollout status statefulset/%s'. After a rollback, first upgrade with tls.replaceAuthority=%s again" (last $) $name (last $)) -}}
   {{- end -}}
 {{- end -}}
 {{- end }}

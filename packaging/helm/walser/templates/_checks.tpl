@@ -38,6 +38,9 @@
 {{- if and (eq $external.type "NodePort") (gt (int .Values.replicas) 1) (not (contains "{node}" $port)) -}}
   {{- fail "with NodePort, each node needs a port of its own; set external.nodePort to a value such as 3190{node}" -}}
 {{- end -}}
+{{- if and (eq $external.type "NodePort") $external.sourceRanges -}}
+  {{- fail "external.sourceRanges works only with load balancers; guard node ports with a firewall" -}}
+{{- end -}}
 {{- if gt (replace "{node}" (sub .Values.replicas 1 | toString) $port | atoi) 65535 -}}
   {{- fail "external.nodePort gives the last node a port above 65535" -}}
 {{- end -}}

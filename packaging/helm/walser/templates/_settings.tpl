@@ -27,7 +27,7 @@ ssl.truststore.location: /etc/walser/trust/ca.crt
 cluster.node.hosts: "*.{{ include "walser.nodesDomain" . }}"
 {{- else }}
 cluster.authority.location: /etc/walser/tls
-ssl.certificate.hosts: {{ include "walser.sharedHosts" . }}
+ssl.certificate.hosts: {{ include "walser.sharedHosts" . | quote }}
 {{- end }}
 {{- if .Values.zones.enabled }}
 broker.rack: $(ZONE)

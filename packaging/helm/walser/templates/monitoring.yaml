@@ -59,7 +59,11 @@ spec:
       tlsConfig:
         serverName: {{ include "walser.serviceHost" . }}
         ca:
+          {{- if include "walser.ownsAuthority" . }}
+          configMap: {name: {{ include "walser.name" . }}-ca, key: ca.crt}
+          {{- else }}
           secret: {name: {{ include "walser.tlsSecret" . | quote }}, key: {{ include "walser.trustKey" . }}}
+          {{- end }}
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ quote $job }}}
 {{- end }}
