@@ -146,9 +146,8 @@ impl ShardClient {
             let is_sequential = false;
             let lease = Lease::new(token, self.router.now() + SHARED_LEASE, is_sequential);
             let is_strict = true;
-            let leased = subscription
-                .lease(&partitions, is_strict, &lease, count, &selection)
-                .await?;
+            let leased =
+                subscription.lease(&partitions, is_strict, &lease, count, &selection).await?;
             let left = until.saturating_sub(self.router.now());
             match leased {
                 Some(leased) if !leased.is_empty() => return Ok(Response::from(leased)),
