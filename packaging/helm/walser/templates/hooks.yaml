@@ -1,7 +1,7 @@
 {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "walser.name" .) }}
 {{- $before := dig "spec" "replicas" 0 $current | int }}
 {{- $after := int .Values.replicas }}
-{{- /* The run after an upgrade catches a node that was down during its removal, and came back before its pod was deleted.
+{{- /* The run after an upgrade fails the release if a removed node has joined anew before its pod was deleted.
        A rollback renders nothing, so every revision brings this hook along. */}}
 {{- $events := or (gt $before $after) .Values.removeSurplusNodes | ternary "pre-upgrade,post-upgrade,pre-rollback" "pre-rollback" }}
 # Moves all replicas off the surplus nodes, and removes them. If that fails, the StatefulSet keeps its size.
