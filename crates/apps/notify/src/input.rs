@@ -55,11 +55,11 @@ pub struct Sending {
     pub page: Option<String>,
     /// When it is due. The default is now.
     pub at: Option<Moment>,
-    /// The same, counted from now.
+    /// When it is due, counted from now.
     pub delay_ms: Option<u64>,
     /// From then on, it is not sent. The default is two days after it is due.
     pub expires_at: Option<Moment>,
-    /// The same, counted from when it is due.
+    /// When it expires, counted from when it is due.
     pub expires_in_ms: Option<u64>,
     /// Replaces the template's channels.
     pub channels: Option<Vec<String>>,

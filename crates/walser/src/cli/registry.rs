@@ -44,7 +44,7 @@ pub(crate) struct EncodeArgs {
     /// and the default version the latest.
     #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
     pub(crate) value_schema: Option<SubjectVersion>,
-    /// The same for keys, which come from --json or --key-separator. The default subject is TOPIC-key.
+    /// Encode each key with this schema. Keys come from --json or --key-separator. The default subject is TOPIC-key.
     #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
     pub(crate) key_schema: Option<SubjectVersion>,
     /// The Protobuf message of the values. The default is the first of the schema.

@@ -26,7 +26,7 @@ enum Way {
 enum Ending {
     /// The client ends its subscription, and then its connection.
     Cancel,
-    /// The same with its channel or session.
+    /// The client closes its channel or session, and then its connection.
     Channel,
     Connection,
     /// It misses its heartbeats.

@@ -183,7 +183,7 @@ fn a_close_that_fences_the_directory_keeps_the_journal() {
     }
 }
 
-/// The same if none of many logs can be synced.
+/// A checkpoint keeps the journal if none of many logs can be synced.
 #[test]
 fn a_checkpoint_that_syncs_nothing_keeps_the_journal() {
     let sim = Sim::new(1);

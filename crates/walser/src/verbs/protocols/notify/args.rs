@@ -220,7 +220,7 @@ pub(crate) struct MessageArgs {
     /// When it is due, with its zone, such as 2027-01-11T14:45:00+01:00.
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
-    /// The same from now, such as 10m.
+    /// When it is due, counted from now, such as 10m.
     #[arg(long = "in", value_name = "DURATION", value_parser = duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,
     /// How long after that it may still be sent. 2 days by default.
