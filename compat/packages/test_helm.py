@@ -42,6 +42,7 @@ REFUSALS = {
     "phase-of-own-secret": ({"tls": {"replaceAuthority": "trust", "authoritySecret": "own"}}, "only the chart's own authority"),
     "two-sources": ({"tls": {"authoritySecret": "one", "certificateSecret": "two"}}, "choose one of"),
     "decided-setting": ({"settings": {"listeners": "PLAINTEXT://:9092"}}, "which the chart decides"),
+    "admin-without-rights": ({"settings": {"super.users": "User:me"}}, "begin super.users with User:admin"),
     "no-outside-host": ({"external": {"enabled": True}}, "needs external.nodeHost"),
     "one-outside-address": ({"external": OUTSIDE | {"nodeHost": "walser.example"}}, "an address of its own"),
     "one-node-port": ({"external": OUTSIDE | {"type": "NodePort"}}, "a port of its own"),

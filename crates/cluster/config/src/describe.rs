@@ -213,9 +213,9 @@ impl BrokerConfig {
             })
             .collect();
 
-        synonyms.extend(key.default.map(|value| DescribedSynonym {
+        synonyms.extend(self.settings().default_of(key).map(|value| DescribedSynonym {
             name: key.name,
-            value: shown(value),
+            value: shown(&value),
             source: Source::Default,
         }));
         synonyms

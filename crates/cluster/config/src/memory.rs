@@ -43,6 +43,10 @@ mod tests {
         assert_eq!(small.socket_request_max_bytes, 100 * MIB);
         assert_eq!(small.settings().lowered_defaults().count(), super::PARTS.len());
 
+        let described = small.describe_broker();
+        let budget = described.iter().find(|it| it.name == "queued.max.request.bytes").unwrap();
+        assert_eq!(budget.value.as_deref(), Some("33554432"));
+
         assert_eq!(config(64 << 10, &[]).settings().lowered_defaults().count(), 0);
         assert_eq!(config(1, &[]).queued_max_request_bytes, 8 * MIB);
     }

@@ -241,11 +241,15 @@ impl Settings {
             return Some(setting.clone());
         }
 
-        let value = match self.lowered_default(key) {
-            Some(bytes) => bytes.to_string(),
-            None => key.default?.to_owned(),
-        };
-        Some(Setting { value, source: Source::Default })
+        Some(Setting { value: self.default_of(key)?, source: Source::Default })
+    }
+
+    /// The default of a key on this node, which a memory limit may have lowered.
+    pub(crate) fn default_of(&self, key: &ConfigKey) -> Option<String> {
+        match self.lowered_default(key) {
+            Some(bytes) => Some(bytes.to_string()),
+            None => key.default.map(str::to_owned),
+        }
     }
 
     /// Lowers the defaults of budgets and caches, so that they fit into a memory limit. Values that are set stay as they are.

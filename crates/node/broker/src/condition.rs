@@ -258,7 +258,8 @@ fn no_majority(status: &QuorumStatus) -> Problem {
     };
 
     let fix = "Start the other nodes, or repair the network between them. If their addresses have changed, start each with \
-               --join and the new addresses of all, which loses nothing. Only if they are gone for good, recover the cluster, \
+               --join and the new addresses of all, which loses nothing. With TLS, check that no certificate is revoked, \
+               and that all nodes trust the same authority. Only if the other nodes are gone for good, recover the cluster, \
                which may lose records that only they had.";
     critical("no_majority", summary, fix, Some("walser cluster recover"))
 }

@@ -9,6 +9,11 @@
   {{- fail "tls.replaceAuthority replaces only the chart's own authority; change your secret instead" -}}
 {{- end -}}
 
+{{- $superUsers := get (.Values.settings | default dict) "super.users" | toString -}}
+{{- if and $superUsers (not (regexMatch "^User:admin(;|$)" $superUsers)) -}}
+  {{- fail "the chart's jobs log in as admin; begin super.users with User:admin" -}}
+{{- end -}}
+
 {{- if eq (int .Values.replicas) 2 -}}
   {{- fail "two nodes stop when one of them does; set replicas to 1, or to 3 or more" -}}
 {{- end -}}

@@ -23,7 +23,7 @@ pub(super) struct Signer {
 }
 
 impl Signer {
-    /// Fails unless the certificate belongs to the key.
+    /// Fails unless the certificate belongs to the key, and may sign certificates for any name.
     pub(super) fn new(
         key: PrivateKeyDer<'static>,
         certificate: &CertificateDer<'_>,
@@ -34,6 +34,16 @@ impl Signer {
             .map_err(because("a certificate is malformed"))?;
         if key.public_key().as_deref() != Some(parsed.public_key().raw) {
             return Err(SetupError("its first certificate does not belong to its key".to_owned()));
+        }
+
+        // rustls would accept what such an authority issues, but OpenSSL and Java would not.
+        let may_sign =
+            parsed.key_usage().is_ok_and(|usage| usage.is_none_or(|it| it.value.key_cert_sign()));
+        if !may_sign {
+            return Err(SetupError("its key usage lacks keyCertSign".to_owned()));
+        }
+        if !matches!(parsed.name_constraints(), Ok(None)) {
+            return Err(SetupError("it has name constraints, which nodes cannot meet".to_owned()));
         }
 
         for (scheme, algorithm) in SCHEMES {
@@ -59,5 +69,39 @@ impl PublicKeyData for Signer {
 impl SigningKey for Signer {
     fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
         self.signer.sign(message).map_err(|_| rcgen::Error::RemoteKeyError)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, GeneralSubtree, KeyPair, KeyUsagePurpose, NameConstraints};
+
+    use super::*;
+
+    fn refusal(change: impl FnOnce(&mut CertificateParams)) -> Option<String> {
+        let key = KeyPair::generate().unwrap();
+        let mut parameters = CertificateParams::default();
+        parameters.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+        change(&mut parameters);
+
+        let certificate = parameters.self_signed(&key).unwrap();
+        let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
+        Signer::new(key, certificate.der()).err().map(|error| error.to_string())
+    }
+
+    #[test]
+    fn an_authority_has_to_sign_for_any_name() {
+        assert_eq!(refusal(|_| {}), None);
+
+        let unfit = refusal(|it| it.key_usages = vec![KeyUsagePurpose::DigitalSignature]);
+        assert!(unfit.unwrap().contains("keyCertSign"));
+
+        let constraints = NameConstraints {
+            permitted_subtrees: vec![GeneralSubtree::DnsName("example".to_owned())],
+            excluded_subtrees: Vec::new(),
+        };
+        assert!(
+            refusal(|it| it.name_constraints = Some(constraints)).unwrap().contains("constraints")
+        );
     }
 }
