@@ -110,7 +110,7 @@ async fn serve(
         CloseCause::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),
         CloseCause::Stalled => tracing::info!(%peer, "connection closed: incomplete request"),
         CloseCause::SlowReader => {
-            tracing::info!(%peer, "connection closed: does not read its answers")
+            tracing::info!(%peer, "connection closed: does not read its answers");
         }
     }
 }

@@ -262,7 +262,7 @@ impl Session {
                     commit.add(&self.message_of(&frame, &destination)?).await?;
                 }
                 DeferredFrame::Settle(settlement) => {
-                    settlements.push(settlement.map_err(|it| *it)?)
+                    settlements.push(settlement.map_err(|it| *it)?);
                 }
             }
         }

@@ -78,7 +78,7 @@ impl Dispatcher {
                 ),
             },
             QueueRequest::Count { .. } | QueueRequest::Purge | QueueRequest::CountAll => {
-                self.postponed.push((ask, reply))
+                self.postponed.push((ask, reply));
             }
             QueueRequest::StoreDeadLetters => self.letters.store_all(reply),
             QueueRequest::Describe(member) => {
