@@ -41,9 +41,6 @@ pub use self::runtime::runtime;
 #[doc(hidden)]
 pub use self::sockets::Listening;
 
-/// How often a start tries again to store `admin.password`. Each try waits for the quorum for some seconds.
-const ADMIN_PASSWORD_RETRIES: usize = 2;
-
 /// A running broker.
 pub struct Running {
     /// The addresses that it listens on.
@@ -103,7 +100,11 @@ pub async fn serve_on(
         broker.stop().await;
         return Err(StartError::Settings(reason));
     }
-    let admin_password = ensure_admin(&broker).await;
+
+    // A single node stores the admin's password before any client can log in. A member of a cluster has to serve first, because
+    // the leader sends it the change through its listener.
+    let is_alone = broker.image().brokers().count() == 1;
+    let mut admin_password = if is_alone { ensure_admin(&broker).await } else { None };
 
     let kafka = kafka::Server::new(broker.clone());
     let gateway = Gateway::start(broker.clone(), client::Pipes(Arc::new(kafka.pipes())));
@@ -113,6 +114,9 @@ pub async fn serve_on(
 
     // Serve.
     let addresses = kafka_listeners.serve(&kafka);
+    if !is_alone {
+        admin_password = ensure_admin(&broker).await;
+    }
     protocols.serve(&gateway);
 
     Ok(Some(Running {
@@ -170,18 +174,7 @@ async fn start_broker(
 
 /// Creates the first user if the cluster needs one. Returns its password if this start made it up.
 async fn ensure_admin(broker: &Broker) -> Option<Secret> {
-    let mut outcome = broker.accounts().ensure_admin().await;
-
-    // After a restart at a new address, the leader may need seconds to reach this node, which confirms no change until then.
-    // A password that the start makes up is tried only once: an unconfirmed one may be stored, and a second try would hide that.
-    let is_given = broker.config().security.admin_password.is_some();
-    for _ in 0..ADMIN_PASSWORD_RETRIES {
-        if outcome.is_err() && is_given {
-            outcome = broker.accounts().ensure_admin().await;
-        }
-    }
-
-    outcome.unwrap_or_else(|error| {
+    broker.accounts().ensure_admin().await.unwrap_or_else(|error| {
         tracing::error!(%error, "cannot store the password of the first user; start again with admin.password");
         None
     })

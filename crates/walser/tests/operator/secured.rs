@@ -1,6 +1,7 @@
 //! A node with TLS and logins that waits for its cluster, or starts without them.
 
-use std::process::Command;
+use std::io::Read;
+use std::process::{Command, Stdio};
 
 use crate::operator::fleet::until;
 use crate::support::{Broker, Sandbox, finished, walser};
@@ -54,4 +55,37 @@ fn only_insecure_opens_a_secured_directory() {
         let refused = finished(start(&["--set", "allow.insecure.listeners=true"]), "");
         assert!(refused.code == 2 && refused.err.contains("--secure"), "{option}: {refused:?}");
     }
+}
+
+#[test]
+fn a_follower_stores_a_new_admin_password_at_its_start() {
+    let sandbox = Sandbox::new("password");
+    let start = |node: u8| -> Command {
+        let address = format!("127.{}.249.{node}:19092", 16 + std::process::id() % 200);
+        let mut command = walser();
+        command.args(["start", "--secure", "--listen", &address, "--data-dir"]);
+        command.arg(sandbox.path(&node.to_string()));
+        command.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
+        command
+    };
+    let _leader = Broker::spawn(start(1));
+    let mut token = walser();
+    token.args(["cluster", "token", "--data-dir"]).arg(sandbox.path("1"));
+
+    let mut joining = start(2);
+    joining.args(["--join", finished(token, "").out.trim()]);
+    joining.env("WALSER_ADMIN_PASSWORD", "correct-horse").stderr(Stdio::piped());
+    let mut follower = Broker::spawn_as_is(joining);
+    let mut stderr = follower.take_stderr().unwrap();
+
+    let mut list = walser();
+    list.args(["user", "list", "--user", "admin", "-b", &follower.address, "--ca"]);
+    list.arg(sandbox.path("1/security/ca.pem")).env("WALSER_PASSWORD", "correct-horse");
+    let listed = finished(list, "");
+    follower.kill();
+
+    let mut log = String::new();
+    stderr.read_to_string(&mut log).unwrap();
+    assert!(!log.contains("cannot store the password"), "{log}");
+    assert_eq!(listed.code, 0, "{listed:?}");
 }
