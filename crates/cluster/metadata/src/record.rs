@@ -204,7 +204,7 @@ pub enum MetadataRecord {
         /// The ids of the directories.
         directories: Vec<Uuid>,
     },
-    /// Who places the replicas of a topic: the cluster or an operator.
+    /// Sets whether the cluster or an operator assigns a topic's replicas.
     Placing {
         /// The topic.
         topic: TopicId,

@@ -21,7 +21,7 @@ pub enum Service {
     Leaving,
 }
 
-/// Who places the replicas of a topic.
+/// Whether the cluster or an operator assigns a topic's replicas.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Placing {
     /// The cluster.

@@ -89,7 +89,7 @@ impl Authority {
         };
         let authority = Authority { key, certificate, also_trusted: certificates.collect() };
 
-        // Whoever else signs below a trusted authority could make certificates of nodes.
+        // Nodes trust every certificate in the file. With an intermediate authority's chain, its root could issue certificates of nodes.
         let described = authority.certificates()?;
         if let Some(unfit) = described.iter().find(|it| !it.is_authority || it.subject != it.issuer)
         {

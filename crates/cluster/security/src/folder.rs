@@ -63,7 +63,7 @@ impl Folder {
     }
 }
 
-/// Who may read a file.
+/// The read permissions of a file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Readers {
     Owner,

@@ -32,7 +32,7 @@ pub async fn bind(env: &Env, text: &str, is_default: bool) -> io::Result<(Listen
     socket.local_address().map(|address| (socket, address))
 }
 
-/// Lets a listener on `127.0.0.1` answer on `::1` too, or the other way round, because clients resolve `localhost` to either.
+/// Binds the second loopback address for a listener on `127.0.0.1` or `::1`, because clients resolve `localhost` to either.
 ///
 /// Returns the listener unchanged if it has another address, or if the machine lacks the second one.
 pub async fn on_both_loopbacks(env: &Env, socket: Listener) -> Listener {

@@ -93,7 +93,7 @@ impl Broker {
 
         let changes = quorum.watch();
         let joined = tokio::select! {
-            joined = register(&env, &quorum, &config, (claimed, endpoints)) => joined,
+            joined = register(&env, &quorum, &config, claimed, endpoints) => joined,
             halted = quorum.halted() => Err(halted.into()),
         };
         let NodeRegistration { log_dirs, epoch, is_doubted, is_intact, is_alone } = match joined {

@@ -43,7 +43,8 @@ pub async fn register(
     env: &Env,
     quorum: &Quorum,
     config: &BrokerConfig,
-    (claimed, endpoints): (ClaimedLogDirs, Vec<Endpoint>),
+    claimed: ClaimedLogDirs,
+    endpoints: Vec<Endpoint>,
 ) -> Result<NodeRegistration, StartError> {
     let node = NodeId(config.node_id);
     let image = quorum.image();

@@ -183,7 +183,7 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
 
     let key = site.first_certificate("leaked.pem")["key"].as_str().unwrap().to_owned();
     assert!(site.read("1/security/audit.log").contains(&key));
-    site.refuses(&format!("cert revoke {key} {}", login("app.pem")), "");
+    site.refuses(&format!("cert revoke {key} {}", login("app.pem")), "lacks the permission");
     site.refuses(&format!("cert revoke 1/security/ca.pem {admin}"), "cannot be revoked");
     let authority = site.first_certificate("1/security/ca.pem");
     let authority_key = authority["key"].as_str().unwrap();

@@ -16,7 +16,7 @@ use super::runs;
 use crate::names;
 use crate::segment::Segment;
 
-/// Lets the next call of `index_keys` skip the search for gaps if nothing has changed.
+/// The state that `index_keys` keeps between calls. If nothing has changed, the next call skips the search for gaps.
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     /// The log end, the number of runs and the number of damaged ranges when a call last found nothing to do.

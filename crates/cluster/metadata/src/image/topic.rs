@@ -29,7 +29,7 @@ pub struct TopicImage {
     /// Whether its creator chose the number of replicas. If not, [`crate::Operation::Tend`] adds
     /// replicas when brokers join.
     pub fixed_factor: bool,
-    /// Who places its replicas: the cluster or an operator.
+    /// Whether the cluster or an operator assigns the topic's replicas.
     pub placing: Placing,
     /// The log directory of each replica that is not in its node's home directory.
     pub directories: BTreeMap<(i32, NodeId), Uuid>,

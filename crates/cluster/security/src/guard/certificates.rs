@@ -29,7 +29,7 @@ impl Guard {
         all
     }
 
-    /// Says why a key must not be revoked, if this node knows a reason.
+    /// Returns the reason to refuse a revocation: the key is an authority's, or this node needs it and cannot replace it.
     #[must_use]
     pub fn objection_to_revoking(&self, key_id: &str) -> Option<&'static str> {
         if self.keyrings().any(|keyring| keyring.has_authority_with_key(key_id)) {
