@@ -13,7 +13,8 @@ Two comments stand alone, for what a reader does to the broker with that data di
     <!-- kill: DIR -->                  its machine fails
 
 A block of `output` shows what the command before it prints. There, `...` stands for any text within a line, and a line
-of `...` for any number of lines. Other blocks are only for reading. Does not run anything.
+of `...` for any number of lines. Other blocks are only for reading. Blocks and comments may be indented, as in the steps
+of a numbered list. Does not run anything.
 """
 
 import re
@@ -66,7 +67,9 @@ def blocks(name, text):
     found = []
     note = None
     lines = iter(enumerate(text.splitlines(), 1))
-    for number, line in lines:
+    for number, indented in lines:
+        line = indented.lstrip(" ")
+        indent = " " * (len(indented) - len(line))
         ending = ENDING.match(line)
         if ending:
             found.append(Block(name, number, ending[1], ending[2], None))
@@ -85,9 +88,9 @@ def blocks(name, text):
             continue
         body = []
         for _, inner in lines:
-            if inner.startswith("```"):
+            if inner.startswith(f"{indent}```"):
                 break
-            body.append(inner)
+            body.append(inner.removeprefix(indent))
         else:
             raise BadPage(f"{name}:{number}: this block has no end")
         kind = fence[1] or "text"
