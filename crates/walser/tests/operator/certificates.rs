@@ -229,7 +229,9 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     }
     site.out("cert renew --data-dir 1");
     until("it follows the authority", || status("1/security/node.pem").out.contains("Node 1 at"));
-    assert!(!status("old-node.pem").out.contains("Node 1 at"));
+    // The node polls its files, so it can still be at a step that trusts both authorities.
+    until("it refuses the old authority", || !status("old-node.pem").out.contains("Node 1 at"));
+    assert!(status("1/security/node.pem").out.contains("Node 1 at"));
 }
 
 #[test]
