@@ -327,6 +327,19 @@ fn explain_shows_the_current_value_of_a_setting() {
 }
 
 #[test]
+fn explain_gives_the_value_to_the_scope_that_was_asked() {
+    let sandbox = Sandbox::new("explain-scope");
+    let broker = sandbox.start(&[]);
+    broker.out(&["topic", "create", "t", "-c", "compression.type=zstd"]);
+
+    let text = broker.out(&["config", "explain", "compression.type", "--topic", "t", "-o", "json"]);
+    let rows: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(rows[0]["scope"], "broker", "{text}");
+    assert_eq!(rows[0].get("value"), None, "{text}");
+    assert_eq!(rows[1]["value"], "zstd", "{text}");
+}
+
+#[test]
 fn describe_says_what_an_acknowledgement_means() {
     let sandbox = Sandbox::new("acknowledged");
     let broker = sandbox.start(&[]);

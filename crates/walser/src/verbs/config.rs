@@ -91,7 +91,10 @@ async fn explain(args: &ExplainArgs) -> Result<(), Failure> {
     match args.remote.output {
         OutputFormat::Json => {
             let mut documents: Vec<Value> = rows.iter().map(|key| key_json(key)).collect();
-            if let (Some(entry), [document]) = (&live, documents.as_mut_slice()) {
+            // Some settings have the same name for a broker and for a topic.
+            let scope = if args.resource.topic.is_some() { Scope::Topic } else { Scope::Broker };
+            let asked_row = rows.iter().position(|key| key.scope == scope).unwrap_or(0);
+            if let (Some(entry), Some(document)) = (&live, documents.get_mut(asked_row)) {
                 document["value"] = json!(entry.value.as_deref());
                 document["from"] = json!(source_text(entry.config_source));
                 if let Some(acknowledged) = &acknowledged {
