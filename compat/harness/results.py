@@ -1,6 +1,6 @@
 """Saves the results of complete runs in docs/results, and renders docs/compatibility.md and docs/contract.md from them.
 
-The files have no time, path or duration, so another run with the same results changes nothing.
+The files have no path or duration, and only the contract's has a date. So another run of a suite with the same results changes nothing.
 After you edit a text here, `python3 -m harness.results` in compat/ renders both pages again.
 """
 
@@ -42,8 +42,8 @@ COMPATIBILITY = """# Compatibility
 
 <!-- Rendered from results/*.json by compat/harness/results.py; do not edit. -->
 
-These unmodified clients were tested against Walser. `41/41` means that 41 checks ran and all passed. The *peer* is the protocol's usual
-broker, which takes the same checks. Not every client takes every check: each JSON file lists them, with the limits of each client.
+These unmodified clients were tested against Walser. `41/41` means that 41 checks ran and all passed. The column *peer* shows the same checks
+against the protocol's usual broker. Not every client runs every check: each JSON file lists the checks, and the limits of each client.
 On three nodes, the suites also kill nodes while clients send. [compat/README.md](../compat/README.md) explains how to run them.
 """
 SECTIONS = {
@@ -73,37 +73,45 @@ CONTRACT = """# The contract
 
 <!-- Rendered from results/contract.json by compat/harness/results.py; do not edit. -->
 
-Walser's rules of delivery are tested for every *way* to send and receive messages, under every *event* that can disturb a cluster.
-Unmodified clients use all ways at once on three nodes. A *cell* is one rule for one way under one event.
+The contract is a test of Walser's delivery guarantees. Unmodified clients of all protocols use a cluster of three nodes at once, while
+an *event* such as a crash or a full disk disturbs it. Each client and its settings form a *workload*.
+A *cell* is one guarantee for one workload under one event.
 
-In the last complete run, **{right:,} cells were right, {wrong:,} were wrong**, and {exempt:,} did not apply. A cell that applies but
-was not tried counts as wrong. [contract.json](results/contract.json) describes each event, and has the counts and exemptions.
+In the last complete run, **{right:,} cells passed and {wrong:,} failed**. Another {exempt:,} did not apply. A cell that applies but
+was not tested counts as failed. {run}
 {failures}
+[contract.json](results/contract.json) describes each event, and has the counts and the reason for each cell that does not apply.
 `cargo xtask contract` [runs all events](../compat/README.md#the-contract), and CI runs {quick}.
 
-## Rules
+## Guarantees
 
 {rules}
-A person *gives up* messages by, for example, deleting their topic or restoring an old backup. Each rule has caught a planted bug.
+An operator *discards* messages by deleting their topic or restoring an old backup, for example.
+For each guarantee, the test has caught a bug that was planted on purpose.
 
-## Ways
+## Workloads
+
+The test's options and its JSON file call a workload a `way`, and a guarantee a `rule`.
 
 {ways}
-These limits apply:
-
-- MQTT, AMQP, STOMP and Remoting do not confirm a settlement, so a message may return if its node fails within seconds.
-- An MQTT or NATS subscription skips what its user may not read, and a session ends with its user. Those messages count as given up.
-- A NATS subscription begins at the end of its topic, so that reader gets earlier events over HTTP.
-- The HTTP reader uses `topic_ids=true`. The classic RocketMQ client is restarted when its node fails.
-- A token for notices outlasts the login that asked for it.
-- Adding partitions ends the order of a key.
-
 ## Events
 
-A `recover-` event restores from an old backup, or from a node that is behind. An event on files removes, shortens or damages the indexes and
-checkpoints of one replica. Neighbours are clients that misbehave.
+{events}
+A `recover-` event restores from an old backup, or from a node that is behind. An event on files removes, truncates or damages the indexes and
+checkpoints of one replica. Neighbours are other clients that misbehave.
 
-{events}"""
+## Special cases
+
+| protocol or feature | what the contract allows |
+|---|---|
+| MQTT, AMQP, STOMP, RocketMQ Remoting | The broker does not confirm a consumer's acknowledgement. If the node fails within seconds, the message can be redelivered. |
+| MQTT, NATS | A subscription skips the messages that its user may not read, and a session ends when its user is deleted. These messages count as discarded. |
+| NATS | A subscription begins at the end of its topic, so the workload reads earlier events over HTTP. |
+| HTTP | The consumer passes `topic_ids=true`, to notice a recreated topic. |
+| RocketMQ Remoting | The test restarts the client when its node fails. |
+| notifications | A token stays valid after the credentials that requested it have changed. |
+| more partitions | A key can move to another partition, so its order is not kept across the change. |
+"""
 
 
 def outcome(found: Mapping[tuple[str, int], str], key: str, client: str, check: str, **more: str) -> Row:
@@ -198,11 +206,11 @@ def contract() -> str:
         groups = {group: ", ".join(f"`{it[name]}`" for it in rows if it[by] == group) for group in (it[by] for it in rows)}
         return "".join(f"- **{group.capitalize()}**: {names}\n" for group, names in groups.items())
 
-    failures = "".join(f"- **Rule {rule['rule']} is broken** under `{it['event']}` for {_listed(ways)}.\n"
+    failures = "".join(f"- **Guarantee {rule['rule']} is broken** under `{it['event']}` for {_listed(ways)}.\n"
                        for it in events for rule, ways in zip(rules, it["wrong"], strict=True) if ways)
     return CONTRACT.format(
         right=sum(sum(it["right"]) for it in events), wrong=sum(len(ways) for it in events for ways in it["wrong"]),
-        exempt=sum(sum(it["exempt"]) for it in events), failures=failures and f"\n{failures}",
+        exempt=sum(sum(it["exempt"]) for it in events), failures=failures and f"\n{failures}", run=document["run"],
         quick=_listed(f"`{it}`" for it in document["quick"]), rules="".join(f"{it['rule']}. {it['says']}\n" for it in rules),
         ways=grouped(document["ways"], "way", "promise"), events=grouped(events, "event", "kind"))
 

@@ -69,7 +69,7 @@ class Saving(unittest.TestCase):
         document = json.loads(read("results/contract.json"))
         document["rows"][0] |= {"event": "flood", "wrong": [["stomp"], *([] for _ in document["rules"][1:])]}
         results.save("contract", document)
-        self.assertIn("**Rule 1 is broken** under `flood` for stomp.", read("contract.md"))
+        self.assertIn("**Guarantee 1 is broken** under `flood` for stomp.", read("contract.md"))
 
     def test_a_change_of_the_results_or_of_a_page_is_reported(self) -> None:
         document = json.loads(read("results/kafka.json"))

@@ -9,16 +9,17 @@ from faults.contract.ways.table import LIFETIME_SECONDS, Way
 
 DELIVERED, NOT_DELIVERED, COUNTED, RIGHTS, BOUNDED, GO_ON, NAMED, AGREES, KEEPS_ID = range(1, 10)
 RULES = {
-    DELIVERED: "What was acknowledged is delivered, unless a person gave it up. A person can give up only the past.",
-    NOT_DELIVERED: "What was refused or rolled back is never delivered. What was settled does not return, and nothing comes "
-                   "twice or out of order, beyond the way's promise.",
-    COUNTED: "A message that the broker drops by a rule is counted, with its reason.",
-    RIGHTS: "Nobody reads or changes what the rules deny, and nobody without rights takes anything from others.",
-    BOUNDED: "Memory stays inside the configured budget, and an idle cluster takes no processor time.",
-    GO_ON: "Other clients go on.",
-    NAMED: "Status, health and metrics name the trouble while it lasts.",
-    AGREES: "Each backlog count agrees with what a client then receives.",
-    KEEPS_ID: "Every delivery has an id. A message keeps its id, and no other message has it.",
+    DELIVERED: "An acknowledged message is delivered, unless an operator discards it. Messages that are acknowledged after the "
+               "operator's action are always delivered.",
+    NOT_DELIVERED: "A message that was refused or rolled back is never delivered. A message that its consumer has acknowledged is not "
+                   "redelivered. Duplicates and reordering occur only where the protocol allows them.",
+    COUNTED: "The broker counts each message that it drops because of a TTL, a length limit or retention, with the reason.",
+    RIGHTS: "No user reads or changes what the ACLs deny. A user without permissions cannot use up the resources of other users.",
+    BOUNDED: "Memory stays within the configured limits, and an idle cluster uses no CPU time.",
+    GO_ON: "Clients that an event does not involve keep working.",
+    NAMED: "Status, health and metrics report a fault while it lasts.",
+    AGREES: "The backlog that Walser reports for a consumer equals what that consumer then receives.",
+    KEEPS_ID: "Every delivered message has a unique id, which stays the same when the message is redelivered.",
 }
 
 

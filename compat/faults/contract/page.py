@@ -1,11 +1,22 @@
 """Saves the cells of all events in docs/results/contract.json, from which docs/contract.md is rendered."""
 
+import os
+import time
+
 from faults.contract import guarantees
 from faults.contract.cells import EXEMPT, RIGHT, WRONG, Cell
 from faults.contract.events.table import KINDS, QUICK
 from faults.contract.planted import PLANTS
 from faults.contract.ways.table import WAYS
-from harness import results
+from harness import publishing, results
+
+
+def _origin() -> str:
+    """The day of the run, and its commit. A `+` marks other code than the commit's, as in docs/checks.md."""
+    commit = publishing.git("rev-parse", "--short=8", "HEAD")
+    changes = publishing.git("status", "--porcelain", "--", ".", ":(exclude)docs")
+    mark = "+" if changes or "XTASK_BINARY" in os.environ else ""
+    return f"The run ended on {time.strftime('%Y-%m-%d')}, at commit {commit}{mark}."
 
 
 def write(cells: list[Cell]) -> None:
@@ -15,6 +26,7 @@ def write(cells: list[Cell]) -> None:
 
     bugs = {it.rule: it.event.play.__doc__ or "" for it in PLANTS.values()}
     results.save("contract", {
+        "run": _origin(),
         "quick": list(QUICK),
         "rules": [{"rule": rule, "says": text, "planted": bugs.get(rule, "–"),
                    "exemptions": sorted({it.why for it in cells if (it.rule, it.verdict) == (rule, EXEMPT)})}

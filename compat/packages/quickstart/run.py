@@ -1,6 +1,6 @@
-"""Runs the command that the quickstart prints for each protocol, on one node and on three; `cargo xtask full quickstart`.
+"""Runs README's example and the command that the quickstart prints for each protocol, on one node and on three.
 
-The run has a network of its own with only loopback, so the default ports are free.
+`cargo xtask full quickstart` starts it. The run has a network of its own with only loopback, so the default ports are free.
 """
 
 import os
@@ -16,7 +16,7 @@ sys.path[0] = str(Path(__file__).resolve().parents[2])
 
 from clients.remoting import builds
 from harness import install
-from packages.guide import protocols
+from packages.guide import pages, protocols
 from packages.guide.run import shim
 
 WORK = install.RUNS / "quickstart"
@@ -56,6 +56,13 @@ def works(title: str, command: str, expected: str) -> bool:
     return passed
 
 
+def readme_example() -> pages.Block:
+    """The one block of README whose output the page shows."""
+    blocks = pages.blocks("README.md", (install.ROOT / "README.md").read_text(encoding="utf-8"))
+    [example] = [block for block in blocks if block.output]
+    return example
+
+
 def examples_work(nodes: int) -> bool:
     """Starts a quickstart, and runs what it prints."""
     command = [str(install.WALSER), "quickstart", "--records=100", f"--nodes={nodes}"]
@@ -72,7 +79,9 @@ def examples_work(nodes: int) -> bool:
                 print(f"✗ the examples differ in {examples.keys() ^ EXPECTED.keys()}:\n{printed}")
                 return False
 
-            verdicts = [works(f"{title}, --nodes={nodes}", example, EXPECTED[title]) for title, example in examples.items()]
+            readme = readme_example()
+            verdicts = [works(f"README, --nodes={nodes}", readme.text, readme.output.strip())]
+            verdicts += [works(f"{title}, --nodes={nodes}", example, EXPECTED[title]) for title, example in examples.items()]
             return all(verdicts)
         finally:
             quickstart.send_signal(signal.SIGTERM)
