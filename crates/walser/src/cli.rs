@@ -66,18 +66,17 @@ pub(crate) use values::{Assignment, OutputFormat, Position, SeekTarget, TopicSel
 
 #[derive(Args, Debug)]
 pub(crate) struct QuickstartArgs {
-    /// The directory for the data; created if missing. The default is ./walser-data, or ./walser-quickstart if
-    /// that cannot be used. For several brokers it is ./walser-cluster.
+    /// The data directory; created if missing. The default is ./walser-data, or ./walser-quickstart if ./walser-data cannot be
+    /// used. With several nodes, the default is ./walser-cluster.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
     /// The port to listen on; 0 picks a free one. The default is 9092, or a free one if that is taken.
     #[arg(long)]
     pub(crate) port: Option<u16>,
-    /// How many records to send through one broker. Several get records for a fixed time.
+    /// How many records to send with one node. With several nodes, records are sent for a fixed time instead.
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..))]
     pub(crate) records: u64,
-    /// How many brokers to start. With several, one is killed while records are written, to show that none
-    /// is lost.
+    /// How many nodes to start. With several nodes, one node is killed while records are written, to show that no record is lost.
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=9))]
     pub(crate) nodes: u8,
     /// Stop after the demonstration.
@@ -90,38 +89,38 @@ pub(crate) struct StartArgs {
     /// A configuration file: Kafka's server.properties, or TOML when it ends in .toml.
     #[arg(long, value_name = "FILE", env = "WALSER_CONFIG", hide_env_values = true)]
     pub(crate) config: Option<PathBuf>,
-    /// The directory for the data, created if missing; the same as --set log.dirs=DIR. Separate several,
-    /// one for each disk, by commas.
+    /// The data directory, created if missing; the same as --set log.dirs=DIR. For several disks, list one directory for each disk,
+    /// separated by commas.
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: Option<PathBuf>,
-    /// The address to listen on. On any but loopback, the broker demands TLS and a login. Its first start
-    /// there creates a certificate authority and the user admin.
+    /// The address to listen on. On any address other than loopback, the broker requires TLS and authentication. The first start on
+    /// such an address creates a certificate authority (CA) and the user admin.
     #[arg(long, value_name = "HOST[:PORT]")]
     pub(crate) listen: Option<String>,
-    /// Demand TLS and a login on loopback too.
+    /// Require TLS and authentication on loopback too.
     #[arg(long, conflicts_with = "insecure")]
     pub(crate) secure: bool,
     /// The port to listen on; 0 picks a free one. The host stays as configured.
     #[arg(long, value_name = "PORT")]
     pub(crate) port: Option<u16>,
-    /// Members of the cluster to join, with commas between them; any one will do. All brokers can have the same list.
-    /// Without it, the broker is a cluster of its own, which others can join. For a cluster with its own certificate
-    /// authority, give what 'walser cluster token' prints.
+    /// Nodes of the cluster to join, separated by commas; one reachable node is enough. All nodes can use the same list. Without
+    /// --join, the node forms its own cluster, which other nodes can join. If the cluster has its own certificate authority (CA),
+    /// pass the token that 'walser cluster token' prints.
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) join: Vec<String>,
-    /// Protocols to serve on the host of the Kafka listener, with the same security: amqp, mqtt, nats, stomp, rocketmq-remoting, rocketmq, http. 'all' switches on
-    /// every protocol that is off by default, and leaves these two on loopback.
+    /// Protocols to serve on the host of the Kafka listener, with the same security: amqp, mqtt, nats, stomp, rocketmq-remoting,
+    /// rocketmq, http. 'all' enables every protocol that is off by default, and leaves rocketmq and http on loopback.
     #[arg(long, value_name = "LIST")]
     pub(crate) protocols: Vec<String>,
     /// A setting that overrides the file and the environment. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// Run without TLS, logins and ACLs at the address of --listen, even if the cluster was secured. Listeners from the settings
-    /// keep their protocol. It also sets allow.insecure.listeners.
+    /// Run without TLS, authentication and ACLs at the --listen address, even if the cluster was secured. Listeners defined in the
+    /// settings keep their security protocol. Also sets allow.insecure.listeners.
     #[arg(long)]
     pub(crate) insecure: bool,
-    /// Create this file when the node is removed from its cluster, and refuse to start while it exists. So a supervisor
-    /// that restarts the node does not join it anew.
+    /// Create this file when the node is removed from its cluster, and refuse to start while it exists. This keeps a removed node
+    /// from rejoining when a supervisor restarts it.
     #[arg(long, value_name = "FILE")]
     pub(crate) removal_marker: Option<PathBuf>,
 }
@@ -131,7 +130,7 @@ pub(crate) struct ImportArgs {
     /// A directory in the log.dirs of the Kafka broker. Repeat the option for each.
     #[arg(long, value_name = "DIR", required = true)]
     pub(crate) from: Vec<PathBuf>,
-    /// The metadata.log.dir of the Kafka broker, if it is not one of them.
+    /// The metadata.log.dir of the Kafka broker, if it is not one of the --from directories.
     #[arg(long, value_name = "DIR")]
     pub(crate) metadata: Option<PathBuf>,
     /// The data directory to create.
@@ -140,7 +139,7 @@ pub(crate) struct ImportArgs {
     /// The node.id of the new broker.
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub(crate) node_id: i32,
-    /// Check everything and list what would be taken over, without writing anything.
+    /// Check everything and list what would be imported, without writing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// The output format.

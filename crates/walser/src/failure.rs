@@ -39,7 +39,7 @@ impl ExitMeaning {
         (1, "failure; the message says why"),
         (2, "the command line, the input or a setting is invalid; nothing was changed"),
         (3, "no broker answers at the address"),
-        (4, "the broker does not allow it"),
+        (4, "the broker refuses: authentication failed, or the action is not permitted"),
         (5, "the topic, group, setting or file does not exist"),
         (6, "another process listens on the address"),
         (7, "the data directory is in use, belongs to something else, or cannot be written"),

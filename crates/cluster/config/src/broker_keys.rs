@@ -51,7 +51,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         Boolean,
         Some("false"),
         Any,
-        "Whether a listener without encryption or login may serve other machines. It switches no login off.",
+        "Whether a listener without encryption or authentication may serve other machines. This setting does not disable authentication on any listener.",
     )
     .high()
     .differs("Kafka has no such setting and always allows it"),
@@ -60,7 +60,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         Boolean,
         Some("false"),
         Any,
-        "Whether a node of a secured cluster may start without logins, so that every client can do everything. 'walser start --insecure' sets it.",
+        "Whether a node of a secured cluster may start without authentication, so that every client has every permission. 'walser start --insecure' sets it.",
     )
     .not_in_kafka("Kafka does not remember that it was secured"),
     ConfigKey::broker(
@@ -78,7 +78,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         Int,
         None,
         Range(-1, INT_MAX),
-        "The older name of node.id. It counts when node.id is not set.",
+        "The older name of node.id. It applies when node.id is not set.",
     ),
     ConfigKey::broker(
         "broker.rack",
@@ -92,7 +92,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         Text,
         None,
         Id,
-        "The id that a new cluster gets; random by default. An existing cluster keeps its id.",
+        "The id of a new cluster; random by default. An existing cluster keeps its id.",
     )
     .low()
     .differs("Kafka takes it when its storage is formatted"),
@@ -101,7 +101,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         List,
         None,
         Any,
-        "Members of a cluster that this broker joins, each as HOST:PORT; one that can be reached is enough. All brokers can have the same list: they found a cluster only if all on the list answer and all are empty. 'walser start --join' sets it.",
+        "Nodes of the cluster to join, each as HOST:PORT; one reachable node is enough. All nodes can use the same list: they form a new cluster only if every node on the list answers and has no data. 'walser start --join' sets it.",
     )
     .high()
     .not_in_kafka("Kafka has controller.quorum.bootstrap.servers instead"),
@@ -149,7 +149,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         List,
         None,
         Any,
-        "Kafka's name for cluster.join. It counts when cluster.join is not set. Addresses of this broker itself are left out.",
+        "Kafka's name for cluster.join. It applies when cluster.join is not set. The node ignores its own addresses in the list.",
     )
     .low(),
     ConfigKey::broker(
@@ -157,9 +157,9 @@ const GENERAL_KEYS: &[ConfigKey] = &[
         Int,
         Some("1"),
         Range(1, 32_767),
-        "The number of replicas of a new topic, unless its creator gives one. If it is not set, such a topic has a replica on each of up to three brokers, and grows as brokers join.",
+        "The number of replicas of a topic that is created without a replication factor. If this is not set, the topic has a replica on each node, up to three, and gains replicas as nodes join.",
     )
-    .differs("in Kafka, topics do not grow"),
+    .differs("In Kafka, topics do not gain replicas automatically"),
     ConfigKey::broker(
         "delete.topic.enable",
         Boolean,
@@ -169,7 +169,7 @@ const GENERAL_KEYS: &[ConfigKey] = &[
     )
     .high(),
 ConfigKey::broker("errors.deadletterqueue.auto.create.topics.enable", Boolean, Some("false"), Any, "Whether the broker creates the dead-letter topic of a share group if it does not exist.").live(),
-ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq."), Any, "How the names of dead-letter topics must begin. An empty value allows every name.").live(),
+ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq."), Any, "The required prefix of dead-letter topic names. An empty value allows every name.").live(),
     ConfigKey::broker(
         "fetch.max.bytes",
         Int,
@@ -189,14 +189,14 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         List,
         Some("PLAINTEXT:PLAINTEXT,SSL:SSL,SASL_PLAINTEXT:SASL_PLAINTEXT,SASL_SSL:SASL_SSL"),
         Protocols,
-        "The protocol of each listener, by listener name: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.",
+        "The security protocol of each listener, by listener name: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.",
     ),
     ConfigKey::broker(
         "listeners",
         List,
         Some("PLAINTEXT://127.0.0.1:9092"),
         Listeners,
-        "The addresses that the broker listens on. Addresses other than loopback need TLS and a login, or allow.insecure.listeners. Port 0 picks a free port. The default answers on ::1 too, as do those of the other protocols.",
+        "The addresses that the broker listens on. Addresses other than loopback require TLS and authentication, or allow.insecure.listeners. Port 0 picks a free port. The default listener also accepts connections on ::1, like the default listeners of the other protocols.",
     )
     .high()
     .differs("Kafka listens on every address unless told otherwise"),
@@ -262,7 +262,7 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         Int,
         Some("1"),
         Range(1, INT_MAX),
-        "Default of the topic setting min.insync.replicas. If neither is set, it is 2 for topics with at least three replicas.",
+        "Default of the topic setting min.insync.replicas. If neither the broker nor the topic sets it, the value is 2 for topics with at least three replicas.",
     )
     .live()
     .high()
@@ -298,7 +298,7 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         Int,
         Some("1"),
         Range(1, INT_MAX),
-        "The number of partitions of a new topic, unless its creator gives one.",
+        "The number of partitions of a topic that is created without a partition count.",
     )
     .live()
     .differs("Kafka reads it only at start"),
@@ -350,7 +350,7 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         Int,
         Some("4000000"),
         Range(1, INT_MAX),
-        "How many idempotent producers the partitions of a node begin to remember for logged-in users within producer.id.expiration.ms. A producer counts once for each partition. Beyond a user's share, its new producers are refused.",
+        "The maximum number of new idempotent producers of authenticated users that a node tracks within producer.id.expiration.ms. A producer counts once for each partition. When a user reaches its per-user limit, that user's new producers are refused.",
     )
     .low()
     .live()
@@ -369,7 +369,7 @@ ConfigKey::broker("errors.deadletterqueue.topic.name.prefix", Text, Some("dlq.")
         Long,
         Some("268435456"),
         Range(1_048_576, LONG_MAX),
-        "The memory for all requests and replies in flight. When it is used up, the broker stops reading from connections until some is free.",
+        "The memory limit for all requests and replies in flight. At the limit, the broker stops reading from connections until memory is free again.",
     )
     .high()
     .differs("Kafka sets no limit and counts requests only"),
@@ -379,7 +379,7 @@ ConfigKey::broker("replica.alter.log.dirs.io.max.bytes.per.second", Long, Some("
         Long,
         Some("30000"),
         Range(1, LONG_MAX),
-        "How long a follower may be behind its leader before it no longer counts as in sync.",
+        "How long a follower may be behind its leader before it is removed from the in-sync replicas (ISR).",
     ),
 ConfigKey::broker("share.coordinator.state.topic.min.isr",
         Int,

@@ -119,7 +119,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         List,
         None,
         Directories,
-        "The directories for the data, one for each disk, separated by commas. Wins over log.dir. A new partition goes to the directory with the fewest partitions. When one directory fails, the partitions in the others stay available.",
+        "The directories for the data, one for each disk, separated by commas. Overrides log.dir. A new partition goes to the directory with the fewest partitions. When one directory fails, the partitions in the others stay available.",
     )
     .high()
     .differs("Kafka reads nothing from a failed directory; Walser still serves the durable records"),
@@ -154,7 +154,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         Int,
         Some("60000"),
         Range(1, INT_MAX),
-        "How often the broker saves up to which offset each log is on stable storage. A start after a crash checks the records after it.",
+        "How often the broker checkpoints the offset up to which each log is on stable storage. After a crash, the broker checks the records beyond that offset.",
     )
     .low(),
     ConfigKey::broker(
@@ -227,7 +227,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         Int,
         Some("168"),
         Range(-1, INT_MAX),
-        "Default of the topic setting retention.ms, in hours. log.retention.minutes and log.retention.ms win over it.",
+        "Default of the topic setting retention.ms, in hours. log.retention.minutes and log.retention.ms override it.",
     )
     .high(),
     ConfigKey::broker(
@@ -235,7 +235,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         Int,
         None,
         Range(-1, INT_MAX),
-        "Default of the topic setting retention.ms, in minutes. log.retention.ms wins over it.",
+        "Default of the topic setting retention.ms, in minutes. log.retention.ms overrides it.",
     )
     .high(),
     ConfigKey::broker(
@@ -252,7 +252,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         Int,
         Some("168"),
         Range(1, INT_MAX),
-        "Default of the topic setting segment.ms, in hours. log.roll.ms wins over it.",
+        "Default of the topic setting segment.ms, in hours. log.roll.ms overrides it.",
     )
     .high(),
     ConfigKey::broker(
@@ -269,7 +269,7 @@ pub(crate) const LOG_KEYS: &[ConfigKey] = &[
         Int,
         Some("10"),
         Range(1, 100),
-        "The share of the time that a consumer of old records keeps while it delays the syncs of producers. Compaction, checks and moves keep as much, but never more than half.",
+        "The minimum percentage of time that a consumer of old records may keep reading while it delays the disk syncs of producers. Compaction, damage checks and moves between disks have the same minimum, but never more than 50 percent.",
     )
     .live()
     .differs("Kafka has no such setting and limits background work only by fixed rates"),

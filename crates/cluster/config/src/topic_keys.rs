@@ -55,8 +55,8 @@ pub static TOPIC_KEYS: &[ConfigKey] = &[
         &[same("compression.zstd.level")],
         "The compression level if compression.type is zstd.",
     ),
-    ConfigKey::topic("confluent.key.schema.validation", Boolean, Any, &[], "Whether the key of each new record must be null, or carry the id of a live version of the subject TOPIC-key. The leader then unpacks every batch.").with_default("false").low().not_in_kafka("Apache Kafka has no schema registry"),
-    ConfigKey::topic("confluent.value.schema.validation", Boolean, Any, &[], "Whether the value of each new record must be null, or carry the id of a live version of the subject TOPIC-value. The leader then unpacks every batch.").with_default("false").low().not_in_kafka("Apache Kafka has no schema registry"),
+    ConfigKey::topic("confluent.key.schema.validation", Boolean, Any, &[], "Whether the key of each new record must be null, or carry the schema id of a version that is not deleted in the subject TOPIC-key. The leader then decompresses every batch.").with_default("false").low().not_in_kafka("Apache Kafka has no schema registry"),
+    ConfigKey::topic("confluent.value.schema.validation", Boolean, Any, &[], "Whether the value of each new record must be null, or carry the schema id of a version that is not deleted in the subject TOPIC-value. The leader then decompresses every batch.").with_default("false").low().not_in_kafka("Apache Kafka has no schema registry"),
     ConfigKey::topic(
         "delete.retention.ms",
         Long,
@@ -64,7 +64,7 @@ pub static TOPIC_KEYS: &[ConfigKey] = &[
         &[same("log.cleaner.delete.retention.ms")],
         "How long compaction keeps tombstones and transaction markers. A consumer that lags less than this sees every deletion.",
     ),
-ConfigKey::topic("delivery.delay", Boolean, Any, &[], "Whether a record with the header walser-deliver-at or walser-deliver-after is held back until that time. It cannot be switched off again, and the topic cannot be compacted.").with_default("false").not_in_kafka("Kafka has no such setting and delivers every record at once"),
+ConfigKey::topic("delivery.delay", Boolean, Any, &[], "Whether a record with the header walser-deliver-at or walser-deliver-after is held back until that time. Once enabled, this setting cannot be disabled, and the topic cannot be compacted.").with_default("false").not_in_kafka("Kafka has no such setting and delivers every record at once"),
     ConfigKey::topic(
         "durability",
         Text,
@@ -80,7 +80,7 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         Long,
         Range(0, LONG_MAX),
         &[same("log.segment.delete.delay.ms")],
-        "How long the files of a dropped segment stay on disk for readers that still use them.",
+        "How long the files of a dropped segment stay on disk for reads that are still in progress.",
     )
     .low(),
     ConfigKey::topic(
@@ -98,7 +98,7 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         "With durability=relaxed, how many milliseconds after an append a partition is synced at the latest. 0 syncs before each acknowledgement. No effect with durability=fsync, which always syncs.",
     )
     .differs("Kafka checks it only every log.flush.scheduler.interval.ms, which is never by default; values from 1 to 9 count as 10"),
-    ConfigKey::topic("follower.replication.throttled.replicas", List, Any, &[], "The followers that copy at a limited rate while they are out of sync: PARTITION:NODE, or * for all. New replicas always do.").with_default("").low(),
+    ConfigKey::topic("follower.replication.throttled.replicas", List, Any, &[], "The followers that are throttled while they are out of sync: PARTITION:NODE, or * for all. New replicas are always throttled.").with_default("").low(),
     ConfigKey::topic(
         "index.interval.bytes",
         Int,
@@ -107,9 +107,9 @@ ConfigKey::topic("errors.deadletterqueue.group.enable", Boolean, Any, &[], "Whet
         "The number of record bytes between two entries of the offset index.",
     )
     .low(),
-ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become durable through the journal, which syncs all partitions at once. It keeps a copy of them until it reuses the place. With false, each partition syncs its own segment, which is slower, and a deleted record has no copy.").with_default("true").low().not_in_kafka("Kafka has no journal"),
-    ConfigKey::topic("key.index.enable", Boolean, Any, &[], "Whether each replica keeps an index of record keys, RocketMQ keys and message ids, so that a search for one need not read the topic. It takes 8 bytes for each key and id. Existing records are indexed in the background.").with_default("false").low().not_in_kafka("Kafka has no index of keys"),
-    ConfigKey::topic("leader.replication.throttled.replicas", List, Any, &[], "The leaders that send at a limited rate to followers which are out of sync: PARTITION:NODE, or * for all. They always do to replicas that a move adds.").with_default("").low(),
+ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become durable through the journal, which syncs all partitions at once. The journal keeps a second copy of each record until it reuses that space. With false, each partition syncs its own segment, which is slower, but no copy of a deleted record remains in the journal.").with_default("true").low().not_in_kafka("Kafka has no journal"),
+    ConfigKey::topic("key.index.enable", Boolean, Any, &[], "Whether each replica keeps an index of record keys, RocketMQ keys and message ids, so that a search does not have to scan the topic. The index takes 8 bytes for each key and id. Existing records are indexed in the background.").with_default("false").low().not_in_kafka("Kafka has no index of keys"),
+    ConfigKey::topic("leader.replication.throttled.replicas", List, Any, &[], "The leaders that are throttled when they send to out-of-sync followers: PARTITION:NODE, or * for all. Sending to replicas that a move adds is always throttled.").with_default("").low(),
     ConfigKey::topic("local.retention.bytes", Long, Range(-2, LONG_MAX), &[same("log.local.retention.bytes")], "With remote.storage.enable, the size at which a partition drops uploaded segments from its disks. -2 means retention.bytes."),
     ConfigKey::topic("local.retention.ms", Long, Range(-2, LONG_MAX), &[same("log.local.retention.ms")], "With remote.storage.enable, how many milliseconds after its newest record an uploaded segment is dropped from the disks. -2 means retention.ms."),
     ConfigKey::topic(
@@ -124,7 +124,7 @@ ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become du
         Int,
         Range(1, INT_MAX),
         &[same("max.decompressed.message.bytes")],
-        "The largest record of a compressed batch: its key, value and headers. A whole batch has at most 64 MiB anyway.",
+        "The largest decompressed size of one record in a compressed batch, counting its key, value and headers. A whole batch is always limited to 64 MiB.",
     ),
     ConfigKey::topic(
         "max.message.bytes",
@@ -160,21 +160,21 @@ ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become du
         Double,
         Share,
         &[same("log.cleaner.min.cleanable.ratio")],
-        "The share of a partition that must be uncompacted before it is compacted. A lower value compacts more often and saves disk space.",
+        "The fraction of a partition that must be uncompacted before it is compacted. A lower value compacts more often and saves disk space.",
     ),
     ConfigKey::topic(
         "min.compaction.lag.ms",
         Long,
         Range(0, LONG_MAX),
         &[same("log.cleaner.min.compaction.lag.ms")],
-        "The age at which a record may be compacted.",
+        "The minimum age of a record before it may be compacted.",
     ),
     ConfigKey::topic(
         "min.insync.replicas",
         Int,
         Range(1, INT_MAX),
         &[same("min.insync.replicas")],
-        "How many replicas must be in sync for a write with acks=all. With fewer, the write is refused with NOT_ENOUGH_REPLICAS.",
+        "The minimum number of in-sync replicas (ISR) for a write with acks=all. With fewer, the write is refused with NOT_ENOUGH_REPLICAS.",
     )
     .high(),
     ConfigKey::without_effect(
@@ -186,9 +186,9 @@ ConfigKey::topic("journal.enable", Boolean, Any, &[], "Whether records become du
     ),
 ConfigKey::without_effect("remote.copy.lag.bytes", Long, "-1", Range(-1, LONG_MAX), "In Kafka, how much newer data a segment waits for before it is tiered; Walser uploads it at once."),
 ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), "In Kafka, how long a segment waits before it is tiered; Walser uploads it at once."),
-    ConfigKey::topic("remote.log.copy.disable", Boolean, Any, &[], "Whether a tiered topic stops its uploads. What is in the bucket stays readable, and the local retention has no effect.").with_default("false").low(),
+    ConfigKey::topic("remote.log.copy.disable", Boolean, Any, &[], "Whether a tiered topic stops its uploads. Records that are already in object storage stay readable, and the local retention has no effect.").with_default("false").low(),
     ConfigKey::topic("remote.log.delete.on.disable", Boolean, Any, &[], "Whether remote.storage.enable may be switched off, which deletes the topic's records in the bucket.").with_default("false").low(),
-    ConfigKey::topic("remote.storage.enable", Boolean, Any, &[], "Whether closed segments move to the bucket of remote.storage.url. Retention then covers both tiers. The topic cannot be compacted.").with_default("false"),
+    ConfigKey::topic("remote.storage.enable", Boolean, Any, &[], "Whether the topic uses tiered storage: closed segments move to the object storage at remote.storage.url. Retention then covers both tiers. The topic cannot be compacted.").with_default("false"),
     ConfigKey::topic(
         "retention.bytes",
         Long,
@@ -229,7 +229,7 @@ ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), 
         Long,
         "0",
         Range(0, LONG_MAX),
-        "In Kafka, a random part of segment.ms that segments end earlier, so that not all end at once.",
+        "In Kafka, the maximum random time that is subtracted from segment.ms, so that segments do not all close at once.",
     ),
     ConfigKey::topic(
         "segment.ms",
@@ -243,7 +243,7 @@ ConfigKey::without_effect("remote.copy.lag.ms", Long, "0", Range(-1, LONG_MAX), 
         Boolean,
         Any,
         &[same("unclean.leader.election.enable")],
-        "Whether a replica that is not in sync may become leader if no other is left. Records may be lost. It makes no difference to partitions with one replica.",
+        "Whether a replica that is not in sync may become leader if no in-sync replica is left. Records may be lost. It makes no difference to partitions with one replica.",
     )
     .high(),
 ];

@@ -12,11 +12,12 @@ use crate::units;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserVerb {
-    /// Create a user. It may do nothing until 'walser acl allow' says so.
+    /// Create a user. The user has no permissions until 'walser acl allow' grants them.
     Create(PasswordArgs),
-    /// Give a user a new password. Its open connections stay, unless you add --disconnect.
+    /// Change a user's password. Open connections stay open unless you pass --disconnect.
     Password {
-        /// End the user's connections on all nodes, and its delegation tokens. Use it if the old password has leaked.
+        /// Close the user's connections on all nodes, and revoke the user's delegation tokens. Use this option if the old password
+        /// has leaked.
         #[arg(long)]
         disconnect: bool,
         /// Create the user if it is missing.
@@ -27,9 +28,9 @@ pub(crate) enum UserVerb {
     },
     /// List the users.
     List(Remote),
-    /// Delete a user and its tokens, and end its connections. Its ACLs and quotas stay.
+    /// Delete a user and its tokens, and close its connections. Its ACLs and quotas are kept.
     Delete(super::preview::WithDryRun<UserArgs>),
-    /// Print the secret key with which a user's RocketMQ clients sign requests. This needs its password.
+    /// Print the secret key with which a user's RocketMQ clients sign requests. Requires the user's password.
     #[command(mut_arg("password_stdin", |it| it.help("Read the user's password from standard input").long_help(None)))]
     Key(PasswordArgs),
 }
@@ -45,7 +46,7 @@ pub(crate) struct UserArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct PasswordArgs {
-    /// Read the password from standard input. Without it, a new password is random and is printed.
+    /// Read the password from standard input. By default, the command generates a random password and prints it.
     #[arg(long)]
     pub(crate) password_stdin: bool,
     /// Read the password from the first line of this file.
@@ -57,15 +58,15 @@ pub(crate) struct PasswordArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AclVerb {
-    /// Allow a user, or '*' for all, some actions. Each resource gets those that apply to it.
+    /// Allow actions for a user, or '*' for all users. Each resource receives the actions that apply to it.
     Allow(RuleArgs),
-    /// Deny a user some actions, whatever other rules allow.
+    /// Deny actions for a user. A deny ACL overrides every allow ACL.
     Deny(RuleArgs),
-    /// Remove rules of a user: all of them, or those for some actions or resources.
+    /// Remove all ACLs of a user, or only the ACLs for some actions or resources.
     Remove(RuleArgs),
-    /// List the rules.
+    /// List the ACLs.
     List(ListAclsArgs),
-    /// Say whether a user may do something, and which rule decides. The exit code is 0 only for yes.
+    /// Test whether a user may perform an action, and show which ACL decides. Exits with 0 only if allowed.
     Test(TestAclArgs),
 }
 
@@ -77,7 +78,7 @@ pub(crate) struct RuleArgs {
     /// Produce to topics, and use transactional ids.
     #[arg(long)]
     pub(crate) write: bool,
-    /// Also deny purging these queues, which reading includes otherwise.
+    /// Also deny purging these queues. Otherwise, read permission includes purging.
     #[arg(long)]
     pub(crate) no_purge: bool,
     /// Every action.
@@ -95,25 +96,26 @@ pub(crate) struct RuleArgs {
     /// A transactional id, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) transactional_id: Vec<String>,
-    /// MQTT names that a filter selects, such as 'plant/%c/#'. %c is the client id and %u the user. Can be repeated.
+    /// The MQTT topics that match a topic filter, such as 'plant/%c/#'. %c is the client id and %u the user. Can be repeated.
     #[arg(long, value_name = "FILTER")]
     pub(crate) mqtt: Vec<String>,
-    /// NATS subjects that a filter selects, such as 'news.%u.>'. %u is the user. Can be repeated.
+    /// The NATS subjects that match a filter, such as 'news.%u.>'. %u is the user. Can be repeated.
     #[arg(long, value_name = "FILTER")]
     pub(crate) subject: Vec<String>,
-    /// An application of notices, 'PREFIX*' or '*'. Can be repeated.
+    /// A notification application, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "APP")]
     pub(crate) notify: Vec<String>,
     /// A subject of the schema registry, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "SUBJECT")]
     pub(crate) schema: Vec<String>,
-    /// A queue of AMQP or STOMP, 'PREFIX*' or '*'. The rule is one about its topic. Can be repeated.
+    /// An AMQP or STOMP queue, 'PREFIX*' or '*'. The ACL is set on the queue's topic. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) queue: Vec<String>,
-    /// An exchange of AMQP or STOMP, 'PREFIX*' or '*'. Can be repeated.
+    /// An AMQP or STOMP exchange, 'PREFIX*' or '*'. Can be repeated.
     #[arg(long, value_name = "NAME")]
     pub(crate) exchange: Vec<String>,
-    /// The virtual host of those queues and exchanges, if it is not /. Alone, it makes 'remove' take a user's patterns there.
+    /// The virtual host of --queue and --exchange, if it is not /. With no other resource, 'acl remove' removes the user's RabbitMQ
+    /// permission patterns in this virtual host.
     #[arg(long, value_name = "NAME")]
     pub(crate) vhost: Option<String>,
     /// The cluster itself.
@@ -128,7 +130,7 @@ pub(crate) struct RuleArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ListAclsArgs {
-    /// Only the rules that apply to this user.
+    /// Only the ACLs that apply to this user.
     #[arg(value_parser = user)]
     pub(crate) name: Option<String>,
     #[command(flatten)]
@@ -145,17 +147,17 @@ pub(crate) struct TestAclArgs {
     /// A topic, group:NAME, transactional-id:NAME, amqp:VHOST/NAME, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
     #[arg(value_parser = resource)]
     pub(crate) resource: Option<(ResourceKind, String)>,
-    /// The address of the client. Without it, only rules for every address count.
+    /// The address of the client. Without it, only ACLs that apply to every address are considered.
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) host: Option<IpAddr>,
-    /// The client id, for rules about MQTT names that have %c.
+    /// The client id, for MQTT ACLs that contain %c.
     #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
     pub(crate) client_id: String,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QuotaVerb {
-    /// Limit what clients may use of each node. The value 'none' removes a limit.
+    /// Set quotas, which apply on each node. The value 'none' removes a quota.
     Set(SetQuotaArgs),
     /// List the quotas.
     List(Remote),
@@ -174,19 +176,19 @@ pub(crate) struct SetQuotaArgs {
     /// An address, or '*' for each.
     #[arg(long, group = "whom", value_name = "ADDRESS")]
     pub(crate) ip: Option<String>,
-    /// Bytes written, such as 10MB/s.
+    /// The produce rate in bytes, such as 10MB/s.
     #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
     pub(crate) produce: Option<Limit>,
-    /// Bytes read.
+    /// The consume rate in bytes.
     #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
     pub(crate) consume: Option<Limit>,
-    /// The share of one thread for requests, such as 50%.
+    /// The percentage of one thread's time that requests may use, such as 50%.
     #[arg(long, group = "limit", value_name = "PERCENT", value_parser = limit)]
     pub(crate) request_time: Option<Limit>,
-    /// Partitions created or deleted in a second.
+    /// Partitions created or deleted per second.
     #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
     pub(crate) mutations: Option<Limit>,
-    /// New connections in a second; only with --ip.
+    /// New connections per second; only with --ip.
     #[arg(long, group = "limit", value_name = "RATE", value_parser = limit)]
     pub(crate) connections: Option<Limit>,
     #[command(flatten)]

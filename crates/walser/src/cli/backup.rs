@@ -10,39 +10,42 @@ use super::values::{OutputFormat, Position};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum BackupVerb {
-    /// Make a backup while the cluster runs. It uploads only what the bucket lacks.
+    /// Back up a running cluster. Uploads only the data that the backup location does not have yet.
     ///
-    /// It needs a super user if the cluster has logins. If a partition cannot be copied, it stores an incomplete backup and exits with 1.
+    /// On a cluster with authentication, this command requires a super user. If a partition cannot be copied, the command stores an
+    /// incomplete backup and exits with 1.
     Create(CreateArgs),
     /// List the backups.
     List(ListArgs),
     /// Download a backup, and check all of it.
     Verify(ChosenArgs),
-    /// Restore topics into the running cluster, or all into the data directory of a new one.
+    /// Restore topics into a running cluster, or a whole cluster into a new data directory.
     ///
-    /// It first prints where each partition ends, and changes nothing in the bucket. After an interruption, the same command goes on.
+    /// The command first prints where each partition will end. It changes nothing in the backup location. After an interruption,
+    /// run the same command again to continue.
     Restore(Box<RestoreArgs>),
     /// Delete old backups, and the objects that only they need.
     ///
-    /// Each cluster and each choice of topics counts by itself. It waits for a running backup.
+    /// The --keep options apply separately to each cluster and each selection of topics. The command waits for a running backup to
+    /// finish.
     Prune(PruneArgs),
 }
 
 /// A bucket, and how to reach it.
 #[derive(Args, Debug)]
 pub(crate) struct BucketArgs {
-    /// A setting of the bucket, such as remote.storage.endpoint=https://minio.example:9000. Their variables count too.
-    /// Without an access key, the login comes from AWS's variables.
+    /// An object storage setting, such as remote.storage.endpoint=https://minio.example:9000. The WALSER_... environment variables
+    /// of these settings also apply. Without an access key, the credentials come from the AWS environment variables.
     #[arg(long, value_name = "KEY=VALUE")]
     pub(crate) set: Vec<String>,
-    /// How long to repeat a request that fails.
+    /// How long to retry a failed request.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = super::rates::duration)]
     pub(crate) retry_for: Duration,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct PlaceArgs {
-    /// The place of the backups: s3://BUCKET/PREFIX, or a directory.
+    /// The backup location: s3://BUCKET/PREFIX, or a directory.
     pub(crate) url: String,
     #[command(flatten)]
     pub(crate) bucket: BucketArgs,
@@ -52,7 +55,7 @@ pub(crate) struct PlaceArgs {
 pub(crate) struct CreateArgs {
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
-    /// Upload all records again, as after 'verify' has found damage.
+    /// Upload all records again, for example after 'verify' has found damage.
     #[arg(long)]
     pub(crate) full: bool,
     /// Copy only the records of these topics. * stands for any text.
@@ -78,7 +81,7 @@ pub(crate) struct ListArgs {
 pub(crate) struct ChosenArgs {
     #[command(flatten)]
     pub(crate) list: ListArgs,
-    /// The backup, as 'walser backup list' shows it. Without this, the newest.
+    /// The backup, as 'walser backup list' shows it. The default is the newest backup.
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
 }
@@ -87,25 +90,27 @@ pub(crate) struct ChosenArgs {
 pub(crate) struct RestoreArgs {
     #[command(flatten)]
     pub(crate) place: PlaceArgs,
-    /// The backup, as 'walser backup list' shows it. Without this, the newest that has the topics.
+    /// The backup, as 'walser backup list' shows it. The default is the newest backup that contains the topics.
     #[arg(long, value_name = "ID")]
     pub(crate) id: Option<String>,
     /// Restore these topics into the running cluster. * stands for any text.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern, conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) topics: Vec<String>,
-    /// Leave out these topics. A new cluster gets them without records.
+    /// Leave out these topics. When a whole cluster is restored, these topics are created empty.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', value_parser = pattern)]
     pub(crate) exclude: Vec<String>,
-    /// Give the one restored topic this name.
+    /// Restore a single topic under this name.
     #[arg(long = "as", value_name = "NAME", requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) new_name: Option<String>,
-    /// End each partition before its first later record: a time (2026-01-31T12:00:00Z), or how long ago (2h).
+    /// Restore to a point in time: a time (2026-01-31T12:00:00Z) or an age (2h). Each partition ends before its first record that
+    /// is later than this time.
     #[arg(long, value_name = "TIME", requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) until: Option<Position>,
-    /// Give these groups no positions in the restored topics.
+    /// Do not restore these groups' offsets in the restored topics.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',', requires = "topics", conflicts_with_all = ["data_dir", "node_id"])]
     pub(crate) exclude_groups: Vec<String>,
-    /// Restore what is there if the backup is incomplete or has lost objects. It names the rest, and exits with 1.
+    /// Restore the available data even if the backup is incomplete or has lost objects. The command lists what is missing, and
+    /// exits with 1.
     #[arg(long)]
     pub(crate) incomplete: bool,
     /// The data directory to create.
@@ -128,16 +133,16 @@ pub(crate) struct PruneArgs {
     /// Keep the newest N backups.
     #[arg(long, value_name = "N", default_value_t)]
     pub(crate) keep_last: usize,
-    /// Keep the newest backup of each of the last N days that have one, in UTC.
+    /// Keep the newest backup of each of the last N days that have a backup, in UTC.
     #[arg(long, value_name = "N", default_value_t)]
     pub(crate) keep_daily: usize,
-    /// Keep the newest backup of each of the last N weeks that have one, in UTC.
+    /// Keep the newest backup of each of the last N weeks that have a backup, in UTC.
     #[arg(long, value_name = "N", default_value_t)]
     pub(crate) keep_weekly: usize,
-    /// Keep the newest backup of each of the last N months that have one, in UTC.
+    /// Keep the newest backup of each of the last N months that have a backup, in UTC.
     #[arg(long, value_name = "N", default_value_t)]
     pub(crate) keep_monthly: usize,
-    /// Only print which backups would go.
+    /// Only print which backups would be deleted.
     #[arg(long)]
     pub(crate) dry_run: bool,
 }

@@ -13,9 +13,9 @@ pub(crate) enum CertVerb {
     Show(ShowCertArgs),
     /// Give a node a new key and certificate. A running broker uses them within seconds.
     Renew(RenewCertArgs),
-    /// Write a key and a certificate with which a client logs in on an SSL listener.
+    /// Write a key and a client certificate for authentication on an SSL listener (mutual TLS).
     Issue(IssueCertArgs),
-    /// Refuse a certificate's key for good, and close the connections that have shown it.
+    /// Revoke a certificate's key permanently, and close the connections that have presented it.
     Revoke {
         /// A file with the certificate, or the id of its key from 'walser cert show' or the audit log.
         #[arg(value_name = "FILE|KEY")]
@@ -25,14 +25,14 @@ pub(crate) enum CertVerb {
     },
     /// List the revoked keys.
     Revoked(Remote),
-    /// Show or replace the cluster's own certificate authority.
+    /// Show or replace the cluster's own certificate authority (CA).
     #[command(subcommand)]
     Authority(AuthorityVerb),
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthorityVerb {
-    /// Show the authority that signs for a node, and the others that the node trusts.
+    /// Show the CA that signs a node's certificates, and the other CAs that the node trusts.
     Show {
         #[command(flatten)]
         local: Local,
@@ -40,16 +40,16 @@ pub(crate) enum AuthorityVerb {
         #[arg(short, long, value_enum, default_value_t)]
         output: OutputFormat,
     },
-    /// Write the key and the certificate of a new authority.
+    /// Write the key and the certificate of a new CA.
     Create {
         /// The PEM file to create. Keep it secret.
         file: PathBuf,
     },
-    /// Step 1 on every node: accept certificates of the new authority too.
+    /// Step 1 on every node: also accept certificates from the new CA.
     Trust(ReplaceAuthorityArgs),
-    /// Step 2 on every node: show and issue certificates of the new authority.
+    /// Step 2 on every node: present and issue certificates from the new CA.
     Use(ReplaceAuthorityArgs),
-    /// Step 3 on every node: trust only the new authority, and close connections with other certificates.
+    /// Step 3 on every node: trust only the new CA, and close connections that use other certificates.
     Finish(ReplaceAuthorityArgs),
 }
 
@@ -57,7 +57,7 @@ pub(crate) enum AuthorityVerb {
 pub(crate) struct ReplaceAuthorityArgs {
     /// The file from 'walser cert authority create'.
     pub(crate) file: PathBuf,
-    /// Do not check that all running nodes have made the step before.
+    /// Do not check that all running nodes have completed the previous step.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
@@ -74,7 +74,7 @@ pub(crate) struct Local {
 
 #[derive(Args, Debug)]
 pub(crate) struct ShowCertArgs {
-    /// A PEM or PKCS#12 file. If it has a password, WALSER_PASSWORD gives it.
+    /// A PEM or PKCS#12 file. If the file has a password, put it in WALSER_PASSWORD.
     pub(crate) file: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) local: Local,
@@ -99,7 +99,7 @@ pub(crate) struct IssueCertArgs {
     pub(crate) name: String,
     /// The PEM file to create.
     pub(crate) file: PathBuf,
-    /// How long the certificate lasts.
+    /// The validity of the certificate, in days.
     #[arg(long, value_name = "N", default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub(crate) days: u32,
     #[command(flatten)]

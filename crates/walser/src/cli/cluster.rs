@@ -7,36 +7,37 @@ use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ClusterVerb {
-    /// Show the nodes of the cluster, its controller, and partitions that lack replicas.
+    /// Show the nodes of the cluster, its controller, and under-replicated partitions.
     ///
-    /// Prints what is wrong, and what to do. Exits with 1 if the node reaches no majority or still waits for its cluster.
+    /// Prints what is wrong, and what to do. Exits with 1 if the node cannot reach a majority, or is still waiting for its cluster.
     Status(ClusterStatusArgs),
     /// Exit with 1 if the cluster has a problem, for scripts and rollouts.
     ///
-    /// Problems are partitions that take no records, failed or full disks, clocks that are apart, and settings that differ.
+    /// These count as problems: partitions that accept no records, failed or full disks, clock skew between nodes, and settings
+    /// that differ between nodes.
     Check(CheckArgs),
     /// Move the leaders off a node, for maintenance.
     ///
-    /// The node keeps its replicas, also while it is down for long. It stays drained over restarts.
+    /// The node keeps its replicas, even during a long downtime. It stays drained across restarts.
     Drain(NodeArgs),
-    /// Let a node lead again. Also ends its removal, if that is still under way.
+    /// Let a drained node lead partitions again. Also cancels the node's removal, if one is in progress.
     Undrain(NodeArgs),
     /// Even out the bytes, replicas and leaders of the nodes, or show the moves.
     ///
     /// The cluster also does this by itself, unless balance.enable is false.
     Rebalance(RebalanceArgs),
-    /// Remove a node for good.
+    /// Remove a node from the cluster permanently.
     ///
-    /// The replicas of a running node move to other nodes first, and then it stops. That goes on if you end this command. A
-    /// node that is down is removed at once, and other nodes rebuild its replicas.
+    /// The replicas of a running node move to other nodes first, and then the node stops. The removal continues if you interrupt
+    /// this command. A node that is down is removed at once, and other nodes rebuild its replicas.
     Remove(RemoveNodeArgs),
-    /// Make a working cluster from the survivors when the majority is gone for good.
+    /// Rebuild a working cluster from the surviving nodes after the majority is permanently lost.
     ///
-    /// Start all survivors first, and name one of them. The command shows what each partition may lose, and asks. The
-    /// nodes that are gone can only come back with empty folders. A node with a login that still waits for its cluster
-    /// answers only --cert DATA_DIR/security/node.pem.
+    /// Start all surviving nodes first, and pass one of them as --bootstrap-server. The command shows what each partition may lose,
+    /// and asks for confirmation. The lost nodes can rejoin only with empty data directories. If the node requires authentication
+    /// and is still waiting for its cluster, authenticate with --cert DATA_DIR/security/node.pem; no other credentials work.
     Recover(RecoverClusterArgs),
-    /// Print a token for 'walser start --join'. Its holder can get every right in the cluster.
+    /// Print a token for 'walser start --join'. Its holder can obtain every permission in the cluster.
     Token(TokenArgs),
 }
 
@@ -48,16 +49,17 @@ pub(crate) struct ClusterStatusArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
-    /// Ask instead whether every partition stays writable without this node. The default is the node that answers.
+    /// Check instead whether every partition stays writable if this node stops. The default is the node that answers the command.
     #[arg(long, value_name = "NODE")]
     #[expect(clippy::option_option, reason = "clap's way to make the value of an option optional")]
     pub(crate) can_stop: Option<Option<i32>>,
-    /// For the hook before a restart: ignore what no wait can change, such as a partition with one replica. Succeed if the
-    /// node is no member, or if for 15 seconds no broker listens and the node in WALSER_BOOTSTRAP_SERVER sees no other one catch up.
-    /// Here the default node is that in WALSER_NODE_ID, if it is set.
+    /// Use with --can-stop in a pre-stop hook. Ignores problems that waiting cannot fix, such as a partition with one replica.
+    /// Succeeds if the node is not a cluster member. Also succeeds when the whole cluster is stopping: for 15 seconds, no broker
+    /// listens, and the node in WALSER_BOOTSTRAP_SERVER sees no other node catching up. If WALSER_NODE_ID is set, it is the default
+    /// for --can-stop.
     #[arg(long, requires = "can_stop")]
     pub(crate) stop_hook: bool,
-    /// Ask again for up to this many seconds.
+    /// Repeat the check for up to this many seconds, until it succeeds.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
     pub(crate) wait: u64,
     #[command(flatten)]
@@ -75,16 +77,16 @@ pub(crate) struct NodeArgs {
 #[derive(Args, Debug)]
 #[command(group = clap::ArgGroup::new("mode").args(["dry_run", "pause", "resume", "no_wait"]))]
 pub(crate) struct RebalanceArgs {
-    /// Show the moves that are under way and those that would follow. Change nothing.
+    /// Show the replica moves in progress and the planned moves, and change nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Begin no more moves of any kind. Those that are under way end.
+    /// Start no new moves of any kind. Moves in progress run to completion.
     #[arg(long)]
     pub(crate) pause: bool,
-    /// End a pause.
+    /// Resume moves after --pause.
     #[arg(long)]
     pub(crate) resume: bool,
-    /// Return once the moves are ordered.
+    /// Return once the moves are requested, without waiting for them to finish.
     #[arg(long)]
     pub(crate) no_wait: bool,
     #[command(flatten)]
@@ -98,10 +100,10 @@ pub(crate) struct RemoveNodeArgs {
     /// Remove every node with this id or a higher one, the highest first. Succeeds if there is none.
     #[arg(long, conflicts_with = "no_wait")]
     pub(crate) and_higher: bool,
-    /// Remove it at once, even if no other node is in sync for some partition.
+    /// Remove the node at once, even if it holds the only in-sync replica of a partition.
     #[arg(long)]
     pub(crate) force: bool,
-    /// Return once the moves are ordered.
+    /// Return once the moves are requested, without waiting for them to finish.
     #[arg(long)]
     pub(crate) no_wait: bool,
     #[command(flatten)]
@@ -119,7 +121,7 @@ pub(crate) struct RecoverClusterArgs {
 /// How a person agrees to a step that may lose records.
 #[derive(Args, Debug)]
 pub(crate) struct Consent {
-    /// Do not ask. Without a terminal, the command needs this.
+    /// Do not ask for confirmation. Required when there is no terminal.
     #[arg(short, long)]
     pub(crate) yes: bool,
     /// Show what may be lost, and change nothing.
@@ -129,7 +131,7 @@ pub(crate) struct Consent {
 
 #[derive(Args, Debug)]
 pub(crate) struct TokenArgs {
-    /// How long the token lasts.
+    /// How long the token is valid, in minutes.
     #[arg(long, value_name = "N", default_value_t = 60)]
     pub(crate) minutes: u32,
     #[command(flatten)]

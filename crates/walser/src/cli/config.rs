@@ -9,18 +9,18 @@ use super::values::Assignment;
 pub(crate) enum ConfigVerb {
     /// List settings.
     ///
-    /// Without --topic or --broker: every setting there is, with its default; no broker is needed.
+    /// Without --topic or --broker, lists every setting with its default, and needs no running broker.
     #[command(visible_alias = "ls")]
     List(ListKeysArgs),
     /// Explain a setting.
     ///
-    /// Says what it does, and which value a running broker has for it and where that comes from. With
-    /// --topic or --broker, what it is there, and everything that gives it a value.
+    /// Shows what the setting does, its value on a running broker, and the source of that value. With --topic or --broker, shows
+    /// the value for that topic or node, and every source that sets it.
     Explain(ExplainArgs),
     /// Change settings of a running cluster, and show the values before and after.
     ///
-    /// Without --topic, --group or --broker, the change applies to all brokers. It outlasts restarts.
-    /// If one setting is invalid, none changes.
+    /// Without --topic, --group or --broker, the change applies to all brokers. The change persists across restarts. If any setting
+    /// is invalid, nothing changes.
     Set(SetArgs),
 }
 
@@ -28,10 +28,10 @@ pub(crate) enum ConfigVerb {
 #[derive(Args, Clone, Debug)]
 #[group(multiple = false)]
 pub(crate) struct ResourceArgs {
-    /// Ask for the settings of this topic.
+    /// Show the settings of this topic.
     #[arg(long, value_name = "TOPIC")]
     pub(crate) topic: Option<String>,
-    /// Ask for the settings of the broker with this number.
+    /// Show the settings of the node with this id.
     #[arg(long, value_name = "NODE")]
     pub(crate) broker: Option<i32>,
 }
@@ -68,7 +68,7 @@ pub(crate) struct SetArgs {
     /// Change this group.
     #[arg(long, value_name = "GROUP", group = "whose")]
     pub(crate) group: Option<String>,
-    /// Change only the broker with this number.
+    /// Change only the node with this id.
     #[arg(long, value_name = "NODE", group = "whose")]
     pub(crate) broker: Option<i32>,
     /// Have the broker check the changes without making them.

@@ -9,24 +9,24 @@ use super::values::{Position, TopicSelector};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DlqVerb {
-    /// Count the open letters by dead-letter topic, group and source topic.
+    /// Count the open dead letters by dead-letter topic, group and source topic.
     #[command(visible_alias = "ls")]
     List(ListLettersArgs),
-    /// Print open letters with the records that failed.
+    /// Print open dead letters with the records that failed.
     Show(ShowLettersArgs),
-    /// Send the records of open letters to their source partitions again.
+    /// Send the records of open dead letters back to their source partitions.
     ///
-    /// Every group that reads the source topic gets them again; --to avoids that. An interrupted run
-    /// continues where it stopped. After a kill, it may repeat the records of its last second.
+    /// Every group that consumes the source topic receives the records again. To avoid that, send them to another topic with --to.
+    /// An interrupted run continues where it stopped. If a run was killed, the next run may repeat the records of its last second.
     Redrive(RedriveArgs),
-    /// Settle open letters without sending their records again.
+    /// Mark open dead letters as discarded, without sending their records again.
     Discard(SettleArgs),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ListLettersArgs {
-    /// Dead-letter topics. Without them, every topic with errors.deadletterqueue.group.enable=true,
-    /// and those of the queues behind dead-letter exchanges.
+    /// The dead-letter topics. The default is every topic with errors.deadletterqueue.group.enable=true, and the topics of queues
+    /// that are bound to a dead-letter exchange.
     pub(crate) topics: Vec<String>,
     #[command(flatten)]
     pub(crate) letters: LetterArgs,
@@ -41,7 +41,7 @@ pub(crate) struct ShowLettersArgs {
     pub(crate) target: TopicSelector,
     #[command(flatten)]
     pub(crate) letters: LetterArgs,
-    /// Print at most this many letters.
+    /// Print at most this many dead letters.
     #[arg(long, value_name = "N", default_value_t = 100)]
     pub(crate) max: usize,
     #[command(flatten)]
@@ -64,13 +64,13 @@ pub(crate) struct SettleArgs {
     pub(crate) target: TopicSelector,
     #[command(flatten)]
     pub(crate) letters: LetterArgs,
-    /// Stop after this many letters.
+    /// Stop after this many dead letters.
     #[arg(long, value_name = "N")]
     pub(crate) max: Option<u64>,
-    /// Take at most this many letters per second.
+    /// Process at most this many dead letters per second.
     #[arg(long, value_name = "N")]
     pub(crate) rate: Option<NonZeroU32>,
-    /// Count the letters without changing anything.
+    /// Count the dead letters without changing anything.
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
@@ -80,23 +80,23 @@ pub(crate) struct SettleArgs {
 /// Selects letters.
 #[derive(Args, Debug)]
 pub(crate) struct LetterArgs {
-    /// Only letters of this group.
+    /// Only dead letters of this group.
     #[arg(long, value_name = "NAME")]
     pub(crate) group: Option<String>,
-    /// Only letters about records of this topic or partition.
+    /// Only dead letters about records of this topic or partition.
     #[arg(long, value_name = "TOPIC[:PARTITION]")]
     pub(crate) source: Option<TopicSelector>,
-    /// Only letters whose reason contains this text.
+    /// Only dead letters whose reason contains this text.
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: Option<String>,
-    /// Only letters from here on: an offset in the dead-letter topic, a time (2026-01-31T12:00:00Z) or an
-    /// age (15m, 7d).
+    /// Only dead letters from this position on: an offset in the dead-letter topic, a time (2026-01-31T12:00:00Z) or an age (15m,
+    /// 7d).
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
-    /// Only letters up to and including this offset, time or age.
+    /// Only dead letters up to and including this offset, time or age.
     #[arg(long, value_name = "PLACE")]
     pub(crate) until: Option<Position>,
-    /// Also letters that were redriven or discarded before.
+    /// Include dead letters that were already redriven or discarded.
     #[arg(long)]
     pub(crate) include_settled: bool,
 }

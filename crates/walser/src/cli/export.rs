@@ -14,7 +14,7 @@ use super::values::Position;
 pub(crate) struct ExportArgs {
     /// The topic.
     pub(crate) topic: String,
-    /// The folder, or s3://BUCKET/PREFIX. The files go into topic=TOPIC/partition=N below it.
+    /// The target directory, or s3://BUCKET/PREFIX. The files are written to topic=TOPIC/partition=N below it.
     #[arg(long, value_name = "DIR")]
     pub(crate) to: PathBuf,
     #[command(flatten)]
@@ -38,7 +38,7 @@ pub(crate) struct ExportArgs {
     /// Complete a file this long after its first record was read.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     pub(crate) file_age: Duration,
-    /// Read this much in a second on average, such as 50MiB.
+    /// Limit the average read rate to this many bytes per second, such as 50MiB.
     #[arg(long, value_name = "BYTES", value_parser = large_size)]
     pub(crate) rate: Option<u64>,
     /// Decode nothing: export the bytes of keys and values.

@@ -12,11 +12,11 @@ pub(crate) enum GroupVerb {
     List(ListGroupsArgs),
     /// Show groups: their members, committed offsets and lag.
     Describe(DescribeGroupsArgs),
-    /// Show how far all groups are behind, by topic, the largest lag first.
+    /// Show the lag of all groups by topic, the largest lag first.
     ///
-    /// Counts the partitions for which a group has an offset.
+    /// The lag covers only the partitions for which a group has an offset.
     Lag(LagArgs),
-    /// Move the committed offsets of a group, or the start offsets of a share group.
+    /// Reset the committed offsets of a group, or the start offsets of a share group.
     ///
     /// Stop the group's consumers first, unless they are RocketMQ 5 clients. For classic RocketMQ clients, mqadmin resetOffsetByTime also works while they run.
     Seek(SeekArgs),
@@ -50,8 +50,8 @@ pub(crate) struct SeekArgs {
     /// offset.
     #[arg(value_name = "TOPIC[:PARTITION]")]
     pub(crate) targets: Vec<TopicSelector>,
-    /// Where to: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a zone, or
-    /// @1769860800 in seconds since 1970), an age (15m, 7d), or a distance from the group's offset (+1, -100).
+    /// The new position: start, end, an offset, a time (2026-01-31T12:00:00Z, local time without a zone, or @1769860800 in seconds
+    /// since 1970), an age (15m, 7d), or a distance from the group's offset (+1, -100).
     #[arg(long, value_name = "PLACE", allow_hyphen_values = true)]
     pub(crate) to: SeekTarget,
     /// Show the changes without making them.

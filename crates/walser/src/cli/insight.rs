@@ -6,20 +6,20 @@ use super::remote::Remote;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ConnectionVerb {
-    /// List the connections of all nodes: who, from where, how much, and what they use.
+    /// List the connections of all nodes, with their user, address, traffic and the resources they use.
     List(ListConnectionsArgs),
-    /// End a connection, as if its client had vanished. Most clients connect again.
+    /// Close a connection as if its client had disappeared. Most clients reconnect.
     Close(CloseArgs),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ListConnectionsArgs {
-    /// Only those with this text in their client id or address.
+    /// Only connections whose client id or address contains this text.
     pub(crate) text: Option<String>,
-    /// Only those of kafka, rocketmq, remoting, mqtt, amqp, stomp, nats or http.
+    /// Only connections of this protocol: kafka, rocketmq, remoting, mqtt, amqp, stomp, nats or http.
     #[arg(long, value_name = "NAME")]
     pub(crate) protocol: Option<String>,
-    /// Only those of this user. --user is the command's own login.
+    /// Only connections of this user. In contrast, --user sets the user that this command authenticates as.
     #[arg(long, value_name = "NAME")]
     pub(crate) of_user: Option<String>,
     /// Show the busiest first, instead of the oldest.
@@ -31,7 +31,7 @@ pub(crate) struct ListConnectionsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct CloseArgs {
-    /// Its id in the list.
+    /// The connection id, as 'walser connection list' shows it.
     pub(crate) id: String,
     #[command(flatten)]
     pub(crate) remote: Remote,
@@ -39,15 +39,15 @@ pub(crate) struct CloseArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct BacklogArgs {
-    /// Only readers with this text in their name.
+    /// Only consumers whose name contains this text.
     pub(crate) text: Option<String>,
-    /// Only group, share-group, queue, mqtt-session, mqtt-share, reminders, notices or mirror.
+    /// Only consumers of this kind: group, share-group, queue, mqtt-session, mqtt-share, reminders, notices or mirror.
     #[arg(long)]
     pub(crate) kind: Option<String>,
-    /// Only readers of this topic.
+    /// Only consumers of this topic.
     #[arg(long)]
     pub(crate) topic: Option<String>,
-    /// Show the oldest 100 messages of this reader instead, without taking them.
+    /// Show the oldest 100 messages that wait for this consumer instead, without consuming them.
     #[arg(long, value_name = "READER", conflicts_with_all = ["text", "skip"])]
     pub(crate) peek: Option<String>,
     #[command(flatten)]
@@ -56,7 +56,7 @@ pub(crate) struct BacklogArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct DropsArgs {
-    /// Only those with this text, such as a reason or a topic.
+    /// Only entries that contain this text, such as a reason or a topic.
     pub(crate) text: Option<String>,
     #[command(flatten)]
     pub(crate) page: PageArgs,
@@ -64,7 +64,7 @@ pub(crate) struct DropsArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct RouteArgs {
-    /// The topic, the name in MQTT, or the subject in NATS.
+    /// The Kafka topic, MQTT topic or NATS subject.
     pub(crate) to: Option<String>,
     /// The publisher's protocol: kafka, rocketmq, http, amqp, stomp, mqtt or nats.
     #[arg(
@@ -74,7 +74,7 @@ pub(crate) struct RouteArgs {
         default_value_if("exchange", clap::builder::ArgPredicate::IsPresent, "amqp")
     )]
     pub(crate) protocol: String,
-    /// The exchange in AMQP.
+    /// The AMQP exchange.
     #[arg(long, value_name = "NAME")]
     pub(crate) exchange: Option<String>,
     /// The record's key, or the routing key.
@@ -83,7 +83,7 @@ pub(crate) struct RouteArgs {
     /// A header. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = super::values::text_header)]
     pub(crate) header: Vec<(String, String)>,
-    /// The virtual host in AMQP.
+    /// The AMQP virtual host.
     #[arg(long, value_name = "NAME")]
     pub(crate) vhost: Option<String>,
     #[command(flatten)]
@@ -96,7 +96,7 @@ pub(crate) struct PageArgs {
     /// Show at most this many rows.
     #[arg(long, value_name = "N", default_value_t = 1000)]
     pub(crate) max: usize,
-    /// Leave out this many rows.
+    /// Skip this many rows first.
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     pub(crate) skip: usize,
     #[command(flatten)]

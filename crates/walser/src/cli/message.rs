@@ -10,14 +10,15 @@ use super::values::{Position, TopicSelector};
 pub(crate) enum MessageVerb {
     /// Find messages by key, id, tag or time.
     ///
-    /// On a topic with key.index.enable=true, it looks --key and --id up in an index. Otherwise it
-    /// reads the topic, so --from and --until make it faster.
+    /// On a topic with key.index.enable=true, --key and --id use an index. Otherwise the command scans the topic, and --from and
+    /// --until make the scan faster.
     Find(FindMessagesArgs),
-    /// Show where a message is stored, and where it is for each reader.
+    /// Show where a message is stored, and its delivery state for each consumer.
     ///
-    /// If the broker has recorded events of RocketMQ for this id (rocketmq.trace.enable), it shows those instead.
+    /// If the broker has recorded RocketMQ trace events for this id (rocketmq.trace.enable), the command shows those events
+    /// instead.
     Trace(TraceMessageArgs),
-    /// Show the last messages that were dropped and requests that were refused, with their reasons.
+    /// Show recently dropped messages and refused requests, with the reasons.
     Drops(super::insight::DropsArgs),
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct TraceMessageArgs {
     /// Search only this topic.
     #[arg(long, conflicts_with_all = ["from", "until"])]
     pub(crate) topic: Option<String>,
-    /// Ignore recorded events.
+    /// Ignore recorded trace events, and show the current state.
     #[arg(long, conflicts_with_all = ["from", "until"])]
     pub(crate) now: bool,
     #[command(flatten)]
@@ -61,7 +62,7 @@ pub(crate) struct TraceMessageArgs {
 /// Where to search.
 #[derive(Args, Debug)]
 pub(crate) struct SpanArgs {
-    /// Search from here on: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
+    /// Start the search at this position: an offset, a time (2026-01-31T12:00:00Z) or an age (15m, 7d).
     #[arg(long, value_name = "PLACE")]
     pub(crate) from: Option<Position>,
     /// Stop before this offset, time or age.

@@ -12,31 +12,32 @@ use super::values::codec;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum MirrorVerb {
-    /// Begin to copy another cluster. The copied topics are read-only.
+    /// Start mirroring another cluster. The mirror topics are read-only.
     ///
-    /// The file NAME.properties in the nodes' mirror.sources.dir has its address and login.
+    /// The source cluster's address and credentials come from the file NAME.properties in each node's mirror.sources.dir.
     Create(CreateArgs),
-    /// Show the lag and the problems of one mirror, or of all.
+    /// Show the lag and the problems of one mirror, or of all mirrors.
     Status(StatusArgs),
-    /// Change what a mirror copies, or its rate. Topics that it has already go on.
+    /// Change what a mirror copies, or its rate limit. Existing mirror topics continue to be copied.
     Set(SetArgs),
-    /// Stop copying for now.
+    /// Pause a mirror.
     Pause(MirrorArgs),
-    /// Go on after a pause, try stopped partitions again, or take back a promotion that still waits.
+    /// Resume a paused mirror, retry stopped partitions, or cancel a promotion that is still waiting.
     Resume(ResumeArgs),
-    /// Copy the rest, and make the topics writable. Stop the source's producers and consumers first.
+    /// Copy the remaining records, and make the topics writable. Stop the source's producers and consumers first.
     ///
-    /// It first lists what would stay behind. At a terminal, it asks if a consumer could skip or repeat records.
+    /// The command first lists what would be left behind on the source cluster. At a terminal, it asks for confirmation if a
+    /// consumer could skip or repeat records.
     Promote(PromoteArgs),
-    /// Send the records and the groups' progress since a promotion back to the source, such as Kafka.
+    /// Copy the records and group offsets written since a promotion back to the source cluster, such as Kafka.
     ///
-    /// Stop the producers and consumers first. A second run goes on where the first has ended.
+    /// Stop the producers and consumers first. A second run continues where the first run ended.
     CopyBack(CopyBackArgs),
-    /// Make this cluster a mirror of the one that has promoted its topics.
+    /// Reverse a mirror: make the former source cluster a mirror of the promoted cluster.
     ///
-    /// Run it at the former source. Records that were not copied are set aside.
+    /// Run this command against the former source cluster. Records that were never copied to the promoted cluster are quarantined.
     Reverse(ReverseArgs),
-    /// Forget a promoted mirror. Its topics, offsets, rules and schemas stay.
+    /// Delete a promoted mirror. Its topics, offsets, ACLs and schemas are kept.
     Delete(MirrorArgs),
 }
 
@@ -65,19 +66,19 @@ pub(crate) struct ChoiceArgs {
     /// The topics to leave out.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) exclude: Option<Vec<String>>,
-    /// The groups whose offsets follow.
+    /// The consumer groups whose offsets are mirrored.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) groups: Option<Vec<String>>,
-    /// The groups to leave out, such as those that have moved here already.
+    /// The groups to leave out, such as groups that have already moved to the target cluster.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) exclude_groups: Option<Vec<String>>,
-    /// Copy the rules on topics, groups and transactional ids.
+    /// Copy the ACLs on topics, groups and transactional ids.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) acls: Option<bool>,
     /// Copy the schemas, with their ids.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) schemas: Option<bool>,
-    /// What each node copies in a second, such as 50MiB, or 'none' for no limit.
+    /// The limit on the bytes that each node copies per second, such as 50MiB, or 'none' for no limit.
     #[arg(long, value_name = "BYTES", value_parser = rate)]
     pub(crate) rate: Option<u64>,
 }
@@ -108,7 +109,7 @@ pub(crate) struct SetArgs {
 pub(crate) struct StatusArgs {
     /// The name of the mirror.
     pub(crate) name: Option<String>,
-    /// Show each partition, and not each topic.
+    /// Show one row for each partition instead of each topic.
     #[arg(long)]
     pub(crate) partitions: bool,
     #[command(flatten)]
@@ -119,7 +120,7 @@ pub(crate) struct StatusArgs {
 pub(crate) struct ResumeArgs {
     #[command(flatten)]
     pub(crate) mirror: MirrorArgs,
-    /// Let stopped partitions go on without the records or tombstones that the source has deleted.
+    /// Let stopped partitions continue without the records or tombstones that the source has deleted.
     #[arg(long)]
     pub(crate) skip_missing: bool,
 }
@@ -128,12 +129,12 @@ pub(crate) struct ResumeArgs {
 pub(crate) struct PromoteArgs {
     #[command(flatten)]
     pub(crate) mirror: MirrorArgs,
-    /// Do not wait for the source. What is not copied yet is missing, and open transactions are aborted.
+    /// Do not wait for the source cluster. Records that are not copied yet will be missing, and open transactions are aborted.
     #[arg(long)]
     pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) consent: Consent,
-    /// How long the command waits. The promotion goes on without it.
+    /// How long the command waits. The promotion continues after the command exits.
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = duration)]
     pub(crate) wait: Duration,
 }
@@ -154,10 +155,11 @@ pub(crate) struct CopyBackArgs {
     /// A broker of the former source. The default is bootstrap.servers in --target-config.
     #[arg(long, value_name = "HOST:PORT", group = "target")]
     pub(crate) target_server: Option<String>,
-    /// A Kafka client's properties file for the former source, to which the other login options do not apply.
+    /// A Kafka client's properties file for the former source cluster. The other authentication options do not apply to that
+    /// cluster.
     #[arg(long, value_name = "FILE", group = "target")]
     pub(crate) target_config: Option<PathBuf>,
-    /// The groups that stay here, separated by commas. * stands for any text.
+    /// The groups whose offsets are not copied back, separated by commas. * stands for any text.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) exclude_groups: Vec<String>,
     /// Compression codec: none, gzip, snappy, lz4 or zstd.

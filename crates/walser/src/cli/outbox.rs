@@ -11,27 +11,27 @@ use super::values::OutputFormat;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum OutboxVerb {
-    /// Make the outbox table if it is missing, and give it the trigger and the tables of the relay.
+    /// Create the outbox table if it is missing, and add the trigger and the tables that the relay needs.
     ///
-    /// The default columns are those of Debezium. A second run replaces the trigger, and keeps the rows that wait.
+    /// The default columns are those of Debezium. A second run replaces the trigger, and keeps the pending rows.
     Init(InitArgs),
     /// Publish the rows, until interrupted.
     ///
-    /// Several relays may run. One works, and another takes over when it fails.
+    /// Several relays may run at once. One relay is active, and another takes over if the active relay fails.
     Relay(RelayArgs),
-    /// Show what waits, and the rows that the broker has refused.
+    /// Show the pending rows, and the rows that the broker has refused.
     Status(StatusArgs),
     /// Send the refused rows again.
     Retry(RetryArgs),
-    /// Delete refused rows, so that the later rows of their keys go on.
+    /// Delete refused rows, so that later rows with the same keys can be published.
     Discard(DiscardArgs),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct OutboxArgs {
-    /// The database, as postgres://USER@HOST/DATABASE. Without it, WALSER_OUTBOX_URL counts.
+    /// The database, as postgres://USER@HOST/DATABASE. The default is WALSER_OUTBOX_URL.
     pub(crate) url: Option<String>,
-    /// The schema of the outbox table. The default is the one that the URL names, or else public.
+    /// The schema of the outbox table. The default is the schema in the URL, or else public.
     #[arg(long, value_name = "NAME")]
     pub(crate) schema: Option<String>,
     /// The outbox table. Names keep their case.
@@ -52,25 +52,25 @@ pub(crate) struct OutboxOutputArgs {
 pub(crate) struct InitArgs {
     #[command(flatten)]
     pub(crate) shown: OutboxOutputArgs,
-    /// Print the SQL for a migration, and connect to nothing.
+    /// Print the SQL for a migration, without connecting to the database.
     #[arg(long)]
     pub(crate) print: bool,
-    /// Leave the rows in the outbox table. Otherwise each commit deletes its own.
+    /// Leave the rows in the outbox table. By default, each transaction deletes its own rows when it commits.
     #[arg(long)]
     pub(crate) keep_rows: bool,
-    /// Also publish and delete the rows that the table has now, in no certain order.
+    /// Also publish and delete the rows that are already in the table, in no guaranteed order.
     #[arg(long, conflicts_with = "keep_rows")]
     pub(crate) existing: bool,
     /// The column with the id of the message.
     #[arg(long, value_name = "NAME", default_value = "id")]
     pub(crate) id_column: String,
-    /// The column with the end of the topic's name.
+    /// The column with the part of the topic name that follows --topic-prefix.
     #[arg(long, value_name = "NAME", default_value = "aggregatetype")]
     pub(crate) topic_column: String,
     /// The column with the key.
     #[arg(long, value_name = "NAME", default_value = "aggregateid")]
     pub(crate) key_column: String,
-    /// The column for the header 'type'. Give '' if the table has none.
+    /// The column for the header 'type'. Pass '' if the table has no such column.
     #[arg(long, value_name = "NAME", default_value = "type")]
     pub(crate) type_column: String,
     /// The column with the value.
@@ -82,13 +82,13 @@ pub(crate) struct InitArgs {
 pub(crate) struct RelayArgs {
     #[command(flatten)]
     pub(crate) outbox: OutboxArgs,
-    /// What the name of each topic begins with.
+    /// The prefix of each topic name.
     #[arg(long, value_name = "TEXT", default_value = "outbox.event.")]
     pub(crate) topic_prefix: String,
-    /// The pause after a look that finds no row.
+    /// How long to wait after a poll that finds no rows.
     #[arg(long, value_name = "TIME", default_value = "10ms", value_parser = duration)]
     pub(crate) poll: Duration,
-    /// Serve /metrics at this address, without a login.
+    /// Serve /metrics at this address, without authentication.
     #[arg(long, value_name = "IP:PORT")]
     pub(crate) metrics: Option<SocketAddr>,
     #[command(flatten)]
@@ -99,7 +99,7 @@ pub(crate) struct RelayArgs {
 pub(crate) struct StatusArgs {
     #[command(flatten)]
     pub(crate) shown: OutboxOutputArgs,
-    /// List at most so many refused rows.
+    /// List at most this many refused rows.
     #[arg(long, value_name = "N", default_value_t = 20)]
     pub(crate) limit: u32,
 }

@@ -5,7 +5,7 @@ use clap::Args;
 // A doc comment here would replace the help of each command.
 #[derive(Args, Debug)]
 pub(crate) struct WithDryRun<A: Args> {
-    /// Only list the consumers whose waiting messages this can drop.
+    /// Change nothing, and list the consumers that could lose waiting messages through this command.
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]

@@ -34,8 +34,8 @@ pub(crate) struct TopArgs {
 pub(crate) enum BenchVerb {
     /// Send records of random bytes, and measure the time until each is acknowledged.
     ///
-    /// Without --rate, records queue up in the client, and the latency includes that wait. With
-    /// --rate, it counts from when a record was due, so a stall counts for every record that it delays.
+    /// Without --rate, records queue up in the client, and the latency includes that wait. With --rate, latency is measured from
+    /// the time when a record was due, so a stall shows in every record that it delays.
     Produce(BenchProduceArgs),
     /// Read a topic from its start to its end, and measure the time of each round of fetches.
     Consume(BenchConsumeArgs),
@@ -43,7 +43,7 @@ pub(crate) enum BenchVerb {
 
 #[derive(Args, Debug)]
 pub(crate) struct BenchProduceArgs {
-    /// The topic. A missing one is created, and keeps its records for an hour.
+    /// The topic. A missing topic is created with a retention of one hour.
     #[arg(default_value = "walser-bench")]
     pub(crate) topic: String,
     /// Number of partitions of a new topic.
@@ -70,7 +70,7 @@ pub(crate) struct BenchProduceArgs {
     /// Size at which a batch is full.
     #[arg(long, value_name = "BYTES", default_value = "256KiB", value_parser = size)]
     pub(crate) batch_size: usize,
-    /// How long an incomplete batch waits for more records, such as 5ms. Without it, not at all.
+    /// How long an incomplete batch waits for more records, such as 5ms. By default, a batch does not wait.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) linger: Option<Duration>,
     #[command(flatten)]

@@ -11,14 +11,14 @@ pub(crate) struct RegistryArgs {
     /// A schema registry with Confluent's API, to use instead of the broker's own.
     #[arg(long, value_name = "URL", env = "WALSER_REGISTRY", hide_env_values = true)]
     pub(crate) registry: Option<String>,
-    /// Log in there as this user, with the password in WALSER_REGISTRY_PASSWORD. Without a user,
+    /// Authenticate to --registry as this user, with the password in WALSER_REGISTRY_PASSWORD. Without a user,
     /// WALSER_REGISTRY_TOKEN can hold a bearer token.
     #[arg(long, value_name = "NAME", env = "WALSER_REGISTRY_USER", hide_env_values = true)]
     pub(crate) registry_user: Option<String>,
-    /// The certificate of that registry's authority, if the operating system does not have it.
+    /// The CA certificate for the --registry server, if the operating system does not trust that CA.
     #[arg(long, value_name = "FILE", env = "WALSER_REGISTRY_CA", hide_env_values = true)]
     pub(crate) registry_ca: Option<PathBuf>,
-    /// Log in there with the key and certificate in this PEM file.
+    /// Authenticate to the --registry server with the client key and certificate in this PEM file.
     #[arg(long, value_name = "FILE", env = "WALSER_REGISTRY_CERT", hide_env_values = true)]
     pub(crate) registry_cert: Option<PathBuf>,
 }
@@ -26,8 +26,8 @@ pub(crate) struct RegistryArgs {
 /// Whether a command shows records through their schemas.
 #[derive(Args, Debug)]
 pub(crate) struct DecodeArgs {
-    /// Show keys and values that name a schema as JSON. This is the default on a terminal. With
-    /// -o json, it adds key_decoded, key_schema_id, value_decoded and value_schema_id.
+    /// Decode keys and values that carry a schema id, and print them as JSON. This is the default on a terminal. With -o json, it
+    /// adds key_decoded, key_schema_id, value_decoded and value_schema_id.
     #[arg(long)]
     pub(crate) decode: bool,
     /// Never decode, not even on a terminal.
@@ -40,17 +40,16 @@ pub(crate) struct DecodeArgs {
 /// The schemas with which a command writes records.
 #[derive(Args, Debug)]
 pub(crate) struct EncodeArgs {
-    /// Take each value as JSON, and encode it with this schema. The default subject is TOPIC-value,
-    /// and the default version the latest.
+    /// Parse each value as JSON, and encode it with this schema. The default is the latest version of the subject TOPIC-value.
     #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
     pub(crate) value_schema: Option<SubjectVersion>,
     /// Encode each key with this schema. Keys come from --json or --key-separator. The default subject is TOPIC-key.
     #[arg(long, value_name = "SUBJECT[:VERSION]", num_args = 0..=1, default_missing_value = "", value_parser = subject_version)]
     pub(crate) key_schema: Option<SubjectVersion>,
-    /// The Protobuf message of the values. The default is the first of the schema.
+    /// The Protobuf message type of the values. The default is the first message type in the schema.
     #[arg(long, value_name = "NAME", requires = "value_schema")]
     pub(crate) message: Option<String>,
-    /// The Protobuf message of the keys.
+    /// The Protobuf message type of the keys.
     #[arg(long, value_name = "NAME", requires = "key_schema")]
     pub(crate) key_message: Option<String>,
     #[command(flatten)]

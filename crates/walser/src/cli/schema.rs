@@ -18,15 +18,15 @@ pub(crate) enum SchemaVerb {
     Show(ShowArgs),
     /// List the versions of a subject.
     Versions(VersionsArgs),
-    /// Add a version to a subject, unless the subject has the schema.
+    /// Add a schema to a subject as a new version, unless the subject already has that schema.
     Register(RegisterArgs),
-    /// Say whether a subject would take a schema. The exit code is 0 only for yes.
+    /// Check whether a schema is compatible with a subject. Exits with 0 only if it is.
     Check(CheckArgs),
-    /// Show how two versions differ, or a version and a file, and which reads the other's records.
+    /// Compare two versions, or a version and a file, and show which can read the other's records.
     Diff(DiffArgs),
     /// Delete a subject or one of its versions.
     ///
-    /// Shows what goes, and asks. Records stay readable, unless the deletion is permanent.
+    /// Shows what will be deleted, and asks for confirmation. Records stay readable, unless the deletion is permanent.
     #[command(visible_alias = "rm")]
     Delete(DeleteArgs),
     /// Show, set or unset the compatibility level of a subject or of the registry.
@@ -36,8 +36,8 @@ pub(crate) enum SchemaVerb {
     Mode(ModeArgs),
     /// Copy another registry, with the same ids and version numbers.
     ///
-    /// Copies all subjects with their soft-deleted versions, references and levels. Looks for
-    /// conflicts before it changes anything. A second run copies only what is missing.
+    /// Copies all subjects with their soft-deleted versions, references and compatibility levels. Looks for conflicts before it
+    /// changes anything. A second run copies only what is missing.
     Import(ImportArgs),
 }
 
@@ -54,7 +54,7 @@ pub(crate) struct RegistryTarget {
 pub(crate) struct ListArgs {
     /// Only subjects whose names begin with this text.
     pub(crate) prefix: Option<String>,
-    /// Also soft-deleted subjects.
+    /// Include soft-deleted subjects.
     #[arg(long)]
     pub(crate) deleted: bool,
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub(crate) struct ShowArgs {
 pub(crate) struct VersionsArgs {
     /// The subject.
     pub(crate) subject: String,
-    /// Also soft-deleted versions.
+    /// Include soft-deleted versions.
     #[arg(long)]
     pub(crate) deleted: bool,
     #[command(flatten)]
@@ -90,11 +90,10 @@ pub(crate) struct FileArgs {
     /// avro, protobuf or json. Without it, the file's extension or content decides.
     #[arg(short = 't', long = "type", value_name = "TYPE", value_parser = format)]
     pub(crate) format: Option<Format>,
-    /// Another schema that this one uses. NAME is what this one calls it: a type, a file or a URL.
-    /// Can be repeated.
+    /// A schema that this schema references. NAME is the name used in the reference: a type, a file or a URL. Can be repeated.
     #[arg(short, long, value_name = "NAME=SUBJECT[:VERSION]", value_parser = reference)]
     pub(crate) reference: Vec<Reference>,
-    /// Bring the schema into its normal form first.
+    /// Normalize the schema first.
     #[arg(long)]
     pub(crate) normalize: bool,
 }
@@ -114,7 +113,7 @@ pub(crate) struct RegisterArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct CheckArgs {
-    /// The subject. With a version, the check is against that one alone.
+    /// The subject. With a version, the schema is checked against that version only.
     #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named)]
     pub(crate) place: SubjectVersion,
     /// The file with the schema; - is standard input.
@@ -145,11 +144,10 @@ pub(crate) struct DiffArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct DeleteArgs {
-    /// The subject. Without a version, all its versions go.
+    /// The subject. Without a version, all its versions are deleted.
     #[arg(value_name = "SUBJECT[:VERSION]", value_parser = named)]
     pub(crate) place: SubjectVersion,
-    /// Also remove the schemas. Records with their ids become unreadable, unless another version
-    /// has the same schema.
+    /// Delete the schemas permanently. Records with their schema ids become unreadable, unless another version has the same schema.
     #[arg(long)]
     pub(crate) permanent: bool,
     #[command(flatten)]
@@ -160,9 +158,9 @@ pub(crate) struct DeleteArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct LevelArgs {
-    /// The subject. Without it, the registry, whose level counts for subjects that have none.
+    /// The subject. Omit it for the registry's level, which applies to subjects without a level of their own.
     pub(crate) subject: Option<String>,
-    /// backward, forward, full, each of them with -transitive, or none.
+    /// The new compatibility level: backward, forward, full, backward-transitive, forward-transitive, full-transitive or none.
     #[arg(long, value_name = "LEVEL")]
     pub(crate) set: Option<Level>,
     /// Go back to the default.
@@ -174,13 +172,12 @@ pub(crate) struct LevelArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ModeArgs {
-    /// The subject. Without it, the registry, whose mode counts for subjects that have none.
+    /// The subject. Omit it for the registry's mode, which applies to subjects without a mode of their own.
     pub(crate) subject: Option<String>,
-    /// readwrite, readonly or import. For the registry, readonly-override also wins over the modes
-    /// of subjects.
+    /// readwrite, readonly or import. The registry also accepts readonly-override, which overrides the modes of subjects.
     #[arg(long, value_name = "MODE")]
     pub(crate) set: Option<Mode>,
-    /// Begin an import although there are versions.
+    /// Switch to import mode even if schema versions already exist.
     #[arg(long, requires = "set")]
     pub(crate) force: bool,
     /// Go back to the default.
@@ -192,24 +189,24 @@ pub(crate) struct ModeArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ImportArgs {
-    /// The registry to copy. Nothing changes there.
+    /// The source registry. The command does not change it.
     #[arg(long, value_name = "URL")]
     pub(crate) from: String,
-    /// Log in there as this user, with the password in WALSER_FROM_PASSWORD. Without a user,
+    /// Authenticate to the source registry as this user, with the password in WALSER_FROM_PASSWORD. Without a user,
     /// WALSER_FROM_TOKEN can hold a bearer token.
     #[arg(long, value_name = "NAME")]
     pub(crate) from_user: Option<String>,
-    /// The certificate of that registry's authority, if the operating system does not have it.
+    /// The CA certificate for the source registry, if the operating system does not trust that CA.
     #[arg(long, value_name = "FILE")]
     pub(crate) from_ca: Option<PathBuf>,
-    /// Log in there with the key and certificate in this PEM file.
+    /// Authenticate to the source registry with the client key and certificate in this PEM file.
     #[arg(long, value_name = "FILE")]
     pub(crate) from_cert: Option<PathBuf>,
     /// Leave this subject out. Can be repeated.
     #[arg(long, value_name = "SUBJECT")]
     pub(crate) skip: Vec<String>,
-    /// The highest id that the source has ever given out, if it no longer shows that schema. New
-    /// schemas get higher ids.
+    /// The highest schema id that the source registry has ever assigned. Pass it if the source no longer lists that schema. New
+    /// schemas receive higher ids.
     #[arg(long, value_name = "ID", value_parser = clap::value_parser!(i32).range(1..))]
     pub(crate) last_id: Option<i32>,
     /// Copy schemas that have rule sets, without their rules. Clients then stop applying those

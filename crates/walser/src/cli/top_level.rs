@@ -28,17 +28,16 @@ pub(crate) struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Verb {
-    /// Start a broker, show it at work, and keep serving.
+    /// Start a broker, run a short demonstration, and keep serving.
     ///
     /// Starts a broker on 127.0.0.1 with its data in one directory, creates a topic, sends records
     /// through it, reads them back through a consumer group, and prints what it did and how fast.
     Quickstart(QuickstartArgs),
     /// Run a broker.
     ///
-    /// Settings come from their defaults, the configuration file, WALSER_... environment variables
-    /// (WALSER_LOG_RETENTION_MS is log.retention.ms) and --set, each winning over those before it.
-    /// The KAFKA_... variables of Kafka's container images work as well.
-    /// SIGTERM and SIGINT stop the broker cleanly.
+    /// Settings come from their defaults, the configuration file, WALSER_... environment variables (WALSER_LOG_RETENTION_MS is
+    /// log.retention.ms) and --set. Later sources in this list override earlier ones. The KAFKA_... variables of Kafka's container
+    /// images work as well. SIGTERM and SIGINT stop the broker cleanly.
     Start(StartArgs),
     /// Create, show, change and delete topics; write and read records.
     #[command(subcommand)]
@@ -46,25 +45,25 @@ pub(crate) enum Verb {
     /// Show and delete consumer groups, and move their offsets.
     #[command(subcommand)]
     Group(GroupVerb),
-    /// Show the dead letters of groups and queues, send them again, or discard them.
+    /// List, redrive or discard the dead letters of groups and queues (DLQ).
     ///
-    /// A letter is open until it is redriven or discarded. The topic walser-dlq-settled remembers that;
-    /// the letter itself stays in its topic until retention deletes it.
+    /// A dead letter is open until it is redriven or discarded. The topic walser-dlq-settled records which dead letters are no
+    /// longer open. The dead letter itself stays in its dead-letter topic until retention deletes it.
     #[command(subcommand)]
     Dlq(DlqVerb),
-    /// Find messages by key, id or time, and show what happened to one.
+    /// Find messages by key, id or time, and trace what happened to a message.
     #[command(subcommand)]
     Message(MessageVerb),
-    /// Show what every reader has not finished, in all protocols.
+    /// Show the backlog of every group, queue and subscriber, in all protocols.
     Backlog(super::insight::BacklogArgs),
-    /// Show where a message would go, and why not elsewhere. Sends nothing.
+    /// Show how a message would be routed, and why, without sending it.
     Route(super::insight::RouteArgs),
     /// List and close the connections of all protocols.
     #[command(subcommand)]
     Connection(super::insight::ConnectionVerb),
     /// Register, show, compare and import the schemas of records.
     ///
-    /// Works on the broker's own registry, or with --registry on any that has Confluent's API.
+    /// Works on the broker's own schema registry. With --registry, works on any registry that has Confluent's API.
     #[cfg(feature = "registry")]
     #[command(subcommand)]
     Schema(super::schema::SchemaVerb),
@@ -73,16 +72,16 @@ pub(crate) enum Verb {
     /// Create, list and delete users.
     #[command(subcommand)]
     User(UserVerb),
-    /// Allow and deny actions, and test what a user may do.
+    /// Manage ACLs, and test a user's permissions.
     #[command(subcommand)]
     Acl(AclVerb),
-    /// Limit users, client ids and addresses.
+    /// Set and list quotas for users, client ids and IP addresses.
     #[command(subcommand)]
     Quota(QuotaVerb),
-    /// Show, renew, issue and revoke certificates, and replace the cluster's own authority.
+    /// Show, renew, issue and revoke certificates, and replace the cluster's certificate authority (CA).
     #[command(subcommand)]
     Cert(CertVerb),
-    /// Show the state of the cluster, invite and remove nodes, and recover it.
+    /// Show the state of the cluster, add and remove nodes, and recover the cluster.
     #[command(subcommand)]
     Cluster(ClusterVerb),
     /// Show, explain and change settings.
@@ -97,38 +96,37 @@ pub(crate) enum Verb {
     Bench(BenchVerb),
     /// Write the committed records of a topic to Parquet or NDJSON files.
     ///
-    /// Works with any Kafka-compatible broker. Started again, it goes on where its files end.
+    /// Works with any Kafka-compatible broker. A later run continues after the last exported file.
     #[cfg(feature = "export")]
     Export(super::export::ExportArgs),
-    /// Publish the rows that programs insert into a table of PostgreSQL.
+    /// Publish the rows that applications insert into a PostgreSQL outbox table.
     ///
-    /// Works with any Kafka-compatible broker. The password comes from PGPASSWORD, or with the URL from WALSER_OUTBOX_URL.
+    /// Works with any Kafka-compatible broker. The database password comes from PGPASSWORD, or from the URL in WALSER_OUTBOX_URL.
     #[cfg(feature = "outbox")]
     #[command(subcommand)]
     Outbox(super::outbox::OutboxVerb),
-    /// Copy a running Kafka or Walser cluster with the same offsets, and take over from it.
+    /// Mirror a running Kafka or Walser cluster with the same offsets, for migration or failover.
     ///
-    /// With logins, a change needs a super user.
+    /// On a cluster with authentication, only a super user can change a mirror.
     #[cfg(feature = "mirror")]
     #[command(subcommand)]
     Mirror(super::mirror::MirrorVerb),
-    /// Copy a running cluster to S3 or a directory, and restore topics or the whole cluster.
+    /// Back up a running cluster to S3 or a directory, and restore topics or the whole cluster.
     ///
     /// WALSER_BACKUP_PASSWORD encrypts the users, the keys and the other metadata.
     #[command(subcommand)]
     Backup(super::backup::BackupVerb),
-    /// Take over the data of a stopped Kafka broker.
+    /// Import the data of a stopped Kafka broker.
     ///
-    /// Creates a data directory with copies of the topics of a Kafka 4 broker in KRaft mode: records
-    /// with their offsets, topic ids and settings, and the offsets of consumer groups. Checks every
-    /// batch, and changes nothing in the source. Lists what it does not take over; --dry-run shows
-    /// that list beforehand.
+    /// Creates a data directory with copies of the topics of a Kafka 4 broker in KRaft mode: records with their offsets, topic ids
+    /// and settings, and the offsets of consumer groups. Checks every batch, and changes nothing in the source. Lists what it does
+    /// not import; --dry-run shows that list beforehand.
     Import(ImportArgs),
     /// Print the content of a file in a data directory, without a broker.
     ///
-    /// Takes segments (.log), offset indexes (.index), time indexes (.timeindex), indexes of keys (.keys), producer snapshots
-    /// (.snapshot), journal files, the catalogue and the list of damaged records (quarantine).
-    /// Reports damage with its position, and exits with 1 if there is any.
+    /// Reads segments (.log), offset indexes (.index), time indexes (.timeindex), key indexes (.keys), producer snapshots
+    /// (.snapshot), journal files, the catalogue and the list of damaged records (quarantine). Reports damage with its position,
+    /// and exits with 1 if there is any.
     Dump(DumpArgs),
     /// Print a completion script for a shell.
     Completions(CompletionsArgs),

@@ -30,15 +30,15 @@ pub(crate) enum ProtocolVerb {
     #[cfg(feature = "mqtt")]
     #[command(subcommand)]
     Mqtt(mqtt::args::MqttVerb),
-    /// Publish and subscribe to subjects.
+    /// Publish and subscribe to NATS subjects.
     #[cfg(feature = "nats")]
     #[command(subcommand)]
     Nats(nats::args::NatsVerb),
-    /// Declare, list and call services and their actors.
+    /// Declare, list and call NATS services and their actors.
     #[cfg(feature = "nats")]
     #[command(subcommand)]
     Service(nats::args::ServiceVerb),
-    /// Send notices to people who have agreed to them.
+    /// Send notifications to users who have consented to them.
     #[command(subcommand)]
     Notify(notify::args::NotifyVerb),
 }

@@ -14,10 +14,10 @@ pub(super) const DRY_RUN: &str = "this was a dry run, so nothing was changed\n";
 
 #[derive(Args, Debug)]
 pub(crate) struct ImportConsent {
-    /// Do not ask at a terminal if something is left out.
+    /// Do not ask for confirmation at a terminal if something cannot be imported.
     #[arg(short, long)]
     pub(crate) yes: bool,
-    /// Show what is left out, and change nothing.
+    /// Show what cannot be imported, and change nothing.
     #[arg(long, conflicts_with = "yes")]
     pub(crate) dry_run: bool,
 }

@@ -26,7 +26,7 @@ pub(crate) struct ReceiveArgs {
     /// Stop after this many messages.
     #[arg(short, long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) max: Option<u32>,
-    /// Print the name or key before each payload.
+    /// Print the routing key, MQTT topic or NATS subject before each payload.
     #[arg(short, long)]
     pub(crate) verbose: bool,
     #[command(flatten)]

@@ -21,9 +21,9 @@ pub(crate) enum AmqpVerb {
     Bindings(HostsArgs),
     /// List the consumers of queues.
     Consumers(ListQueuesArgs),
-    /// Publish one message, and wait until its queues have it.
+    /// Publish one message, and wait until its queues have stored it.
     Publish(PublishMessageArgs),
-    /// Take the messages of a queue, and print them. 'backlog --peek' only looks.
+    /// Consume and print the messages of a queue. To look without consuming, use 'backlog --peek'.
     Consume(ConsumeQueueArgs),
     /// Declare, purge or delete a queue.
     #[command(subcommand)]
@@ -41,9 +41,9 @@ pub(crate) enum AmqpVerb {
     /// List, set or delete policies.
     #[command(subcommand)]
     Policy(PolicyVerb),
-    /// Take over a definitions file of RabbitMQ, with its users, permissions and policies.
+    /// Import a RabbitMQ definitions file, including its users, permissions and policies.
     Import(ImportDefinitionsArgs),
-    /// Print such a file. It has the hashes of imported passwords.
+    /// Print a RabbitMQ definitions file. It contains the hashes of imported passwords.
     Export(HostsArgs),
 }
 
@@ -51,7 +51,7 @@ pub(crate) enum AmqpVerb {
 pub(crate) enum PolicyVerb {
     /// List the policies.
     List(HostsArgs),
-    /// Add a policy, or replace it. It changes the existing queues too.
+    /// Add or replace a policy. The policy also applies to existing queues.
     Set(WithDryRun<SetPolicyArgs>),
     /// Delete a policy.
     Delete(WithDryRun<NameArgs>),
@@ -61,26 +61,26 @@ pub(crate) enum PolicyVerb {
 pub(crate) struct SetPolicyArgs {
     #[command(flatten)]
     pub(crate) policy: NameArgs,
-    /// A regular expression for names, such as '^orders'.
+    /// A regular expression for the names of queues or exchanges, such as '^orders'.
     pub(crate) pattern: String,
-    /// Its keys, such as dead-letter-exchange=dead.
+    /// The policy's definition, such as dead-letter-exchange=dead.
     #[arg(required = true, value_name = "KEY=VALUE", value_parser = argument)]
     pub(crate) keys: Vec<(String, Value)>,
-    /// What it is for.
+    /// What the policy applies to.
     #[arg(long, value_name = "KIND", default_value = "all", value_parser = ["all", "queues", "classic_queues", "quorum_queues", "streams", "exchanges"])]
     pub(crate) apply_to: String,
-    /// Only the matching policy with the highest one applies.
+    /// The priority. If several policies match, only the policy with the highest priority applies.
     #[arg(long, value_name = "N", default_value_t = 0, allow_negative_numbers = true)]
     pub(crate) priority: i64,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum QueueVerb {
-    /// Declare a durable queue. On the name of an existing topic, it reads that topic.
+    /// Declare a durable queue. If a topic with that name exists, the queue consumes from the topic.
     Declare(DeclareQueueArgs),
-    /// Drop the messages that wait for a consumer.
+    /// Delete the messages that are waiting for a consumer.
     Purge(WithDryRun<NameArgs>),
-    /// Delete a queue with its messages. A topic that existed before the queue stays.
+    /// Delete a queue with its messages. A topic that existed before the queue is kept.
     Delete(WithDryRun<NameArgs>),
 }
 
@@ -100,7 +100,7 @@ pub(crate) enum HostVerb {
     Add {
         #[command(flatten)]
         host: HostArgs,
-        /// The type of new queues that name none. It also changes an existing virtual host.
+        /// The type of queues that are declared without a type. Also changes the default of an existing virtual host.
         #[arg(long, value_name = "TYPE", value_parser = ["classic", "quorum"])]
         default_queue_type: Option<String>,
     },
@@ -128,7 +128,7 @@ pub(crate) struct ListQueuesArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct HostArgs {
-    /// Its name.
+    /// The name.
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) remote: Remote,
@@ -145,7 +145,7 @@ pub(crate) struct InHostArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct NameArgs {
-    /// Its name.
+    /// The name.
     pub(crate) name: String,
     #[command(flatten)]
     pub(crate) of: InHostArgs,
@@ -155,7 +155,8 @@ pub(crate) struct NameArgs {
 pub(crate) struct DeclareQueueArgs {
     #[command(flatten)]
     pub(crate) queue: NameArgs,
-    /// An argument, such as x-message-ttl=60000. A number, true or false in double quotes is a text. Can be repeated.
+    /// An argument, such as x-message-ttl=60000. To pass a number, true or false as a string, put it in double quotes. Can be
+    /// repeated.
     #[arg(long = "arg", value_name = "NAME=VALUE", value_parser = argument)]
     pub(crate) arguments: Vec<(String, Value)>,
 }
@@ -164,7 +165,7 @@ pub(crate) struct DeclareQueueArgs {
 pub(crate) struct DeclareExchangeArgs {
     #[command(flatten)]
     pub(crate) exchange: NameArgs,
-    /// How it routes.
+    /// The exchange type.
     #[arg(long = "type", value_name = "TYPE", default_value = "direct", value_parser = ["direct", "fanout", "topic", "headers", "x-delayed-message", "x-consistent-hash"])]
     pub(crate) kind: String,
     /// An argument, such as alternate-exchange=rest. Can be repeated.
@@ -193,12 +194,12 @@ pub(crate) struct BindArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct ImportDefinitionsArgs {
-    /// What 'rabbitmqctl export_definitions' has written, or - for standard input.
+    /// The file from 'rabbitmqctl export_definitions', or - for standard input.
     pub(crate) file: PathBuf,
-    /// The virtual host for entries that name none.
+    /// The virtual host for entries that do not specify one.
     #[arg(long, value_name = "NAME", default_value = "/")]
     pub(crate) vhost: String,
-    /// Take only virtual hosts, exchanges, queues and bindings, and no users, permissions or policies.
+    /// Import only virtual hosts, exchanges, queues and bindings, and no users, permissions or policies.
     #[arg(long)]
     pub(crate) topology_only: bool,
     #[command(flatten)]
@@ -236,7 +237,7 @@ pub(crate) struct PublishMessageArgs {
 pub(crate) struct ConsumeQueueArgs {
     /// The queue. With --exchange, a binding key such as 'orders.#'.
     pub(crate) name: String,
-    /// Get copies from this exchange, through a temporary queue.
+    /// Receive messages from this exchange, through a temporary queue.
     #[arg(long, value_name = "NAME")]
     pub(crate) exchange: Option<String>,
     /// The virtual host.

@@ -11,32 +11,32 @@ use crate::verbs::protocols::subscription::ReceiveArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum MqttVerb {
-    /// Count sessions and retained messages, and show the rules that map names to topics.
+    /// Count sessions and retained messages, and show the MQTT topic mappings.
     Status(Remote),
-    /// List the sessions, with and without a connection.
+    /// List the sessions of connected and disconnected clients.
     Clients(ListClientsArgs),
     /// Show one session with its subscriptions.
     Describe(ClientArgs),
-    /// End the connection of a client. Its will is published, and it may connect again.
+    /// Disconnect a client. Its will message is published, and the client may reconnect.
     Disconnect(ClientArgs),
-    /// End the connection and the session of a client. It loses its subscriptions and what waits for it.
+    /// Disconnect a client and delete its session, with its subscriptions and queued messages.
     Forget(WithDryRun<ClientArgs>),
     /// Publish one message.
     Publish(PublishArgs),
-    /// Print the retained and the new messages of a filter.
+    /// Print the retained and new messages that match a topic filter.
     Subscribe {
-        /// A filter, such as 'plant/+/temp'.
+        /// An MQTT topic filter, such as 'plant/+/temp'.
         filter: String,
         #[command(flatten)]
         receive: ReceiveArgs,
     },
     /// List retained messages.
     Retained(RetainedArgs),
-    /// Show one level of the tree of retained names.
+    /// Show one level of the tree of MQTT topics that have retained messages.
     Tree(TreeArgs),
-    /// Take over the users and rules of Mosquitto, set mqtt.drop.denied, and print the settings for its listeners.
+    /// Import Mosquitto's users and ACLs, set mqtt.drop.denied, and print the settings for its listeners.
     Import {
-        /// Its mosquitto.conf. The files that it names may also lie beside it.
+        /// The mosquitto.conf file. The files that it refers to may also be in the same directory.
         file: std::path::PathBuf,
         #[command(flatten)]
         consent: ImportConsent,
@@ -50,7 +50,7 @@ pub(crate) struct ListClientsArgs {
     /// Only client ids that begin with this.
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Stop after so many.
+    /// List at most this many entries.
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub(crate) max: usize,
     #[command(flatten)]
@@ -67,15 +67,15 @@ pub(crate) struct ClientArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct PublishArgs {
-    /// The name, such as plant/7/temp.
+    /// The MQTT topic, such as plant/7/temp.
     pub(crate) name: String,
-    /// The payload. With --retain, an empty one deletes the retained message.
+    /// The payload. With --retain, an empty payload deletes the retained message.
     #[arg(allow_negative_numbers = true)]
     pub(crate) payload: OsString,
     /// The quality of service.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(0..=2))]
     pub(crate) qos: u8,
-    /// Keep it for later subscribers.
+    /// Retain the message for later subscribers.
     #[arg(long)]
     pub(crate) retain: bool,
     #[command(flatten)]
@@ -84,10 +84,10 @@ pub(crate) struct PublishArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct RetainedArgs {
-    /// A filter, such as 'plant/+/temp'.
+    /// An MQTT topic filter, such as 'plant/+/temp'.
     #[arg(default_value = "#")]
     pub(crate) filter: String,
-    /// Stop after so many.
+    /// List at most this many entries.
     #[arg(long, value_name = "N", default_value_t = 1_000)]
     pub(crate) max: usize,
     #[command(flatten)]
@@ -96,7 +96,7 @@ pub(crate) struct RetainedArgs {
 
 #[derive(Args, Debug)]
 pub(crate) struct TreeArgs {
-    /// The levels above it, such as plant/7.
+    /// The parent topic levels, such as plant/7.
     #[arg(default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
     #[command(flatten)]

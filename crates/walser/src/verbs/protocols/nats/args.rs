@@ -11,17 +11,17 @@ use crate::verbs::protocols::subscription::ReceiveArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceVerb {
-    /// Make the subjects of a pattern actors, timed pushes or stored events, or change their options.
+    /// Declare a subject pattern as actors, timed pushes or stored events, or change its options.
     Declare(DeclareArgs),
     /// List the declared services with their workers, rates and errors.
     List(Remote),
-    /// List the running programs that use the services API of NATS.
+    /// List the running applications that use the NATS services API.
     Instances(Remote),
     /// List the live actors of a service, the busiest first.
     Actors {
         /// The pattern of the service.
         pattern: String,
-        /// Stop after so many; at most 10000.
+        /// List at most this many actors, up to 10000.
         #[arg(long, value_name = "N", default_value_t = 100)]
         max: usize,
         #[command(flatten)]
@@ -36,7 +36,7 @@ pub(crate) enum ServiceVerb {
     },
     /// Send a request, and print its reply.
     Call(CallArgs),
-    /// Delete a declaration. The states and reminders of its actors stay, and so does its topic.
+    /// Delete a service declaration. Its topic, and the states and reminders of its actors, are kept.
     Delete {
         /// The pattern of the service.
         pattern: String,
@@ -63,9 +63,9 @@ pub(crate) enum NatsVerb {
         #[command(flatten)]
         remote: Remote,
     },
-    /// Print the new messages of a filter.
+    /// Print new messages whose subject matches a filter.
     Subscribe {
-        /// A filter, such as 'prices.>'.
+        /// A subject filter, such as 'prices.>'.
         filter: String,
         #[command(flatten)]
         receive: ReceiveArgs,
@@ -75,9 +75,9 @@ pub(crate) enum NatsVerb {
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("kind").required(true).args(["keyed", "serial", "per_session", "every", "topic"]))]
 pub(crate) struct DeclareArgs {
-    /// The subjects, such as 'cart.*' or 'bids.>'. Quote it, or the shell reads the wildcards.
+    /// The subjects, such as 'cart.*' or 'bids.>'. Quote the pattern, or the shell interprets the wildcards.
     pub(crate) pattern: String,
-    /// One actor for each token at the pattern's first *.
+    /// One actor for each subject token that matches the pattern's first *.
     #[arg(long)]
     pub(crate) keyed: bool,
     /// One actor for all subjects, so that no two calls overlap.
@@ -86,10 +86,10 @@ pub(crate) struct DeclareArgs {
     /// One actor for each connection that calls.
     #[arg(long)]
     pub(crate) per_session: bool,
-    /// Call a worker this often for each subject with subscribers, such as 1s, and push the result to them.
+    /// At this interval, such as 1s, call a worker for each subject that has subscribers, and push the result to the subscribers.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) every: Option<Duration>,
-    /// Store the messages in this topic, and feed the subscribers from there.
+    /// Store the messages in this topic, and deliver them to subscribers from the topic.
     #[arg(long, value_name = "NAME")]
     pub(crate) topic: Option<String>,
     /// Store the actors' states, reminders and replies.
@@ -101,10 +101,10 @@ pub(crate) struct DeclareArgs {
     /// How long a call may wait for its actor, and how long it may run. 30s by default.
     #[arg(long, value_name = "DURATION", value_parser = duration, conflicts_with_all = ["every", "topic"])]
     pub(crate) timeout: Option<Duration>,
-    /// The most calls that wait for one actor. 1024 by default.
+    /// The maximum number of calls that can wait for one actor. 1024 by default.
     #[arg(long, value_name = "N", conflicts_with_all = ["every", "topic"])]
     pub(crate) mailbox: Option<u32>,
-    /// Push no result that has no payload.
+    /// Do not push results with an empty payload.
     #[arg(long, conflicts_with_all = ["keyed", "serial", "per_session", "topic"])]
     pub(crate) mute_empty: bool,
     #[command(flatten)]
@@ -121,7 +121,7 @@ pub(crate) struct CallArgs {
     /// A header as NAME=VALUE or 'NAME: VALUE'. Can be repeated.
     #[arg(long, value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) header: Vec<(String, String)>,
-    /// Makes a repetition of the call safe, as the header Nats-Msg-Id.
+    /// An idempotency key that makes the call safe to retry. Sent as the header Nats-Msg-Id.
     #[arg(long)]
     pub(crate) id: Option<String>,
     /// How long to wait for the reply.

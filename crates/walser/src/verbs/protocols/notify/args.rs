@@ -20,13 +20,13 @@ pub(crate) enum NotifyVerb {
     Token {
         #[command(flatten)]
         of: RecipientArgs,
-        /// How long it works. 1h by default, and at most 24h.
+        /// How long the token is valid. 1h by default, and at most 24h.
         #[arg(long, value_name = "DURATION", value_parser = duration)]
         lifetime: Option<Duration>,
     },
-    /// End all tokens of an application's users.
+    /// Revoke the tokens of all users of an application.
     EndTokens(AppArgs),
-    /// Record answers that a user has given elsewhere. The history names you.
+    /// Record consents that a user has given or refused elsewhere. The history lists you as the importer.
     #[command(group = ArgGroup::new("answers").required(true).multiple(true))]
     Import {
         #[command(flatten)]
@@ -40,10 +40,10 @@ pub(crate) enum NotifyVerb {
         /// What the user subscribes to.
         #[arg(long)]
         item: Option<String>,
-        /// Keep the answers.
+        /// Remember the answers, so that the user need not be asked again.
         #[arg(long)]
         always: bool,
-        /// Makes a repetition of the command safe.
+        /// An idempotency key that makes the command safe to retry.
         #[arg(long)]
         key: Option<String>,
     },
@@ -54,7 +54,7 @@ pub(crate) enum NotifyVerb {
         #[command(flatten)]
         message: MessageArgs,
     },
-    /// Send a message to all who have subscribed to an item.
+    /// Send a message to all users who have subscribed to an item.
     Broadcast {
         #[command(flatten)]
         of: AppArgs,
@@ -65,13 +65,13 @@ pub(crate) enum NotifyVerb {
     Cancel {
         #[command(flatten)]
         of: TemplateArgs,
-        /// Only those about this item.
+        /// Only messages about this item.
         #[arg(long)]
         item: Option<String>,
-        /// Only those for this user.
+        /// Only messages for this user.
         #[arg(long = "to", value_name = "USER", required_unless_present = "all_users")]
         recipient: Option<String>,
-        /// Those for any user.
+        /// Cancel the messages of all users.
         #[arg(long, conflicts_with = "recipient")]
         all_users: bool,
     },
@@ -79,14 +79,15 @@ pub(crate) enum NotifyVerb {
     Messages {
         #[command(flatten)]
         of: AppArgs,
-        /// waiting, sent, cancelled, expired or dropped; or by their deliveries, failed or retrying.
+        /// Only messages in this state: waiting, sent, cancelled, expired or dropped. 'failed' and 'retrying' select messages by
+        /// the state of their deliveries.
         #[arg(long, value_parser = state)]
         state: Option<Filter>,
-        /// Stop after so many.
+        /// List at most this many entries.
         #[arg(long, value_name = "N", default_value_t = 1000)]
         max: usize,
     },
-    /// Try a delivery again that its channel has given up.
+    /// Retry a delivery that its channel has stopped retrying.
     Resend {
         #[command(flatten)]
         of: RecipientArgs,
@@ -102,7 +103,7 @@ pub(crate) enum NotifyVerb {
     Delete {
         #[command(flatten)]
         of: AppArgs,
-        /// Do not ask. Without a terminal, the command needs this.
+        /// Do not ask for confirmation. Required when there is no terminal.
         #[arg(short, long)]
         yes: bool,
     },
@@ -110,7 +111,7 @@ pub(crate) enum NotifyVerb {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TemplateVerb {
-    /// Store a template, or its next version. The first one creates its application.
+    /// Store a template, or its next version. The first template creates its application.
     Put {
         #[command(flatten)]
         of: TemplateArgs,
@@ -119,7 +120,7 @@ pub(crate) enum TemplateVerb {
     },
     /// List the templates of an application.
     List(AppArgs),
-    /// Print a definition, as `put` takes it.
+    /// Print a template's definition, in the format that `put` accepts.
     Show {
         #[command(flatten)]
         of: TemplateArgs,
@@ -127,7 +128,7 @@ pub(crate) enum TemplateVerb {
         #[arg(long, value_name = "N")]
         number: Option<u32>,
     },
-    /// Check values, and show the notice that they make.
+    /// Validate field values, and show the resulting notification.
     Preview {
         #[command(flatten)]
         of: TemplateArgs,
@@ -135,11 +136,11 @@ pub(crate) enum TemplateVerb {
         #[arg(value_name = "FIELD=VALUE", value_parser = field)]
         values: Vec<(String, String)>,
     },
-    /// Delete a template with its consents and its messages, also those in inboxes.
+    /// Delete a template with its consents and its messages, including messages in inboxes.
     Delete {
         #[command(flatten)]
         of: TemplateArgs,
-        /// Do not ask. Without a terminal, the command needs this.
+        /// Do not ask for confirmation. Required when there is no terminal.
         #[arg(short, long)]
         yes: bool,
     },
@@ -151,20 +152,20 @@ pub(crate) enum RecipientVerb {
     List {
         #[command(flatten)]
         of: AppArgs,
-        /// Stop after so many.
+        /// List at most this many entries.
         #[arg(long, value_name = "N", default_value_t = 1000)]
         max: usize,
     },
-    /// Show a user's consents, history and messages. As JSON, it is the whole export.
+    /// Show a user's consents, history and messages. With -o json, prints the complete data export.
     Show(RecipientArgs),
-    /// Replace a user's addresses. One that is left out is deleted.
+    /// Replace a user's addresses. An address that you omit is deleted.
     Contact {
         #[command(flatten)]
         of: RecipientArgs,
-        /// The address for mail.
+        /// The email address.
         #[arg(long)]
         email: Option<String>,
-        /// The id at WeChat.
+        /// The user's WeChat OpenID.
         #[arg(long)]
         openid: Option<String>,
     },
@@ -172,7 +173,7 @@ pub(crate) enum RecipientVerb {
     Erase {
         #[command(flatten)]
         of: RecipientArgs,
-        /// Do not ask. Without a terminal, the command needs this.
+        /// Do not ask for confirmation. Required when there is no terminal.
         #[arg(short, long)]
         yes: bool,
     },
@@ -214,25 +215,25 @@ pub(crate) struct MessageArgs {
     /// A value for each field.
     #[arg(value_name = "FIELD=VALUE", value_parser = field)]
     pub(crate) values: Vec<(String, String)>,
-    /// What it is about.
+    /// The item that the message is about.
     #[arg(long)]
     pub(crate) item: Option<String>,
-    /// When it is due, with its zone, such as 2027-01-11T14:45:00+01:00.
+    /// When to send the message, with a time zone, such as 2027-01-11T14:45:00+01:00.
     #[arg(long, value_name = "TIME")]
     pub(crate) at: Option<String>,
-    /// When it is due, counted from now, such as 10m.
+    /// Send the message after this delay, such as 10m.
     #[arg(long = "in", value_name = "DURATION", value_parser = duration, conflicts_with = "at")]
     pub(crate) delay: Option<Duration>,
-    /// How long after that it may still be sent. 2 days by default.
+    /// How long after its due time the message may still be sent. 2 days by default.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) expires_in: Option<Duration>,
-    /// What a tap opens: a path, or a URL.
+    /// The path or URL that opens when the user taps the notification.
     #[arg(long)]
     pub(crate) page: Option<String>,
-    /// A channel instead of the template's, or inbox for none. Can be repeated.
+    /// Use this channel instead of the template's channels. 'inbox' delivers to the inbox only. Can be repeated.
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub(crate) channel: Vec<String>,
-    /// Makes a repetition of the command safe.
+    /// An idempotency key that makes the command safe to retry.
     #[arg(long)]
     pub(crate) key: Option<String>,
 }
