@@ -184,7 +184,9 @@ fn argument_help(arg: &Arg) -> String {
     if !values.is_empty() && !matches!(arg.get_action(), ArgAction::SetTrue) {
         let _ = write!(text, " One of {}.", values.join(", "));
     }
-    if let (ArgAction::Set, [default]) = (arg.get_action(), arg.get_default_values()) {
+    if let (ArgAction::Set, [default]) = (arg.get_action(), arg.get_default_values())
+        && !default.is_empty()
+    {
         let _ = write!(text, " Default: `{}`.", default.to_string_lossy());
     }
     if let Some(variable) = arg.get_env() {
@@ -259,7 +261,6 @@ fn configuration() -> String {
 fn write_key(page: &mut String, key: &ConfigKey) {
     let _ = writeln!(page, "### `{}`\n\n{}\n", key.name, key.doc);
     let default = match (key.scope, key.default) {
-        (Scope::Broker, Some(value)) => format!("default `{value}`"),
         (Scope::Broker, None) => "no default".to_owned(),
         (_, Some("")) => "empty by default".to_owned(),
         (_, Some(value)) => format!("default `{value}`"),
