@@ -21,11 +21,13 @@ const INTRODUCTION: &str = "\
 
 # Limits
 
-These limits are fixed, unless a row names a setting. [Settings](configuration.md) has those that you can change, and
-[operating](operating.md#limits) says how a node reports a refusal.
+This page lists Walser's fixed limits for each protocol. Each value is a maximum, unless its row says otherwise. You can change a
+limit only if its row mentions a setting. [Settings](configuration.md) lists the configurable limits, and
+[Operating](operating.md#limits) explains how a node reports a request that exceeds a limit.
 
-The peers' defaults are those of Kafka 4.4, RabbitMQ 4.3, Mosquitto 2.1, nats-server 2.14 and RocketMQ 5.3 (later for lite topics).
-\"None found\" means that the peer's settings and constants show no such limit. Its memory or its largest request still sets one.
+For comparison, the last column shows the default of Kafka 4.4, RabbitMQ 4.3, Mosquitto 2.1, nats-server 2.14 or RocketMQ 5.3 (a later
+version for lite topics). \"None found\" means that the other broker's settings and constants show no such limit. Its memory or its
+maximum request size still limits it.
 ";
 
 /// The limits of one protocol.
@@ -79,7 +81,7 @@ const TABLES: &[Table] = &[
         shared: &[METADATA, QUEUES, GATEWAY],
     },
     Table {
-        title: "STOMP, beside the limits of AMQP's queues",
+        title: "STOMP (the AMQP queue limits also apply)",
         peer: Some("RabbitMQ"),
         own: Some("crates/protocols/amqp/src/stomp/limits.rs"),
         shared: &[],
@@ -142,8 +144,8 @@ fn page(root: &Path) -> Result<String> {
     for table in TABLES {
         write!(page, "\n## {}\n\n", table.title)?;
         match table.peer {
-            Some(peer) => writeln!(page, "| what | Walser | {peer} |\n|---|--:|---|")?,
-            None => writeln!(page, "| what | Walser |\n|---|--:|")?,
+            Some(peer) => writeln!(page, "| limit | Walser | {peer} |\n|---|--:|---|")?,
+            None => writeln!(page, "| limit | Walser |\n|---|--:|")?,
         }
 
         for &file in table.own.iter().chain(table.shared) {

@@ -30,7 +30,7 @@ pub fn document(more: &[Routes]) -> Value {
     schemas.extend(requests.take_definitions(true));
     json!({
         "openapi": "3.1.0",
-        "info": { "title": "Walser", "version": "1", "description": "Times are milliseconds since 1970. A broker without a login needs no credentials." },
+        "info": { "title": "Walser", "version": "1", "description": "Times are milliseconds since 1970. A broker without authentication needs no credentials." },
         "servers": [{ "url": "../.." }],
         "security": [{ "basic": [] }, { "bearer": [] }],
         "paths": paths,
@@ -63,7 +63,7 @@ impl Operation<'_> {
                 "name": "Idempotency-Key",
                 "in": "header",
                 "required": false,
-                "description": "A repetition of the request with the same key stores nothing twice.",
+                "description": "Makes retries safe: repeating the request with the same key stores no duplicates.",
                 "schema": { "type": "string", "minLength": 1, "maxLength": 255 },
             }));
         }
@@ -81,7 +81,7 @@ impl Operation<'_> {
 
         self.value["responses"]["default"] = match route.need {
             Need::Link => {
-                json!({ "description": "A failure, as a page for a person.", "content": { "text/html": {}, "application/json": {} } })
+                json!({ "description": "An error, as an HTML page.", "content": { "text/html": {}, "application/json": {} } })
             }
             _ => json!({ "$ref": "#/components/responses/Failure" }),
         };

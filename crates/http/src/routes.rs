@@ -40,10 +40,10 @@ pub enum Need {
 impl fmt::Display for Need {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Need::Nothing => f.write_str("no login"),
-            Need::Login => f.write_str("a login"),
+            Need::Nothing => f.write_str("no authentication"),
+            Need::Login => f.write_str("authentication"),
             Need::Token(_) => f.write_str("the token of an end user"),
-            Need::Link => f.write_str("the token from a mail"),
+            Need::Link => f.write_str("the token from an email"),
             Need::Cluster(action) => write!(f, "{} on the cluster", action.name()),
             Need::Topic(action) => write!(f, "{} on the topic", action.name()),
             Need::Group(action) => write!(f, "{} on the group", action.name()),

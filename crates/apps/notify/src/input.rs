@@ -45,7 +45,7 @@ pub struct Sending {
     pub template: String,
     /// The template's version. The default is the current one.
     pub version: Option<u32>,
-    /// What it is about.
+    /// The item that the message is about.
     pub item: Option<String>,
     /// A value for each field: a text, a number or `{"value": ...}`.
     #[serde(default)]
@@ -57,7 +57,7 @@ pub struct Sending {
     pub at: Option<Moment>,
     /// When it is due, counted from now.
     pub delay_ms: Option<u64>,
-    /// From then on, it is not sent. The default is two days after it is due.
+    /// When the message expires and is no longer sent. The default is two days after it is due.
     pub expires_at: Option<Moment>,
     /// When it expires, counted from when it is due.
     pub expires_in_ms: Option<u64>,
@@ -88,7 +88,7 @@ pub struct Cancel {
     pub item: Option<String>,
     /// Their user.
     pub user: Option<String>,
-    /// Needed instead of a user, so that a forgotten user cancels nothing.
+    /// Required if `user` is omitted, so that omitting the user by mistake cancels nothing.
     #[serde(default)]
     pub all_users: bool,
 }
@@ -101,12 +101,12 @@ pub struct Prompted {
     /// The accepted templates.
     #[serde(default)]
     pub accept: Vec<String>,
-    /// The rejected ones.
+    /// The rejected templates.
     #[serde(default)]
     pub reject: Vec<String>,
     /// What the user subscribes to.
     pub item: Option<String>,
-    /// Keeps the answers.
+    /// Whether to save the answers for later prompts.
     #[serde(default)]
     pub always: bool,
 }
@@ -116,7 +116,7 @@ pub struct Prompted {
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Contact {
-    /// The address for mail.
+    /// The email address.
     pub email: Option<String>,
     /// The id at WeChat. The default is the user's id.
     pub openid: Option<String>,

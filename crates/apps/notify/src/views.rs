@@ -68,7 +68,7 @@ views! {
         pub created: i64,
         pub due: i64,
         pub expires: i64,
-        /// When it was sent, or ended otherwise.
+        /// When the message was sent or otherwise finished.
         pub ended: Option<i64>,
         pub read: bool,
         pub deliveries: Vec<Delivery>,
@@ -95,9 +95,9 @@ views! {
 
     "BroadcastCounts" => pub struct Broadcast {
         pub sent: u64,
-        /// Users who have the message of this key already, and still have a consent.
+        /// Users who already have the message with this key, and still have a consent.
         pub repeated: u64,
-        /// Users whose switch is off, or who have too many messages.
+        /// Users who have turned off notifications, or who have too many messages.
         pub refused: u64,
     }
 
@@ -189,7 +189,7 @@ views! {
 
     "Notice" => pub struct Notice {
         pub id: String,
-        /// It grows with each notice of a user.
+        /// The position, which increases with each notification of a user.
         pub position: i64,
         pub sent: i64,
         pub read: bool,

@@ -10,7 +10,7 @@ use crate::limits::{
     TITLE_CHARS_MAX, VALUES_BYTES_MAX,
 };
 
-/// What one consent pays for.
+/// How many messages one consent allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
@@ -31,24 +31,24 @@ pub enum ConsentKind {
 )]
 #[serde(deny_unknown_fields)]
 pub struct Definition {
-    /// What the prompt and the notice show first.
+    /// The title of the prompt and of the notification.
     pub title: String,
-    /// What each message fills in.
+    /// The fields that each message fills in.
     #[serde(default)]
     pub fields: Vec<TemplateField>,
     /// The body, with `{{name}}` for a field. Without it, each field gets a line.
     pub text: Option<String>,
-    /// It is the same in all versions.
+    /// The kind of consent. It is the same in all versions of the template.
     #[serde(default)]
     pub kind: ConsentKind,
     /// A long-term template needs one of `notify.long.term.categories`.
     pub category: Option<String>,
-    /// The channels of a message that names none.
+    /// The default channels, for a message that specifies none.
     #[serde(default)]
     pub channels: Vec<String>,
     /// The template's id at WeChat.
     pub wechat_id: Option<String>,
-    /// Refuses consents and sends, and drops the messages that fall due. The default is what the template had before.
+    /// Whether the template refuses consents and sends, and drops messages that become due. The default is the previous value.
     pub banned: Option<bool>,
 }
 

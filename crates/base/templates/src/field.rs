@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::limits::{NAME_BYTES_MAX, TEXT_CHARS, TITLE_CHARS_MAX};
 use crate::times;
 
-/// What a field holds. All types but `text` are WeChat's.
+/// The type of a field. All types except `text` come from WeChat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
@@ -56,9 +56,9 @@ pub struct TemplateField {
     /// The default is the name without its last digits.
     #[serde(rename = "type")]
     pub kind: Option<FieldType>,
-    /// The most characters of a `text`.
+    /// The maximum number of characters in a `text` field.
     pub max_length: Option<u32>,
-    /// What an `enum` takes.
+    /// The allowed values of an `enum` field.
     #[serde(default)]
     pub values: Vec<String>,
 }

@@ -15,8 +15,8 @@ pub const SESSION_TIMEOUT_MAX: Duration = Duration::from_secs(30 * 60);
 /// that start together get one rebalance instead of one each.
 pub const INITIAL_REBALANCE_DELAY: Duration = Duration::from_secs(3);
 
-/// Members of a classic group, unless `group.max.size` is set. The leader's reply and the group's record grow with the members,
-/// and each has to fit into one frame.
+/// Members of a classic consumer group, unless `group.max.size` is set. The response to the group leader and the group's stored record
+/// must each fit into one frame.
 /// Kafka: no limit.
 pub const GROUP_SIZE_MAX: u32 = 1_000;
 
@@ -24,12 +24,12 @@ pub const GROUP_SIZE_MAX: u32 = 1_000;
 /// session timeout. Without a limit, a client that joins in a loop fills the memory.
 pub const PENDING_MEMBERS_MAX: usize = 1_000;
 
-/// Protocols that a member may offer. Clients offer one to three.
+/// Protocols (assignors) that a group member can offer. Clients offer one to three.
 /// Kafka: none found.
 pub const PROTOCOLS_PER_MEMBER_MAX: usize = 64;
 
-/// Protocol metadata of all members of a group, in bytes. The leader gets all of it in one reply, and
-/// part of it goes into one record.
+/// Total protocol metadata of all members of a group. The group leader receives all of it in one response, and part of it is stored in
+/// one record.
 /// Kafka: none found.
 pub const GROUP_METADATA_BYTES_MAX: usize = 8 << 20;
 
@@ -50,11 +50,11 @@ pub const OFFSETS_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 /// heartbeats while its join waits.
 pub const NEW_MEMBER_JOIN_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Groups in one shard: about 100 MB of empty groups.
+/// Groups in one coordinator shard. This many empty groups use about 100 MB.
 /// Kafka: none found.
 pub const GROUPS_PER_SHARD_MAX: usize = 100_000;
 
-/// Committed offsets in one shard: about 150 MB without notes.
+/// Committed offsets in one coordinator shard. They use about 150 MB without offset metadata.
 /// Kafka: none found.
 pub const OFFSETS_PER_SHARD_MAX: usize = 1_000_000;
 
@@ -65,22 +65,23 @@ pub const JOIN_RETRY_MIN: Duration = Duration::from_secs(1);
 /// The shortest interval between two expiry checks of a group's offsets.
 pub const OFFSETS_CHECK_INTERVAL_MIN: Duration = Duration::from_millis(1);
 
-/// Members of a consumer, share or streams group, whatever its settings say: about 200 MB.
+/// Members of a consumer group, share group or streams group, regardless of its settings. They use about 200 MB.
 /// Kafka: no limit, and 200 in a share group.
 pub const MANAGED_SIZE_MAX: usize = 100_000;
 
 /// An id in a managed group, in bytes. The keys of its records repeat the ids.
 pub const ID_BYTES_MAX: usize = 1_024;
 
-/// The encoded subscriptions of one such group: 5,000 members with 200 topics each.
+/// Total size of the encoded subscriptions of a consumer group, share group or streams group. This is enough for 5,000 members with 200
+/// topics each.
 /// Kafka: none found.
 pub const PROFILES_BYTES_MAX: usize = 32 << 20;
 
-/// Distinct regular expressions in a group. Each is matched against every topic. Most groups have one.
+/// Distinct regular expressions that a group subscribes to. Each is matched against every topic. Most groups have one.
 /// Kafka: none found.
 pub const REGEXES_PER_GROUP_MAX: usize = 64;
 
-/// The text of a regular expression: enough for a list of 100 topics.
+/// Length of a subscription's regular expression. This is enough to list 100 topics.
 /// Kafka: none found.
 pub const REGEX_BYTES_MAX: usize = 4_096;
 
@@ -101,7 +102,7 @@ pub const BALANCE_PASSES_MAX: usize = 16;
 /// Members that the sticky assignor compares for one task, which keeps its work linear in the tasks.
 pub const TASK_CANDIDATES_MAX: usize = 64;
 
-/// Tasks of a streams group. One member must be able to hold them all in one record.
+/// Tasks of a streams group. All tasks must fit into the record of one member.
 /// Kafka: none found.
 pub const TASKS_MAX: usize = 50_000;
 
@@ -111,7 +112,7 @@ pub const TASK_OFFSETS_PER_GROUP: usize = 4 * TASKS_MAX;
 /// Units that a heartbeat may report: more than the record of a member can hold.
 pub const OWNED_UNITS_MAX: usize = 100_000;
 
-/// Topics that a topology names. They are looked up after each change of the metadata.
+/// Topics in a streams topology. The broker looks them up after each metadata change.
 /// Kafka: none found.
 pub const TOPOLOGY_TOPICS_MAX: usize = 10_000;
 
@@ -121,7 +122,7 @@ pub const TOPIC_CREATION_INTERVAL: Duration = Duration::from_secs(2);
 /// Partitions of a topic in the record of a share group. No record can list more, so it is damaged.
 pub const SHARE_PARTITIONS_MAX: i32 = 1 << 20;
 
-/// The members of a group of classic clients (a member list). Each asks for the list of all whenever it changes.
+/// Members of a group of classic clients. Each member requests the whole member list whenever the list changes.
 /// RocketMQ: none found.
 pub const MEMBER_LIST_MEMBERS_MAX: usize = 1_000;
 
@@ -130,6 +131,6 @@ pub const MEMBER_FILTER_BYTES_MAX: usize = 128 << 10;
 /// See [`MEMBER_FILTER_BYTES_MAX`].
 pub const MEMBER_LIST_FILTER_BYTES_MAX: usize = 4 << 20;
 
-/// The queue locks of such a group.
+/// Queue locks of a group of classic clients.
 /// RocketMQ: none found.
 pub const MEMBER_LIST_LOCKS_MAX: usize = 10_000;

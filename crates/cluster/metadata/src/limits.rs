@@ -1,12 +1,11 @@
 //! All limits of the cluster metadata, each with its reason.
 
-/// Longest topic name, in characters. With `-` and the partition number it must fit into a file
-/// name (255 characters).
+/// Length of a topic name, in characters. With `-` and the partition number, it must fit into a file name (255 characters).
 /// Kafka: 249.
 pub const TOPIC_NAME_CHARS_MAX: usize = 249;
 
-/// Most partitions that one operation may create or move. An operation is one log entry, which is written,
-/// synced and replayed as a whole while all other operations wait.
+/// Partitions that one operation can create or move. An operation is one metadata log entry, and all other operations wait while it is
+/// written, synced and replayed.
 /// Kafka: 10,000.
 pub const PARTITIONS_PER_OPERATION_MAX: usize = 10_000;
 
@@ -21,15 +20,15 @@ pub const REPLICAS_DEFAULT: usize = 3;
 /// that other operations do not wait long and followers do not all begin to copy at once.
 pub const TENDED_PARTITIONS_MAX: usize = 2_000;
 
-/// Longest configuration value, so that images stay small.
+/// Size of a configuration value. The limit keeps the cluster metadata small.
 /// Kafka: 32,767 bytes.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 
-/// Most groups with settings of their own. Settings outlive their group, and every node keeps them in memory.
+/// Groups that have their own settings. The settings remain after the group is deleted, and every node keeps them in memory.
 /// Kafka: none found.
 pub const CONFIGURED_GROUPS_MAX: usize = 20_000;
 
-/// Longest id of a group with settings, in bytes. A snapshot repeats the id for each setting.
+/// Length of the id of a group that has its own settings. A metadata snapshot repeats the id for each setting.
 /// Kafka: none found.
 pub const CONFIGURED_GROUP_ID_BYTES_MAX: usize = 1_024;
 
@@ -81,21 +80,21 @@ pub const DELETED_TOPICS_MAX: usize = 10_000;
 /// Nodes whose incarnations a folder remembers. Beyond that, it forgets those that have left the cluster.
 pub const INCARNATIONS_MAX: usize = 256;
 
-/// The queues of a cluster. Every node keeps them in memory.
+/// Queues in a cluster. Every node keeps them in memory.
 /// RabbitMQ: no limit.
 pub const QUEUES_MAX: usize = 100_000;
-/// The exchanges of a cluster. Every node keeps them in memory.
+/// Exchanges in a cluster. Every node keeps them in memory.
 /// RabbitMQ: no limit.
 pub const EXCHANGES_MAX: usize = 100_000;
-/// The bindings of a cluster. Every node keeps them in memory.
+/// Bindings in a cluster. Every node keeps them in memory.
 /// RabbitMQ: none found.
 pub const BINDINGS_MAX: usize = 250_000;
 
-/// AMQP policies. Each new queue is compared with those of its virtual host, and NServiceBus makes one for each endpoint.
+/// AMQP policies. Each new queue is matched against the policies of its virtual host. NServiceBus creates a policy for each endpoint.
 /// RabbitMQ: none found.
 pub const POLICIES_MAX: usize = 5_000;
 
-/// The arguments of a queue, exchange or binding. All of them together have to fit a snapshot.
+/// Size of the arguments of one queue, exchange or binding. All arguments in the cluster must fit into a metadata snapshot.
 /// RabbitMQ: one frame of 128 KiB.
 pub const ARGUMENTS_BYTES_MAX: usize = 1_024;
 

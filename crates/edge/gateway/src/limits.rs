@@ -4,17 +4,17 @@ use std::time::Duration;
 
 pub use messages::HEADERS_MAX;
 
-/// The id of a client, a message or an attempt, and a message group.
+/// Length of a client id, message id, attempt id or message group.
 /// RocketMQ: 63 bytes for a message group.
 pub const ID_BYTES_MAX: usize = 256;
-/// The time for a call without a deadline, or with a later one.
+/// Timeout of a call that has no deadline, or a later deadline.
 /// RocketMQ: none found.
 pub const CALL_TIME_MAX: Duration = Duration::from_secs(30);
-/// A selector or SQL filter. It runs for every record.
+/// Length of a selector or SQL filter. The broker evaluates it for every record.
 /// RabbitMQ: 4,096 characters.
 /// RocketMQ: none found.
 pub(crate) const FILTER_BYTES_MAX: usize = 64 << 10;
-/// The nesting of a selector or SQL filter. Its parser recurses.
+/// Nesting depth of a selector or SQL filter. The parser is recursive.
 /// RabbitMQ: 200 tokens in all.
 /// RocketMQ: none found.
 pub(crate) const FILTER_DEPTH_MAX: usize = 100;

@@ -11,15 +11,15 @@ use crate::backlog;
 use crate::nodes::{NodeReply, NodeRequest, ask_all};
 use crate::protocol::Backlog;
 
-/// What outlasts the deletion of a user, and applies to a new user with that name. Each entry is a line for a person.
+/// What remains after a user is deleted, and applies to a new user with that name. Each entry is a human-readable line.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct UserRemains {
     /// The ACLs that name the user, and its entry in `super.users`.
     pub rights: Vec<String>,
-    /// Its other logins, its routes, and the messages that it may have scheduled.
+    /// The user's other ways to authenticate, its routes, and the messages that it may have scheduled.
     pub effects: Vec<String>,
-    /// Its sessions with waiting messages, which end with it.
+    /// The user's sessions that have waiting messages. They are deleted with the user.
     pub sessions: Vec<Backlog>,
 }
 

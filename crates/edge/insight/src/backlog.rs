@@ -25,15 +25,15 @@ const KINDS: [&str; 8] = [
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(default, deny_unknown_fields)]
 pub struct ViewQuery {
-    /// One kind of reader.
+    /// Only backlogs of this kind.
     pub kind: Option<String>,
-    /// One topic.
+    /// Only backlogs in this topic.
     pub topic: Option<String>,
-    /// A part of the reader's name.
+    /// Text that the name of the group, queue or session must contain.
     pub q: String,
-    /// So many rows are left out.
+    /// The number of rows to skip.
     pub offset: usize,
-    /// The most rows.
+    /// The maximum number of rows.
     pub limit: Option<usize>,
 }
 

@@ -28,11 +28,11 @@ pub struct ViewQuery {
     pub user: Option<String>,
     /// A part of the client id or of the address, or the id of the connection.
     pub q: String,
-    /// The busiest come first, instead of the oldest.
+    /// Sorts the busiest connections first, instead of the oldest.
     pub busiest: bool,
-    /// So many rows are left out.
+    /// The number of rows to skip.
     pub offset: usize,
-    /// The most rows.
+    /// The maximum number of rows.
     pub limit: Option<usize>,
 }
 
@@ -44,27 +44,27 @@ pub struct OpenConnection {
     pub id: String,
     /// The protocol of its listener.
     pub protocol: String,
-    /// Null without a login.
+    /// Null if the connection is not authenticated.
     pub user: Option<String>,
-    /// Its client id, if its protocol has those.
+    /// The client id, if the protocol has client ids.
     pub client: Option<String>,
     /// Its virtual host in AMQP and STOMP.
     pub vhost: Option<String>,
-    /// Where it comes from.
+    /// The client's address.
     pub address: String,
-    /// When it began.
+    /// When the connection was opened.
     pub since: i64,
-    /// From the client.
+    /// Bytes received from the client.
     pub bytes_in: u64,
-    /// To the client.
+    /// Bytes sent to the client.
     pub bytes_out: u64,
-    /// Over half a second.
+    /// The receive rate, measured over half a second.
     pub bytes_in_per_second: u64,
-    /// Over the same time.
+    /// The send rate, measured over half a second.
     pub bytes_out_per_second: u64,
-    /// The last eight topics, queues or filters that it has asked to read.
+    /// The last eight topics, queues or filters that the client asked to read.
     pub reads: Vec<String>,
-    /// The last eight topics that it has written to. An exchange appears as `@VHOST/NAME`, as in rules.
+    /// The last eight topics that the client wrote to. An exchange appears as `@VHOST/NAME`, as in ACLs.
     pub writes: Vec<String>,
 }
 

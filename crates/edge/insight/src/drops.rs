@@ -16,9 +16,9 @@ use crate::nodes::{Listing, NodeReply, NodeRequest, ask_all, page};
 pub struct ViewQuery {
     /// A part of the protocol, the reason, the topic, the user, the client or the detail.
     pub q: String,
-    /// So many rows are left out.
+    /// The number of rows to skip.
     pub offset: usize,
-    /// The most rows.
+    /// The maximum number of rows.
     pub limit: Option<usize>,
 }
 

@@ -59,9 +59,9 @@ pub struct Health {
     status: &'static str,
     /// What was checked, whatever the outcome.
     checks: Vec<&'static str>,
-    /// The checks without a finding.
+    /// The checks that found no problem.
     passed: Vec<&'static str>,
-    /// The worst come first.
+    /// The health findings, most severe first.
     findings: Vec<Finding>,
 }
 
@@ -78,7 +78,7 @@ enum Severity {
 #[derive(Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Finding {
-    /// The kind of problem. Several findings can have the same.
+    /// The code of the health finding. Several findings can have the same code.
     id: Cow<'static, str>,
     severity: Severity,
     summary: String,

@@ -16,16 +16,16 @@ pub static METRICS: &[Metric] = &[
     gauge("walser_backlog_waiting", "Messages that wait for a consumer of a reader.", |it, out| each(it, out, |backlog, _| backlog.waiting))
         .panel("Waiting messages", "kind, reader"),
     gauge("walser_backlog_in_flight", "Messages that its consumers have not settled.", |it, out| each(it, out, |backlog, _| backlog.in_flight))
-        .panel("Unsettled messages", "kind, reader"),
+        .panel("Unacknowledged messages", "kind, reader"),
     gauge("walser_backlog_consumers", "Its consumers.", |it, out| each(it, out, |backlog, _| backlog.consumers?.try_into().ok()))
         .panel("Consumers", "kind, reader")
         .alert(["WalserQueueHasNoConsumer", "warning", r#"${kind="queue"} == 0 and deriv(walser_backlog_waiting[10m]) > 0 and deriv(walser_backlog_oldest_age_seconds[10m]) > 0.5"#, "15m"],
-            "A queue grows, and has no consumer. 'walser backlog' shows it."),
+            "A queue is growing and has no consumer. Run 'walser backlog' to see the queue."),
     gauge("walser_backlog_oldest_age_seconds", "The age of its oldest unsettled message.",
         |it, out| each(it, out, |backlog, now_ms| Some(backlog.oldest.map_or(0, |it| now_ms.saturating_sub(it) / 1000))))
-        .panel("Oldest message, seconds", "kind, reader")
+        .panel("Age of the oldest message, seconds", "kind, reader")
         .alert(["WalserMessagesWaitLong", "warning", "$ > 3600 and walser_backlog_consumers > 0", "15m"],
-            "A message has waited for an hour, although its reader has consumers. 'walser message trace' shows who holds it."),
+            "A message has waited for an hour, although consumers are connected. Run 'walser message trace' to see which one holds it."),
 ];
 
 /// [`Agent::scrape`] with the backlogs.

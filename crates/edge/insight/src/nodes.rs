@@ -114,21 +114,21 @@ pub(crate) struct Head {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Dropped {
-    /// When the last one happened.
+    /// When the last drop or refusal happened.
     pub time: i64,
     /// The node.
     pub node: i32,
-    /// Null if the node has acted by itself.
+    /// The protocol. Null if the node acted without a client request.
     pub protocol: Option<String>,
     /// Such as `unroutable`, `expired`, `denied` or `limit`.
     pub reason: String,
-    /// How many there were.
+    /// The number of messages or requests.
     pub count: u64,
     /// The topic, if there is one.
     pub topic: Option<String>,
-    /// The partition, if they were stored.
+    /// The partition, if the messages were stored.
     pub partition: Option<i32>,
-    /// Their first and last offset.
+    /// The first and last offset of the messages.
     pub offsets: Option<[i64; 2]>,
     /// The user of the connection.
     pub user: Option<String>,
@@ -136,7 +136,7 @@ pub struct Dropped {
     pub client: Option<String>,
     /// Its address.
     pub address: Option<String>,
-    /// More, for a person.
+    /// Human-readable details.
     pub detail: String,
 }
 

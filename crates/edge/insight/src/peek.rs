@@ -15,13 +15,13 @@ use crate::protocol::{Pending, Unsettled};
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct ViewQuery {
-    /// The name of a reader in the list of backlogs.
+    /// The `reader` value from the list of backlogs: the name of a group, queue or session.
     pub reader: String,
-    /// Its kind, if several have that name.
+    /// The kind of backlog, if several backlogs have the same name.
     pub kind: Option<String>,
-    /// One of its topics.
+    /// Only messages in this topic.
     pub topic: Option<String>,
-    /// The most messages, up to 100.
+    /// The maximum number of messages, up to 100.
     pub limit: Option<usize>,
 }
 

@@ -7,7 +7,7 @@ use broker::queues;
 use gateway::{Agent, PartitionId};
 use serde::{Deserialize, Serialize};
 
-/// What a reader has not finished, in one topic.
+/// The backlog of a group, queue or session in one topic.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Backlog {
@@ -15,23 +15,23 @@ pub struct Backlog {
     pub kind: String,
     /// Its name.
     pub reader: String,
-    /// The topic. Null if the reader has none of its own.
+    /// The topic. Null if the backlog has no topic of its own.
     pub topic: Option<String>,
-    /// Messages that no consumer has. Null if a leader does not answer, or a group has committed nothing in the topic.
+    /// Messages that no consumer holds. Null if a leader does not respond, or if a group has committed nothing in the topic.
     pub waiting: Option<i64>,
-    /// Messages that a consumer has and has not settled. Null if the broker cannot know.
+    /// Messages that a consumer holds and has neither acknowledged nor rejected. Null if the broker cannot know.
     pub in_flight: Option<i64>,
     /// Messages that are not due yet. An AMQP queue counts them as waiting.
     pub delayed: i64,
     /// Connected consumers. Null if that is unknown.
     pub consumers: Option<usize>,
-    /// The timestamp of the oldest message that is not settled.
+    /// The timestamp of the oldest message that is neither acknowledged nor rejected.
     pub oldest: Option<i64>,
-    /// Open letters where its dead letters go. Other readers may use the same place.
+    /// Open dead letters in the backlog's dead-letter topic. Other groups or queues may use the same topic.
     pub dead_letters: Option<i64>,
-    /// Whether fewer messages may wait.
+    /// Whether `waiting` is an estimate that may be too high.
     pub estimated: bool,
-    /// Whether its next message is in or behind a transaction that has been open for ten seconds.
+    /// Whether the next message is in or behind a transaction that has been open for ten seconds.
     pub behind_transaction: bool,
     /// How the members of a group differ, if they do.
     pub warning: Option<String>,
@@ -113,11 +113,11 @@ pub enum Progress {
     Cursor(i64, Vec<i64>),
 }
 
-/// A message that its reader has not settled.
+/// A message that is neither acknowledged nor rejected yet.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Unsettled {
-    /// The kind of the reader.
+    /// The kind of group, queue or session.
     pub kind: String,
     /// The topic.
     pub topic: Option<String>,
@@ -127,9 +127,9 @@ pub struct Unsettled {
     pub offset: i64,
     /// The timestamp.
     pub time: i64,
-    /// Whether a consumer has it.
+    /// Whether a consumer holds the message.
     pub held: bool,
-    /// Its deliveries so far, if the reader counts them.
+    /// The number of deliveries so far, if the group, queue or session counts them.
     pub attempt: Option<i16>,
     /// The first kilobyte of its key, as text.
     pub key: Option<String>,
@@ -230,14 +230,14 @@ impl DeliveryStatus {
     }
 }
 
-/// A message that is not sent.
+/// A message whose route is shown. The message is not sent.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(deny_unknown_fields)]
 pub struct Question {
     /// `kafka`, `rocketmq`, `http`, `amqp`, `stomp`, `mqtt` or `nats`.
     pub protocol: String,
-    /// The topic, the name in MQTT, or the subject in NATS.
+    /// The topic, the MQTT topic, or the NATS subject.
     pub to: Option<String>,
     /// The exchange in AMQP. The default exchange if it is missing.
     pub exchange: Option<String>,
@@ -245,20 +245,20 @@ pub struct Question {
     pub key: Option<String>,
     /// The virtual host in AMQP.
     pub vhost: Option<String>,
-    /// Headers with texts as values.
+    /// Headers with string values.
     #[serde(default)]
     pub headers: std::collections::BTreeMap<String, String>,
 }
 
-/// One place where a message goes, or does not.
+/// One possible destination of a message.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "RouteStep"))]
 pub struct Step {
-    /// `topic`, `exchange`, `subscriber`, `service`, or a kind of reader.
+    /// `topic`, `exchange`, `subscriber`, `service`, or one of the kinds of backlog.
     pub kind: String,
     /// Its name.
     pub name: String,
-    /// Whether it gets the message.
+    /// Whether this destination receives the message.
     pub gets: bool,
     /// The reason.
     pub why: String,

@@ -36,15 +36,15 @@ pub struct ViewQuery {
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Trace {
-    /// Each match, the oldest first, and then its readers.
+    /// Each matching record, oldest first, followed by its state in each group, queue or session.
     pub items: Vec<Event>,
     /// False if the time ran out, a partition has failed, or there are more than 20 matches.
     pub complete: bool,
-    /// Nodes whose readers are missing.
+    /// Nodes whose groups, queues and sessions are missing from the trace.
     pub missing_nodes: Vec<i32>,
 }
 
-/// A stored message, or its state for one reader.
+/// A stored message, or its state in one group, queue or session.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "TraceEvent"))]
 pub struct Event {
@@ -58,7 +58,7 @@ pub struct Event {
     pub partition: i32,
     /// The offset.
     pub offset: i64,
-    /// The kind of the reader.
+    /// The kind of group, queue or session.
     pub kind: Option<String>,
     /// Its name.
     pub reader: Option<String>,
@@ -66,7 +66,7 @@ pub struct Event {
     pub attempt: Option<i16>,
     /// The consumer that holds it.
     pub client: Option<String>,
-    /// More, for a person.
+    /// Human-readable details.
     pub detail: String,
 }
 

@@ -21,8 +21,8 @@ pub fn routes() -> Vec<Route> {
     use Need::Cluster;
     vec![
         route("GET mirrors", Cluster(Describe), list, "Lists the mirrors, with their problems and the lag of each partition"),
-        route("POST mirrors/{mirror}/pause", Cluster(Alter), pause, "Stops copying for now, if the caller is a super user"),
-        route("POST mirrors/{mirror}/resume", Cluster(Alter), resume, "Goes on copying, also in stopped partitions, if the caller is a super user"),
+        route("POST mirrors/{mirror}/pause", Cluster(Alter), pause, "Pauses a mirror, if the caller is a super user"),
+        route("POST mirrors/{mirror}/resume", Cluster(Alter), resume, "Resumes a mirror and its stopped partitions, if the caller is a super user"),
     ]
 }
 
@@ -38,7 +38,7 @@ struct Mirror {
     topics: Vec<String>,
     /// The patterns of the groups whose offsets it copies.
     groups: Vec<String>,
-    /// What does not follow the source, beside partitions.
+    /// Problems with mirroring, other than the problems of single partitions.
     problems: Vec<String>,
     partitions: Vec<PartitionStatus>,
 }

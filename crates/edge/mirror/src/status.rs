@@ -34,7 +34,7 @@ pub struct Status {
     pub stage: Stage,
     /// What it copies.
     pub choice: Choice,
-    /// What does not follow the source, beside partitions.
+    /// Problems with mirroring, other than the problems of single partitions.
     pub problems: Vec<String>,
     /// By topic and number.
     pub partitions: Vec<PartitionStatus>,
@@ -46,22 +46,22 @@ pub struct Status {
 pub struct PartitionStatus {
     /// The topic.
     pub topic: String,
-    /// The number.
+    /// The partition number.
     pub partition: i32,
     /// `copying`, `waiting`, `paused`, `stopped`, `sealed` or `promoted`.
     pub state: String,
     /// The offset after the last copied record. It is unknown if the leader does not answer.
     pub end: Option<i64>,
-    /// The offsets that the source had beyond that at its last answer.
+    /// How many offsets the source was ahead at its last response.
     pub lag: Option<i64>,
-    /// For so long the source may have got records that are not here.
+    /// For how many seconds the source may have received records that are not mirrored yet.
     pub lag_seconds: Option<i64>,
-    /// Whether a transaction is open in the copy or at the source.
+    /// Whether a transaction is open in the mirror topic or at the source.
     pub open_transaction: bool,
-    /// Whether the copy of a compacted partition was far behind, and has not passed its check for deletions yet.
+    /// Whether the mirror of a compacted partition was far behind, and has not yet passed its check for missed deletions.
     #[serde(default)]
     pub may_lack_deletions: bool,
-    /// Why it waits or has stopped.
+    /// Why the partition is waiting or has stopped.
     pub reason: Option<String>,
 }
 

@@ -26,9 +26,9 @@ function Login() {
   return (
     <main class="card login stack">
       <img src="icon.svg" alt="Walser" width="40" height="40" />
-      <Heading title="Log in" />
+      <Heading title="Sign in" />
       <p class="muted">Use the same user and password as for a Kafka client.</p>
-      <Form verb="Log in" onSubmit={() => send("POST", "session", login).then(refresh)}>
+      <Form verb="Sign in" onSubmit={() => send("POST", "session", login).then(refresh)}>
         <Field label="User" required autocomplete="username" {...bind("user")} />
         <Field label="Password" type="password" required autocomplete="current-password" {...bind("password")} />
       </Form>

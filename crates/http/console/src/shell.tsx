@@ -82,7 +82,7 @@ export function Shell({ user }: { user: string | null }) {
           </Button>
           {user !== null && (
             <Button kind="link" onClick={logOut}>
-              Log out {user}
+              Sign out {user}
             </Button>
           )}
         </div>

@@ -12,10 +12,10 @@ test.use({ ignoreHTTPSErrors: true });
 test("a user sees and does only what the rules allow", async ({ start, user, context }) => {
   const broker = await start(...SECURE);
   await user.open(broker, "topics");
-  await user.fill({ ...ADMIN, Password: "mistyped" }, "Log in");
+  await user.fill({ ...ADMIN, Password: "mistyped" }, "Sign in");
   await user.isRefused(/password/i);
   await user.audit();
-  await user.fill(ADMIN, "Log in");
+  await user.fill(ADMIN, "Sign in");
   for (const Name of ["shop.orders", "salaries"]) {
     await user.press("Create topic");
     await user.fill({ Name }, "Create");
@@ -24,28 +24,28 @@ test("a user sees and does only what the rules allow", async ({ start, user, con
   }
   await user.follow("Access");
   await user.press("Add user");
-  await user.fill({ Name: "admin", Password: "first-password", "Password again": "other" }, "Save");
+  await user.fill({ Name: "admin", Password: "first-password", "Repeat password": "other" }, "Save");
   await user.isRefused("already exists");
   await user.fill({ Name: "ada" }, "Save");
   await user.isRefused("differ");
-  await user.fill({ "Password again": "first-password" }, "Save", "Set password of ada");
-  await user.fill({ Password: ADA.Password, "Password again": ADA.Password }, "Save");
-  await user.sees("Who can log in");
+  await user.fill({ "Repeat password": "first-password" }, "Save", "Set password of ada");
+  await user.fill({ Password: ADA.Password, "Repeat password": ADA.Password }, "Save");
+  await user.sees("Credentials");
   await user.audit();
 
   await user.follow("Permissions");
   await user.fill({ User: "ada", Name: "shop.orders" }, "Check");
   await user.sees("No:");
-  await user.press("Add rule");
+  await user.press("Add ACL");
   await user.fill({ User: "ada", Name: "shop.", "The name is": "a prefix" }, "Add");
   await user.sees("topics that begin with shop.");
   await user.press("Check");
   await user.sees(/Yes:.*shop\./);
   await user.audit();
 
-  await user.press("Log out admin");
+  await user.press("Sign out admin");
   await user.sees("Use the same user");
-  await user.fill(ADA, "Log in");
+  await user.fill(ADA, "Sign in");
   await user.isRefused("ada");
   await user.follow("Overview");
   await user.sees("that you have permissions for");
@@ -57,10 +57,10 @@ test("a user sees and does only what the rules allow", async ({ start, user, con
   await context.clearCookies();
   await user.open(broker, "access/permissions");
   await user.sees("Use the same user");
-  await user.fill(ADMIN, "Log in");
-  await user.fill({ "Find a rule": "ada" });
+  await user.fill(ADMIN, "Sign in");
+  await user.fill({ "Find an ACL": "ada" });
   await user.press(/^Remove: allow User:ada/, "Remove");
-  await user.sees("No rule matches.");
+  await user.sees("No ACL matches.");
   await user.follow("Users");
   await user.press("Delete ada");
   await user.fill({ "Type the name to confirm": "ada" }, "Delete");
@@ -69,7 +69,7 @@ test("a user sees and does only what the rules allow", async ({ start, user, con
 
 test("quotas are set and removed", async ({ broker, user }) => {
   await user.open(broker, "access/quotas");
-  await user.sees("This broker asks for no login");
+  await user.sees("Authentication is off");
   await user.press("Set quota");
   await user.fill({ Limit: "1000000", User: "<default>", "Client id": "batch" }, "Save", "Set quota");
   await user.fill({ What: "New connections per second", Limit: "500", Address: "127.0.0.1" }, "Save");

@@ -35,7 +35,7 @@ const course = (page: Page, name: string) => page.getByRole("article").filter({ 
 
 test("a visitor gets the reminder of one course, and cancels another", async ({ school, broker, page, user }) => {
   await page.goto(school);
-  await user.sees("You have no notices.");
+  await user.sees("You have no notifications.");
   await course(page, "Botany").getByRole("button", { name: "Remind me" }).click();
   await user.press("Allow");
   await user.sees("We will remind you of Botany.");

@@ -24,7 +24,7 @@ test("offsets move only after a preview, and not under a running consumer", asyn
     [{ "Move to": "The end" }, "0 records again and skip 12"],
     [{ "Move to": "A time", "Local time": "2025-03-01T12:00:10" }, "skip 2"],
     [{ "Move to": "An offset", Offset: "7" }, "1 record again"],
-    [{ "Move to": "Forward or back", By: "-3", Topic: "t", Partition: "0" }, "3 records again"],
+    [{ "Move to": "A relative offset", By: "-3", Topic: "t", Partition: "0" }, "3 records again"],
   ];
   for (const [fields, outcome] of previews) {
     await user.fill(fields, "Preview");
@@ -70,21 +70,21 @@ test("selected, filtered and all dead letters are redriven or discarded", async 
   await user.follow("dlq.jobs");
   await expect(user.rows("Errors")).toHaveText([/timeout.*3$/, /other.*2$/, /<b>rejected<\/b>.*1$/]);
   await user.press("Details of 0:2");
-  await user.sees("Group workers gave up: timeout");
+  await user.sees("Group workers failed: timeout");
   await user.field("Select 0:2").check();
   await user.press("Redrive 1 selected", "Preview");
-  await user.sees("This will redrive 1 letter.");
+  await user.sees("This will redrive 1 dead letter.");
   expect(redriven()).toBe("");
   await user.press("Redrive");
-  await expect(user.rows("Letters")).toHaveCount(5);
+  await expect(user.rows("Dead letters")).toHaveCount(5);
 
   await user.press("timeout", "Redrive all that match", "Preview", "Redrive");
-  await user.sees("No open letter matches.");
+  await user.sees("No open dead letter matches.");
   await user.fill({ "Error contains": "rejected" }, "Filter", "Discard all that match", "Preview", "Discard");
-  await user.sees("Discarded 1 letter.");
+  await user.sees("Discarded 1 dead letter.");
   await user.press("Clear", "Redrive all");
   await user.fill({ "Send to another topic": "retry" }, "Preview", "Redrive");
-  await user.sees("There are no open letters.");
+  await user.sees("There are no open dead letters.");
   expect([redriven(), broker.run("topic consume retry")]).toEqual(["c\na\nd\n", "e\nf\n"]);
 });
 
@@ -97,8 +97,8 @@ test("30,000 dead letters are each redriven once @slow", async ({ broker, user }
   );
   await user.open(broker, "dead-letters/dlq.jobs");
   await user.press("Load more");
-  await expect(user.rows("Letters").nth(99)).toContainText("jobs-0 at 99");
+  await expect(user.rows("Dead letters").nth(99)).toContainText("jobs-0 at 99");
   await user.press("Redrive all", "Preview", "Redrive");
-  await user.sees("Redrove 30,000 letters.");
+  await user.sees("Redrove 30,000 dead letters.");
   expect(broker.run("topic consume jobs --from 30000")).toBe(jobs);
 });

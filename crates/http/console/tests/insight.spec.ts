@@ -55,7 +55,7 @@ test("an operator follows messages from an exchange to their readers", async ({ 
   await user.sees("Virtual hosteu/west");
   await user.follow("Backlog");
   await expect(user.rows("Backlogs").first()).toHaveText(/^<i>billinggrouporders3\?0/);
-  await user.fill({ Kind: "AMQP queue", "Find a reader": "JOB" });
+  await user.fill({ Kind: "AMQP queue", "Find a backlog": "JOB" });
   await expect(user.rows("Backlogs")).toHaveText([/^jobsAMQP queuejobs110/]);
   await user.rows("Backlogs").getByRole("link").first().click();
   await user.sees("Unacknowledged 1");

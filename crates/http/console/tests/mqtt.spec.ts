@@ -10,11 +10,11 @@ test("an operator publishes, walks the names, and disconnects a client", async (
   await user.open(broker, "mqtt");
   await user.sees("There is no such client.");
   await user.press("Publish");
-  await user.fill({ Name: "plant/#", Payload: "<b>21.5</b>" }, "Publish");
+  await user.fill({ "MQTT topic": "plant/#", Payload: "<b>21.5</b>" }, "Publish");
   await user.isRefused("A name is not empty");
   await page.getByLabel("Retain it").check();
-  await user.fill({ Name: "plant/temp" }, "Publish");
-  await user.follow("Names");
+  await user.fill({ "MQTT topic": "plant/temp" }, "Publish");
+  await user.follow("Retained");
   await user.follow("plant/…");
   await user.sees("<b>21.5</b>");
   await user.audit();

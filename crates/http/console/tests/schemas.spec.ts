@@ -36,7 +36,7 @@ test("subjects are found, read and compared, and markup stays text", async ({ br
   await expect(user.rows("Subjects")).toHaveText([name]);
   await user.follow(name);
   await expect(page.locator(".facts")).toHaveText([
-    "Versions2LevelBACKWARDModeREADWRITE",
+    "Versions2CompatibilityBACKWARDModeREADWRITE",
     /^Id2FormatAVROGUID[\da-f-]{36}Registered\d/,
   ]);
   const schema = page.getByRole("region", { name: "Schema" }).locator("pre");
@@ -72,7 +72,7 @@ test.describe("with a login", () => {
       `--set=admin.password=${Password}`,
     );
     await user.open(broker, "schemas");
-    await user.fill({ User: "admin", Password }, "Log in", "Register schema");
+    await user.fill({ User: "admin", Password }, "Sign in", "Register schema");
     // A browser would drop this name from a path.
     await user.fill({ Subject: "..", Schema: order(), References: "nonsense" }, "Register");
     await user.isRefused("is not a reference");
@@ -84,8 +84,8 @@ test.describe("with a login", () => {
     await expect(user.field("Schema")).toHaveValue(/"name": "Order"/);
     await user.fill({ Schema: order({ name: "total", type: "int" }) }, "Register");
     await user.isRefused(/READER_FIELD_MISSING_DEFAULT_VALUE at Order.total/);
-    await user.press("Cancel", "Change level");
-    await user.fill({ Level: "NONE" }, "Change");
+    await user.press("Cancel", "Change compatibility");
+    await user.fill({ Compatibility: "NONE" }, "Change");
     await user.sees(/^NONE$/);
     await user.press("New version");
     await user.fill({ Schema: order({ name: "total", type: "int" }) }, "Register");
@@ -100,7 +100,7 @@ test.describe("with a login", () => {
     await user.field("Show deleted subjects").click();
     await expect(user.rows("Subjects")).toHaveText(["a/b deleted"]);
     await user.follow("a/b");
-    await user.press("Delete subject for good");
+    await user.press("Delete subject permanently");
     await user.fill({ "Type the name to confirm": "a/b" }, "Delete");
     await user.field("Show deleted subjects").click();
     await expect(user.field("Show deleted subjects")).toBeChecked();

@@ -120,7 +120,7 @@ test("a user answers the prompt, keeps the choice, and changes the settings", as
   expect(await site.events("cancel")).toMatchObject([{ templates: ["begins"], item: "a&b" }]);
 
   await user.press("Offers, please");
-  await user.sees("You chose to always reject these notices.");
+  await user.sees("You blocked these notifications.");
   await user.press("Ask me again");
   await expect(page.getByRole("dialog").getByRole("listitem")).toHaveCount(1);
   await user.press("Reject");
@@ -132,10 +132,10 @@ test("a user answers the prompt, keeps the choice, and changes the settings", as
   await expect(page.getByText("None", { exact: true })).toHaveCount(3);
   await expect(user.button("Settings")).toBeFocused();
   await expect(user.button("Settings")).toBeEnabled();
-  await page.getByRole("checkbox", { name: "Receive notices" }).click();
-  await user.sees("You have switched off all notices.");
+  await page.getByRole("checkbox", { name: "Receive notifications" }).click();
+  await user.sees("Notifications are off.");
   await user.press("Notify me", "Switch on");
-  await user.sees("Allow these notices?");
+  await user.sees("Allow these notifications?");
   await expect(page.locator("img, b, u")).toHaveCount(0);
 });
 
@@ -180,7 +180,7 @@ test("the inbox recovers from a failed stream, and follows its token @slow", asy
   const send = await subscribeToNews(broker);
   await site.open("<walser-inbox></walser-inbox>");
   const notices = page.getByRole("listitem");
-  await user.sees("You have no notices.");
+  await user.sees("You have no notifications.");
   await site.breakStreams();
   await user.sees("No connection.");
   await send("missed");
@@ -194,7 +194,7 @@ test("the inbox recovers from a failed stream, and follows its token @slow", asy
   await user.sees("Your session has ended.");
   await expect(notices).toHaveCount(0);
   await setToken(page, await tokenOf(broker, "grace"));
-  await user.sees("You have no notices.");
+  await user.sees("You have no notifications.");
   await setToken(page, (await broker.school("POST", "tokens", { user: "ada", lifetime_ms: 1000 })).token);
   await expect.poll(() => site.events("expired")).toHaveLength(2);
 });

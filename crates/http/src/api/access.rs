@@ -25,7 +25,7 @@ pub(crate) struct User {
 pub(crate) struct Password {
     #[schemars(length(min = 1))]
     password: String,
-    /// Also ends the user's connections and delegation tokens.
+    /// Also closes the user's connections and revokes the user's delegation tokens.
     #[serde(default)]
     disconnect: bool,
 }
@@ -73,7 +73,7 @@ pub(crate) struct Question {
     name: String,
     /// The principal's address. By default, the caller's.
     host: Option<IpAddr>,
-    /// For the topic `mqtt:NAME`, if rules have `%c`.
+    /// The MQTT client id. It applies to the topic `mqtt:NAME`, if MQTT ACLs contain `%c`.
     client_id: Option<String>,
 }
 

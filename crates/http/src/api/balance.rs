@@ -21,12 +21,12 @@ pub(crate) struct Balance {
     /// The setting `balance.enable`.
     enabled: bool,
     paused: bool,
-    /// Whether the nodes are being evened out.
+    /// Whether a rebalance is running.
     rebalancing: bool,
-    /// What keeps moves from beginning.
+    /// What prevents moves from starting.
     obstacle: Option<String>,
     nodes: Vec<Share>,
-    /// The first 1,000 moves that are under way, and the first 1,000 that follow.
+    /// The first 1,000 moves in progress, and the first 1,000 planned moves.
     moves: Vec<Move>,
     running: usize,
     planned: usize,

@@ -73,16 +73,16 @@ struct Disk {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Elections {
-    /// Partitions that their preferred replica does not lead.
+    /// Partitions whose leader is not the preferred replica.
     not_preferred: usize,
-    /// The last 200 since this node started, newest first.
+    /// The last 200 leader changes since this node started, newest first.
     items: Vec<Election>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct Election {
     time: i64,
-    /// Null for the controller.
+    /// The topic. Null for an election of the controller.
     topic: Option<Arc<str>>,
     partition: Option<i32>,
     from: Option<i32>,

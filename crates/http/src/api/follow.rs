@@ -34,21 +34,21 @@ pub const EVENTS: &str = "text/event-stream";
 pub(crate) struct Wanted {
     /// `end` (the default), `start`, an offset or `@MILLISECONDS`.
     from: Option<String>,
-    /// The id of the last event, to resume. The header `Last-Event-ID` does the same and takes precedence.
+    /// The id of the last received event, to resume after it. The `Last-Event-ID` header takes precedence.
     cursor: Option<String>,
-    /// Ids begin with the id of the topic. With such an id, a topic that was made again is read from its start.
+    /// Prefixes event ids with the topic id. A stream that resumes with such an id reads a recreated topic from its start.
     #[serde(default)]
     topic_ids: bool,
     partition: Option<i32>,
-    /// As in a search.
+    /// Filters records like the search parameter of the same name.
     key: Option<String>,
-    /// As in a search.
+    /// Filters records like the search parameter of the same name.
     message_key: Option<String>,
-    /// As in a search.
+    /// Filters records like the search parameter of the same name.
     contains: Option<String>,
-    /// As in a search.
+    /// Filters records like the search parameter of the same name.
     filter: Option<String>,
-    /// As in a search.
+    /// Filters records like the search parameter of the same name.
     #[serde(default)]
     uncommitted: bool,
     /// Beyond this many records per second, the stream jumps to the end and sends a `skipped` event.

@@ -23,7 +23,7 @@ pub(crate) struct Group {
     #[schemars(extend("enum" = ["classic", "consumer", "share", "streams"]))]
     kind: String,
     state: String,
-    /// The first ten.
+    /// The group's first ten topics.
     topics: Vec<Arc<str>>,
     lag: i64,
     coordinator: i32,
@@ -66,7 +66,7 @@ struct GroupOffset {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Listing {
-    /// Text in the name.
+    /// Text that the name must contain.
     #[serde(default)]
     q: String,
     /// name, lag or state. A leading minus reverses the order.

@@ -67,7 +67,7 @@ pub(crate) async fn health(call: Call, (): ()) -> Result<Json<Health>> {
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Stopping {
-    /// Whether every partition would still take records.
+    /// Whether every partition would still accept writes.
     can_stop: bool,
     reasons: Vec<String>,
 }

@@ -31,7 +31,7 @@ const BUDGET: Duration = Duration::from_secs(1);
 #[derive(Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Wanted {
-    /// Text in the reason.
+    /// Text that the failure reason must contain.
     reason: Option<String>,
     group: Option<String>,
     /// The topic of the record that failed.
@@ -41,11 +41,11 @@ pub(crate) struct Wanted {
     cursor: Option<String>,
 }
 
-/// Selects open letters. An empty object selects all.
+/// Selects open dead letters. An empty object selects all.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Selection {
-    /// Text in the reason.
+    /// Text that the failure reason must contain.
     reason: Option<String>,
     group: Option<String>,
     source: Option<String>,
@@ -68,7 +68,7 @@ struct LetterId {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct LetterErrors {
     errors: Vec<LetterError>,
-    /// If it is not null, ask again with it and add the counts up.
+    /// If the cursor is not null, repeat the request with it and add up the counts.
     cursor: Option<String>,
 }
 
@@ -107,11 +107,11 @@ struct DeadLetterView {
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Settled {
     settled: u64,
-    /// Letters that stay open because their record or its partition is deleted, or because they may not come from their source.
+    /// Dead letters that stay open, because their record or its partition is deleted, or because their stated source may be false.
     skipped: u64,
-    /// Letters that were not looked at yet.
+    /// Dead letters that are not processed yet.
     remaining: u64,
-    /// Repeat the request with it until it is null.
+    /// Repeat the request with this cursor until it is null.
     cursor: Option<String>,
 }
 

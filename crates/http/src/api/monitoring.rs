@@ -52,7 +52,7 @@ pub(crate) async fn live(_: Call, (): ()) -> Result<Response> {
 
 #[derive(Deserialize, JsonSchema)]
 pub(crate) struct Readiness {
-    /// Whether it also fails until the node's replicas have caught up after its start.
+    /// Whether the check also fails until the node's replicas have caught up after a start.
     #[serde(default)]
     caught_up: bool,
 }

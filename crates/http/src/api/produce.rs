@@ -51,7 +51,7 @@ pub(crate) struct NewRecords {
     value_schema: Option<SchemaChoice>,
 }
 
-/// It may also be a record as it was read, here or by `walser topic consume -o json`.
+/// A record to append. A record as returned by this API or by `walser topic consume -o json` is also accepted.
 #[derive(JsonSchema)]
 #[expect(dead_code, reason = "describes what `Draft` reads")]
 struct NewRecord {

@@ -16,7 +16,7 @@ use crate::exchange::Json;
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct Queues {
-    /// Null until it exists, or if the caller may not read it.
+    /// Null until the dead-letter topic exists, or if the caller may not read it.
     dead_letter_topic: Option<String>,
     items: Vec<Queue>,
 }
@@ -27,13 +27,13 @@ struct Queue {
     partition: i32,
     /// Records that wait for a consumer. The first four counts are null if the leader does not answer.
     ready: Option<i64>,
-    /// Records that a consumer has. A RocketMQ consumer keeps a failed message until its retry.
+    /// Records that a consumer holds. A RocketMQ consumer holds a failed message until its retry.
     held: Option<i64>,
     /// Records that wait for their next delivery.
     retrying: Option<i64>,
     /// Records that are not due yet.
     delayed: Option<i64>,
-    /// Open letters in the dead-letter topic.
+    /// Open dead letters in the dead-letter topic.
     dead: Option<u64>,
     /// Whether some counts are estimates, because there was too much to read.
     estimated: bool,

@@ -34,13 +34,13 @@ pub(crate) struct Wanted {
     /// Continues an earlier request with the same parameters.
     cursor: Option<String>,
     partition: Option<i32>,
-    /// The whole key. On a topic with `key.index.enable`, a search by key or id reads only the records that have it.
+    /// The exact key. On a topic with `key.index.enable`, a search by key or id reads only the matching records.
     key: Option<String>,
-    /// The whole key, or one of the keys of a RocketMQ message.
+    /// The exact key, or one of the keys of a RocketMQ message.
     message_key: Option<String>,
     /// The id of a message, as `walser message find` shows it.
     id: Option<String>,
-    /// Text in the key, the value or a header, in any case.
+    /// Text that the key, the value or a header must contain. Case is ignored.
     contains: Option<String>,
     /// An expression such as `value.user.id == 7 and key ~ "^a"`.
     filter: Option<String>,
@@ -61,10 +61,10 @@ pub(crate) struct Wanted {
 pub(crate) struct Found {
     records: Vec<Record>,
     scanned: Scanned,
-    /// The number of offsets that are left.
+    /// The number of offsets that are not scanned yet.
     remaining: i64,
     stopped: Stopped,
-    /// Null at the end.
+    /// Continues the search. Null when the search has reached the end.
     cursor: Option<String>,
 }
 

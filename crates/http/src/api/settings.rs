@@ -17,7 +17,7 @@ use crate::exchange::Json;
 pub(crate) struct Setting {
     name: String,
     value: Option<String>,
-    /// The value that applies when the own one is removed.
+    /// The value that applies if the override is removed.
     default: Option<String>,
     source: SettingSource,
     read_only: bool,

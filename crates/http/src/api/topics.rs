@@ -20,11 +20,11 @@ pub(crate) struct Topic {
     internal: bool,
     partitions: usize,
     replication_factor: usize,
-    /// Offsets between start and end. Compaction and transactions leave fewer records.
+    /// The number of offsets between start and end. With compaction or transactions, there are fewer records.
     records: i64,
     /// The size of one replica.
     bytes: u64,
-    /// The size in the bucket, once the topic has records there.
+    /// The size in object storage, once the topic has records there.
     #[serde(skip_serializing_if = "Option::is_none")]
     bucket_bytes: Option<u64>,
     records_per_second: f64,
@@ -45,10 +45,10 @@ pub(crate) struct Partition {
     start: Option<i64>,
     end: Option<i64>,
     bytes: u64,
-    /// The size in the bucket, once the partition has records there.
+    /// The size in object storage, once the partition has records there.
     #[serde(skip_serializing_if = "Option::is_none")]
     bucket_bytes: Option<u64>,
-    /// The first offset that the bucket lacks.
+    /// The first offset that is not yet in object storage.
     #[serde(skip_serializing_if = "Option::is_none")]
     uploaded_end: Option<i64>,
 }
@@ -56,12 +56,12 @@ pub(crate) struct Partition {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Listing {
-    /// Text in the name.
+    /// Text that the name must contain.
     #[serde(default)]
     q: String,
     /// name, partitions, records, bytes or records_per_second. A leading minus reverses the order.
     sort: Option<String>,
-    /// Whether to include the broker's own topics.
+    /// Whether to include internal topics.
     #[serde(default)]
     internal: bool,
     #[serde(default)]

@@ -35,21 +35,21 @@ pub(crate) struct Record {
     /// The id of the key's schema, if the registry has it and the caller may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_schema_id: Option<i32>,
-    /// The key as its schema reads it.
+    /// The key, decoded with its schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<serde_json::Value>")]
     key_decoded: Option<Box<RawValue>>,
-    /// Why its schema cannot read it.
+    /// Why decoding with the schema failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     key_schema_error: Option<String>,
     /// The id of the value's schema, if the registry has it and the caller may read it.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_schema_id: Option<i32>,
-    /// The value as its schema reads it.
+    /// The value, decoded with its schema.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<serde_json::Value>")]
     value_decoded: Option<Box<RawValue>>,
-    /// Why its schema cannot read it.
+    /// Why decoding with the schema failed.
     #[serde(skip_serializing_if = "Option::is_none")]
     value_schema_error: Option<String>,
     headers: Vec<Header>,

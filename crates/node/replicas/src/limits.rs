@@ -29,8 +29,7 @@ pub const FRAME_PRESSED_PERIOD: Duration = Duration::from_secs(1);
 /// The divisor for the bytes that a frame holds: it must deliver one part in 32 per period.
 pub const FRAME_PRESSED_SHARE: usize = 32;
 
-/// A client that reads nothing of a waiting reply for this long is disconnected, because the reply holds
-/// memory that others need.
+/// Time that a client can leave a pending response unread before it is disconnected. The response holds memory that other clients need.
 /// Kafka: none found.
 pub const READER_STALL_MAX: Duration = Duration::from_secs(30);
 
@@ -51,27 +50,27 @@ pub const PIPELINE_REQUESTS_MAX: usize = 64;
 /// Once a connection's replies hold this much memory, its next request waits.
 pub const OUTPUT_BYTES_MAX: usize = 1024 * 1024;
 
-/// Memory that the array entries of one request may take once decoded. This is enough to fetch 200,000
-/// partitions. Each thread decodes one request at a time.
+/// Memory for the decoded array entries of one request. This is enough to fetch 200,000 partitions. Each thread decodes one request at
+/// a time.
 /// Kafka: none found.
 pub const REQUEST_ARRAY_BYTES_MAX: usize = 16 << 20;
 
 /// The replicas of a topic whose creator gave no number: one may be lost while another is being replaced.
 pub const COPIES_MAX: usize = 3;
 
-/// Topics that one Metadata request may create. The client asks again for the rest.
+/// Topics that one Metadata request can create automatically. The client retries for the remaining topics.
 /// Kafka: none found.
 pub const AUTO_CREATE_TOPICS_MAX: usize = 1000;
 
-/// Partitions in one DescribeTopicPartitions reply.
+/// Partitions in one DescribeTopicPartitions response.
 /// Kafka: 2,000.
 pub const DESCRIBE_PARTITIONS_MAX: usize = 2000;
 
-/// The length of a group id, member id or instance id. Each record of a group contains them.
+/// Length of a group id, member id or instance id. Each stored record of a group contains these ids.
 /// Kafka: none found.
 pub const GROUP_NAME_BYTES_MAX: usize = 1024;
 
-/// How long a fetch may wait, whatever the client says: a longer wait only hides a dead peer.
+/// Wait time of a fetch, even if the client requests more. A longer wait would only hide a dead connection.
 /// Kafka: none found.
 pub const FETCH_WAIT_MAX: Duration = Duration::from_secs(300);
 

@@ -38,22 +38,22 @@ pub const LISTED_MAX: usize = 500;
 /// How long a list waits for the leader of a queue.
 const COUNT_WAIT: Duration = Duration::from_secs(3);
 
-/// A queue, for people.
+/// A queue with its current state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct QueueView {
-    /// As it was declared.
+    /// The queue as it was declared.
     pub definition: QueueDefinition,
-    /// It belongs to a connection.
+    /// Whether the queue is exclusive to one connection.
     pub is_exclusive: bool,
-    /// Where its messages are.
+    /// The topic that stores the queue's messages.
     pub topic: String,
-    /// The topic was created for the queue, and goes with it.
+    /// Whether the topic was created for the queue, and is deleted with the queue.
     pub owns_topic: bool,
-    /// The name of the policy that applies to it.
+    /// The name of the policy that applies to the queue.
     #[serde(default)]
     pub policy: Option<String>,
-    /// `None` if its leader does not answer.
+    /// Null if the queue's leader does not respond.
     pub depth: Option<Depth>,
 }
 

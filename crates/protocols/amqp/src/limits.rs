@@ -4,47 +4,47 @@
 
 use std::time::Duration;
 
-/// The time for TLS, the login and the opening together.
+/// Total timeout for the TLS handshake, authentication and opening the connection.
 /// RabbitMQ: 5 s for TLS, then 10 s.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(30);
-/// A frame before the login. A bearer token has to fit.
+/// Size of a frame before authentication. A bearer token must fit.
 /// RabbitMQ: 8 KiB.
 pub(crate) const HANDSHAKE_FRAME_BYTES_MAX: usize = 32 << 10;
 
-/// The channels of a connection, or its sessions in AMQP 1.0.
+/// Channels of a connection, or sessions in AMQP 1.0.
 /// RabbitMQ: 2,047 channels, or 64 sessions.
 pub(crate) const CHANNELS_MAX: u16 = 2_047;
-/// A frame.
+/// Size of a frame.
 /// RabbitMQ: 128 KiB.
 pub(crate) const FRAME_BYTES_MAX: u32 = 128 << 10;
 /// The heartbeat timeout that the node proposes.
 /// RabbitMQ: 60 s.
 pub(crate) const HEARTBEAT_SECONDS: u16 = 60;
 
-/// The messages of a connection that have begun to arrive, by their announced sizes.
+/// Total announced size of the partly received messages on one connection.
 /// RabbitMQ: none found.
 pub(crate) const INCOMPLETE_BYTES_MAX: usize = 64 << 20;
 
 /// How long a connection that ends waits for its messages and acknowledgements to be stored. It covers a failover.
 pub(crate) const CLOSING_TIME: Duration = Duration::from_secs(40); // internal
 
-/// The links of a session in AMQP 1.0.
+/// Links of an AMQP 1.0 session.
 /// RabbitMQ: 256.
 pub(crate) const LINKS_MAX: u32 = 1_000;
-/// The messages that a sender of AMQP 1.0 may send ahead on a link.
+/// Link credit in AMQP 1.0: the messages that a sender can send ahead on one link.
 /// RabbitMQ: 170.
 pub(crate) const LINK_CREDIT: u32 = 2_048;
-/// The sections before the body of an AMQP 1.0 message. A frame of AMQP 0-9-1 has to hold them.
+/// Total size of the sections before the body of an AMQP 1.0 message. They must fit into an AMQP 0-9-1 frame.
 /// RabbitMQ: 16 MiB with the body.
 pub(crate) const SECTIONS_BYTES_MAX: usize = 64 << 10;
-/// The open transactions of a session in AMQP 1.0.
+/// Open transactions of an AMQP 1.0 session.
 /// RabbitMQ: has no transactions in AMQP 1.0.
 pub(crate) const TRANSACTIONS_MAX: usize = 16;
 
-/// The words in the routing key of a message and in `CC` and `BCC`. Each is a search among the bindings.
+/// Total words in a message's routing key, `CC` and `BCC`. Each word costs a search of the bindings.
 /// RabbitMQ: none found.
 pub(crate) const ROUTING_WORDS_MAX: usize = 256;
-/// The properties of a message. A frame has to hold them together with the headers of a dead letter.
+/// Total size of a message's properties. They must fit into one frame together with the dead-letter headers.
 /// RabbitMQ: one frame of 128 KiB.
 pub(crate) const PROPERTIES_BYTES_MAX: usize = 120 << 10;
 /// What a channel has routed and not stored yet. Routing more at once would hold other connections up.
@@ -75,9 +75,9 @@ pub(crate) const CONSUMERS_WAIT: Duration = Duration::from_secs(30); // internal
 
 /// How long a node that stops waits for consumers without acknowledgements to read what their sockets have.
 pub(crate) const LAST_READS_WAIT: Duration = Duration::from_secs(5); // internal
-/// The consumers of a channel.
+/// Consumers on a channel.
 /// RabbitMQ: no limit.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;
-/// The direct replies that wait for one consumer.
+/// Total size of the direct reply-to messages that wait for one consumer.
 /// RabbitMQ: none found.
 pub(crate) const REPLIES_BYTES_MAX: usize = 8 << 20;

@@ -4,30 +4,30 @@
 
 use std::time::Duration;
 
-/// The time for TLS, the WebSocket's request and CONNECT together.
+/// Total timeout for the TLS handshake, the WebSocket upgrade and CONNECT.
 /// Mosquitto: 30 s, and 90 s in 2.0.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(30);
 /// For the login and the session. It covers a failover.
 pub(crate) const ADMISSION_TIME: Duration = Duration::from_secs(40); // internal
-/// A CONNECT with its will. A client can make the node hold this much before its login.
+/// Size of a CONNECT packet, including its will. An unauthenticated client can make the node hold this much memory.
 /// Mosquitto: 100,000 bytes.
 pub(crate) const CONNECT_BYTES_MAX: usize = 128 << 10;
-/// A client id. Each record has the id of its publisher.
+/// Length of a client id. Each record stores the client id of its publisher.
 /// Mosquitto: 65,535 bytes, the most that MQTT allows.
 pub(crate) const CLIENT_ID_BYTES_MAX: usize = 1_024;
-/// The user properties of a packet. Each becomes a header, and readers look at 1,024 headers.
+/// User properties in a packet. Each becomes a record header, and the broker reads only 1,024 headers of a record.
 /// Mosquitto: none found.
 pub(crate) const USER_PROPERTIES_MAX: usize = 1_000;
-/// The topic aliases of a client. Each can hold 64 KiB.
+/// Topic aliases of a client. Each alias can hold 64 KiB.
 /// Mosquitto: 10.
 pub(crate) const ALIASES_MAX: u16 = 32;
-/// The Receive Maximum that a client is told. One that sends more is slowed down, and not refused.
+/// The Receive Maximum that the broker announces. A client that exceeds it is throttled, not refused.
 /// Mosquitto: 20.
 pub(crate) const RECEIVE_MAX: u16 = 1_024;
 
 /// Reads in a row, after which other connections get their turn.
 pub(crate) const READS_MAX: usize = 8; // internal
-/// The time for a large packet to arrive. It holds memory of the node's budget meanwhile.
+/// Timeout for receiving a large packet. The packet counts against the node's memory limit until it is complete.
 /// Mosquitto: 1.5 times the keep-alive.
 pub(crate) const PACKET_TIME: Duration = Duration::from_secs(120);
 /// A connection reads no further while its requests take this much memory.
@@ -63,24 +63,24 @@ pub(crate) const SHARED_KEPT_TIME: Duration = Duration::from_secs(60); // intern
 /// How long a lease waits for a message.
 pub(crate) const SHARED_WAIT: Duration = Duration::from_secs(2); // internal
 
-/// The copies of one message for the queues of `amq.topic`. They are in memory together, and with QoS 2 in a save of the
-/// session.
+/// Total size of the copies of one message that `amq.topic` routes to AMQP queues. All copies are in memory at once. With QoS 2, they
+/// are also saved with the session.
 /// Mosquitto: has no AMQP queues.
 pub(crate) const COPIES_BYTES_MAX: usize = 16 << 20;
 
-/// The subscriptions of a session. Each change of them writes them all.
+/// Total size of a session's subscriptions. Each change rewrites all of them.
 /// Mosquitto: none found.
 pub(crate) const FILTERS_BYTES_MAX: usize = 12 << 20;
 /// So many subscriptions of a session count against no share.
 pub(crate) const SUBSCRIPTIONS_FREE: usize = 1_000; // internal
-/// The memory of all sessions with over 1,000 subscriptions, or with long filters, in one shard. Users have shares of it.
+/// Memory in one shard for all sessions that have over 1,000 subscriptions or long topic filters. A per-user limit also applies.
 /// Mosquitto: none found.
 pub(crate) const LARGE_SESSIONS_BYTES_MAX: usize = 128 << 20;
 /// What waits in memory for one subscriber, which shares it with all others. Beyond it, the subscriber reads the log.
 pub(crate) const INBOX_BYTES_MAX: usize = 8 << 20; // internal
 pub(crate) const INBOX_CHUNKS_MAX: usize = 1_024; // internal
 
-/// A packet, unless `mqtt.max.packet.bytes` is set. It fits the default limit of topics.
+/// Size of a packet, unless `mqtt.max.packet.bytes` is set. It fits the default message size limit of topics.
 /// Mosquitto: 2,000,000 bytes, and no limit in 2.0.
 pub(crate) const USUAL_PACKET_BYTES_MAX: u32 = 1 << 20;
 

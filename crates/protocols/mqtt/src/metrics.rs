@@ -114,7 +114,7 @@ pub static METRICS: &[Metric] = &[
     counter("walser_mqtt_dropped", "MQTT messages that were not stored, delivered or retained.", dropped)
         .panel("MQTT drops", "reason")
         .alert(["WalserMqttDrops", "warning", r#"increase(${reason=~"overtaken|not_retained"}[15m]) > 0"#, "0m"],
-            "Retention overtakes MQTT sessions, or retained messages have no room. Raise retention.ms or mqtt.max.retained.bytes."),
+            "Retention deleted undelivered MQTT messages, or the retained store is full. Raise retention.ms or mqtt.max.retained.bytes."),
 ];
 
 fn dropped(scrape: &Scrape, out: &mut Samples<'_>) {

@@ -41,7 +41,7 @@ pub struct Service {
     pub live: u64,
     /// The calls that wait or run.
     pub waiting: u64,
-    /// Its calls, ticks or stored events. The count of a node or a partition begins anew when that restarts or moves.
+    /// The service's calls, ticks or stored events. The count of a node or partition resets when the node restarts or the partition moves.
     pub calls: u64,
     /// Those of them that have failed.
     pub errors: u64,
@@ -57,7 +57,7 @@ pub struct Service {
 pub struct LiveActor {
     /// Its key.
     pub key: String,
-    /// The connection of its worker: the node, and a number there.
+    /// The connection of the actor's worker: the node, and the connection's number on that node.
     pub worker: String,
     /// Its calls that wait or run.
     pub waiting: usize,

@@ -4,32 +4,32 @@
 
 use std::time::Duration;
 
-/// The time for TLS, the WebSocket's request and the login together.
+/// Total timeout for the TLS handshake, the WebSocket upgrade and authentication.
 /// nats-server: 2 s for TLS, and 2 to 3 s for the login.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-/// The time for the first line on a broker without logins. A person at a terminal needs longer than a program.
+/// Timeout for the first line on a broker without authentication. It leaves time to type the line in a terminal.
 /// nats-server: none found.
 pub(crate) const OPEN_HANDSHAKE_TIME: Duration = Duration::from_secs(300);
-/// Pings without an answer, before the connection is closed.
+/// Unanswered pings before the connection is closed.
 /// nats-server: 2.
 pub(crate) const PINGS_MAX: u8 = 2;
-/// A connection that takes no bytes for so long is a slow consumer.
+/// Time that a connection can accept no data before it counts as a slow consumer.
 /// nats-server: 10 s.
 pub(crate) const STALL_TIME: Duration = Duration::from_secs(10);
-/// The unsent bytes of a connection while the node's memory is short. One with more is a slow consumer.
+/// Unsent bytes of a connection while the node is low on memory. A connection with more counts as a slow consumer.
 /// nats-server: 64 MiB at all times.
 pub(crate) const CROWDED_PENDING_BYTES_MAX: usize = 4 << 20;
 /// Unsent bytes up to this size do not count against the node's budget.
 pub(crate) const UNCOUNTED_BYTES: usize = 16 << 10; // internal
-/// The time for a large message to arrive. It holds memory of the node's budget meanwhile.
+/// Timeout for receiving a large message. The message counts against the node's memory limit until it is complete.
 /// nats-server: none found.
 pub(crate) const MESSAGE_TIME: Duration = Duration::from_secs(120);
 /// Reads in a row, after which other connections get their turn.
 pub(crate) const READS_MAX: usize = 4; // internal
-/// The name of a client, which quotas use as its client id. A longer one is cut.
+/// Length of a client name, which quotas use as the client id. A longer name is truncated.
 /// nats-server: 4 KiB for the whole CONNECT.
 pub(crate) const NAME_BYTES_MAX: usize = 256;
-/// One message of a WebSocket. A client puts all that it has buffered into one.
+/// Size of a WebSocket message. A client sends all its buffered data in one WebSocket message.
 /// nats-server: 8 MiB if it is compressed.
 pub(crate) const WEBSOCKET_BYTES_MAX: usize = 16 << 20;
 
@@ -37,17 +37,17 @@ pub(crate) const WEBSOCKET_BYTES_MAX: usize = 16 << 20;
 pub(crate) const BEAT_PERIOD: Duration = Duration::from_secs(1); // internal
 /// How long a flush waits for another node.
 pub(crate) const FLUSH_WAIT: Duration = Duration::from_secs(1); // internal
-/// All subscriptions of one node. One message between nodes has to carry them all.
+/// Total size of all subscriptions on one node. They must fit into one message between nodes.
 /// nats-server: none found.
 pub(crate) const SUBSCRIPTIONS_BYTES_MAX: usize = 32 << 20;
-/// The members of a queue group with one filter at one node. Removing one moves the others.
+/// Members of a queue group with the same filter on one node. Removing a member shifts the other members in memory.
 /// nats-server: none found.
 pub(crate) const MEMBERS_MAX: usize = 10_000;
 /// Subscribers share a larger payload instead of copying it.
 pub(crate) const SHARED_PAYLOAD_BYTES: usize = 8 << 10; // internal
 /// A subscriber with more unsent bytes reads stored events from the log.
 pub(crate) const BEHIND_BYTES: usize = 2 << 20; // internal
-/// What waits for a subscriber over HTTP before it is cut off.
+/// Unsent bytes for an HTTP subscriber before it is disconnected.
 /// nats-server: has no subscribers over HTTP.
 pub(crate) const WATCH_BYTES_MAX: usize = 8 << 20;
 /// What a publisher delivers before its subscribers get their turn.
@@ -57,18 +57,18 @@ pub(crate) const CROWDED_LINK_BYTES: usize = 4 << 20; // internal
 pub(crate) const CROWDED_PAUSE: Duration = Duration::from_millis(5); // internal
 /// The stored events of one connection that wait for their append. Beyond it, the connection is not read.
 pub(crate) const BACKLOG_BYTES_MAX: usize = 2 << 20; // internal
-/// The timers for pushes that one user starts on a node.
+/// Push timers that one user can start on a node.
 /// nats-server: has no timers.
 pub(crate) const TIMERS_PER_USER_MAX: usize = 1_000;
-/// The timers of a node on a broker without logins.
+/// Push timers on a node, if the broker requires no authentication.
 /// nats-server: has no timers.
 pub(crate) const TIMERS_MAX: usize = 100_000;
-/// The last value that a timer keeps for new subscribers.
+/// Size of the last value that a timer keeps for new subscribers.
 /// nats-server: has no timers.
 pub(crate) const LAST_VALUE_BYTES_MAX: usize = 64 << 10;
-/// The instances of services in one list.
+/// Service instances in one listing.
 /// nats-server: has no such list.
 pub(crate) const INSTANCES_MAX: usize = 1_000;
-/// The time that instances have to answer for that list.
+/// Time that service instances have to respond to a listing request.
 /// nats-server: has no such list.
 pub(crate) const INSTANCES_WAIT: Duration = Duration::from_millis(300);

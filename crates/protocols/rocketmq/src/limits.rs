@@ -6,81 +6,82 @@ use std::time::Duration;
 
 pub(crate) use gateway::limits::{CALL_TIME_MAX, HEADERS_MAX, ID_BYTES_MAX};
 
-/// The body of a message.
+/// Size of a message body.
 /// RocketMQ: 4 MiB.
 pub(crate) const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// Properties, tag and keys of a message together.
+/// Total size of the properties, tag and keys of a message.
 /// RocketMQ: 16 KiB.
 pub(crate) const PROPERTY_BYTES_MAX: usize = 16 << 10;
-/// The properties of a message, and its keys.
+/// Number of properties of a message, and number of its keys.
 /// RocketMQ: 128 properties.
 pub(crate) const PROPERTIES_MAX: usize = 128;
 
-/// A request with messages, and a batch: the largest message with its properties.
+/// Size of a batch, or of a request that carries messages. The largest message fits with its properties.
 /// RocketMQ: 130 MiB.
 pub(crate) const SEND_BYTES_MAX: usize = BODY_BYTES_MAX + (64 << 10);
 
-/// Any other request. The settings of a producer list its topics.
+/// Size of a request without messages. A producer's settings request lists all its topics.
 /// RocketMQ: 130 MiB.
 pub(crate) const REQUEST_BYTES_MAX: usize = 512 << 10;
 
-/// Messages or receipts in one request or answer.
+/// Messages or receipt handles in one request or response.
 /// RocketMQ: 32 in an answer.
 pub(crate) const BATCH_MAX: usize = 256;
 
-/// The name of a topic or group, with its namespace. The name of its dead-letter topic is longer, and has to stay below 250.
+/// Length of a topic or group name, including its namespace. The name of the dead-letter topic is longer, and must stay below 250
+/// bytes.
 /// RocketMQ: 127 bytes for a topic, 120 for a group.
 pub(crate) const NAME_BYTES_MAX: usize = 200;
 
-/// The name of a lite topic.
+/// Length of a lite topic's name.
 /// RocketMQ: 64 bytes.
 pub(crate) const LITE_NAME_BYTES_MAX: u16 = 64;
-/// The lite topics that a client reads of one topic.
+/// Lite topics that one client can subscribe to within one topic.
 /// RocketMQ: 2,000.
 pub(crate) const LITE_TOPICS_MAX: u16 = 2_000;
 
-/// How many of the last messages a lite subscription can start with. Their offsets are in memory meanwhile.
+/// Recent messages that a lite subscription can start with. The broker holds their offsets in memory.
 /// RocketMQ: not compared.
 pub(crate) const LITE_TAIL_MAX: usize = 10_000;
 
-/// The shortest invisible duration. A shorter one could use up all attempts of a message before the first has arrived.
+/// Minimum invisible duration. With a shorter duration, a message could use up all its attempts before the first delivery arrives.
 /// RocketMQ: 10 s.
 pub(crate) const INVISIBLE_MIN: Duration = Duration::from_secs(1);
-/// The longest invisible duration.
+/// Maximum invisible duration.
 /// RocketMQ: 12 h.
 pub(crate) const INVISIBLE_MAX: Duration = Duration::from_secs(12 * 3600);
 
-/// How long a message of a push consumer is renewed.
+/// Time for which the broker renews the invisible duration of a push consumer's message.
 /// RocketMQ: 3 h.
 pub(crate) const RENEWAL_MAX: Duration = Duration::from_secs(3 * 3600);
 
-/// The wait of a long poll.
+/// Wait time of a long poll.
 /// RocketMQ: 20 s.
 pub(crate) const LONG_POLL_MAX: Duration = Duration::from_secs(20);
 
-/// The time until the first check of a transaction.
+/// Delay before the first check of a transaction.
 /// RocketMQ: 6 s.
 pub(crate) const FIRST_CHECK_MS: i64 = 6_000;
-/// The latest first check that a message can ask for.
+/// Longest delay that a message can request for the first check of its transaction.
 /// RocketMQ: 1 h.
 pub(crate) const FIRST_CHECK_MS_MAX: i64 = 3_600_000;
 
-/// Calls at a time on one connection. Clients send one message per call, and share the connection.
+/// Concurrent calls on one connection. Clients send one message per call over a shared connection.
 /// RocketMQ: none found.
 pub(crate) const STREAMS_MAX: u32 = 2_048;
 
-/// The clients that a node remembers.
+/// Clients that a node tracks.
 /// RocketMQ: none found.
 pub(crate) const SESSIONS_MAX: usize = 50_000;
-/// The topics, attempts and receipts of all those clients. Each takes up to 600 bytes.
+/// Total topics, attempts and receipt handles that a node tracks for its clients. Each uses up to 600 bytes.
 /// RocketMQ: none found.
 pub(crate) const SESSION_ITEMS_MAX: usize = 500_000;
 
-/// Checks of a transaction until it is set aside.
+/// Checks of an open transaction before it is quarantined.
 /// RocketMQ: 15.
 pub(crate) const CHECKS_MAX: i16 = 15;
-/// How long an open transaction waits for a producer that can be checked. It holds back retention meanwhile.
+/// Time that an open transaction waits for a producer that can answer a check. The transaction blocks retention during this time.
 /// RocketMQ: none found.
 pub(crate) const UNATTENDED_MS_MAX: i64 = 24 * 3_600_000;
 /// Trace events that wait for their append. Further ones are dropped.

@@ -50,7 +50,7 @@ pub(crate) enum Stage {
     Unsent,
 }
 
-/// What some users hold.
+/// The counts and memory use of a set of users.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(schemars::JsonSchema))]
 pub struct Figures {
@@ -58,13 +58,13 @@ pub struct Figures {
     pub users: usize,
     /// Messages that are not due yet.
     pub waiting: usize,
-    /// Messages that were sent or ended otherwise, and are still kept.
+    /// Messages that were sent or otherwise finished, and are still stored.
     pub ended: usize,
-    /// Deliveries that wait for an attempt, or are in one.
+    /// Deliveries that are waiting for an attempt or are being attempted.
     pub open_deliveries: usize,
-    /// Deliveries that a channel has given up.
+    /// Deliveries that failed and are no longer retried.
     pub failed_deliveries: usize,
-    /// About the memory that all this takes.
+    /// The approximate memory use.
     pub bytes: usize,
 }
 

@@ -252,7 +252,7 @@ pub struct Summary {
     pub consents: usize,
     /// Messages that are not due yet.
     pub waiting: usize,
-    /// Notices that are not read.
+    /// Unread notifications.
     pub unread: usize,
 }
 

@@ -21,7 +21,7 @@ pub struct Head {
     pub app: u32,
     /// The master switch is off.
     pub is_off: bool,
-    /// The address for mail.
+    /// The email address.
     pub email: Option<String>,
     /// The id at WeChat.
     pub openid: Option<String>,
@@ -97,7 +97,7 @@ pub struct Message {
     pub template: u32,
     /// The template's version.
     pub version: u32,
-    /// What it is about.
+    /// The item that the message is about.
     pub item: Option<String>,
     /// A hash of its request, which tells a repetition from another use of the key.
     pub fingerprint: [u8; 8],

@@ -26,17 +26,17 @@ use crate::views::{
 pub fn routes() -> Vec<Route> {
     use Need::Login;
     vec![
-        route("GET notify/apps", Login, apps, "Lists the applications of notices that the caller may describe"),
-        route("DELETE notify/apps/{app}", Login, delete_app, "Deletes an application with all its data, if the caller may"),
+        route("GET notify/apps", Login, apps, "Lists the notification applications that the caller may describe"),
+        route("DELETE notify/apps/{app}", Login, delete_app, "Deletes an application with all its data, if the caller has permission"),
         route("GET notify/apps/{app}/channels", Login, channels, "Lists the channels, if the caller may describe the application"),
         route("GET notify/apps/{app}/templates", Login, templates, "Lists the templates, if the caller may describe the application"),
-        route("GET notify/apps/{app}/templates/{template}", Login, template, "Shows a version of a template, with the same permission"),
+        route("GET notify/apps/{app}/templates/{template}", Login, template, "Shows a template version, if the caller may describe the application"),
         route("PUT notify/apps/{app}/templates/{template}", Login, put_template, "Stores a template or its next version, if the caller may alter the application"),
         route("DELETE notify/apps/{app}/templates/{template}", Login, delete_template, "Deletes a template with its consents and messages, if the caller may delete"),
-        route("POST notify/apps/{app}/templates/{template}/preview", Login, preview, "Checks and shows data, if the caller may describe the application").brief(),
-        route("POST notify/apps/{app}/tokens", Login, token, "Makes a user's token, if the caller may read and write").brief(),
-        route("DELETE notify/apps/{app}/tokens", Login, end_tokens, "Ends the tokens of all users, if the caller may alter the application"),
-        route("POST notify/apps/{app}/messages", Login, send, "Sends a message now or later, if the caller may write; 200 for a repetition").keyed().brief(),
+        route("POST notify/apps/{app}/templates/{template}/preview", Login, preview, "Validates and previews data, if the caller may describe the application").brief(),
+        route("POST notify/apps/{app}/tokens", Login, token, "Creates a user token, if the caller may read and write").brief(),
+        route("DELETE notify/apps/{app}/tokens", Login, end_tokens, "Revokes the tokens of all users, if the caller may alter the application"),
+        route("POST notify/apps/{app}/messages", Login, send, "Sends a message now or later, if the caller may write; 200 for a duplicate").keyed().brief(),
         route("POST notify/apps/{app}/broadcasts", Login, broadcast, "Sends a message to an item's subscribers, if the caller may write").keyed(),
         route("POST notify/apps/{app}/cancel", Login, cancel, "Cancels waiting messages, if the caller may write"),
         route("GET notify/apps/{app}/messages", Login, messages, "Lists the messages of all users, if the caller may read"),
@@ -47,7 +47,7 @@ pub fn routes() -> Vec<Route> {
         route("POST notify/apps/{app}/users/{user}/consents", Login, import, "Imports answers that a user gave elsewhere, if the caller may alter the application").keyed().brief(),
         route("GET notify/apps/{app}/users/{user}/messages/{id}", Login, message, "Shows a message with its attempts, if the caller may read"),
         route("DELETE notify/apps/{app}/users/{user}/messages/{id}", Login, cancel_one, "Cancels a message, if the caller may write").brief(),
-        route("POST notify/apps/{app}/users/{user}/messages/{id}/resend", Login, resend, "Tries a delivery again that was given up, if the caller may write").brief(),
+        route("POST notify/apps/{app}/users/{user}/messages/{id}/resend", Login, resend, "Retries a failed delivery, if the caller may write").brief(),
     ]
 }
 
@@ -58,7 +58,7 @@ fn agent(call: &Call) -> NotifyAgent {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Version {
-    /// The default is the current one.
+    /// The default is the current version.
     version: Option<u32>,
 }
 
@@ -74,17 +74,17 @@ struct NewUserToken {
 #[serde(deny_unknown_fields)]
 struct Users {
     limit: Option<usize>,
-    /// The `next` of the page before.
+    /// The `next` value from the previous page.
     cursor: Option<String>,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Messages {
-    /// `failed` and `retrying` are about a message's deliveries.
+    /// `failed` and `retrying` refer to a message's deliveries.
     state: Option<Filter>,
     limit: Option<usize>,
-    /// The `next` of the page before.
+    /// The `next` value from the previous page.
     cursor: Option<String>,
 }
 

@@ -37,18 +37,18 @@ pub fn user_routes() -> Vec<Route> {
     use Need::{Link, Nothing};
     let token = Need::Token(log_in);
     vec![
-        route("GET notify/me", token, standing, "Lists the user's consents, kept answers and waiting messages"),
-        route("PUT notify/me/switch", token, switch, "Turns all notices on or off"),
-        route("GET notify/me/prompt", token, prompt, "Tells what a prompt has to ask"),
+        route("GET notify/me", token, standing, "Lists the user's consents, saved answers and waiting messages"),
+        route("PUT notify/me/switch", token, switch, "Turns all notifications on or off"),
+        route("GET notify/me/prompt", token, prompt, "Returns the questions for a consent prompt"),
         route("POST notify/me/consents", token, answer, "Records the answers to a prompt").keyed(),
         route("DELETE notify/me/consents/{template}", token, withdraw, "Withdraws consents, and cancels their waiting messages"),
-        route("DELETE notify/me/choices/{template}", token, forget, "Forgets a kept answer"),
+        route("DELETE notify/me/choices/{template}", token, forget, "Deletes a saved answer"),
         route("DELETE notify/me/messages/{id}", token, cancel, "Cancels a waiting message"),
-        route("GET notify/me/inbox", token, list, "Lists notices, the newest first"),
-        route("POST notify/me/inbox/read", token, mark_read, "Marks notices as read"),
-        route("GET notify/me/stream", token, follow, "Streams new notices as Server-Sent Events").gives(EVENTS),
-        route("GET notify/unsubscribe/{token}", Link, ask_to_unsubscribe, "The page behind the link in a mail; it changes nothing").gives(HTML),
-        route("POST notify/unsubscribe/{token}", Link, unsubscribe, "Withdraws the consents to a mail's template, as in RFC 8058").gives(HTML),
+        route("GET notify/me/inbox", token, list, "Lists notifications, newest first"),
+        route("POST notify/me/inbox/read", token, mark_read, "Marks notifications as read"),
+        route("GET notify/me/stream", token, follow, "Streams new notifications as Server-Sent Events").gives(EVENTS),
+        route("GET notify/unsubscribe/{token}", Link, ask_to_unsubscribe, "Shows the unsubscribe page that an email links to; changes nothing").gives(HTML),
+        route("POST notify/unsubscribe/{token}", Link, unsubscribe, "Withdraws the consents to an email's template, as in RFC 8058").gives(HTML),
         route("GET notify/widget.js", Nothing, widget, "The web components for the prompt and the inbox").gives(SCRIPT),
     ]
 }
@@ -65,14 +65,14 @@ struct MasterSwitch {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Offered {
-    /// Up to three names, with commas between them.
+    /// Up to three template names, separated by commas.
     templates: String,
 }
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Item {
-    /// The default is all consents to the template. An empty item names the consent without one.
+    /// The default is all consents to the template. An empty value selects the consent that has no item.
     item: Option<String>,
 }
 
@@ -81,16 +81,16 @@ struct Item {
 struct InboxQuery {
     /// 20 by default.
     limit: Option<usize>,
-    /// The `next` of the page before.
+    /// The `next` value from the previous page.
     before: Option<i64>,
 }
 
-/// Which notices are read. The default is all.
+/// The notifications to mark as read. The default is all.
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct ReadNotices {
     ids: Option<Vec<String>>,
-    /// All up to this position.
+    /// Marks all notifications up to this position.
     until: Option<i64>,
 }
 
@@ -104,7 +104,7 @@ struct UnreadCount {
 struct StreamQuery {
     /// The user's token, because a browser's `EventSource` sets no headers.
     pub token: Option<String>,
-    /// The position of the last notice that the client has. The header `Last-Event-ID` takes precedence.
+    /// The position of the last notification that the client received. The `Last-Event-ID` header takes precedence.
     after: Option<i64>,
 }
 

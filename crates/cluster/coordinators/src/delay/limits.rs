@@ -1,6 +1,6 @@
 //! The limits of delayed delivery.
 
-/// The longest delay: a leap year. A later time is probably in the wrong unit.
+/// Delay of a message (one leap year). A later time is probably in the wrong unit.
 /// RocketMQ: 1 day, and 3 days over Remoting.
 pub const DELAY_MS_MAX: i64 = 366 * 24 * 3_600_000;
 
@@ -20,11 +20,11 @@ pub const SECTION_BYTES_MAX: usize = 128 << 20;
 /// A batch of copies is closed at this size, so that it fits the default fetch size of every client.
 pub const BATCH_BYTES: usize = 256 << 10;
 
-/// Open transactions (half records) of one partition. Each takes 24 bytes in every snapshot.
+/// Open transactions (half messages) in one partition. Each uses 24 bytes in every snapshot.
 /// RocketMQ: none found.
 pub const HALVES_MAX: usize = 65_536;
 
-/// Recalled records of one partition that are not due yet. Each takes 24 bytes in every snapshot.
+/// Recalled records in one partition that are not due yet. Each uses 24 bytes in every snapshot.
 /// RocketMQ: none found.
 pub const RECALLS_MAX: usize = 131_072;
 

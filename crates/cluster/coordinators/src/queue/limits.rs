@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-/// Records of a share group's partition that were delivered and are not done: held, waiting for a retry, or on their way to the
-/// dead-letter topic. At this limit the partition delivers only retries.
+/// In-flight records in one partition of a share group: held by a consumer, waiting for a retry, or being moved to the dead-letter
+/// topic. At this limit, the partition delivers only retries.
 /// Kafka: 2,000.
 pub const OPEN_RECORDS_MAX: i64 = 16_384;
 
-/// Unacknowledged messages in one partition of an AMQP or STOMP queue. They have no timers, so neighbours share their memory.
-/// If they alternate with done ones, its state takes 80 MB.
+/// Unacknowledged messages in one partition of an AMQP or STOMP queue. They have no timers, so adjacent messages share their state. If
+/// they alternate with acknowledged messages, the partition's state uses 80 MB.
 /// RabbitMQ: none found.
 pub const DIRECT_RECORDS_MAX: i64 = 2_000_000;
 

@@ -14,8 +14,8 @@ pub const ID_EXPIRATION: Duration = Duration::from_secs(7 * 24 * 3_600);
 /// That outlasts the time for which a gateway keeps an idle id, or asks for an outcome.
 pub const GATEWAY_ID_EXPIRATION: Duration = Duration::from_secs(120);
 
-/// Transactional ids in one shard: about 100 MB with ids of the usual length. Some applications use a new
-/// one for each process, and each lives for a week.
+/// Transactional ids in one coordinator shard. They use about 100 MB at the usual length. Some applications use a new id for each
+/// process, and each id is kept for a week.
 /// Kafka: none found.
 pub const IDS_PER_SHARD_MAX: usize = 250_000;
 

@@ -17,8 +17,8 @@ export function Access({ tab, isOpen }: { tab?: string; isOpen: boolean }) {
       <Heading title="Access" />
       {isOpen && (
         <Notice tone="info">
-          This broker asks for no login, so everyone who reaches it may do everything.{" "}
-          <code>walser start --secure</code> puts users and permissions into force.
+          Authentication is off, so every client has all permissions. <code>walser start --secure</code> enforces users
+          and ACLs.
         </Notice>
       )}
       <Tabs base="#/access" current={tab} of={{ Users: <Users />, Permissions: <Permissions />, Quotas: <Quotas /> }} />
@@ -39,7 +39,7 @@ const COLUMNS: Column<User>[] = [
         </Action>
         <Action text="Delete" title={`Delete ${name}`} kind="link">
           <DeleteForm name={name} affects={<Remains user={name} />} route={path`users/${name}`}>
-            Clients can then no longer log in as this user.
+            Clients can no longer authenticate as this user.
           </DeleteForm>
         </Action>
       </div>
@@ -53,7 +53,7 @@ function Users() {
     <Loaded of={users}>
       {({ items }) => (
         <Section
-          title="Who can log in"
+          title="Credentials"
           actions={
             <Action text="Add user" kind="primary">
               <Password taken={items} />
@@ -71,8 +71,8 @@ function Remains({ user }: { user: string }) {
   const { data } = useResource<UserRemains>(path`users/${user}/remains`, { polls: false });
   return (
     <>
-      <Lines title="These sessions end with their messages:" lines={data?.sessions.map(backlogLine) ?? []} />
-      <Lines title="These rights stay for a new user with this name:" lines={data?.rights ?? []} />
+      <Lines title="These sessions and their messages are deleted:" lines={data?.sessions.map(backlogLine) ?? []} />
+      <Lines title="A new user with this name inherits these permissions:" lines={data?.rights ?? []} />
       <Lines title="These still act for the user:" lines={data?.effects ?? []} />
     </>
   );
@@ -104,7 +104,7 @@ function Password({ user, taken = [] }: { user?: string; taken?: User[] }) {
       {user === undefined && <Field label="Name" required {...bind("name")} />}
       {user === undefined && <Inherited user={name} />}
       <Field label="Password" type="password" required autocomplete="new-password" {...bind("password")} />
-      <Field label="Password again" type="password" required autocomplete="new-password" {...bind("again")} />
+      <Field label="Repeat password" type="password" required autocomplete="new-password" {...bind("again")} />
     </ActionForm>
   );
 }

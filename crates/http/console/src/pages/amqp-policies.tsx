@@ -55,7 +55,7 @@ export function Policies({ vhost }: { vhost: string }) {
       <Loaded of={policies}>
         {({ items }) => <Table label="Policies" columns={columns} rows={items} id={(it) => it.name} empty={empty} />}
       </Loaded>
-      <p class="muted">Of the policies that match a name, only the one with the highest priority applies.</p>
+      <p class="muted">Only the matching policy with the highest priority applies.</p>
     </>
   );
 }

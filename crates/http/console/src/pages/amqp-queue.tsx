@@ -100,7 +100,7 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
                 "Age and dead letters": <a href={withQuery("#/backlog", { kind: "queue", topic })}>Its backlog</a>,
               }}
             />
-            {!depth && <Notice tone="warning">Its leader does not answer, so its messages are unknown.</Notice>}
+            {!depth && <Notice tone="warning">The queue's leader is not responding, so counts are unknown.</Notice>}
             <div class="grid">
               {depth && <Charts of={depth} titles={{ ready: "Ready", unacknowledged: "Unacknowledged" }} />}
               {activity.data && (
@@ -109,7 +109,7 @@ export function Queue({ vhost, name }: { vhost: string; name: string }) {
                   titles={{
                     published_per_second: "Published/s",
                     delivered_per_second: "Delivered/s",
-                    settled_per_second: "Settled/s",
+                    settled_per_second: "Acked or rejected/s",
                   }}
                 />
               )}

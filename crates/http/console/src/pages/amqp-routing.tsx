@@ -108,7 +108,7 @@ const BINDING_COLUMNS: Column<AmqpBinding>[] = [
     cell: (it) => (
       <Action text="Unbind" title={`Unbind ${it.destination}`} kind="link">
         <ActionForm verb="Unbind" danger run={() => send("POST", "amqp/unbind", it).then(() => "Removed the binding.")}>
-          <p>New messages no longer take this way.</p>
+          <p>New messages no longer use this binding.</p>
         </ActionForm>
       </Action>
     ),
@@ -132,7 +132,7 @@ export function Bindings({ vhost, queue }: { vhost: string; queue?: string }) {
             columns={BINDING_COLUMNS}
             rows={items.filter(isShown)}
             id={JSON.stringify}
-            empty={queue ? "Only the default exchange leads here." : "Nothing is bound."}
+            empty={queue ? "Only the default exchange routes here." : "Nothing is bound."}
           />
         )}
       </Loaded>

@@ -99,7 +99,7 @@ const COLUMNS: Column<Row>[] = [
   { name: "Consumers", class: "num", cell: ({ depth }) => depth && number(depth.consumers.length) },
   rateColumn("Published/s", "published_per_second"),
   rateColumn("Delivered/s", "delivered_per_second"),
-  rateColumn("Settled/s", "settled_per_second"),
+  rateColumn("Acked or rejected/s", "settled_per_second"),
   { name: "Policy", class: "short minor", cell: (it) => <PolicyLink of={it} /> },
 ];
 
@@ -152,7 +152,7 @@ function Declare({ vhost }: { vhost: string }) {
   };
   return (
     <ActionForm verb="Declare" run={run}>
-      <Field label="Name" required hint="With the name of a topic, the queue reads that topic." {...bind("name")} />
+      <Field label="Name" required hint="A queue named after a topic reads that topic." {...bind("name")} />
       <ArgumentsField example="x-message-ttl=60000" {...bind("arguments")} />
     </ActionForm>
   );

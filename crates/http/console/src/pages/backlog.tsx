@@ -20,7 +20,7 @@ function topicCell({ reader, kind, topic }: CountedRow) {
 
 export const BACKLOG_COLUMNS: Column<CountedRow>[] = [
   {
-    name: "Reader",
+    name: "Name",
     class: "wrap",
     cell: (it) => (
       <>
@@ -60,7 +60,7 @@ export function Backlog({ tab }: { tab?: string }) {
   return (
     <>
       <Heading title="Backlog" />
-      <Tabs base="#/backlog" current={tab} of={{ Readers: <Readers />, Flow: <Flow /> }} />
+      <Tabs base="#/backlog" current={tab} of={{ Backlogs: <Readers />, Flow: <Flow /> }} />
     </>
   );
 }
@@ -75,10 +75,10 @@ function Readers() {
         route="backlogs"
         read={read}
         query={{ kind, topic }}
-        search="Find a reader"
+        search="Find a backlog"
         columns={BACKLOG_COLUMNS}
         id={readerId}
-        empty={kind || topic ? "There is no such reader." : "There are no readers yet."}
+        empty={kind || topic ? "No backlog matches." : "There are no groups, queues or sessions yet."}
       >
         <Select
           label="Kind"
@@ -93,8 +93,7 @@ function Readers() {
         )}
       </List>
       <p class="muted">
-        The longest come first. A “?” is a count that the broker does not know, and a “~” marks one that may be too
-        high.
+        The longest backlogs come first. “?” marks an unknown count, and “~” a count that may be too high.
       </p>
     </>
   );

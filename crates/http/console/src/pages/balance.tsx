@@ -49,7 +49,7 @@ function shareColumns(all: Share[]): Column<Share>[] {
       cell: (it) => (
         <>
           {bytes(it.bytes)}
-          <meter aria-label={`Share of node ${it.id}`} value={(it.bytes ?? 0) / most} />
+          <meter aria-label={`Load of node ${it.id}`} value={(it.bytes ?? 0) / most} />
         </>
       ),
     },
@@ -90,7 +90,7 @@ export function BalanceSections() {
             {it.obstacle && <Notice tone="warning">{it.obstacle}</Notice>}
             {!it.enabled && <Notice tone="info">balance.enable is false, so replicas move only on request.</Notice>}
             <Table
-              label="Shares"
+              label="Load"
               columns={shareColumns(it.nodes)}
               rows={it.nodes}
               id={(node) => String(node.id)}
@@ -122,20 +122,20 @@ function Steering({ paused }: { paused: boolean }) {
   return (
     <>
       <Action text="Rebalance">
-        <ActionForm verb="Begin" run={then("POST", "balance", "The nodes are being evened out.")}>
+        <ActionForm verb="Begin" run={then("POST", "balance", "The rebalance has started.")}>
           <Preview />
         </ActionForm>
       </Action>
       {paused ? (
         <Action key="resume" text="Resume moves">
-          <ActionForm verb="Resume" run={then("DELETE", "balance/pause", "The balancer goes on.")}>
+          <ActionForm verb="Resume" run={then("DELETE", "balance/pause", "Resumed the balancer.")}>
             <p>The planned moves begin.</p>
           </ActionForm>
         </Action>
       ) : (
         <Action key="pause" text="Pause moves">
-          <ActionForm verb="Pause" run={then("PUT", "balance/pause", "No more moves begin.")}>
-            <p>Moves that are under way end. No other begins, not even away from a node that is dead or full.</p>
+          <ActionForm verb="Pause" run={then("PUT", "balance/pause", "Paused the balancer.")}>
+            <p>Running moves finish. No new move starts, not even away from a dead or full node.</p>
           </ActionForm>
         </Action>
       )}
@@ -168,7 +168,7 @@ function NodeActions({ node: { id, service, replicas } }: { node: Share }) {
       ) : (
         <Action key="undrain" kind="link" text="Put back" title={`Put back node ${id}`}>
           <ActionForm verb="Put back" run={then("DELETE", drain, `Node ${id} serves again.`)}>
-            <p>The node stays in the cluster, and gets its share again.</p>
+            <p>The node stays in the cluster and takes load again.</p>
           </ActionForm>
         </Action>
       )}{" "}
@@ -176,8 +176,8 @@ function NodeActions({ node: { id, service, replicas } }: { node: Share }) {
         <Action kind="link" text="Remove" title={`Remove node ${id}`}>
           <ActionForm verb="Remove" danger run={then("DELETE", path`nodes/${id}`, `Node ${id} is leaving.`)}>
             <p>
-              Its {count(replicas, "replica")} move to other nodes, as far as there are any that lack them. Then the
-              node leaves the cluster for good, and stops.
+              Its {count(replicas, "replica")} move to other nodes where possible. Then the node leaves the cluster
+              permanently and stops.
             </p>
           </ActionForm>
         </Action>

@@ -54,8 +54,8 @@ const COLUMNS: Column<Connection>[] = [
           run={() => send("DELETE", path`connections/${id}`).then(() => "Closed the connection.")}
         >
           <p>
-            This ends the connection of <strong>{client || "the client"}</strong> from {address}, as if it had vanished.
-            It may connect again.
+            This ends the connection of <strong>{client || "the client"}</strong> from {address}, like a network
+            failure. The client may reconnect.
           </p>
         </ActionForm>
       </Action>
@@ -136,7 +136,7 @@ function ConnectionList({ showsLinks = false }) {
         The busiest come first.{" "}
         {showsLinks
           ? "Nodes open these links to each other, for metadata, replication and forwarded requests."
-          : "The console's own connections are among those of HTTP."}
+          : "The HTTP connections include the console's own."}
       </p>
     </>
   );

@@ -22,8 +22,8 @@ const STEPS_AT_ONCE = 10;
 
 const TOPIC_COLUMNS: Column<TopicRow>[] = [
   { name: "Topic", class: "wrap", cell: (it) => <a href={path`#/dead-letters/${it.name}`}>{readable(it.name)}</a> },
-  { name: "Open letters", class: "num", cell: (it) => number(it.open_letters ?? null) },
-  { name: "Open or settled", class: "num minor", cell: (it) => number(it.records) },
+  { name: "Open dead letters", class: "num", cell: (it) => number(it.open_letters ?? null) },
+  { name: "Total", class: "num minor", cell: (it) => number(it.records) },
   { name: "Size", class: "num minor", cell: (it) => bytes(it.bytes) },
 ];
 
@@ -40,13 +40,13 @@ const CAUSE_COLUMNS: Column<Cause>[] = [
   { name: "Group", class: "wrap minor", cell: (it) => it.group ?? NONE },
   { name: "Source", class: "wrap minor", cell: (it) => readable(it.source) },
   { name: "Newest", class: "minor muted", cell: (it) => time(it.newest) },
-  { name: "Letters", class: "num", cell: (it) => number(it.letters) },
+  { name: "Dead letters", class: "num", cell: (it) => number(it.letters) },
 ];
 
 export function DeadLetterTopics() {
   const empty = (
     <Empty command="walser config explain errors.deadletterqueue.topic.name">
-      There are no dead-letter topics. A share group can send the records that it gives up to one.
+      There are no dead-letter topics. A share group can send failed records to one.
     </Empty>
   );
   return (
@@ -100,7 +100,7 @@ function Causes({ route }: { route: string }) {
       {scan.running && <p class="loading">Counting…</p>}
       {!scan.running && !scan.error && scan.hasMore && (
         <div class="row">
-          The counts are incomplete. <Button onClick={scan.more}>Count further</Button>
+          The counts are incomplete. <Button onClick={scan.more}>Count more</Button>
         </div>
       )}
     </>
@@ -162,23 +162,23 @@ function LetterList({ route, filter, onSettled }: { route: string; filter: Param
   const detail = ({ reason, group, record }: Letter) => (
     <div class="stack">
       <p>
-        Group {group ?? NONE} gave up: {reason ?? NONE}
+        Group {group ?? NONE} failed: {reason ?? NONE}
       </p>
       {record && <Contents record={record} />}
     </div>
   );
   return (
-    <Section title="Open letters" actions={actions}>
+    <Section title="Open dead letters" actions={actions}>
       <Filter filter={filter} isSet={isFiltered} />
       <Problem error={scan.error} />
       <Table
-        label="Letters"
+        label="Dead letters"
         columns={columns}
         rows={letters}
         id={letterId}
         detail={detail}
         pageSize={500}
-        empty={!scan.hasMore && (isFiltered ? "No open letter matches." : "There are no open letters.")}
+        empty={!scan.hasMore && (isFiltered ? "No open dead letter matches." : "There are no open dead letters.")}
       />
       {scan.running ? (
         <p class="loading">Loading…</p>

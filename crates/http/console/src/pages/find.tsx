@@ -39,7 +39,7 @@ const EVENT_COLUMNS: Column<TraceEvent>[] = [
   },
   { name: "Event", cell: (it) => <Badge tone={TONES[it.event]}>{it.event}</Badge> },
   {
-    name: "Reader",
+    name: "Consumed by",
     class: "wrap",
     cell: ({ kind, reader, topic }) =>
       kind !== null &&
@@ -77,7 +77,7 @@ function Tracing() {
       {id ? (
         <Events key={`${round} ${route}`} route={route} />
       ) : (
-        <Empty>A trace shows where a message is stored, and what each reader has done with it.</Empty>
+        <Empty>A trace shows where a message is stored, and its state in each group, queue or session.</Empty>
       )}
     </>
   );
@@ -98,7 +98,7 @@ function Events({ route }: { route: string }) {
             columns={EVENT_COLUMNS}
             rows={items}
             id={(it) => items.indexOf(it)}
-            empty="No such message was found. It may be delayed, uncommitted, or settled and deleted. If it was never stored, see Route and Drops."
+            empty="No such message was found. It may be delayed, uncommitted, or consumed and deleted. If it was never stored, see Route and Drops."
           />
         </>
       )}
@@ -109,7 +109,7 @@ function Events({ route }: { route: string }) {
 const STEP_COLUMNS: Column<RouteStep>[] = [
   { name: "Name", class: "wrap", cell: (it) => it.name },
   { name: "Kind", class: "minor", cell: (it) => kindText(it.kind) },
-  { name: "Gets it", cell: (it) => (it.gets ? <Badge tone="ok">yes</Badge> : <Badge tone="warning">no</Badge>) },
+  { name: "Receives it", cell: (it) => (it.gets ? <Badge tone="ok">yes</Badge> : <Badge tone="warning">no</Badge>) },
   { name: "Why", class: "wrap", cell: (it) => it.why },
 ];
 
@@ -133,7 +133,7 @@ function Routing() {
   const [steps, setSteps] = useAnswerTo<Page<RouteStep>>(form);
   const { protocol, to, key, exchange, vhost } = form;
   const isAmqp = protocol === "amqp" || protocol === "stomp";
-  const keyless = { mqtt: "Name", nats: "Subject" }[protocol];
+  const keyless = { mqtt: "MQTT topic", nats: "Subject" }[protocol];
   const ask = async () => {
     const message = isAmqp
       ? { exchange, key, vhost, headers: headersOf(form.headers) }
@@ -161,7 +161,7 @@ function Routing() {
               columns={STEP_COLUMNS}
               rows={items}
               id={(it) => items.indexOf(it)}
-              empty="Nothing that you may see would get it."
+              empty="No destination visible to you would receive it."
             />
           )}
         </Loaded>

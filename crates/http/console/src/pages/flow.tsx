@@ -234,8 +234,8 @@ function Picture({ boxes, lines }: { boxes: Box[]; lines: Line[] }) {
         </svg>
       </section>
       <p class="muted">
-        The busiest publishers and topics, and the longest backlogs. A marked reader has messages and no consumer. Point
-        at a binding to see its keys.
+        The busiest publishers and topics, and the longest backlogs. A marked backlog has messages and no consumer.
+        Point at a binding to see its keys.
       </p>
     </>
   );

@@ -56,7 +56,7 @@ const TARGETS = [
   ["end", "The end"],
   ["time", "A time"],
   ["offset", "An offset"],
-  ["shift", "Forward or back"],
+  ["shift", "A relative offset"],
 ] as const;
 
 export function Group({ name, tab }: { name: string; tab?: string }) {

@@ -44,7 +44,7 @@ function OneMirror({ mirror }: { mirror: Mirror }) {
   const action = isFollowing && (
     <Action text={verb} title={`${verb} ${name}`}>
       <ActionForm verb={verb} run={change}>
-        <p>A paused mirror copies nothing, while its source goes on deleting old records.</p>
+        <p>A paused mirror copies nothing, while its source keeps deleting old records.</p>
       </ActionForm>
     </Action>
   );

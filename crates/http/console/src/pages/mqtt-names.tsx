@@ -17,10 +17,10 @@ interface Row {
   message?: MqttMessage;
 }
 
-const link = (prefix: string) => withQuery("#/mqtt/names", { prefix });
+const link = (prefix: string) => withQuery("#/mqtt/retained", { prefix });
 
 const COLUMNS: Column<Row>[] = [
-  { name: "Name", class: "wrap", cell: (it) => (it.message ? it.name : <a href={link(it.name)}>{it.name}…</a>) },
+  { name: "MQTT topic", class: "wrap", cell: (it) => (it.message ? it.name : <a href={link(it.name)}>{it.name}…</a>) },
   {
     name: "Payload",
     class: "clip",
@@ -59,11 +59,11 @@ export function Names() {
           {prefix && <a href={link(above)}>Up to {above || "the top"}</a>}
           {it.has_more && (
             <Notice tone="info">
-              This level has more names. <code>walser mqtt retained</code> lists them all.
+              This level has more MQTT topics. <code>walser mqtt retained</code> lists them all.
             </Notice>
           )}
           <Table<Row>
-            label="Names"
+            label="Retained messages"
             columns={COLUMNS}
             rows={[
               ...it.prefixes.map((name) => ({ name })),
@@ -86,7 +86,7 @@ export function Publish() {
   return (
     <ActionForm verb="Publish" run={run}>
       <div class="fields">
-        <Field label="Name" required placeholder="plant/7/temp" {...bind("name")} />
+        <Field label="MQTT topic" required placeholder="plant/7/temp" {...bind("name")} />
         <Select label="QoS" options={["0", "1", "2"]} {...bind("qos")} />
       </div>
       <Field label="Payload" rows={4} {...bind("payload")} />

@@ -38,7 +38,7 @@ export function Mqtt({ tab }: { tab?: string }) {
             <Tabs
               base="#/mqtt"
               current={tab}
-              of={{ Clients: <Clients />, Names: <Names />, Rules: <Rules all={it.rules} /> }}
+              of={{ Clients: <Clients />, Retained: <Names />, Mappings: <Rules all={it.rules} /> }}
             />
           </>
         )}
@@ -48,16 +48,16 @@ export function Mqtt({ tab }: { tab?: string }) {
 }
 
 const RULE_COLUMNS: Column<Rule>[] = [
-  { name: "Names", class: "wrap", cell: (it) => `${it.prefix}#` },
-  { name: "Topic", class: "wrap", cell: (it) => <a href={topicLink(it.topic)}>{it.topic}</a> },
+  { name: "MQTT topics", class: "wrap", cell: (it) => `${it.prefix}#` },
+  { name: "Kafka topic", class: "wrap", cell: (it) => <a href={topicLink(it.topic)}>{it.topic}</a> },
 ];
 
 function Rules({ all }: { all: Rule[] }) {
   return (
     <>
-      <Table label="Rules" columns={RULE_COLUMNS} rows={all} id={(it) => it.topic} />
+      <Table label="Topic mappings" columns={RULE_COLUMNS} rows={all} id={(it) => it.topic} />
       <p class="muted">
-        The first rule that fits counts. <code>walser config set mqtt.rules=orders/=orders</code> changes them.
+        The first matching topic mapping applies. <code>walser config set mqtt.rules=orders/=orders</code> changes them.
       </p>
     </>
   );
@@ -67,7 +67,7 @@ const COLUMNS: Column<MqttSession>[] = [
   { name: "Client", class: "wrap", cell: (it) => it.client },
   {
     name: "State",
-    cell: (it) => (it.node === null ? <Badge>away</Badge> : <Badge tone="ok">on node {it.node}</Badge>),
+    cell: (it) => (it.node === null ? <Badge>offline</Badge> : <Badge tone="ok">on node {it.node}</Badge>),
   },
   { name: "Since", class: "minor muted", cell: (it) => time(it.since) },
   { name: "User", class: "minor wrap", cell: (it) => it.user },

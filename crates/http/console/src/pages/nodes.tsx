@@ -109,8 +109,8 @@ function ElectionList() {
     <Action text="Restore preferred leaders" disabled={misplaced === 0}>
       <ActionForm verb="Restore" run={run}>
         <p>
-          This returns up to {count(misplaced, "partition")} to the first replica, where that one is in sync. The
-          cluster also does this by itself after a while.
+          This returns up to {count(misplaced, "partition")} to the preferred leader, if that replica is in sync. The
+          cluster also does this automatically.
         </p>
       </ActionForm>
     </Action>

@@ -18,7 +18,7 @@ export function Users({ app }: { app: string }) {
   const [form, bind] = useFields({ user: "" });
   const columns: Column<NotifyUserRow>[] = [
     { name: "User", class: "wrap", cell: (it) => <a href={notifyUserLink(app, it.user)}>{it.user}</a> },
-    { name: "Master switch", class: "minor", cell: switchOf },
+    { name: "Notifications", class: "minor", cell: switchOf },
     { name: "Consents", class: "num", cell: (it) => number(it.consents) },
     { name: "Waiting", class: "num", cell: (it) => number(it.waiting) },
     { name: "Unread", class: "num minor", cell: (it) => number(it.unread) },
@@ -77,10 +77,10 @@ export function User({ app, user }: { app: string; user: string }) {
           <>
             <Facts
               of={{
-                "Master switch": switchOf(it),
+                Notifications: switchOf(it),
                 "E-mail": it.email ?? NONE,
                 OpenID: it.openid ?? NONE,
-                "Kept choices": it.choices.map(({ template, answer }) => `${answer} ${template}`).join(", ") || NONE,
+                "Saved choices": it.choices.map(({ template, answer }) => `${answer} ${template}`).join(", ") || NONE,
               }}
             />
             <Section title="Consents">

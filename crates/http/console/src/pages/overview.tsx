@@ -25,7 +25,7 @@ export function Overview() {
     <>
       <Heading title="Overview">{cluster.data && !cluster.error && <HealthLink />}</Heading>
       {isDenied ? (
-        <p class="muted">You see the topics, readers and connections that you have permissions for.</p>
+        <p class="muted">You see the topics, backlogs and connections that you have permissions for.</p>
       ) : (
         <Loaded of={cluster}>{(data) => <Figures cluster={data} />}</Loaded>
       )}
@@ -43,7 +43,7 @@ export function Overview() {
           </Section>
         )}
         {backlogs && (
-          <Section title="Longest backlogs" actions={<a href="#/backlog">All readers</a>}>
+          <Section title="Longest backlogs" actions={<a href="#/backlog">All backlogs</a>}>
             <Table
               label="Backlogs"
               columns={BACKLOG_COLUMNS.filter((it) => isMajor(it) || it.name === "Topic")}

@@ -46,7 +46,7 @@ function resource({ resource_type, name, pattern }: Acl): string {
 const sentence = (acl: Acl) => `${acl.permission} ${acl.principal} ${words(acl.action)} on ${resource(acl)}`;
 
 const COLUMNS: Column<Acl>[] = [
-  { name: "Who", class: "wrap", cell: (it) => it.principal },
+  { name: "Principal", class: "wrap", cell: (it) => it.principal },
   { name: "Effect", cell: (it) => <Badge tone={it.permission === "allow" ? "ok" : "critical"}>{it.permission}</Badge> },
   { name: "Action", cell: (it) => words(it.action) },
   { name: "On", class: "wrap", cell: resource },
@@ -59,7 +59,7 @@ const COLUMNS: Column<Acl>[] = [
         <ActionForm
           verb="Remove"
           danger
-          run={() => send("DELETE", withQuery("acls", it)).then(() => "Removed the rule.")}
+          run={() => send("DELETE", withQuery("acls", it)).then(() => "Removed the ACL.")}
         >
           <p>The change also applies to clients that are connected.</p>
         </ActionForm>
@@ -78,20 +78,20 @@ export function Permissions() {
         <>
           <Question rules={items} />
           <Section
-            title="Rules"
+            title="ACLs"
             actions={
-              <Action text="Add rule" kind="primary">
+              <Action text="Add ACL" kind="primary">
                 <AddRule />
               </Action>
             }
           >
-            <Field label="Find a rule" type="search" value={search} onValue={setSearch} />
+            <Field label="Find an ACL" type="search" value={search} onValue={setSearch} />
             <Table
-              label="Rules"
+              label="ACLs"
               columns={COLUMNS}
               rows={items.filter(matches)}
               id={JSON.stringify}
-              empty={search ? "No rule matches." : "There are no rules."}
+              empty={search ? "No ACL matches." : "There are no ACLs."}
             />
           </Section>
         </>
@@ -117,7 +117,7 @@ function Question({ rules }: { rules: Acl[] }) {
   const [decision, setDecision] = useAnswerTo<Decision>([form, rules]);
   return (
     <section class="card padded stack">
-      <h2>May this user do that?</h2>
+      <h2>Check a permission</h2>
       <Form
         verb="Check"
         inline
@@ -140,7 +140,7 @@ function AddRule() {
   const run = async () => {
     const rule = complete(form);
     await send("POST", "acls", { ...rule, host: rule.host || "*", pattern: hasName ? rule.pattern : "literal" });
-    return "Added the rule.";
+    return "Added the ACL.";
   };
   return (
     <ActionForm verb="Add" run={run}>
@@ -160,7 +160,7 @@ function AddRule() {
           />
         )}
       </div>
-      <small>A rule that denies wins. A consumer needs to read both its topic and its group.</small>
+      <small>Deny overrides allow. A consumer needs read permission on its topic and its group.</small>
     </ActionForm>
   );
 }

@@ -10,9 +10,9 @@ export const KINDS: Record<string, string> = {
   "share-group": "share group",
   queue: "AMQP queue",
   "mqtt-session": "MQTT session",
-  "mqtt-share": "MQTT share",
+  "mqtt-share": "MQTT shared subscription",
   reminders: "reminders",
-  notices: "notices",
+  notices: "notifications",
   mirror: "mirror",
 };
 

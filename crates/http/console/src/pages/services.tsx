@@ -122,7 +122,7 @@ function Instances() {
           columns={INSTANCE_COLUMNS}
           rows={items}
           id={(it) => String(items.indexOf(it))}
-          empty="No program answers the services API of NATS."
+          empty="No instance responds to the NATS services API."
         />
       )}
     </Loaded>

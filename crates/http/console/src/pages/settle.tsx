@@ -17,7 +17,7 @@ interface SettleProps {
 }
 
 const leftOpen = ({ skipped }: Settled) =>
-  skipped > 0 ? ` ${count(skipped, "letter")} cannot be sent and will stay open.` : "";
+  skipped > 0 ? ` ${count(skipped, "dead letter")} cannot be sent and will stay open.` : "";
 
 export function Settle({ verb, route, which, onSettled }: SettleProps) {
   const [to, setTo] = useState("");
@@ -43,7 +43,7 @@ export function Settle({ verb, route, which, onSettled }: SettleProps) {
       return undefined;
     }
     onSettled();
-    return `${verb === "Redrive" ? "Redrove" : "Discarded"} ${count(total.settled, "letter")}.${leftOpen(total)}`;
+    return `${verb === "Redrive" ? "Redrove" : "Discarded"} ${count(total.settled, "dead letter")}.${leftOpen(total)}`;
   };
   return (
     <ActionForm verb={preview ? verb : "Preview"} danger={preview && verb === "Discard"} run={run}>
@@ -53,16 +53,16 @@ export function Settle({ verb, route, which, onSettled }: SettleProps) {
           <Field label="Send to another topic" placeholder="optional" value={to} onValue={setTo} />
         </>
       ) : (
-        <p>The letters leave this list. They stay in their topic until retention deletes them.</p>
+        <p>The dead letters leave this list. They stay in their topic until retention deletes them.</p>
       )}
       {preview && (
         <Notice tone="info">
-          This will {verb.toLowerCase()} {count(preview.settled, "letter")}.{leftOpen(preview)}
+          This will {verb.toLowerCase()} {count(preview.settled, "dead letter")}.{leftOpen(preview)}
         </Notice>
       )}
       {progress?.cursor && (
         <label>
-          {number(progress.settled)} {preview ? "done" : "counted"}, {number(progress.remaining)} to look at
+          {number(progress.settled)} {preview ? "done" : "counted"}, {number(progress.remaining)} remaining
           <progress value={progress.settled} max={progress.settled + progress.remaining} />
         </label>
       )}

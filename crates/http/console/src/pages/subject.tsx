@@ -53,12 +53,12 @@ export function Subject({ name }: { name: string }) {
         {all.data && (
           <>
             {isDeleted && <Badge tone="warning">deleted</Badge>}
-            <Action text={isDeleted ? "Delete subject for good" : "Delete subject"}>
+            <Action text={isDeleted ? "Delete subject permanently" : "Delete subject"}>
               <DeleteForm name={name} route={`${route}?permanent=${isDeleted}`} next="#/schemas">
                 This deletes every version of the subject. {isDeleted ? FOR_GOOD : SOFT}
               </DeleteForm>
             </Action>
-            <Action text="Change level" disabled={!level}>
+            <Action text="Change compatibility" disabled={!level}>
               <ChangeLevel subject={name} level={level ?? ""} />
             </Action>
             <Action text="New version" kind="primary" disabled={!shown.data}>
@@ -70,7 +70,7 @@ export function Subject({ name }: { name: string }) {
       <Loaded of={all}>
         {() => (
           <>
-            <Facts of={{ Versions: number(live.length), Level: level ?? NONE, Mode: mode ?? NONE }} />
+            <Facts of={{ Versions: number(live.length), Compatibility: level ?? NONE, Mode: mode ?? NONE }} />
             <div class="fields">
               <Select
                 label="Version"
@@ -131,7 +131,11 @@ function Actions({ of, isLast }: { of: SchemaVersion; isLast: boolean }) {
         Download
       </Button>
       {/* The key closes the dialog if the page moves on to a newer version. */}
-      <Action key={`${version}:${deleted}`} kind="link" text={deleted ? "Delete version for good" : "Delete version"}>
+      <Action
+        key={`${version}:${deleted}`}
+        kind="link"
+        text={deleted ? "Delete version permanently" : "Delete version"}
+      >
         <DeleteForm
           name={`version ${version}`}
           route={`${versionRoute(subject, `${version}`)}?permanent=${deleted}`}

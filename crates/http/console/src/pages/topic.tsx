@@ -55,7 +55,7 @@ export function Topic({ name, tab }: { name: string; tab?: string }) {
                 Records: number(data.records),
                 "Records/s": number(data.records_per_second),
                 Size: bytes(data.bytes),
-                ...(data.bucket_bytes != null && { "In the bucket": bytes(data.bucket_bytes) }),
+                ...(data.bucket_bytes != null && { "In object storage": bytes(data.bucket_bytes) }),
                 Partitions: number(data.partitions),
                 Replicas: data.replication_factor,
                 Durability: durability ?? NONE,
@@ -107,7 +107,7 @@ function Partitions({ topic }: { topic: TopicRow }) {
   if (topic.bucket_bytes != null) {
     const waiting = (it: Partition) => (it.end == null ? NONE : number(it.end - (it.uploaded_end ?? it.start ?? 0)));
     columns.push(
-      { name: "In the bucket", class: "num", cell: (it) => bytes(it.bucket_bytes ?? 0) },
+      { name: "In object storage", class: "num", cell: (it) => bytes(it.bucket_bytes ?? 0) },
       { name: "Records not uploaded", class: "num", cell: waiting },
     );
   }

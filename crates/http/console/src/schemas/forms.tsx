@@ -58,7 +58,7 @@ export function ChangeLevel({ subject, level }: { subject: string; level: string
   const [compatibility, setCompatibility] = useState(level);
   const run = async () => {
     await send("PUT", subjectRoute("config", subject), { compatibility });
-    return `The level of ${subject} is now ${compatibility}.`;
+    return `The compatibility of ${subject} is now ${compatibility}.`;
   };
   return (
     <ActionForm verb="Change" run={run}>
@@ -66,7 +66,12 @@ export function ChangeLevel({ subject, level }: { subject: string; level: string
         With BACKWARD, a new version must read the data of the last one. FORWARD is the reverse, and FULL is both. A
         transitive level checks all earlier versions.
       </p>
-      <Select label="Level" options={LEVELS.map((it) => [it, it])} value={compatibility} onValue={setCompatibility} />
+      <Select
+        label="Compatibility"
+        options={LEVELS.map((it) => [it, it])}
+        value={compatibility}
+        onValue={setCompatibility}
+      />
     </ActionForm>
   );
 }

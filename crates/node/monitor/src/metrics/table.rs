@@ -28,7 +28,7 @@ pub(super) static TRAFFIC: &[Metric] = &[
         .strimzi("kafka_network_requestmetrics_errors")
         .panel("Errors", "request, error")
         .alert(["WalserProduceErrors", "warning", r#"rate(${request="Produce"}[5m]) > 1"#, "10m"],
-            "Producers keep getting errors. The label error and the console's health page say why."),
+            "Produce requests keep failing. See the 'error' label and the console's Health page for the cause."),
     histogram("walser_request_duration_seconds", "Time until the answer is ready. A Fetch includes its wait.", request_durations)
         .panel("Request time, 99th percentile", "request"),
     counter("walser_http_responses", "HTTP responses.", http_responses),
@@ -38,13 +38,13 @@ pub(super) static TRAFFIC: &[Metric] = &[
     gauge("walser_client_connections", "Open connections of each protocol.", |it, out| clients(it, out, |totals| totals.open as u64))
         .panel("Connections by protocol", "protocol"),
     counter("walser_client_received_bytes", "Bytes that their sockets received.", |it, out| clients(it, out, |totals| totals.traffic[0]))
-        .panel("Received by protocol", "protocol"),
+        .panel("Bytes in by protocol", "protocol"),
     counter("walser_client_sent_bytes", "Bytes that their sockets sent.", |it, out| clients(it, out, |totals| totals.traffic[1]))
-        .panel("Sent by protocol", "protocol"),
+        .panel("Bytes out by protocol", "protocol"),
     gauge("walser_group_lag", "Offsets that a group has not finished.", |it, out| it.groups(out, |group| group.lag))
         .panel("Group lag", "group")
         .alert(["WalserGroupFallsBehind", "warning", "$ > 10000 and deriv($[15m]) > 0", "15m"],
-            "A group falls behind. Check that its consumers run, or add more."),
+            "A group's lag is growing. Check that its consumers are running, or add consumers."),
     counter("walser_group_dropped", "Waiting records that share groups and RocketMQ groups lost.",
         |it, out| it.waiting_dropped(out, Reader::Group)),
     counter("walser_delayed_dropped", "Delayed records and half records that were lost before they were due.",
@@ -52,7 +52,7 @@ pub(super) static TRAFFIC: &[Metric] = &[
     gauge("walser_dead_letters_open", "Dead letters that are neither redriven nor discarded.", open_letters)
         .panel("Open dead letters", "topic")
         .alert(["WalserDeadLetters", "warning", "$ > 0", "15m"],
-            "Messages have failed. 'walser dlq list' shows why. Redrive or discard them."),
+            "A dead-letter topic has open dead letters. Run 'walser dlq list' to see the errors, then redrive or discard them."),
 ];
 
 /// The rows of the protocols come before these.
@@ -64,21 +64,21 @@ pub(super) static CLUSTER: &[Metric] = &[
             "The cluster has no controller. Start or reconnect a majority of the nodes."),
     gauge("walser_problems", "The problems that 'walser cluster status' shows on this node.", problems)
         .alert(["WalserClusterProblem", "warning", "$ > 0", "10m"],
-            "The cluster has a problem. 'walser cluster status' says what to do."),
+            "The cluster has a problem. Run 'walser cluster status' to see the problem and its fix."),
     gauge("walser_majority", "1 while this node is in contact with a majority of the voters.",
         |it, out| out.one(!it.broker.member().is_cut_off()))
         .alert(["WalserNoMajority", "critical", "$ < 1", "1m"],
-            "A node takes no records, because it reaches no majority. 'walser cluster status' says whom it waits for."),
+            "A node rejects writes because it cannot reach a majority. Run 'walser cluster status' to see which nodes it waits for."),
     gauge("walser_partitions_awaiting_recovery", "Partitions of which no node is known to have all records. Only the controller counts them.",
         |it, out| out.one(it.as_controller(it.broker.cluster().partitions_awaiting_recovery())))
         .alert(["WalserPartitionsAwaitRecovery", "critical", "$ > 0", "1m"],
-            "Partitions get no leader without a person. 'walser topic recover' shows what each may lose."),
+            "Partitions stay offline until an operator recovers them. Run 'walser topic recover' to see what data each may lose."),
     gauge("walser_nodes_down", "Nodes that are down. Only the controller counts them.",
         |it, out| out.one(it.as_controller(it.broker.image().brokers().filter(|node| node.fenced).count())))
         .strimzi("kafka_controller_kafkacontroller_fencedbrokercount")
         .panel("Nodes down", "job")
         .alert(["WalserNodeDown", "warning", "$ > 0", "5m"],
-            "A node is down. 'walser cluster status' names it. Start it again."),
+            "A node is down. Run 'walser cluster status' to see which node, and restart it."),
     gauge("walser_partitions_offline", "Partitions without a leader. Only the controller counts them.",
         |it, out| out.one(it.as_controller(it.survey.counts.offline)))
         .strimzi("kafka_controller_kafkacontroller_offlinepartitionscount")
@@ -90,19 +90,19 @@ pub(super) static CLUSTER: &[Metric] = &[
         .strimzi("kafka_server_replicamanager_underreplicatedpartitions")
         .panel("Under-replicated partitions", "instance")
         .alert(["WalserUnderReplicated", "warning", "$ > 0", "10m"],
-            "Replicas are not in sync. Check the disks and the network of the followers."),
+            "Partitions are under-replicated. Check the followers' disks and network."),
     gauge("walser_partitions_under_min_in_sync", "Led partitions that refuse acks=all.",
         |it, out| out.one(it.node(|node| node.led.under_min_in_sync)))
         .strimzi("kafka_server_replicamanager_underminisrpartitioncount")
         .alert(["WalserUnderMinInSync", "critical", "$ > 0", "1m"],
-            "Partitions refuse records for lack of replicas. Start the nodes that are down."),
+            "Partitions reject writes because they have too few in-sync replicas. Start the nodes that are down."),
     gauge("walser_partitions_moving", "Partitions that move to other nodes. Only the controller counts them.",
         |it, out| out.one(it.as_controller(it.broker.image().topics().map(|topic| topic.reassignments.len()).sum::<usize>())))
         .panel("Moving partitions", "job"),
     gauge("walser_replicas_damaged", "Replicas with damage that is not repaired yet.",
         |it, out| out.one(it.broker.replicas().damaged_count()))
         .alert(["WalserDamageNotRepaired", "critical", "$ > 0", "10m"],
-            "Damaged records are not repaired. Start the nodes that are down, and read the log of this one."),
+            "Damaged records have not been repaired. Start the nodes that are down, and read the log of the alerting node."),
     counter("walser_damage_passed", "Damaged records that queues, MQTT, NATS or RocketMQ passed over, once for each read.",
         |it, out| out.one(it.broker.replicas().mended.passed.load(Relaxed))),
     counter("walser_damage_repaired", "Damaged ranges and replicas that were repaired from another replica.",
@@ -124,13 +124,13 @@ pub(super) static CLUSTER: &[Metric] = &[
         .alert(["WalserDiskAlmostFull", "warning", "$ / walser_disk_size_bytes < 0.15", "5m"],
             "A disk is almost full. Lower the retention of large topics, or add space."),
     gauge("walser_disk_used_bytes", "Size of the segments in a log directory.", |it, out| it.disks(out, |disk| Some(disk.used_bytes)))
-        .panel("Stored", "instance, dir"),
+        .panel("Stored bytes", "instance, dir"),
     gauge("walser_disk_sync_seconds", "Recent time of a sync in a log directory, or how long its disk has not answered.", sync_times)
         .panel("Sync time of each disk", "instance, dir")
         .alert(["WalserDiskSlow", "warning", "$ > 0.04", "5m"], "A disk is slow or hangs. Check the volume and its IOPS limit."),
     gauge("walser_node_demoted", "1 while this node is demoted, because it is much slower than the others.",
         |it, out| out.one(it.broker.image().demotion(it.broker.node()).is_some()))
-        .alert(["WalserNodeDemoted", "warning", "$ > 0", "5m"], "The cluster works around a slow node. 'walser cluster check' names the cause."),
+        .alert(["WalserNodeDemoted", "warning", "$ > 0", "5m"], "The cluster has demoted a slow node. Run 'walser cluster check' to see the cause."),
     gauge("walser_disks_failed", "Log directories that have failed.",
         |it, out| out.one(it.node(|node| node.disks.iter().filter(|disk| disk.error.is_some()).count())))
         .strimzi("kafka_log_logmanager_offlinelogdirectorycount")
@@ -138,20 +138,20 @@ pub(super) static CLUSTER: &[Metric] = &[
             "A log directory has failed. Repair or replace the disk, and restart the node."),
     gauge("walser_bucket_lag_bytes", "Size of the led segments that wait for their upload.",
         |it, out| it.bucket(out, |_| it.broker.tiers().status().lag_bytes))
-        .panel("Waiting for the bucket", "instance"),
+        .panel("Bytes waiting for upload", "instance"),
     gauge("walser_bucket_failing", "1 while this node cannot use the bucket.",
         |it, out| it.bucket(out, |_| it.broker.tiers().status().failure.is_some().into()))
         .alert(["WalserBucketFails", "warning", "$ > 0", "10m"],
-            "A node cannot use the bucket, so its disks fill. The console's health page says why, and how long they last."),
+            "A node cannot use object storage, so its disks are filling up. The console's Health page shows the cause and the time left."),
     counter("walser_bucket_written_bytes", "Bytes stored in the bucket.", |it, out| it.bucket(out, |t| t.bytes_written.load(Relaxed))),
     counter("walser_bucket_read_bytes", "Bytes read from the bucket. Each upload is read back.", |it, out| it.bucket(out, |t| t.bytes_read.load(Relaxed))),
     counter("walser_bucket_errors", "Requests to the bucket that have failed.", |it, out| it.bucket(out, |t| t.failures.load(Relaxed))),
     gauge("walser_topic_bucket_bytes", "Size of a topic's led partitions in the bucket.", bucket_sizes).only(Topics),
     gauge("walser_backup_age_seconds", "Age of the last complete backup. Absent before the first.", |it, out| it.backup_age(out))
         .alert(["WalserBackupIsOld", "warning", "$ > 36 * 3600", "10m"],
-            "No backup has been complete for 36 hours. Run walser backup create, which names what it lacks."),
+            "No backup has completed for 36 hours. Run 'walser backup create', which reports what is missing."),
     counter("walser_syncs", "File syncs.", |_, out| out.one(Totals::of([&SYNCS]).count))
-        .panel("Syncs", "instance"),
+        .panel("File syncs", "instance"),
     histogram("walser_sync_duration_seconds", "Time of a file sync.", |_, out| out.durations(&[], &Totals::of([&SYNCS])))
         .panel("Sync time, 99th percentile", "instance"),
 

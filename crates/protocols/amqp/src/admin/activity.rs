@@ -20,7 +20,7 @@ use crate::driver::rpc::{QueueReply, QueueRequest};
 pub struct Activity {
     /// New messages.
     pub published_per_second: f64,
-    /// Deliveries, also repeated ones.
+    /// Deliveries, including redeliveries.
     pub delivered_per_second: f64,
     /// Acknowledgements and rejections.
     pub settled_per_second: f64,
@@ -32,7 +32,7 @@ pub struct Activity {
 #[derive(Clone, Debug, Serialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct ActiveConsumer {
-    /// The name that its client has given it.
+    /// The consumer tag that the client chose.
     pub tag: String,
     /// Its user.
     pub user: String,
@@ -40,11 +40,11 @@ pub struct ActiveConsumer {
     pub address: String,
     /// The id of its connection.
     pub connection: Option<String>,
-    /// Its limit when it subscribed. Zero means none. Null if it gives credit, as in AMQP 1.0, or subscribed during an upgrade.
+    /// The prefetch limit when the consumer subscribed. Zero means no limit. Null if the consumer uses credit, as in AMQP 1.0, or subscribed during an upgrade.
     pub prefetch: Option<u32>,
-    /// False if a message is done once it is sent.
+    /// False if a message counts as acknowledged as soon as it is sent.
     pub acknowledges: bool,
-    /// The messages that it has not settled.
+    /// The messages that the consumer has neither acknowledged nor rejected.
     pub unacknowledged: i64,
 }
 

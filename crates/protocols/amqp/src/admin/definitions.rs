@@ -32,13 +32,13 @@ pub struct ExchangeDefinition {
     /// `direct`, `fanout`, `topic`, `headers`, `x-delayed-message` or `x-consistent-hash`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// As its clients declare it.
+    /// The `durable` flag, as clients declare it.
     #[serde(default = "yes")]
     pub durable: bool,
-    /// It goes with its last binding.
+    /// Whether the exchange is deleted when its last binding is removed.
     #[serde(default)]
     pub auto_delete: bool,
-    /// Only other exchanges send to it.
+    /// Whether only other exchanges can publish to this exchange.
     #[serde(default)]
     pub internal: bool,
     /// Its arguments.
@@ -55,10 +55,10 @@ pub struct QueueDefinition {
     pub vhost: String,
     /// Its name.
     pub name: String,
-    /// As its clients declare it.
+    /// The `durable` flag, as clients declare it.
     #[serde(default = "yes")]
     pub durable: bool,
-    /// It goes with its last consumer.
+    /// Whether the queue is deleted when its last consumer leaves.
     #[serde(default)]
     pub auto_delete: bool,
     /// Its arguments.
@@ -73,9 +73,9 @@ pub struct BindingDefinition {
     /// Its virtual host.
     #[serde(default = "default_host")]
     pub vhost: String,
-    /// Its exchange.
+    /// The source exchange.
     pub source: String,
-    /// Where it leads.
+    /// The destination queue or exchange.
     pub destination: String,
     /// `queue` or `exchange`.
     pub destination_type: String,

@@ -25,10 +25,10 @@ pub struct PolicyDefinition {
     /// `all`, `queues`, `classic_queues`, `quorum_queues`, `streams` or `exchanges`.
     #[serde(rename = "apply-to", default = "all")]
     pub apply_to: String,
-    /// The matching policy with the highest one applies.
+    /// The matching policy with the highest priority applies.
     #[serde(default)]
     pub priority: i64,
-    /// Its keys, such as `dead-letter-exchange`.
+    /// The policy's keys, such as `dead-letter-exchange`.
     pub definition: Arguments,
 }
 

@@ -22,7 +22,7 @@ pub struct AmqpMessage {
     pub exchange: String,
     /// Its routing key.
     pub key: String,
-    /// Headers with texts as values.
+    /// Headers with string values.
     #[serde(default)]
     pub headers: BTreeMap<String, String>,
     /// Its body.

@@ -26,13 +26,13 @@ pub fn routes() -> Vec<Route> {
         route("POST amqp/vhosts", Cluster(Alter), add_host, "Adds a virtual host"),
         route("DELETE amqp/vhosts/{vhost}", Cluster(Alter), delete_host, "Deletes a virtual host that has no queues"),
         route("GET amqp/vhosts/{vhost}/queues", Login, queues, "Lists the queues that the caller may describe"),
-        route("GET amqp/vhosts/{vhost}/queues/{queue}", Login, queue, "Describes a queue, if the caller may"),
-        route("GET amqp/vhosts/{vhost}/queues/{queue}/activity", Login, activity, "Gives the rates and consumers of a queue, if the caller may describe it"),
-        route("DELETE amqp/vhosts/{vhost}/queues/{queue}", Login, delete_queue, "Deletes a queue, if the caller may"),
+        route("GET amqp/vhosts/{vhost}/queues/{queue}", Login, queue, "Describes a queue, if the caller has permission"),
+        route("GET amqp/vhosts/{vhost}/queues/{queue}/activity", Login, activity, "Returns the rates and consumers of a queue, if the caller may describe it"),
+        route("DELETE amqp/vhosts/{vhost}/queues/{queue}", Login, delete_queue, "Deletes a queue, if the caller has permission"),
         route("DELETE amqp/vhosts/{vhost}/queues/{queue}/messages", Login, purge, "Purges a queue, if the caller may read it"),
         route("GET amqp/vhosts/{vhost}/exchanges", Login, exchanges, "Lists the exchanges that the caller may describe"),
-        route("DELETE amqp/vhosts/{vhost}/exchanges/{exchange}", Login, delete_exchange, "Deletes an exchange, if the caller may"),
-        route("GET amqp/vhosts/{vhost}/bindings", Login, bindings, "Lists the bindings whose ends the caller may describe"),
+        route("DELETE amqp/vhosts/{vhost}/exchanges/{exchange}", Login, delete_exchange, "Deletes an exchange, if the caller has permission"),
+        route("GET amqp/vhosts/{vhost}/bindings", Login, bindings, "Lists the bindings whose source and destination the caller may describe"),
         route("GET amqp/vhosts/{vhost}/policies", Login, policies, "Lists the policies of a virtual host that the caller sees"),
         route("DELETE amqp/vhosts/{vhost}/policies/{policy}", Login, delete_policy, "Deletes a policy, if the caller may set it"),
         route("POST amqp/policies", Login, set_policy, "Sets a policy, if the caller may alter the cluster or is a policymaker"),
@@ -40,7 +40,7 @@ pub fn routes() -> Vec<Route> {
         route("POST amqp/exchanges", Login, declare_exchange, "Declares an exchange, if the caller may create it"),
         route("POST amqp/bindings", Login, bind, "Adds a binding, if the caller may read its source and write its destination"),
         route("POST amqp/messages", Login, publish, "Publishes a message, if the caller may write to its exchange or queue"),
-        route("POST amqp/unbind", Login, unbind, "Removes a binding, with the same permissions"),
+        route("POST amqp/unbind", Login, unbind, "Removes a binding, if the caller may read its source and write its destination"),
     ]
 }
 
@@ -57,10 +57,10 @@ struct VirtualHost {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Queues {
-    /// What their names begin with.
+    /// A prefix that the names must have.
     #[serde(default)]
     prefix: String,
-    /// The cursor of the page before.
+    /// The cursor from the previous page.
     #[serde(default)]
     cursor: String,
     limit: Option<usize>,
@@ -69,13 +69,13 @@ struct Queues {
 #[derive(Serialize, JsonSchema)]
 struct AmqpQueues {
     items: Vec<QueueView>,
-    /// Continues the list. Null at its end.
+    /// The cursor for the next page. Null on the last page.
     cursor: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct AmqpChange {
-    /// False if all was as asked already.
+    /// False if nothing had to change.
     changed: bool,
 }
 

@@ -285,11 +285,11 @@ pub struct Depth {
     pub consumers: Vec<ConsumerView>,
 }
 
-/// A consumer, for people.
+/// A consumer of a queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct ConsumerView {
-    /// The name that its client has given it.
+    /// The consumer tag that the client chose.
     pub tag: String,
     /// Its user.
     pub user: String,

@@ -4,19 +4,19 @@
 
 use std::time::Duration;
 
-/// The time for TLS, the WebSocket's request and the login together.
+/// Total timeout for the TLS handshake, the WebSocket upgrade and authentication.
 /// RabbitMQ: 10 s.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(30);
-/// The command and the headers of a frame. A frame of AMQP has to hold them.
+/// Total size of a frame's command and headers. They must fit into an AMQP frame.
 /// RabbitMQ: 4 MiB with the body.
 pub(crate) const HEAD_BYTES_MAX: usize = 64 << 10;
-/// The headers of a frame. Each look-up goes through them.
+/// Headers in a frame. Each header lookup scans all of them.
 /// RabbitMQ: 100.
 pub(crate) const HEADERS_MAX: usize = 500;
-/// The shortest period of heartbeats. A shorter one is raised to this.
+/// Minimum heartbeat interval. The broker raises a shorter interval to this value.
 /// RabbitMQ: 1 s.
 pub(crate) const HEARTBEAT_MIN: Duration = Duration::from_secs(1);
-/// The open transactions of a connection.
+/// Open transactions of a connection.
 /// RabbitMQ: none found.
 pub(crate) const TRANSACTIONS_MAX: usize = 100;
 /// The queues that a connection remembers to have declared.

@@ -21,14 +21,14 @@ pub fn routes() -> Vec<Route> {
     use Action::{Alter, Describe};
     use Need::{Cluster, Login};
     vec![
-        route("GET mqtt", Cluster(Describe), show, "Counts MQTT sessions and retained messages, and lists the rules"),
+        route("GET mqtt", Cluster(Describe), show, "Counts MQTT sessions and retained messages, and lists the topic mappings"),
         route("GET mqtt/sessions", Cluster(Describe), sessions, "Lists MQTT sessions"),
         route("GET mqtt/sessions/{client}", Cluster(Describe), session, "Describes an MQTT session and its subscriptions"),
-        route("DELETE mqtt/sessions/{client}", Cluster(Alter), delete, "Ends the connection and the session of an MQTT client"),
-        route("DELETE mqtt/sessions/{client}/connection", Cluster(Alter), disconnect, "Ends the connection of an MQTT client"),
-        route("GET mqtt/names", Cluster(Describe), names, "Lists one level of the tree of retained names"),
+        route("DELETE mqtt/sessions/{client}", Cluster(Alter), delete, "Disconnects an MQTT client and deletes its session"),
+        route("DELETE mqtt/sessions/{client}/connection", Cluster(Alter), disconnect, "Disconnects an MQTT client"),
+        route("GET mqtt/names", Cluster(Describe), names, "Lists one level of the MQTT topics that have retained messages"),
         route("GET mqtt/retained", Login, retained, "Lists retained messages, if the caller may subscribe to the filter"),
-        route("POST mqtt/messages", Login, publish, "Publishes a message, if the caller may write its name"),
+        route("POST mqtt/messages", Login, publish, "Publishes a message, if the caller may write to its MQTT topic"),
     ]
 }
 
@@ -43,7 +43,7 @@ struct Mqtt {
     shared_subscriptions: usize,
     retained: usize,
     retained_bytes: usize,
-    /// The longest prefix first.
+    /// The MQTT topic mappings, longest prefix first.
     rules: Vec<MqttRule>,
 }
 
@@ -56,10 +56,10 @@ struct MqttRule {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Clients {
-    /// What the client ids begin with.
+    /// A prefix that the client ids must have.
     #[serde(default)]
     prefix: String,
-    /// The cursor of the page before.
+    /// The cursor from the previous page.
     #[serde(default)]
     cursor: String,
     limit: Option<usize>,
@@ -69,24 +69,24 @@ struct Clients {
 #[schemars(rename = "{T}s")]
 struct Part<T> {
     items: Vec<T>,
-    /// Continues the list. Null at its end.
+    /// The cursor for the next page. Null on the last page.
     cursor: Option<String>,
 }
 
 #[derive(Serialize, JsonSchema)]
 struct MqttSession {
     client: String,
-    /// Where it is connected. Null while it is away.
+    /// The node that the client is connected to. Null while the client is offline.
     node: Option<i32>,
-    /// When it connected or went away.
+    /// When the client connected or disconnected.
     since: i64,
     user: String,
     address: String,
     version: &'static str,
-    /// How long it outlives a connection. Null means for ever.
+    /// How long the session is kept after a disconnect. Null means that it never expires.
     expiry_seconds: Option<u32>,
     subscription_count: usize,
-    /// The name of its will.
+    /// The MQTT topic of the client's will.
     will: Option<String>,
 }
 
@@ -109,7 +109,7 @@ struct MqttSubscription {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct PrefixQuery {
-    /// Empty, or levels with a final slash.
+    /// Empty for the top level, or MQTT topic levels with a trailing slash.
     #[serde(default)]
     prefix: String,
 }
@@ -120,7 +120,7 @@ struct MqttNames {
     prefixes: Vec<String>,
     /// The retained messages on this level, with at most 256 bytes of each payload.
     messages: Vec<MqttMessage>,
-    /// Whether the level has too many names to list them all here.
+    /// Whether the level has more MQTT topics than this response lists.
     has_more: bool,
 }
 
@@ -129,7 +129,7 @@ struct MqttNames {
 struct Selection {
     /// `#` by default.
     filter: Option<String>,
-    /// The cursor of the page before.
+    /// The cursor from the previous page.
     #[serde(default)]
     cursor: String,
 }

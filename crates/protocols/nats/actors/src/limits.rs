@@ -2,19 +2,19 @@
 //!
 //! `cargo xtask limits` writes `docs/guide/limits.md` from this file. A constant stays off that page if its line ends with `// internal`.
 
-/// The state of an actor. Each call carries it in a header.
+/// Size of an actor's state. Each call carries the state in a header.
 pub const STATE_BYTES_MAX: usize = 64 << 10;
-/// The reminders of an actor. Each change writes them all.
+/// Reminders of an actor. Each change rewrites all of them.
 pub const REMINDERS_MAX: usize = 32;
-/// The name of a reminder.
+/// Length of a reminder's name.
 pub const REMINDER_NAME_BYTES_MAX: usize = 64;
-/// A `Nats-Msg-Id`.
+/// Length of a `Nats-Msg-Id`.
 pub const MESSAGE_ID_BYTES_MAX: usize = 256;
-/// How long the reply to a call with an id is kept.
+/// Time for which the broker keeps the reply to a call that has an id.
 pub const REPLY_KEPT_MS: i64 = 600_000;
-/// The calls that wait or run in one shard.
+/// Total size of the waiting and running calls in one shard.
 pub const MAILBOX_BYTES_MAX: usize = 32 << 20;
-/// The calls that wait for one actor.
+/// Total size of the calls that wait for one actor.
 pub const ACTOR_MAILBOX_BYTES_MAX: usize = 4 << 20;
 
 /// The pause before a reminder is tried again.

@@ -12,7 +12,7 @@ use crate::driver::routing::Audience;
 use crate::driver::sink::Round;
 use crate::limits::{INSTANCES_MAX, INSTANCES_WAIT};
 
-/// A running program that uses the services API.
+/// A running application that uses the NATS services API.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema), schemars(rename = "ServiceInstance"))]
 pub struct Instance {
@@ -26,7 +26,7 @@ pub struct Instance {
     /// When it started.
     #[serde(default)]
     pub started: String,
-    /// What it answers.
+    /// The endpoints that the instance serves.
     #[serde(default)]
     pub endpoints: Option<Vec<Endpoint>>,
 }
@@ -42,7 +42,7 @@ pub struct Endpoint {
     pub subject: String,
     /// The requests so far.
     pub num_requests: u64,
-    /// Those that have failed.
+    /// The failed requests.
     pub num_errors: u64,
     /// The last error.
     pub last_error: Option<String>,

@@ -45,8 +45,8 @@ pub fn routes() -> Vec<Route> {
         route("PUT services/{pattern}", Cluster(Alter), declare, "Declares a service, or changes its options"),
         route("DELETE services/{pattern}", Cluster(Alter), delete, "Deletes the declaration of a service"),
         route("GET services/{pattern}/actors", Cluster(Describe), actors, "Lists the busiest live actors"),
-        route("GET service-instances", Cluster(Describe), instances, "Lists the programs that answer the services API of NATS"),
-        route("POST call/{subject}", Login, call, "Sends a request, if the caller may write its subject; 503 if it did not run, 504 if that is unknown").calls(),
+        route("GET service-instances", Cluster(Describe), instances, "Lists the service instances that respond to the NATS services API"),
+        route("POST call/{subject}", Login, call, "Sends a request, if the caller may write its subject; 503 if it did not run, 504 if the outcome is unknown").calls(),
         route("GET subscribe/{filter}", Login, subscribe, "Streams messages as Server-Sent Events, if the caller may read the filter").gives(EVENTS),
     ]
 }
@@ -60,7 +60,7 @@ const WAIT_MS_MAX: u64 = 100_000;
 /// A stream sends an event this often, so that proxies keep it and a lost client is noticed.
 const IDLE_PERIOD: Duration = Duration::from_secs(15);
 
-/// What a pattern means. Times are milliseconds, and missing ones have their defaults.
+/// The kind of service behind a subject pattern. Times are in milliseconds, and omitted times use their defaults.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "snake_case", deny_unknown_fields)]
 enum Declaration {
@@ -100,7 +100,7 @@ struct DeclaredService {
     live: u64,
     /// The calls that wait or run.
     waiting: u64,
-    /// Its calls, ticks or stored events. The count of a node or a partition begins anew when that restarts or moves.
+    /// The service's calls, ticks or stored events. The count of a node or partition resets when the node restarts or the partition moves.
     calls: u64,
     errors: u64,
     calls_per_second: f64,
@@ -110,7 +110,7 @@ struct DeclaredService {
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 struct Deletion {
-    /// Deletes the states and reminders of its actors too.
+    /// Also deletes the states and reminders of the service's actors.
     #[serde(default)]
     purge: bool,
 }

@@ -4,52 +4,52 @@
 
 use std::time::Duration;
 
-/// A frame.
+/// Size of a frame.
 /// RocketMQ: 16 MiB.
 pub(crate) const FRAME_BYTES_MAX: usize = 16 << 20;
 
-/// A frame before the first valid signature. That frame can be a send.
+/// Size of a frame before the client's first valid signature. The first frame can be a send request.
 /// RocketMQ: 16 MiB.
 pub(crate) const STRANGER_FRAME_BYTES_MAX: usize = 5 << 20;
 
-/// The header of a frame. JSON can take six bytes for each byte of the properties.
+/// Size of a frame header. In JSON, each byte of the properties can take six bytes.
 /// RocketMQ: 16 MiB with the body.
 pub(crate) const HEADER_BYTES_MAX: usize = 256 << 10;
-/// The fields of a header.
+/// Fields in a frame header.
 /// RocketMQ: none found.
 pub(crate) const FIELDS_MAX: usize = 64;
 
-/// The body of a request without messages.
+/// Body size of a request without messages.
 /// RocketMQ: 16 MiB with the header.
 pub(crate) const JSON_BYTES_MAX: usize = 1 << 20;
 
-/// The properties of a delivered message.
+/// Total size of the properties of a delivered message.
 /// RocketMQ: 32,767 bytes.
 pub(crate) const PROPERTY_BYTES_MAX: usize = 32_767;
-/// The properties of a sent message. The broker adds some.
+/// Total size of the properties that a producer sends with a message. The broker adds more properties.
 /// RocketMQ: 32,767 bytes with those that it adds.
 pub(crate) const SENT_PROPERTY_BYTES_MAX: usize = 32_000;
 
-/// Properties and keys of a message together. Readers look at 1,024 headers.
+/// Total number of properties and keys of a message. The broker reads only 1,024 headers of a record.
 /// RocketMQ: none found.
 pub(crate) const PROPERTIES_MAX: usize = 1_000;
 
-/// The messages of a batch. The answer names each of them.
+/// Messages in a batch. The response lists each message.
 /// RocketMQ: none found.
 pub(crate) const BATCH_MESSAGES_MAX: usize = 10_000;
 
-/// The name of a topic, also of a retry topic. A message has one signed byte for its length.
+/// Length of a topic name, including retry topics. A message stores the length in one signed byte.
 /// RocketMQ: 127 bytes, and 255 for a retry topic.
 pub(crate) const TOPIC_BYTES_MAX: usize = 127;
-/// The name of a group.
+/// Length of a group name.
 /// RocketMQ: 120 bytes.
 pub(crate) const GROUP_BYTES_MAX: usize = 120;
 
-/// The queues of a topic that a send creates.
+/// Queues of a topic that a send request creates automatically.
 /// RocketMQ: 8.
 pub(crate) const DEFAULT_QUEUES_MAX: i32 = 64;
 
-/// The queues of a topic. A position has 16 bits for the partition.
+/// Queues of a topic. A message position has 16 bits for the partition.
 /// RocketMQ: none found.
 pub(crate) const QUEUES_MAX: usize = 1 << 16;
 
@@ -67,13 +67,13 @@ pub(crate) const UNPACKED_BYTES_MAX: usize = 8 << 20; // internal
 /// Messages and notices that wait because a connection does not read.
 pub(crate) const UNSENT_BYTES_MAX: usize = 16 << 20; // internal
 
-/// The messages that one pull returns.
+/// Messages that one pull returns.
 /// RocketMQ: 32.
 pub(crate) const PULL_MESSAGES_MAX: usize = 1_024;
-/// What one pull returns, unless its first message is larger.
+/// Bytes that one pull returns, unless the first message alone is larger.
 /// RocketMQ: 256 KiB.
 pub(crate) const PULL_BYTES_MAX: usize = 256 << 10;
-/// The messages that a query by key returns.
+/// Messages that a query by key returns.
 /// RocketMQ: 64.
 pub(crate) const QUERY_MESSAGES_MAX: usize = 64;
 
@@ -84,31 +84,31 @@ pub(crate) const READ_AHEAD_TIME: Duration = Duration::from_secs(1); // internal
 /// The reads that fill one pull. Hidden records and filters can leave few messages in each.
 pub(crate) const PULL_READS_MAX: usize = 4; // internal
 
-/// The wait of a pull. A task between nodes has 30 seconds, and the clients give a pull as many.
+/// Wait time of a pull. Clients time out a pull after 30 seconds, which is also the timeout of a task between nodes.
 /// RocketMQ: what the client asks for, 20 s by default.
 pub(crate) const PULL_WAIT_MAX: Duration = Duration::from_secs(20);
 
 /// The time for any request, beside the wait of a pull. It outlasts a change of leader.
 pub(crate) const CALL_TIME: Duration = Duration::from_secs(9); // internal
 
-/// The time for the TLS handshake.
+/// Timeout of the TLS handshake.
 /// RocketMQ: none found.
 pub(crate) const HANDSHAKE_TIME: Duration = Duration::from_secs(10);
-/// The time for the first valid request.
+/// Timeout for the first valid request of a connection.
 /// RocketMQ: 2 min.
 pub(crate) const STRANGER_TIME: Duration = Duration::from_secs(30);
 
-/// A silent connection is closed after this time, and a client without heartbeats leaves its groups.
+/// Idle timeout. After this time, a silent connection is closed, and a client without heartbeats is removed from its groups.
 /// RocketMQ: 2 min.
 pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(120);
 
-/// The groups, queues and waiting pulls that a node remembers of its clients.
+/// Total groups, queues and waiting pulls that a node tracks for all clients.
 /// RocketMQ: none found.
 pub(crate) const ITEMS_MAX: usize = 1_000_000;
 /// The memory that an item stands for.
 pub(crate) const ITEM_BYTES: usize = 512; // internal
 
-/// The groups, queues and waiting pulls that a node remembers of one connection.
+/// Total groups, queues and waiting pulls that a node tracks for one connection.
 /// RocketMQ: none found.
 pub(crate) const CLIENT_ITEMS_MAX: usize = 100_000;
 
