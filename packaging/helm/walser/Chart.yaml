@@ -1,6 +1,6 @@
 apiVersion: v2
 name: walser
-description: A cluster of Walser, with TLS and logins
+description: A Walser cluster with TLS and authentication
 type: application
 version: 0.5.0
 appVersion: "0.5.0"

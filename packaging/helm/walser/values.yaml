@@ -1,23 +1,24 @@
 # docs/guide/kubernetes.md has the procedures. values.schema.json refuses unknown keys.
+# In these comments, NAME is the prefix of all object names (see fullnameOverride).
 
 image:
   repository: walser
   # The default is the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
-  # Names of secrets.
+  # Names of image pull Secrets.
   pullSecrets: []
 
-# One node, or at least three. An upgrade to a lower number first moves all replicas off the surplus nodes.
+# The number of nodes: 1, or at least 3. An upgrade to a lower number first moves all partition replicas off the surplus nodes.
 replicas: 3
-# For tools that render without `lookup`: remove surplus nodes before each sync. Set it only after the first one.
+# For Argo CD and other tools that render without `lookup`: remove surplus nodes before each sync. Set it only after the first sync.
 removeSurplusNodes: false
 
-# The beginning of all names. The default follows from the release's name.
+# The prefix of all object names. By default, it is derived from the release name.
 fullnameOverride: ""
 clusterDomain: cluster.local
 
-# Kafka (9092) and HTTP (9644) are always on. All ports demand TLS and a login.
+# Kafka (9092) and HTTP (9644) are always on. All ports require TLS and authentication.
 protocols:
   amqp: true              # 5671, for 0-9-1 and 1.0
   amqpManagement: false   # 15671
@@ -27,114 +28,116 @@ protocols:
   rocketmqRemoting: true  # 9876
   stomp: true             # 61614
 
-# Any of docs/guide/configuration.md, such as `num.partitions: 6`. Put secret ones into extraEnv.
+# Broker settings from docs/guide/configuration.md, such as `num.partitions: 6`. Put settings that are secret into extraEnv.
 settings: {}
 
 admin:
-  # A secret with the key `password`, for the user admin. Without it, the chart makes NAME-admin once.
+  # A Secret with the key `password`, for the user admin. If empty, the chart creates the Secret NAME-admin once.
   existingSecret: ""
 
-# Choose at most one of authoritySecret, certificateSecret and certManager. Without any, the chart makes an authority once.
+# Choose at most one of authoritySecret, certificateSecret and certManager.
+# If you choose none, the chart creates a certificate authority (CA) once.
 tls:
-  # A secret with tls.key and tls.crt of a self-signed authority. Each node issues its own certificate with it.
+  # A Secret with tls.key and tls.crt of a self-signed CA. Each node issues its own certificate with that CA.
   authoritySecret: ""
-  # A secret with tls.key, tls.crt and ca.crt, which all nodes show. The guide lists the names that it needs.
+  # A Secret with tls.key, tls.crt and ca.crt. All nodes present this certificate. The guide lists the host names that it needs.
   certificateSecret: ""
   certManager:
-    # Such as {name: company, kind: ClusterIssuer}. The issuer has to fill ca.crt.
+    # Such as {name: company, kind: ClusterIssuer}. The issuer must fill ca.crt.
     issuerRef: {}
-  # More host names and addresses for the certificates.
+  # Additional host names and IP addresses for the nodes' certificates.
   extraHosts: []
-  # Replaces the chart's own authority in three upgrades: trust, sign, finish. Empty leaves the authority as it is.
+  # Replaces the chart's own CA in three upgrades: set trust, then sign, then finish. Empty leaves the CA unchanged.
   replaceAuthority: ""
 
-# Kubernetes refuses a later change of these.
+# Each node's volume. Kubernetes refuses to change these values after the installation.
 storage:
   size: 20Gi
-  # Empty means the default class.
+  # Empty means the default storage class.
   className: ""
 
-# A node sizes its budgets from the memory limit, and its threads from the CPU limit.
+# A node derives its internal memory limits from the container's memory limit, and its number of threads from the CPU limit.
 resources:
   requests: {cpu: 500m, memory: 1Gi}
   limits: {memory: 1Gi}
 
-# Of the chart's hooks and of the backup.
+# Resources of the chart's hook jobs and of the backup job.
 jobResources:
   requests: {cpu: 100m, memory: 128Mi}
 
 rollout:
-  # How long a stopping pod waits while a partition needs it. Afterwards it stops all the same.
+  # How long a stopping pod waits while a partition needs it. After this time, it stops anyway.
   waitSeconds: 3600
-  # How long an upgrade waits until the cluster can spare a node, before it fails. 0 turns this check off.
+  # An upgrade fails unless the cluster can spare a node within this time. 0 turns this check off.
   checkSeconds: 60
-  # How long a restarted node has to be in sync before the next one stops.
+  # How long a restarted node must be in sync before the next node stops.
   minReadySeconds: 10
 
 service:
   annotations: {}
 
-# Access from outside Kubernetes. NAME-outside has all protocols, and NAME-0, NAME-1 and so on lead Kafka clients to one node.
+# Access from outside Kubernetes. The Service NAME-outside serves all protocols.
+# The Services NAME-0, NAME-1 and so on each connect Kafka clients to one node.
 external:
   enabled: false
   # LoadBalancer or NodePort.
   type: LoadBalancer
-  # The name under which clients reach NAME-outside.
+  # The host name under which clients reach NAME-outside.
   host: ""
   # The address of each node. {node} stands for its number, and {hostIP} for the address of its machine.
   # Examples: walser-{node}.example.com with 9094, or {hostIP} with 3190{node} for NodePort.
   nodeHost: ""
   nodePort: "9094"
-  # For all these Services. In those of the nodes, {node} stands for the number.
+  # Annotations for all external Services. In a node's Service, {node} stands for the node's number.
   annotations: {}
-  # The networks that a load balancer admits.
+  # The networks that may connect to the load balancers.
   sourceRanges: []
 
 zones:
   # Spreads the pods over zones, and makes each pod's zone its rack.
   enabled: false
-  # Kubernetes 1.35 gives each pod the label topology.kubernetes.io/zone. Set this if an older cluster does so too.
+  # Kubernetes 1.35 gives each pod the label topology.kubernetes.io/zone. Set this if an older cluster adds that label too.
   podsHaveLabel: false
 
-# The server and the login for tiered storage and for backups.
+# The object storage and its credentials, for tiered storage and for backups.
 s3:
   region: ""
-  # Empty means Amazon.
+  # Empty means Amazon S3.
   endpoint: ""
-  # `environment` takes the keys below or a web identity, and `instance` asks the machine's metadata service.
+  # `environment` uses the keys in existingSecret, or a web identity. `instance` asks the machine's metadata service.
   credentials: environment
-  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  # A Secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
   existingSecret: ""
 
 tieredStorage:
-  # s3://BUCKET/PREFIX turns it on.
+  # Set s3://BUCKET/PREFIX to turn on tiered storage.
   url: ""
 
 backup:
-  # s3://BUCKET/PREFIX turns it on.
+  # Set s3://BUCKET/PREFIX to turn on scheduled backups.
   url: ""
   schedule: "17 2 * * *"
   timeZone: Etc/UTC
   keep: {daily: 7, weekly: 4, monthly: 0}
-  # A secret with the key `password`, which encrypts the metadata. Without it, the chart makes NAME-backup once.
+  # A Secret with the key `password`, which encrypts the backups' metadata. If empty, the chart creates the Secret NAME-backup once.
   existingSecret: ""
 
 monitoring:
   # Creates the user monitor, which may only describe the cluster, its topics and its groups.
   enabled: false
-  # A secret with `username: monitor` and a `password`. Without it, the chart makes NAME-monitor once.
+  # A Secret with `username: monitor` and a `password`. If empty, the chart creates the Secret NAME-monitor once.
   existingSecret: ""
-  # These two need the Prometheus Operator.
+  # podMonitor and alerts need the Prometheus Operator.
   podMonitor: true
   alerts: true
-  # The labels by which your Prometheus selects them.
+  # The labels by which your Prometheus selects the PodMonitor and the PrometheusRule.
   labels: {}
   interval: 30s
-  # node, topics or partitions.
+  # How detailed the metrics are: node, topics or partitions.
   view: topics
 
 serviceAccount:
-  # Such as the role of a web identity.
+  # For example, the annotation with the role of a web identity.
   annotations: {}
 
 # Set runAsUser, runAsGroup and fsGroup to null where the platform assigns them.
@@ -146,11 +149,11 @@ podSecurityContext:
   fsGroupChangePolicy: OnRootMismatch
   seccompProfile: {type: RuntimeDefault}
 
-# These two apply to the jobs as well.
+# nodeSelector and tolerations apply to the nodes and to the jobs.
 nodeSelector: {}
 tolerations: []
 
-# These apply to the nodes only.
+# The following values apply only to the nodes.
 affinity: {}
 priorityClassName: ""
 podAnnotations: {}
