@@ -59,6 +59,9 @@ pub(crate) struct CheckArgs {
     /// for --can-stop.
     #[arg(long, requires = "can_stop")]
     pub(crate) stop_hook: bool,
+    /// Also count each partition as a problem that has a replica which is not in sync.
+    #[arg(long, conflicts_with = "can_stop")]
+    pub(crate) in_sync: bool,
     /// Repeat the check for up to this many seconds, until it succeeds.
     #[arg(long, value_name = "SECONDS", default_value_t = 0, hide_default_value = true)]
     pub(crate) wait: u64,

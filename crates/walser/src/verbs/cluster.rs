@@ -12,12 +12,14 @@ use client::{Admin, ClusterNodes, ConfigResource, LogDir, QuorumMembers, Topic};
 use serde_json::{Value, json};
 
 use super::{connect, recover};
+use crate::cli::remote::Remote;
 use crate::cli::{ClusterStatusArgs, ClusterVerb, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 /// Partitions that are listed one by one. Of more, only the number is shown.
 const LISTED_MAX: usize = 20;
+pub(super) const ALL_IN_SYNC: &str = "every partition has all its replicas in sync";
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
@@ -261,9 +263,18 @@ fn under_replicated(topics: &[Arc<Topic>]) -> Rows {
     rows
 }
 
+/// Says how many partitions are under-replicated, for `cluster check --in-sync`. `None` if all replicas are in sync.
+pub(super) async fn under_replication(remote: &Remote) -> Result<Option<String>, Failure> {
+    let cluster = connect(remote).await?;
+    let count = under_replicated(&Admin::new(&cluster).list_topics().await?).len();
+    Ok((count > 0).then(|| {
+        format!("Under-replicated partitions: {count}. 'walser cluster status' lists them.")
+    }))
+}
+
 fn under_replicated_text(under_replicated: &Rows) -> String {
     match under_replicated.len() {
-        0 => "every partition has all its replicas in sync\n".to_owned(),
+        0 => format!("{ALL_IN_SYNC}\n"),
         count if count <= LISTED_MAX => {
             format!("partitions with replicas that are not in sync:\n{}", under_replicated.table())
         }

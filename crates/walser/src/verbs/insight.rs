@@ -427,6 +427,12 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
         return Ok(Verdict { good: format!("node {id} can stop"), problems, warnings });
     }
     let findings: Vec<Finding> = node.administer_within(InsightRequest::Check, VIEW_WITHIN).await?;
-    let problems = findings.iter().map(ToString::to_string).collect();
-    Ok(Verdict { good: "every partition takes records".to_owned(), problems, warnings })
+    let mut problems: Vec<_> = findings.iter().map(ToString::to_string).collect();
+    let good = if args.in_sync {
+        problems.extend(super::cluster::under_replication(&args.remote).await?);
+        super::cluster::ALL_IN_SYNC
+    } else {
+        "every partition takes records"
+    };
+    Ok(Verdict { good: good.to_owned(), problems, warnings })
 }

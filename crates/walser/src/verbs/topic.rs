@@ -19,7 +19,7 @@ use crate::cli::preview::WithDryRun;
 use crate::cli::{
     AlterTopicArgs, Assignment, CreateTopicArgs, ListTopicsArgs, OutputFormat, TopicVerb,
 };
-use crate::failure::Failure;
+use crate::failure::{ExitMeaning, Failure};
 use crate::output::{self, Rows};
 
 #[env::boxed(?Send)]
@@ -191,11 +191,14 @@ fn replication_factor(topic: &Topic) -> usize {
     topic.partitions.first().map_or(0, |partition| partition.replicas.len())
 }
 
-/// The durability of each topic. Brokers without this setting report none.
+/// The durability of each topic. A topic has none if its broker lacks the setting, or the user may not see its settings.
 async fn durabilities(
     cluster: &Cluster,
     topics: &[Arc<Topic>],
 ) -> Result<BTreeMap<String, String>, Failure> {
     let names: Vec<&str> = topics.iter().map(|topic| &*topic.name).collect();
-    config::topic_values(cluster, &names, "durability").await
+    match config::topic_values(cluster, &names, "durability").await {
+        Err(failure) if failure.meaning == ExitMeaning::Denied => Ok(BTreeMap::new()),
+        outcome => outcome,
+    }
 }

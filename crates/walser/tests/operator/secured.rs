@@ -89,3 +89,28 @@ fn a_follower_stores_a_new_admin_password_at_its_start() {
     assert!(!log.contains("cannot store the password"), "{log}");
     assert_eq!(listed.code, 0, "{listed:?}");
 }
+
+#[test]
+fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
+    let sandbox = Sandbox::new("ordinary-user");
+    let address = format!("127.{}.248.1:19092", 16 + std::process::id() % 200);
+    let mut start = walser();
+    start.args(["start", "--secure", "--listen", &address, "--data-dir"]).arg(sandbox.path("data"));
+    start.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
+    start.env("WALSER_ADMIN_PASSWORD", "correct-horse");
+    let _broker = Broker::spawn(start);
+
+    let out = |user: &str, line: &str| {
+        let mut command = walser();
+        command.args(line.split(' ')).args(["-b", &address, "--user", user, "--ca"]);
+        command.arg(sandbox.path("data/security/ca.pem")).env("WALSER_PASSWORD", "correct-horse");
+        let done = finished(command, "correct-horse\n");
+        assert_eq!(done.code, 0, "{line}: {done:?}");
+        done.out
+    };
+    out("admin", "user create app --password-stdin");
+    out("admin", "acl allow app --create --read --topic orders");
+
+    assert_eq!(out("app", "topic create orders -p 1"), "created topic orders with 1 partition\n");
+    assert!(out("app", "topic list").contains("orders"));
+}

@@ -34,6 +34,23 @@ fn a_restarted_node_is_ready_once_it_is_in_sync() {
 }
 
 #[test]
+fn a_check_waits_until_all_replicas_are_in_sync() {
+    let mut fleet = Fleet::of(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 3");
+    fleet.stop(3);
+    fleet.until_in_sync(1, &[1, 2]);
+    fleet.out(1, "cluster check --wait 30");
+
+    let refused = fleet.run(1, "cluster check --in-sync");
+    assert_eq!(refused.code, 1, "{refused:?}");
+    assert!(refused.out.contains("problem: Under-replicated partitions: "), "{refused:?}");
+
+    fleet.start(&[3]);
+    fleet.out(1, "cluster check --in-sync --wait 40");
+    assert_eq!(fleet.status(1)["under_replicated_partitions"], serde_json::json!([]));
+}
+
+#[test]
 fn surplus_nodes_leave_and_stay_away() {
     let mut fleet = Fleet::joining(&[1, 2, 3]);
     fleet.marks_removals = true;
