@@ -109,7 +109,7 @@ fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
         done.out
     };
     out("admin", "user create app --password-stdin");
-    out("admin", "acl allow app --create --read --topic orders");
+    out("admin", "acl allow app --action create --read --topic orders");
 
     assert_eq!(out("app", "topic create orders -p 1"), "created topic orders with 1 partition\n");
     assert!(out("app", "topic list").contains("orders"));

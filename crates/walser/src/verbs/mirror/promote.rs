@@ -145,11 +145,9 @@ async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
     loop {
         let waits_for = match status(mirror).await {
             Ok(now) if now.stage == Stage::Promoted => {
-                let text = format!(
-                    "promoted the mirror {}; its {} partitions take writes\n",
-                    now.name,
-                    now.partitions.len()
-                );
+                let count = now.partitions.len();
+                let take = if count == 1 { "partition takes" } else { "partitions take" };
+                let text = format!("promoted the mirror {}; its {count} {take} writes\n", now.name);
                 let short = lines(now.partitions.iter().filter_map(|it| {
                     Some(format!(
                         "{} lacks {} offsets that the source had",
