@@ -12,7 +12,7 @@ PACKAGES = [
     *(f"clients/{it}" for it in ("amqp10", "http_api", "mqtt", "nats", "notify", "pairs", "remoting", "rocketmq", "schemas", "stomp")),
     *(f"faults/{it}" for it in ("alerts", "bounds", "chaos", "contract", "gateway", "levels", "slips", "upgrade")),
     *(f"tools/{it}" for it in ("balance", "export", "insight", "mirror", "outbox", "security", "tiers")),
-    *(f"packages/{it}" for it in ("containers", "guide/protocols.py", "helm", "quickstart")),
+    *(f"packages/{it}" for it in ("containers", "guide/protocols.py", "guide/servers.py", "helm", "quickstart")),
     *(f"harness/{it}.py" for it in ("cases", "environments", "history", "isolation", "local_address", "natsserver", "ports", "results",
                                        "scenarios", "suite")),
     *(f"peers/{it}" for it in ("avro", "from_mosquitto", "from_rabbitmq")),

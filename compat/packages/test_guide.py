@@ -2,7 +2,7 @@
 
 from pytest import mark
 
-pytestmark = [mark.ci, mark.slow, mark.java]
+pytestmark = [mark.ci, mark.slow, mark.java, mark.micromamba]
 
 
 def test_guide(script):

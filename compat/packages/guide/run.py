@@ -3,6 +3,7 @@
 Each page has its own empty directory, and the programs it has started are stopped at its end. On the PATH are the
 programs that a reader has: the release binary, Python and Node with their clients, kcat, Kafka's tools. A free port
 replaces 9092, so that other programs on the machine cannot interfere. `protocols.py` does the same for the other protocols.
+`source.py` and `servers.py` start Kafka, PostgreSQL and S3 for the pages that name their ports.
 
 Uses only Python's standard library, because it installs the clients itself.
 """
@@ -19,7 +20,7 @@ from typing import TextIO
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from packages.guide import pages, protocols, source  # noqa: E402
+from packages.guide import pages, protocols, servers, source  # noqa: E402
 from harness import brokers, install  # noqa: E402
 
 WORK = install.RUNS / "guide"
@@ -37,6 +38,7 @@ KAFKA_TOOLS = {
     "kafka-console-consumer.sh": "org.apache.kafka.tools.consumer.ConsoleConsumer",
     "kafka-console-producer.sh": "org.apache.kafka.tools.ConsoleProducer",
     "kafka-consumer-groups.sh": "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
+    "kafka-get-offsets.sh": "org.apache.kafka.tools.GetOffsetShell",
 }
 
 
@@ -80,14 +82,16 @@ class Page:
         self.http = f"127.0.0.1:{brokers.free_port() if any(HTTP_ADDRESS in it.text for it in self.blocks) else 0}"
         self.commands = "".join(it.text for it in self.blocks if it.not_run is None)
         self.ports = protocols.Ports(self.commands)
+        self.credentials: dict[str, str] = {}
         self.isolated = protocols.needs_own_network(self.commands)
 
     def environment(self):
         """The reader's environment, with the port that replaces 9092."""
-        own = {name: value for name, value in os.environ.items() if not name.startswith("WALSER_")}
+        own = {name: value for name, value in os.environ.items() if not name.startswith(("WALSER_", "AWS_", "PG"))}
         return {
             **own,
             **self.ports.settings,
+            **self.credentials,
             # RocketMQ's client writes its logs there.
             **({"HOME": str(self.directory)} if self.isolated else {}),
             "PATH": f"{WORK / 'bin'}:{os.environ['PATH']}",
@@ -104,15 +108,16 @@ class Page:
         shutil.rmtree(self.directory, ignore_errors=True)
         self.directory.mkdir(parents=True)
         ran = 0
-        try:
-            with source.provided(self.commands, self.directory) as ports:
-                self.ports.free |= ports
+        with source.provided(self.commands, self.directory) as ports, servers.provided(self.commands, self.directory) as access:
+            self.ports.free |= ports | access.ports
+            self.credentials = access.variables
+            try:
                 for block in self.blocks:
                     if block.not_run is None:
                         self.one(block)
                         ran += 1
-        finally:
-            self.stop()
+            finally:
+                self.stop()
         return ran
 
     def command(self, block):
@@ -185,7 +190,8 @@ class Page:
     def end(self, block: pages.Block) -> None:
         """Stops or kills the broker with a data directory."""
         option = f"--data-dir {block.text} "
-        found = [it for it, _ in self.running if it.poll() is None and option in str(it.args)]
+        # The script is the last argument. The option may stand at the end of a line.
+        found = [it for it, _ in self.running if it.poll() is None and option in it.args[-1].replace("\n", " ")]
         if len(found) != 1:
             raise Failed(f"{block.where}: {len(found)} brokers run with {option}")
         os.killpg(found[0].pid, signal.SIGINT if block.kind == "stop" else signal.SIGKILL)
@@ -252,6 +258,7 @@ def main():
             install.need("curl", "curl")
             for page in found:
                 protocols.prepare(page.blocks)
+                servers.prepare(page.commands)
                 if page.isolated:
                     install.need("ip", "iproute2")
         except install.CannotInstall as error:
