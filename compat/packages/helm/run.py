@@ -1,6 +1,6 @@
 """Installs the Helm chart in a real control plane, whose pods run under Podman. It needs root on Linux.
 
-The logs are in target/checks/kubernetes/SCENARIO. docs/guide/kubernetes.md says which parts are stand-ins.
+The logs are in target/checks/kubernetes/SCENARIO. docs/guide/platforms.md says which parts are stand-ins.
 """
 
 import argparse

@@ -24,6 +24,23 @@ fn definitions_are_consistent() {
     Cli::command().debug_assert();
 }
 
+/// A broker refuses to start with a variable that is neither a setting nor reserved.
+#[test]
+fn the_variables_of_commands_do_not_stop_a_broker() {
+    fn help_texts(command: &clap::Command) -> String {
+        let own = command.clone().render_long_help().to_string();
+        own + &command.get_subcommands().map(help_texts).collect::<String>()
+    }
+
+    let help = help_texts(&Cli::command());
+    let words = help.split(|c: char| !c.is_ascii_uppercase() && c != '_');
+    for variable in words.filter(|word| word.starts_with("WALSER_") && !word.ends_with('_')) {
+        let setting = variable.trim_start_matches("WALSER_").to_lowercase().replace('_', ".");
+        let is_reserved = broker::config::RESERVED_VARIABLES.contains(&variable);
+        assert!(is_reserved || broker::config::rows(&setting).is_ok(), "{variable}");
+    }
+}
+
 #[test]
 fn create_accepts_all_its_options() {
     let line = "walser topic create t --partitions 3 --replication-factor 1 --config retention.ms=5 \
