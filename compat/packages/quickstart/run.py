@@ -56,11 +56,11 @@ def works(title: str, command: str, expected: str) -> bool:
     return passed
 
 
-def readme_example() -> pages.Block:
-    """The one block of README whose output the page shows."""
+def readme_example_works(nodes: int) -> bool:
+    """Runs the one block of README whose output the page shows."""
     blocks = pages.blocks("README.md", (install.ROOT / "README.md").read_text(encoding="utf-8"))
     [example] = [block for block in blocks if block.output]
-    return example
+    return works(f"README, --nodes={nodes}", example.text, example.output.strip())
 
 
 def examples_work(nodes: int) -> bool:
@@ -79,8 +79,7 @@ def examples_work(nodes: int) -> bool:
                 print(f"✗ the examples differ in {examples.keys() ^ EXPECTED.keys()}:\n{printed}")
                 return False
 
-            readme = readme_example()
-            verdicts = [works(f"README, --nodes={nodes}", readme.text, readme.output.strip())]
+            verdicts = [readme_example_works(nodes)]
             verdicts += [works(f"{title}, --nodes={nodes}", example, EXPECTED[title]) for title, example in examples.items()]
             return all(verdicts)
         finally:

@@ -1,5 +1,6 @@
 //! `walser cluster status`.
 
+mod check;
 mod remove;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,20 +13,19 @@ use client::{Admin, ClusterNodes, ConfigResource, LogDir, QuorumMembers, Topic};
 use serde_json::{Value, json};
 
 use super::{connect, recover};
-use crate::cli::remote::Remote;
 use crate::cli::{ClusterStatusArgs, ClusterVerb, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
 
 /// Partitions that are listed one by one. Of more, only the number is shown.
 const LISTED_MAX: usize = 20;
-pub(super) const ALL_IN_SYNC: &str = "every partition has all its replicas in sync";
+const ALL_IN_SYNC: &str = "every partition has all its replicas in sync";
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
     match verb {
         ClusterVerb::Status(args) => status(&args).await,
-        ClusterVerb::Check(args) => super::insight::check(&args).await,
+        ClusterVerb::Check(args) => check::run(&args).await,
         ClusterVerb::Drain(args) => super::balance::serve(&args, Service::Drained).await,
         ClusterVerb::Undrain(args) => super::balance::serve(&args, Service::Serving).await,
         ClusterVerb::Rebalance(args) => super::balance::rebalance(&args).await,
@@ -261,15 +261,6 @@ fn under_replicated(topics: &[Arc<Topic>]) -> Rows {
         }
     }
     rows
-}
-
-/// Says how many partitions are under-replicated, for `cluster check --in-sync`. `None` if all replicas are in sync.
-pub(super) async fn under_replication(remote: &Remote) -> Result<Option<String>, Failure> {
-    let cluster = connect(remote).await?;
-    let count = under_replicated(&Admin::new(&cluster).list_topics().await?).len();
-    Ok((count > 0).then(|| {
-        format!("Under-replicated partitions: {count}. 'walser cluster status' lists them.")
-    }))
 }
 
 fn under_replicated_text(under_replicated: &Rows) -> String {
