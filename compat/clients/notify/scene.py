@@ -89,7 +89,11 @@ class User:
         self.scene, self.app, self.id = scene, scene.app, user_id
         self.path = f"users/{quote(user_id, safe='')}"
         self.email = f"{user_id}@school.example"
-        self.token: str = self.app("POST tokens", {"user": user_id})["token"]
+        self.renew_token()
+
+    def renew_token(self) -> None:
+        """Gets a new token from the application's server, as a user has to after an erasure."""
+        self.token: str = self.app("POST tokens", {"user": self.id})["token"]
         self.me = Client(self.app.ports, "/me").with_token(self.token)
 
     def answer(self, **body: Any) -> dict[str, str]:

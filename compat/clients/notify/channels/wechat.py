@@ -3,11 +3,14 @@
 import itertools
 import time
 
-from clients.notify.api import now_ms
+from clients.notify.api import now_ms, sleep_until
 from clients.notify.scene import LATER, LONG_TERM, REMINDER, Scene, pick, scenario
 from clients.notify.servers.script import Reply
 from clients.notify.servers.wechat import SECRET
-from harness.lab import expect
+from harness.lab import PATIENCE_SECONDS, expect, until
+
+DAY_MS = 86_400_000
+CHINA_OFFSET_MS = 8 * 3_600_000
 
 
 @scenario
@@ -51,13 +54,34 @@ def errcodes(scene: Scene) -> None:
     """A busy WeChat is asked again. Other errors are final, and the log has their code."""
     scene.template(channels=["wechat"], **LONG_TERM)
     user, wechat = scene.user(credits=1), scene.outside.wechat
-    passing, final = (-1, 45011, 45009, 43108), (40003, 40037, 41030, 47003, 43107, 45168)
+    passing, final = (-1, 45011, 43108), (40003, 40037, 41030, 47003, 43107, 45168)
     for errcode in passing + final:
         wechat.script.plan(user.id, Reply(errcode=errcode))
         delivery = user.delivered(user.send(str(errcode)), "wechat", "delivered" if errcode in passing else "failed")
         expect(f"whether {delivery['log']} has {errcode}", str(errcode) in delivery["log"][0]["result"], True)
     expect("the calls", [int(it.json["data"]["thing1"]["value"]) for it in wechat.about(user.id)],
            [*(it for it in passing for _ in range(2)), *final])
+
+
+@scenario
+def daily_quota(scene: Scene) -> None:
+    """After 45009 the next attempt is due at midnight in China, when WeChat's daily quota starts anew."""
+    scene.template(channels=["wechat"])
+    user, wechat = scene.user(credits=1), scene.outside.wechat
+    # If a midnight is near, the scenario starts after it.
+    margin_ms = 2000 * PATIENCE_SECONDS
+    soon = now_ms() + margin_ms
+    midnight = soon + DAY_MS - (soon + CHINA_OFFSET_MS) % DAY_MS
+    sleep_until(midnight - DAY_MS)
+
+    wechat.script.plan(user.id, Reply(errcode=45009))
+    message = user.send()
+    until("the result of the first attempt", lambda: "45009" in str(user.delivery(message, "wechat")["log"]))
+
+    delivery = user.delivery(message, "wechat")
+    expect("the state and the calls", [delivery["state"], len(wechat.about(user.id))], ["waiting", 1])
+    # The pause begins when the attempt is reported, a little after WeChat's answer.
+    expect(f"whether {delivery['next']} is just after {midnight}", midnight <= delivery["next"] < midnight + margin_ms, True)
 
 
 @scenario

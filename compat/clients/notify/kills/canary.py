@@ -8,7 +8,7 @@ from harness.lab import expect
 
 @scenario
 def planted_faults(scene: Scene) -> None:
-    """Requests behind the witness's back look like faults of the broker. Each has to make one more rule object."""
+    """Requests behind the witness's back look like faults of the broker. Each has to make more rules object."""
     def objecting() -> set[str]:
         return {it.partition(":")[0] for it in witness.violations()}
 
@@ -25,5 +25,5 @@ def planted_faults(scene: Scene) -> None:
     wanted.add("at_most_once")
     expect("the objections to a second call of WeChat", objecting(), wanted)
     user.send(message["item"], channels=["hook"])
-    wanted |= {"acknowledged_once", "at_least_once"}
+    wanted |= {"acknowledged_once", "inbox_once", "at_least_once"}
     expect("the objections to a second message for one request", objecting(), wanted)

@@ -1,7 +1,7 @@
 """What users and applications can look up, the history of consent, export and erasure."""
 
 from clients.notify.scene import LATER, REMINDER, Scene, User, new_key, pick, scenario, side_by_side, texts
-from harness.lab import expect
+from harness.lab import expect, until
 
 
 @scenario
@@ -76,7 +76,7 @@ def history(scene: Scene) -> None:
 
 @scenario
 def export_and_erasure(scene: Scene) -> None:
-    """The export has all about a user. After the erasure nothing is left, and no waiting message arrives."""
+    """The export has all about a user. After the erasure nothing is left, the token is revoked, and no waiting message arrives."""
     scene.template()
     user, other = scene.user(credits=2), scene.user("bob", credits=1)
     user.accept(always=True)
@@ -92,6 +92,9 @@ def export_and_erasure(scene: Scene) -> None:
     other.ended(later)
     for path in (user.path, *map(user.route, messages)):
         scene.app.refuses("404", f"GET {path}")
+    for node in user.me.each():
+        node.refuses("401 login_failed", "GET inbox")
+    user.renew_token()
     expect("what the user sees",
            [user.inbox(), *pick(user.me("GET"), "consents", "choices", "waiting", "unread")], [[], [], [], [], 0])
     expect("a send", user.try_send().outcome, "409 no_consent")
@@ -101,7 +104,7 @@ def export_and_erasure(scene: Scene) -> None:
 
 @scenario
 def return_after_erasure(scene: Scene) -> None:
-    """A stream that was open during an erasure gets the notices of the user's next consent."""
+    """An erasure ends the user's open stream. With a new token, the user starts afresh and can resume the stream."""
     scene.template()
     user = scene.user(credits=2)
     stream = user.stream(1)
@@ -109,7 +112,13 @@ def return_after_erasure(scene: Scene) -> None:
         user.send(text)
     stream.wait(2)
     scene.app(f"DELETE {user.path}")
+    user.me.refuses("401 login_failed", "POST consents", {"accept": [REMINDER]}, new_key())
+
+    user.renew_token()
     user.accept()
+    resumed = user.stream(2, last_id=stream.last_id)
     user.send("c")
-    expect("the stream and the inbox", [texts(stream.wait(3)), texts(user.inbox())], [["a", "b", "c"], ["c"]])
+    until("the event `expired`", lambda: stream.named("expired"))
+    expect("the old stream", texts(stream.notices), ["a", "b"])
+    expect("the resumed stream and the inbox", [texts(resumed.wait(1)), texts(user.inbox())], [["c"], ["c"]])
     expect("the history", len(user.export()["history"]), 1)

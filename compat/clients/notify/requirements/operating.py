@@ -44,7 +44,8 @@ def topic_by_hand(scene: Scene) -> None:
     scene.lab.walser("topic", "create", "__notify", "--config=max.message.bytes=100")
     for setting in ("cleanup.policy=delete", "max.message.bytes=100", "unclean.leader.election.enable=true", "journal.enable=true"):
         done = scene.lab.run("topic", "alter", "__notify", f"--config={setting}")
-        expect(f"whether {setting} is refused", "Notices need" in done.stderr, True)
+        refusal = f"The {setting.partition('=')[0]} of this topic cannot be changed: it holds consents and notices"
+        expect(f"whether {done.stderr!r} refuses {setting}", done.returncode != 0 and refusal in done.stderr, True)
     scene.template(fields=[{"name": it, "type": "text", "max_length": 2000} for it in "ab"], **LONG_TERM)
     user, due = scene.user(credits=1), now_ms() + 8000
     messages = side_by_side(lambda _: user.send(data={"a": "a" * 2000, "b": "b" * 2000}, at=due), range(300))

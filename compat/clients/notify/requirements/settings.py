@@ -46,6 +46,7 @@ def memory_limit(scene: Scene) -> None:
     user.me(f"DELETE messages/{messages[0]['id']}")
     expect("the withdrawal", user.me(f"DELETE consents/{REMINDER}")["cancelled"], len(messages) - 1)
     scene.app(f"DELETE {user.path}")
+    user.renew_token()
     user.accept()
     user.send(data=data)
 
