@@ -2,6 +2,7 @@
 
 mod check;
 mod remove;
+mod under_replicated;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +17,6 @@ use super::{connect, recover};
 use crate::cli::{ClusterStatusArgs, ClusterVerb, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
-
-/// Partitions that are listed one by one. Of more, only the number is shown.
-const LISTED_MAX: usize = 20;
-const ALL_IN_SYNC: &str = "every partition has all its replicas in sync";
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
@@ -121,7 +118,7 @@ async fn describe(
     }));
 
     let rows = node_rows(&nodes, condition, &quorum, &topics, &log_dirs, &versions);
-    let under_replicated = under_replicated(&topics);
+    let under_replicated = under_replicated::rows(&topics);
     if args.remote.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
         let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
@@ -133,7 +130,7 @@ async fn describe(
             None if under_replicated.is_empty() && partitions.any(|it| it.leader.is_none()) => {
                 String::new()
             }
-            None => under_replicated_text(&under_replicated),
+            None => under_replicated::text(&under_replicated),
         };
         output::print(&format!("{text}{}\n{partitions}", rows.table()))?;
         warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
@@ -244,34 +241,4 @@ fn node_rows(
         ]);
     }
     rows
-}
-
-/// A table of the partitions that have replicas out of sync.
-fn under_replicated(topics: &[Arc<Topic>]) -> Rows {
-    let mut rows = Rows::new(&["topic", "partition", "leader", "replicas", "in sync"]);
-    for topic in topics {
-        for partition in topic.partitions.iter().filter(|it| it.isr.len() < it.replicas.len()) {
-            rows.push([
-                json!(&*topic.name),
-                json!(partition.id),
-                json!(partition.leader),
-                json!(partition.replicas),
-                json!(partition.isr),
-            ]);
-        }
-    }
-    rows
-}
-
-fn under_replicated_text(under_replicated: &Rows) -> String {
-    match under_replicated.len() {
-        0 => format!("{ALL_IN_SYNC}\n"),
-        count if count <= LISTED_MAX => {
-            format!("partitions with replicas that are not in sync:\n{}", under_replicated.table())
-        }
-        count => format!(
-            "{} partitions have replicas that are not in sync; -o json lists them\n",
-            output::thousands(count as u64)
-        ),
-    }
 }

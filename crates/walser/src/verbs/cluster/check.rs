@@ -8,7 +8,7 @@ use insight::health::Finding;
 use insight::request::InsightRequest;
 use serde_json::json;
 
-use super::{ALL_IN_SYNC, under_replicated};
+use super::under_replicated::{self, ALL_IN_SYNC};
 use crate::cli::remote::Remote;
 use crate::cli::{CheckArgs, OutputFormat};
 use crate::failure::{ExitMeaning, Failure};
@@ -123,7 +123,7 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
 /// Says how many partitions are under-replicated. `None` if all replicas are in sync.
 async fn under_replication(remote: &Remote) -> Result<Option<String>, Failure> {
     let cluster = connect(remote).await?;
-    let count = under_replicated(&Admin::new(&cluster).list_topics().await?).len();
+    let count = under_replicated::rows(&Admin::new(&cluster).list_topics().await?).len();
     Ok((count > 0).then(|| {
         format!("Under-replicated partitions: {count}. 'walser cluster status' lists them.")
     }))
