@@ -41,11 +41,12 @@ CHECKS = {
     "back.diverged": [(WALSER, 1)],
     "back.two_runs": [(WALSER, 3)],
     "back.late_at_source": [(WALSER, 1)],
+    "back.topics_left": [(WALSER, 1)],
     "standby.standby": [(WALSER, 1), (THREE_WALSERS, 3)],
     "streams.streams": [(THREE_KAFKAS, 3)],
 }
 IN_CI = ("moving.moving", "moving.secured", "traps.producers", "standby.standby", "sources.files", "back.checklist",
-         "back.there_and_back")
+         "back.there_and_back", "back.topics_left")
 # Each guard that `planted.rs` can switch off, and the check that has to fail then.
 PLANTED = {"epochs": "traps.epochs", "transactions": "traps.forced", "tombstones": "traps.tombstones", "comparison": "traps.rewritten",
            "offsets": "traps.forced", "hidden": "traps.hidden", "reversal": "standby.standby"}

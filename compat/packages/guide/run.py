@@ -256,6 +256,7 @@ def main():
         try:
             install.everything(["kcat", "kafkajs", "kafka-tools"])
             install.need("curl", "curl")
+            install.need("mosquitto_pub", "mosquitto-clients")
             for page in found:
                 protocols.prepare(page.blocks)
                 servers.prepare(page.commands)

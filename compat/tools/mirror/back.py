@@ -116,6 +116,25 @@ def late_at_source(pair: Pair) -> None:
     expect("what the group gets", old.read("orders", kafka.OFFSET_STORED, "billing"), [99, *range(5, 10)])
 
 
+def topics_left(pair: Pair) -> None:
+    """The command names each topic that it does not copy: one outside the mirror's patterns, and one that was created again."""
+    old, new = pair.start()
+    old.create("orders")
+    old.create("orders-eu")
+    new.walser("mirror", "create", "old", "--topics=orders*")
+    until("both copies", lambda: len(new.walser("mirror", "status", "old")["partitions"]) == 2)
+    new.walser("mirror", "promote", "old")
+    new.walser("topic", "delete", "orders-eu", "--yes")
+    new.create("orders-eu")
+    new.create("refunds")
+
+    outcome = new.walser("mirror", "copy-back", "old", f"--target-server={old.brokers.bootstrap}", "--yes")
+    notes = "\n".join(outcome["notes"])
+    expect("whether the recreated topic is named", "the records of orders-eu stay here" in notes, True)
+    expect("whether the new topic is named", "only this cluster has the topic refunds" in notes, True)
+    expect("the number of notes", len(outcome["notes"]), 2)
+
+
 def table_back(pair: Pair) -> None:
     """A deletion returns although compaction has removed its tombstone. A later run does not repeat what the source has compacted."""
     old, new = pair.start()

@@ -240,7 +240,7 @@ impl Authority {
         Hash::Sha256.sign(&Secret::new(self.key.secret_der()), message)
     }
 
-    fn trusted(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
+    pub(crate) fn trusted(&self) -> impl Iterator<Item = &CertificateDer<'static>> {
         std::iter::once(&self.certificate).chain(&self.also_trusted)
     }
 

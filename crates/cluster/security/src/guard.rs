@@ -324,7 +324,16 @@ async fn find_authority(
     }
 
     match (Authority::in_folder(env, folder)?, &config.security.join_token) {
-        (Some(authority), _) => Ok(authority),
+        (Some(authority), token) => {
+            // This is no error, because a member may still have the token from before its authority was replaced.
+            if token.as_ref().is_some_and(|token| !authority.knows_issuer_of(token)) {
+                tracing::warn!(
+                    "the join token is ignored, because this data directory has another authority. If the node has formed a \
+                     cluster of its own by mistake, stop it and start it with an empty directory. Otherwise remove the token"
+                );
+            }
+            Ok(authority)
+        }
         (None, Some(token)) => Authority::fetch(env, token, &config.cluster_join).await,
         (None, None) if config.cluster_join.is_empty() => Authority::create(env),
         (None, None) => Err(SetupError(

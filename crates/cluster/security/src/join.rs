@@ -48,15 +48,20 @@ impl Authority {
         Ok(is_valid)
     }
 
+    /// Whether a token was made with an authority that this one trusts.
+    pub(crate) fn knows_issuer_of(&self, token: &Secret) -> bool {
+        ticket_of(token).is_some_and(|ticket| {
+            self.trusted().any(|certificate| ticket.starts_with(&tls::fingerprint(certificate)))
+        })
+    }
+
     /// Fetches the cluster's authority from one of `members` with a join token. Retries for a while, because a member may be starting.
     pub(crate) async fn fetch(
         env: &Env,
         token: &Secret,
         members: &[String],
     ) -> Result<Authority, SetupError> {
-        let text = token.expose_text().split('@').next().and_then(|it| it.strip_prefix(PREFIX));
-        let ticket = text.and_then(|text| URL_SAFE_NO_PAD.decode(text).ok());
-        let Some(ticket) = ticket.filter(|it| it.len() == TICKET_BYTES) else {
+        let Some(ticket) = ticket_of(token) else {
             return Err(SetupError(
                 "the token is incomplete; copy the whole line of 'walser cluster token'".to_owned(),
             ));
@@ -81,6 +86,12 @@ impl Authority {
         }
         Err(failure)
     }
+}
+
+/// `None` if the token is incomplete.
+fn ticket_of(token: &Secret) -> Option<Vec<u8>> {
+    let text = token.expose_text().split('@').next()?.strip_prefix(PREFIX)?;
+    URL_SAFE_NO_PAD.decode(text).ok().filter(|ticket| ticket.len() == TICKET_BYTES)
 }
 
 /// Sends a ticket to a member, and returns the authority in PEM. The answer is empty if the member refuses the ticket.

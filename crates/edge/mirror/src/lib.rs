@@ -31,7 +31,7 @@ pub use metadata::mirrors::{Choice, Stage};
 pub use self::following::checklist::Check;
 pub use self::following::groups::{offsets_of, set_offsets};
 use self::mirrors::Mirrors;
-pub use self::patterns::{has_topic, matches};
+pub use self::patterns::matches;
 pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
 pub use self::returning::{COPY_BACK_GROUP, Claim, LEASE_TIME};
 use self::returning::{LeaseService, Leases};

@@ -12,7 +12,7 @@ pub fn matches(patterns: &[String], name: &str) -> bool {
 
 /// Whether a mirror copies a topic. The names of a broker's own topics begin with two underscores.
 #[must_use]
-pub fn has_topic(choice: &Choice, name: &str) -> bool {
+pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
     !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
 }
 

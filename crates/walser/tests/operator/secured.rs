@@ -114,3 +114,39 @@ fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
     assert_eq!(out("app", "topic create orders -p 1"), "created topic orders with 1 partition\n");
     assert!(out("app", "topic list").contains("orders"));
 }
+
+#[test]
+fn a_node_warns_of_the_token_of_another_cluster() {
+    let sandbox = Sandbox::new("foreign-token");
+    let start = |node: u8| -> Command {
+        let address = format!("127.{}.247.{node}:19092", 16 + std::process::id() % 200);
+        let mut command = walser();
+        command.args(["start", "--secure", "--listen", &address, "--data-dir"]);
+        command.arg(sandbox.path(&node.to_string()));
+        command.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
+        command
+    };
+    for node in [1, 2] {
+        assert_eq!(Broker::spawn(start(node)).stop(), Some(0));
+    }
+
+    let mut token = walser();
+    token.args(["cluster", "token", "--data-dir"]).arg(sandbox.path("1"));
+    let token = finished(token, "").out;
+    let log_with_token = |node: u8| {
+        let mut command = start(node);
+        command.args(["--join", token.trim()]).stderr(Stdio::piped());
+        let mut broker = Broker::spawn_as_is(command);
+        let mut stderr = broker.take_stderr().unwrap();
+        broker.kill();
+
+        let mut log = String::new();
+        stderr.read_to_string(&mut log).unwrap();
+        log
+    };
+
+    let foreign = log_with_token(2);
+    assert!(foreign.contains("the join token is ignored"), "{foreign}");
+    let own = log_with_token(1);
+    assert!(!own.contains("the join token is ignored"), "{own}");
+}

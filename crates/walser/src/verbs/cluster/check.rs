@@ -125,6 +125,6 @@ async fn under_replication(remote: &Remote) -> Result<Option<String>, Failure> {
     let cluster = connect(remote).await?;
     let count = under_replicated::rows(&Admin::new(&cluster).list_topics().await?).len();
     Ok((count > 0).then(|| {
-        format!("Under-replicated partitions: {count}. 'walser cluster status' lists them.")
+        format!("Under-replicated partitions: {count}. 'walser cluster status -o json' lists them.")
     }))
 }

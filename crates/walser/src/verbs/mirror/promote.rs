@@ -181,7 +181,8 @@ async fn wait(args: &PromoteArgs, was_promoted: bool) -> Result<(), Failure> {
 
         if until.has_passed() {
             return Err(Failure::failed(
-                "the promotion goes on; 'walser mirror resume' takes it back, and --force ends it",
+                "the promotion goes on, and finishes by itself once nothing above is left; 'walser mirror resume' cancels it, \
+                 and --force promotes at once, which can lose records",
             ));
         }
         sleep(POLL_INTERVAL).await;

@@ -137,22 +137,26 @@ impl Clusters {
         Ok(hashes)
     }
 
-    /// Describes what copy-back does not copy: new topics, delayed records and schemas.
+    /// Describes what copy-back does not copy: topics that were not promoted, delayed records and schemas.
     pub(super) async fn notes(&self, promotion: &Promotion) -> Result<Vec<String>, Failure> {
         let mut notes = Vec::new();
         let promoted = Vec::from_iter(promotion.topics.iter().map(|topic| topic.name.as_str()));
         let theirs =
             BTreeSet::from_iter(self.target.topics().await?.iter().map(|topic| topic.name.clone()));
         for topic in self.local.topics().await? {
-            if !topic.is_internal
-                && mirror::has_topic(&promotion.choice, &topic.name)
-                && !theirs.contains(&topic.name)
-            {
-                notes.push(format!(
-                    "only this cluster has the topic {}; 'walser topic copy' copies it",
-                    topic.name
-                ));
+            let name = &*topic.name;
+            if topic.is_internal || name.starts_with("__") || promoted.contains(&name) {
+                continue;
             }
+
+            notes.push(if theirs.contains(name) {
+                format!(
+                    "the records of {name} stay here: both clusters have such a topic, but this one is no copy of the mirror, \
+                     or was deleted and created or restored since; 'walser topic copy --from' copies the newer records"
+                )
+            } else {
+                format!("only this cluster has the topic {name}; 'walser topic copy' copies it")
+            });
         }
 
         // A user who may read need not be allowed to see settings.
