@@ -18,6 +18,9 @@ MEMORY_BYTES_MAX = 256_000_000
 PORTS = {"kafka": 9092, "http": 9644, "rocketmq": 8081, "remoting": 9876, "mqtt": 1883, "amqp": 5672, "stomp": 61613, "nats": 4222}
 # So many requests of one connection are open, where the client has to ask for each answer.
 AHEAD = 8
+# These kinds share the streams of a node, which refuses any beyond its limit.
+STREAM_KINDS = {"http", "websocket"}
+STREAMS_MAX = 256
 # A request to the HTTP API, with its body.
 Web = Callable[..., Any]
 
@@ -75,13 +78,18 @@ def send(web: Web, count: int, size: int = MESSAGE_BYTES) -> None:
 
 
 class Crowd:
-    """So many consumers of each kind."""
+    """So many consumers of each kind, but they leave one stream for a healthy consumer of each of `STREAM_KINDS`."""
 
     def __init__(self, host: str, ports: dict[str, int], kinds: list[str], count: int) -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
         self.sockets: dict[socket.socket, str] = {}
+        streams_left = STREAMS_MAX - len(STREAM_KINDS)
         for number in range(count):
             for kind in kinds:
+                if kind in STREAM_KINDS:
+                    if not streams_left:
+                        continue
+                    streams_left -= 1
                 client = socket.socket()
                 client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 << 10)
                 client.connect((host, ports[KINDS[kind][0]]))

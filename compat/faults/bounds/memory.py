@@ -57,13 +57,14 @@ def readable(clients: list[socket.socket]) -> list[socket.socket]:
         return [key.data for key, _ in selector.select(2)]
 
 
-def starved(node: AllProtocolsNode) -> list[str]:
-    """The kinds whose new consumer reads its socket, and still gets no large message."""
+def starved(node: AllProtocolsNode) -> dict[str, bytes]:
+    """The kinds whose new consumer reads its socket, and still gets no large message. Each has its first bytes, which show a refusal."""
     with ExitStack() as stack:
         waiting = {stack.enter_context(node.connect(port)): kind for kind, (port, _) in crowd.KINDS.items()}
         for client, kind in waiting.items():
             client.sendall(crowd.KINDS[kind][1](TOPICS[kind], TOPICS[kind]) + (frames.GRPC_WIDE_WINDOWS if kind == "rocketmq" else b""))
         missing, closed = dict.fromkeys(waiting, crowd.MESSAGE_BYTES), []
+        first_bytes: dict[str, bytes] = {}
         publisher = stack.enter_context(node.connect("mqtt"))
         publisher.sendall(frames.mqtt_connect("publisher"))
         deadline = time.monotonic() + SERVED_SECONDS
@@ -75,13 +76,14 @@ def starved(node: AllProtocolsNode) -> list[str]:
             while waiting and (ready := readable(list(waiting))):
                 for client in ready:
                     more = client.recv(1 << 20)
+                    first_bytes.setdefault(waiting[client], more[:40])
                     missing[client] -= more.count(b"x")
                     if not more:
                         closed.append(waiting.pop(client))
                     elif missing[client] <= 0:
                         del waiting[client]
                         client.close()
-        return [*closed, *waiting.values()]
+        return {kind: first_bytes.get(kind, b"") for kind in [*closed, *waiting.values()]}
 
 
 def check(kinds: list[str], count: int, seconds: int) -> str:

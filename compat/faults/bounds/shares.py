@@ -2,7 +2,7 @@
 
 import time
 
-from faults.bounds import frames
+from faults.bounds import crowd, frames
 from faults.bounds.node import until
 from faults.bounds.rights import Scene, basic, run_cases
 from faults.contract.logins import PASSWORD
@@ -41,6 +41,21 @@ def http_connections(scene: Scene) -> None:
         taken += 1
     assert 0.89 * HTTP_CONNECTIONS_MAX < taken < 0.91 * HTTP_CONNECTIONS_MAX, f"one user has {taken} connections"
     assert scene.status("other", "GET topics/plant") == 200 and has_logged(scene, "share of HTTP connections")
+
+
+def http_streams(scene: Scene) -> None:
+    """Nobody reads them."""
+    def follow(user: str) -> bytes:
+        return crowd.follow(f"authorization: {basic(user)}\r\n")
+
+    for user in "greedy", "other":
+        scene.user(user, "--read", f"--topic={crowd.TOPIC}")
+    taken = 0
+    while scene.talk("http", follow("greedy"), b" 200 OK", b" 429 "):
+        taken += 1
+    assert 0.89 * crowd.STREAMS_MAX < taken < 0.91 * crowd.STREAMS_MAX, f"one user has {taken} streams"
+    crowd.send(scene.node.web, 1)
+    assert scene.talk("http", follow("other"), b"x" * 50, b" 429 "), "the stream of another user gets no message"
 
 
 def http_bodies(scene: Scene) -> None:
@@ -86,4 +101,4 @@ def applications(scene: Scene) -> None:
 
 def check() -> str:
     """Raises AssertionError."""
-    return run_cases(http_connections, http_bodies, half_requests, applications)
+    return run_cases(http_connections, http_streams, http_bodies, half_requests, applications)
