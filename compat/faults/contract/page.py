@@ -1,32 +1,33 @@
 """Saves the cells of all events in docs/results/contract.json, from which docs/contract.md is rendered."""
 
-import os
 import time
+from pathlib import Path
 
 from faults.contract import guarantees
 from faults.contract.cells import EXEMPT, RIGHT, WRONG, Cell
 from faults.contract.events.table import KINDS, QUICK
 from faults.contract.planted import PLANTS
 from faults.contract.ways.table import WAYS
-from harness import publishing, results
+from harness import install, publishing, results
 
 
-def _origin() -> str:
+def _origin(binary: Path) -> str:
     """The day of the run, and its commit. A `+` marks other code than the commit's, as in docs/checks.md."""
     commit = publishing.git("rev-parse", "--short=8", "HEAD")
     changes = publishing.git("status", "--porcelain", "--", ".", ":(exclude)docs")
-    mark = "+" if changes or "XTASK_BINARY" in os.environ else ""
+    is_own_build = binary.resolve() == (install.ROOT / "target" / "release" / "walser").resolve()
+    mark = "" if is_own_build and not changes else "+"
     return f"The run ended on {time.strftime('%Y-%m-%d')}, at commit {commit}{mark}."
 
 
-def write(cells: list[Cell]) -> None:
+def write(cells: list[Cell], binary: Path) -> None:
     """Counts the cells by event and rule. Wrong ones keep the names of their ways."""
     def ways(event: str, verdict: str) -> list[list[str]]:
         return [[it.way for it in cells if (it.event, it.rule, it.verdict) == (event, rule, verdict)] for rule in guarantees.RULES]
 
     bugs = {it.rule: it.event.play.__doc__ or "" for it in PLANTS.values()}
     results.save("contract", {
-        "run": _origin(),
+        "run": _origin(binary),
         "quick": list(QUICK),
         "rules": [{"rule": rule, "says": text, "planted": bugs.get(rule, "–"),
                    "exemptions": sorted({it.why for it in cells if (it.rule, it.verdict) == (rule, EXEMPT)})}

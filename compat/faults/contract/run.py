@@ -195,7 +195,7 @@ class Run:
         files = [self.work / f"{name}.json" for name in EVENTS]
         if all(it.exists() for it in files):
             found = [Cell(*cell) for it in files for cell in json.loads(it.read_text(encoding="utf-8"))]
-            page.write(found)
+            page.write(found, self.chosen.binary)
             print("wrote docs/results/contract.json and docs/contract.md", flush=True)
 
 
