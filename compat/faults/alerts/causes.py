@@ -158,19 +158,23 @@ def no_room_to_retain(scene: Scene) -> Trouble:
 @cause("MqttDrops")
 def overtaken_session(scene: Scene) -> Trouble:
     """Retention deletes a message while its session is away."""
-    def visit() -> None:
-        device = paho.Client(paho.CallbackAPIVersion.VERSION2, "device", clean_session=False)
-        device.on_subscribe = lambda *_: device.disconnect()
+    device = paho.Client(paho.CallbackAPIVersion.VERSION2, "device", clean_session=False)
+    device.on_subscribe = lambda *_: device.disconnect()
+
+    with topic(scene, "rooms", "--config=retention.ms=1000"):
         device.connect(scene.first.host)
         device.subscribe("rooms/+", 1)
         device.loop_forever()
 
-    with topic(scene, "rooms", "--config=retention.ms=1000"):
-        visit()
         scene.first.output("mqtt", "publish", "rooms/1", "warm", "--qos=1")
         until("retention", lambda: not scene.first.web("GET topics/rooms/records")["records"])
-        visit()
+
+        # The node counts the loss when the session reads the log, so the device has to stay connected.
+        device.connect(scene.first.host)
+        device.loop_start()
         yield None
+        device.disconnect()
+        device.loop_stop()
 
 
 @cause("NodeDown UnderReplicated UnderMinInSync PartitionsOffline ClusterProblem")
