@@ -17,9 +17,9 @@ from string import Template
 from typing import Any
 
 HERE = Path(__file__).resolve().parent
-BROKER = os.environ.get("WALSER_URL", "http://127.0.0.1:9644").rstrip("/")
+BROKER = os.environ.get("BROKER_URL", "http://127.0.0.1:9644").rstrip("/")
 API = f"{BROKER}/api/v1/notify"
-LOGIN = os.environ.get("WALSER_LOGIN")
+LOGIN = os.environ.get("BROKER_LOGIN")
 # How long after the tap the first course's reminder comes.
 SOON_SECONDS = float(os.environ.get("SOON_SECONDS", "10"))
 TEMPLATE = {

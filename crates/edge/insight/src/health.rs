@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
 use self::mirrors::Fault;
-pub use self::stopping::{can_restart, can_stop, is_in_sync, others_catch_up};
+pub use self::stopping::{can_restart, can_stop, is_in_sync, others_catch_up, under_replicated};
 use crate::limits::SCRAPE_WAIT;
 use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
 

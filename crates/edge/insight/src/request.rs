@@ -41,6 +41,8 @@ pub enum InsightRequest {
     CanRestart(Option<i32>),
     /// [`health::others_catch_up`]
     OthersCatchUp,
+    /// [`health::under_replicated`]
+    UnderReplicated,
 }
 
 impl AdminRequest for InsightRequest {
@@ -61,6 +63,7 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Check => json(&health::check(&agent).await),
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
             InsightRequest::OthersCatchUp => json(&health::others_catch_up(&agent)),
+            InsightRequest::UnderReplicated => json(&health::under_replicated(&agent).await),
             InsightRequest::CanRestart(node) => json(&health::can_restart(&agent, node).await),
             InsightRequest::Receive(token, next) => {
                 json(&subscriptions::receive(&agent, token, next).await)

@@ -231,8 +231,11 @@ impl MirrorAdmin {
     }
 
     /// Describes where a promoted mirror stopped copying in each partition. Fails if the mirror is not promoted.
+    ///
+    /// It also requires what `copy-back` needs later: to see all groups, and the settings of the topics.
     fn promotion(&self, name: &str) -> Result<Promotion> {
         self.agent.require(Action::DescribeConfigs, Resource::CLUSTER)?;
+        self.agent.require(Action::Describe, Resource::CLUSTER)?;
         let mirror = self.find(name)?;
         Kind::Conflict.unless(
             mirror.stage == Stage::Promoted && !mirror.is_restore(),
@@ -243,6 +246,7 @@ impl MirrorAdmin {
         let mut topics = Vec::new();
         for topic in image.topics_of_mirror(name) {
             self.agent.require(Action::Describe, Resource::topic(&topic.name))?;
+            self.agent.require(Action::DescribeConfigs, Resource::topic(&topic.name))?;
             // A partition that was added after the promotion has no seal.
             let ends =
                 topic.partitions.iter().map(|it| match it.mirror.as_ref().map(|it| &it.phase) {

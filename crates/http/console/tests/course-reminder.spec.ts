@@ -9,8 +9,8 @@ const test = base.extend<{ school: string }>({
   school: async ({ broker, sites }, use) => {
     const env = {
       ...process.env,
-      WALSER_URL: broker.url,
-      WALSER_LOGIN: "",
+      BROKER_URL: broker.url,
+      BROKER_LOGIN: "",
       PORT: "0",
       SOON_SECONDS: "0.5",
       no_proxy: "*",

@@ -59,7 +59,7 @@ pub(crate) struct CheckArgs {
     /// for --can-stop.
     #[arg(long, requires = "can_stop")]
     pub(crate) stop_hook: bool,
-    /// Also count each partition as a problem that has a replica which is not in sync.
+    /// Also fail if a replica is not in sync, or if a partition has yet to get its replicas on nodes that have joined.
     #[arg(long, conflicts_with = "can_stop")]
     pub(crate) in_sync: bool,
     /// Repeat the check for up to this many seconds, until it succeeds.

@@ -35,7 +35,8 @@ pub(crate) enum MirrorVerb {
     CopyBack(CopyBackArgs),
     /// Reverse a mirror: make the former source cluster a mirror of the promoted cluster.
     ///
-    /// Run this command against the former source cluster. Records that were never copied to the promoted cluster are quarantined.
+    /// Run this command against the former source cluster. NAME is the new mirror, and selects the source file of the promoted
+    /// cluster. Records that were never copied to the promoted cluster are quarantined.
     Reverse(ReverseArgs),
     /// Delete a promoted mirror. Its topics, offsets, ACLs and schemas are kept.
     Delete(MirrorArgs),

@@ -11,6 +11,7 @@ use client::{Admin, Cluster, ConfigResource, ConsumedRecord};
 use dead_letters::{Action, DeadLetter, Originals};
 use records::Timestamp;
 use serde_json::{Map, Value, json};
+use wire::ErrorCode;
 
 use self::letters::Letters;
 use super::recover::Node;
@@ -89,12 +90,25 @@ async fn list(args: &ListLettersArgs) -> Result<(), Failure> {
 async fn dead_letter_topics(cluster: &Cluster, node: &Node) -> Result<Vec<String>, Failure> {
     let admin = Admin::new(cluster);
     let mut names = of_exchanges(node).await;
+    let mut denied = 0;
     for topic in admin.list_topics().await? {
         let resource = ConfigResource::topic(&*topic.name);
-        let settings = admin.describe_configs(&resource, Some(&[ENABLED]), false).await?;
+        let settings = match admin.describe_configs(&resource, Some(&[ENABLED]), false).await {
+            Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
+                denied += 1;
+                continue;
+            }
+            settings => settings?,
+        };
         if settings.iter().any(|it| it.name == ENABLED && it.value.as_deref() == Some("true")) {
             names.insert(resource.name);
         }
+    }
+
+    if denied > 0 {
+        eprintln!(
+            "warning: the list may be incomplete; topics of which this user may not see the settings: {denied}"
+        );
     }
     Ok(names.into_iter().collect())
 }

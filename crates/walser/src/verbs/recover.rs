@@ -54,7 +54,7 @@ impl Node {
                         && matches!(error, ClientError::Connect { kind: ErrorKind::TimedOut, .. });
                     failure = error.into();
                     failure.lines.extend(may_wait.then(|| {
-                        "a node that waits for its cluster knows no users yet; leave out --user, and give --cert \
+                        "a node that waits for its cluster knows no users yet; leave out --user and WALSER_USER, and give --cert \
                          DATA_DIR/security/node.pem"
                             .to_owned()
                     }));

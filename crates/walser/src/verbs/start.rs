@@ -211,6 +211,13 @@ fn configuration(args: &StartArgs, env: &Env) -> Result<BrokerConfig, Failure> {
     }
     let (tokens, members): (Vec<&str>, Vec<&str>) =
         args.join.iter().map(|it| it.trim()).partition(|it| listen::is_token(it));
+    // This is no error, because a script may pass an empty list to the first node.
+    if members.contains(&"") {
+        eprintln!(
+            "warning: --join has an empty value; with nothing to join, a new node forms a cluster of its own"
+        );
+    }
+
     let is_set = |key| !settings.explicit(key).is_empty();
     let listener = listen::listener(
         args,

@@ -235,6 +235,21 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
 }
 
 #[test]
+fn a_check_counts_the_partitions_that_its_user_may_not_see() {
+    let site = Site::new();
+    let mut nodes = site.start_three();
+    let admin = login("admin.pem");
+    site.out(&format!("topic create t --replication-factor 3 {admin}"));
+    site.out(&format!("acl allow rollout --cluster --action describe {admin}"));
+    site.out("cert issue rollout rollout.pem --data-dir 1");
+    let check = format!("cluster check --in-sync {}", login("rollout.pem"));
+    site.out(&format!("{check} --wait 30"));
+
+    nodes.pop().unwrap().stop();
+    until("the check fails", || site.run(&check).out.contains("Under-replicated partitions"));
+}
+
+#[test]
 fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
     let site = Site::new();
     site.out("cert authority create authority.pem");

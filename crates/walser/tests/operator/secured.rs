@@ -100,11 +100,14 @@ fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
     start.env("WALSER_ADMIN_PASSWORD", "correct-horse");
     let _broker = Broker::spawn(start);
 
-    let out = |user: &str, line: &str| {
+    let run = |user: &str, line: &str| {
         let mut command = walser();
         command.args(line.split(' ')).args(["-b", &address, "--user", user, "--ca"]);
         command.arg(sandbox.path("data/security/ca.pem")).env("WALSER_PASSWORD", "correct-horse");
-        let done = finished(command, "correct-horse\n");
+        finished(command, "correct-horse\n")
+    };
+    let out = |user: &str, line: &str| {
+        let done = run(user, line);
         assert_eq!(done.code, 0, "{line}: {done:?}");
         done.out
     };
@@ -113,6 +116,14 @@ fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
 
     assert_eq!(out("app", "topic create orders -p 1"), "created topic orders with 1 partition\n");
     assert!(out("app", "topic list").contains("orders"));
+
+    let listed = run("app", "dlq list");
+    assert!(listed.code == 0 && listed.err.contains("may not see the settings"), "{listed:?}");
+
+    // Without `describe` on the cluster, the command would miss the groups that the user may not see.
+    out("admin", "acl allow app --cluster --action describe-configs");
+    let refused = run("app", "mirror copy-back old --target-server 127.0.0.1:1 --dry-run");
+    assert_eq!(refused.code, 4, "{refused:?}");
 }
 
 #[test]

@@ -51,6 +51,20 @@ fn a_check_waits_until_all_replicas_are_in_sync() {
 }
 
 #[test]
+fn a_check_waits_for_replicas_on_new_nodes_and_notices_a_crash_at_once() {
+    let mut fleet = Fleet::joining(&[1]);
+    fleet.start(&[1]);
+    fleet.out(1, "topic create t --partitions 1");
+    fleet.start(&[2, 3]);
+    fleet.out(1, "cluster check --in-sync --wait 40");
+    let partition = fleet.partition(1, "t");
+    assert_eq!(partition["in_sync"].as_array().map(Vec::len), Some(3), "{partition}");
+
+    fleet.kill(&[3]);
+    assert_eq!(fleet.run(1, "cluster check --in-sync").code, 1);
+}
+
+#[test]
 fn surplus_nodes_leave_and_stay_away() {
     let mut fleet = Fleet::joining(&[1, 2, 3]);
     fleet.marks_removals = true;

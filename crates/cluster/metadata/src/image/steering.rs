@@ -6,6 +6,7 @@ use super::Image;
 use super::topic::{PartitionImage, TopicImage};
 use crate::ids::{NodeId, TopicId};
 use crate::latencies::Symptom;
+use crate::limits::REPLICAS_DEFAULT;
 use crate::steering::{Balancing, Service};
 
 /// Why a replica should not lead, from the weakest reason to the strongest. An in-sync replica that is less reluctant takes over.
@@ -132,6 +133,15 @@ impl Image {
             1 => partition.replicas.iter().copied().any(is_down),
             _ => partition.complete().any(is_down),
         }
+    }
+
+    /// Whether the controller has yet to add a replica to a partition, because a node has joined since it got its replicas.
+    #[must_use]
+    pub fn will_add_replica(&self, topic: &TopicImage, partition: &PartitionImage) -> bool {
+        let is_free = |node| self.takes_replicas(node) && !partition.replicas.contains(&node);
+        !topic.fixed_factor
+            && partition.replicas.len() < REPLICAS_DEFAULT
+            && self.brokers().any(|broker| is_free(broker.id))
     }
 
     /// Whether a node may get a new replica.

@@ -39,6 +39,41 @@ pub fn others_catch_up(agent: &Agent) -> Result<bool> {
     Ok(others.any(|node| image.is_alive(node) && !is_in_sync(gateway, node)))
 }
 
+/// Counts the partitions that lack an in-sync replica, including those of topics that the caller may not see.
+///
+/// A replica is also lacking if its node does not answer, or if the controller has yet to add it.
+#[env::boxed]
+pub async fn under_replicated(agent: &Agent) -> Result<usize> {
+    agent.require_for_cluster(Action::Describe)?;
+    let silent = silent_nodes(agent).await;
+    let image = agent.gateway().image();
+
+    let mut count = 0;
+    for topic in image.topics() {
+        for partition in &topic.partitions {
+            let is_in_sync =
+                |node: &NodeId| partition.isr.contains(node) && !silent.contains(&node.0);
+            let is_complete = partition.replicas.iter().all(is_in_sync)
+                && !image.will_add_replica(topic, partition);
+            count += usize::from(!is_complete);
+        }
+    }
+    Ok(count)
+}
+
+/// Brings this node's metadata up to date, and returns the nodes that count as alive but do not answer.
+async fn silent_nodes(agent: &Agent) -> Vec<i32> {
+    let gateway = agent.gateway();
+    // This node may not have heard yet of a replica that fell out of sync.
+    Box::pin(gateway.remote().node().catch_up()).await;
+
+    // The controller notices a crash only after some seconds. Earlier releases do not know this question.
+    if !gateway.image().knows(Level::FRAMES) {
+        return Vec::new();
+    }
+    ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing
+}
+
 /// Whether all replicas of a node are in sync, except those that have no leader or that a move is adding.
 ///
 /// A demoted node that the controller keeps out of the in-sync sets counts as in sync, because no wait would change that.
@@ -72,18 +107,11 @@ async fn reasons_against_stop(
 ) -> Result<(i32, Vec<String>)> {
     agent.require_for_cluster(Action::Describe)?;
     let gateway = agent.gateway();
-    // This node may not have heard yet of a replica that fell out of sync.
-    Box::pin(gateway.remote().node().catch_up()).await;
+    let silent = silent_nodes(agent).await;
     let node = node.map_or(gateway.node(), NodeId);
     let image = gateway.image();
     image.broker(node).ok_or_else(|| no_such("node", node))?;
 
-    // The controller notices a crash only after some seconds. Earlier releases do not know this question.
-    let silent = if image.knows(Level::FRAMES) {
-        ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing
-    } else {
-        Vec::new()
-    };
     let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);
 
     let voters = gateway.quorum_status().voters;

@@ -2,18 +2,15 @@
 
 use std::time::Duration;
 
-use client::Admin;
 use env::clock::{Deadline, sleep};
 use insight::health::Finding;
 use insight::request::InsightRequest;
 use serde_json::json;
 
-use super::under_replicated::{self, ALL_IN_SYNC};
-use crate::cli::remote::Remote;
+use super::under_replicated::ALL_IN_SYNC;
 use crate::cli::{CheckArgs, OutputFormat};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output;
-use crate::verbs::connect;
 use crate::verbs::insight::VIEW_WITHIN;
 use crate::verbs::recover::Node;
 use crate::verbs::stop_hook::Silence;
@@ -112,7 +109,7 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     let findings: Vec<Finding> = node.administer_within(InsightRequest::Check, VIEW_WITHIN).await?;
     let mut problems: Vec<_> = findings.iter().map(ToString::to_string).collect();
     let good = if args.in_sync {
-        problems.extend(under_replication(&args.remote).await?);
+        problems.extend(under_replication(&node).await?);
         ALL_IN_SYNC
     } else {
         "every partition takes records"
@@ -121,10 +118,12 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
 }
 
 /// Says how many partitions are under-replicated. `None` if all replicas are in sync.
-async fn under_replication(remote: &Remote) -> Result<Option<String>, Failure> {
-    let cluster = connect(remote).await?;
-    let count = under_replicated::rows(&Admin::new(&cluster).list_topics().await?).len();
+async fn under_replication(node: &Node) -> Result<Option<String>, Failure> {
+    let count: Option<usize> = node.administer_if_known(InsightRequest::UnderReplicated).await?;
+    let count = count.ok_or_else(|| {
+        Failure::usage("--in-sync needs a node of release 0.5.0 or later; choose one with -b")
+    })?;
     Ok((count > 0).then(|| {
-        format!("Under-replicated partitions: {count}. 'walser cluster status -o json' lists them.")
+        format!("Under-replicated partitions: {count}. 'walser cluster status' shows their nodes.")
     }))
 }

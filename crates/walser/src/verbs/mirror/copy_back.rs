@@ -74,7 +74,7 @@ pub(super) async fn run(args: &CopyBackArgs) -> Result<(), Failure> {
 
     let env = clusters.local.env().clone();
     let finishing =
-        lease::with_lease(&env, &args.mirror, Box::pin(finish(&mut clusters, args))).await;
+        lease::with_lease(&env, &args.mirror, Box::pin(finish(&mut clusters, args, notes))).await;
     finishing.map_err(|mut failure| {
         failure.lines.push("the copy is incomplete; the same command goes on with it".to_owned());
         failure
@@ -133,8 +133,13 @@ fn plan(missing: &Ranges) -> String {
     rows.table()
 }
 
-/// Copies the records and the deletions, and then moves the groups.
-async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Failure> {
+/// Copies the records and the deletions, and then moves the groups. The JSON output repeats `planned_notes`, which a person has
+/// already seen.
+async fn finish(
+    clusters: &mut Clusters,
+    args: &CopyBackArgs,
+    planned_notes: Vec<String>,
+) -> Result<(), Failure> {
     // A person may have taken long to agree, and another run may have copied meanwhile.
     let CopyPlan { local_ranges, missing, groups, .. } = CopyPlan::find(clusters, args).await?;
     let mut sender = Sender::open(&clusters.target, &local_ranges, args.compression).await?;
@@ -173,7 +178,8 @@ async fn finish(clusters: &mut Clusters, args: &CopyBackArgs) -> Result<(), Fail
     let groups_copied = groups.len() - failures.len();
     let text = format!("records copied: {}; groups copied: {groups_copied}\n", thousands(copied))
         + &lines(notes.iter().map(|note| format!("note: {note}")));
-    let value = json!({ "records": copied, "groups": groups_copied, "notes": notes });
+    let all_notes = [planned_notes, notes].concat();
+    let value = json!({ "records": copied, "groups": groups_copied, "notes": all_notes });
     output::report(args.mirror.remote.output, &value, &text)?;
     if failures.is_empty() {
         return Ok(());

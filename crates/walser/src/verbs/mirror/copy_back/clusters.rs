@@ -145,7 +145,7 @@ impl Clusters {
             BTreeSet::from_iter(self.target.topics().await?.iter().map(|topic| topic.name.clone()));
         for topic in self.local.topics().await? {
             let name = &*topic.name;
-            if topic.is_internal || name.starts_with("__") || promoted.contains(&name) {
+            if topic.is_internal || promoted.contains(&name) {
                 continue;
             }
 
@@ -159,10 +159,7 @@ impl Clusters {
             });
         }
 
-        // A user who may read need not be allowed to see settings.
-        let delays = config::topic_values(&self.local, &promoted, "delivery.delay")
-            .await
-            .unwrap_or_default();
+        let delays = config::topic_values(&self.local, &promoted, "delivery.delay").await?;
         for (topic, _) in delays.iter().filter(|(_, value)| *value == "true") {
             notes.push(format!(
                 "{topic} can have delayed records; run this again once they are due"
