@@ -88,6 +88,7 @@ mod message {
         pub jms: Jms<'a>,
         pub deaths: usize,
         pub blind_keys: Option<&'a [u8]>,
+        pub has_derived_id: bool,
     }
 
     #[derive(Clone, Copy, Default)]

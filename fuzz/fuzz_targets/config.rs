@@ -13,7 +13,7 @@ fn check(data: &[u8]) {
         assert!(!error.to_string().is_empty());
     }
 
-    for key in BROKER_KEYS {
+    for key in BROKER_KEYS.iter() {
         for setting in settings.explicit(key.name) {
             let mut again = Settings::new();
             let set = again.set(key.name, &setting.value, Source::Default);

@@ -45,6 +45,7 @@ fn seeds() -> Vec<Vec<u8>> {
     let offset = CommittedOffset {
         offset: Offset(5),
         leader_epoch: LeaderEpoch(1),
+        committed_in: LeaderEpoch::NONE,
         metadata: "note".into(),
         commit_timestamp: Timestamp(1_000),
         expire_timestamp: None,

@@ -257,6 +257,7 @@ def main():
             install.everything(["kcat", "kafkajs", "kafka-tools"])
             install.need("curl", "curl")
             install.need("mosquitto_pub", "mosquitto-clients")
+            install.need("openssl", "openssl")
             for page in found:
                 protocols.prepare(page.blocks)
                 servers.prepare(page.commands)
