@@ -107,7 +107,8 @@ def operating(lab: Lab) -> None:
 
 def limits(lab: Lab) -> None:
     """What is beyond a limit is refused and counted, and its neighbours are stored."""
-    lab.start({"mqtt.max.packet.bytes": "20000", "mqtt.max.session.expiry.seconds": "60", "mqtt.max.retained.bytes": "8000"})
+    lab.start({"mqtt.max.packet.bytes": "20000", "mqtt.max.session.expiry.seconds": "60", "mqtt.max.retained.bytes": "8000",
+               "mqtt.max.subscriptions": "1000"})
     lab.walser("topic", "create", "mqtt", "--partitions=1", "--config=max.message.bytes=5000")
     scene = scene_of(lab, "limits")
     subscriber, client = scene.subscriber(), scene.lasting()
