@@ -179,15 +179,33 @@ def hidden(lab: Lab) -> None:
     lab.walser("acl", "allow", "*", "--read", "--topic", "mqtt")
     expect("what was published while a rule was missing", sorted(map(int, waiting.payloads(100))), list(range(100)))
 
-    # After 50 seconds without its rule, a member that stays connected holds no message up.
-    join("denied", "part", "grace")
-    lab.walser("acl", "deny", "part", "--read", "--mqtt", "grace/#")
+    # A node leases only while one of its members has an ACL. So each of the next shares has a member of `part`, which keeps its own.
+    for user in ("lapsed", "barred"):
+        lab.walser("user", "create", user, "--password-stdin", stdin=PASSWORD)
+    for user in ("part", "whole", "lapsed", "barred"):
+        lab.walser("acl", "allow", user, "--read", "--topic", "mqtt")
+    lab.walser("acl", "remove", "*")
     time.sleep(1)
-    before = dropped()
-    flood("grace/a", 10)
-    time.sleep(5)
-    expect("the messages that are dropped at once", dropped() - before, 0)
-    until("the count of the messages of a member without a rule", lambda: dropped() == before + 10, 180)
+
+    # A member that loses its ACL counts as offline for 50 seconds. After that, it holds no message up although it stays connected.
+    join("staying", "part", "grace")
+    lapsed = join("lapsed", "lapsed", "grace", 0)
+    lab.walser("acl", "remove", "lapsed")
+    time.sleep(1)
+    flood("grace/secret", 100)
+    time.sleep(30)
+    expect("the messages that are dropped in the grace period", dropped() - 2 * count, 0)
+    until("the count of the messages of a member without an ACL", lambda: dropped() == 2 * count + 100, 180)
+    lapsed.is_quiet()
+
+    # A denial that depends on neither the client id nor the address counts for an offline member too, so nothing waits for this one.
+    join("remaining", "part", "denial")
+    barred = join("barred", "barred", "denial", 0)
+    lab.walser("acl", "deny", "barred", "--read", "--mqtt", "denial/#")
+    time.sleep(1)
+    flood("denial/secret", 100)
+    until("the count of the messages that are denied to all members", lambda: dropped() == 2 * count + 200, 30)
+    barred.is_quiet()
 
 
 def retired(lab: Lab) -> None:
