@@ -88,7 +88,7 @@ impl Authority {
     }
 }
 
-/// `None` if the token is incomplete.
+/// Decodes the ticket in a token. Returns `None` if the token is incomplete.
 fn ticket_of(token: &Secret) -> Option<Vec<u8>> {
     let text = token.expose_text().split('@').next()?.strip_prefix(PREFIX)?;
     URL_SAFE_NO_PAD.decode(text).ok().filter(|ticket| ticket.len() == TICKET_BYTES)

@@ -1,4 +1,4 @@
-//! `walser cluster status`.
+//! `walser cluster`: dispatches its subcommands, and implements `status`.
 
 mod check;
 mod remove;

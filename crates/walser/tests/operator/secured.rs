@@ -1,4 +1,4 @@
-//! A node with TLS and logins that waits for its cluster, or starts without them.
+//! Nodes with TLS and authentication: how they start and join, and what a user with few permissions can do.
 
 use std::io::Read;
 use std::process::{Command, Stdio};

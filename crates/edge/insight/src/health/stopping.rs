@@ -1,4 +1,4 @@
-//! Whether a node can stop now, without keeping any partition from taking records.
+//! What a rolling restart asks: whether a node can stop without blocking writes, and whether all replicas are in sync again.
 
 use broker::access::{Action, Resource};
 use broker::{Level, NodeId};

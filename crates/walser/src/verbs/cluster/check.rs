@@ -117,7 +117,7 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     Ok(Verdict { good: good.to_owned(), problems, warnings })
 }
 
-/// Says how many partitions are under-replicated. `None` if all replicas are in sync.
+/// Asks the node for the number of under-replicated partitions, and returns it as a problem. Returns `None` if all replicas are in sync.
 async fn under_replication(node: &Node) -> Result<Option<String>, Failure> {
     let count: Option<usize> = node.administer_if_known(InsightRequest::UnderReplicated).await?;
     let count = count.ok_or_else(|| {

@@ -28,6 +28,7 @@ pub(super) fn rows(topics: &[Arc<Topic>]) -> Rows {
     rows
 }
 
+/// Formats the result of [`rows`] for `cluster status`.
 pub(super) fn text(under_replicated: &Rows) -> String {
     match under_replicated.len() {
         0 => format!("{ALL_IN_SYNC}\n"),
