@@ -24,7 +24,7 @@ const PATHS: &[(&str, &str)] = &[
     ("demotions", "and is demoted"),
     ("hung_disks", "has sent its clients to"),
     ("moves", "the balancer moves replicas"),
-    ("old_folders", "this folder is older"),
+    ("old_folders", "this data directory is older"),
     ("repairs", "repaired damaged records"),
     ("elections", "stands for election"),
     ("replays", "journal replayed"),

@@ -473,7 +473,7 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
     require(is_host, "A host is an IP address, a network such as 10.0.0.0/8, or *.")?;
     require(
         acl.names().is_none_or(|it| !acl.is_prefix && names::Pattern::is_valid(it)),
-        "A rule about MQTT names is literal, and has a filter such as plant/%c/#. Each of +, #, %u and %c is a whole level.",
+        "An ACL for MQTT topics is literal, and has a filter such as plant/%c/#. Each of +, #, %u and %c is a whole level.",
     )?;
 
     let is_token = |it: &str| {
@@ -484,7 +484,7 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
         acl.subjects().is_none_or(|it| {
             !acl.is_prefix && subjects::is_filter(it) && it.split('.').all(is_token)
         }),
-        "A rule about subjects is literal, and has a filter such as news.%u.>. Each of *, > and %u is a whole token.",
+        "An ACL for subjects is literal, and has a filter such as news.%u.>. Each of *, > and %u is a whole token.",
     )?;
 
     if let Some((_, regex)) = acl.amqp() {
@@ -492,7 +492,7 @@ fn check_acl(acl: &Acl) -> Result<(), Invalid> {
             acl.allows
                 && !acl.is_prefix
                 && matches!(acl.action, Action::Create | Action::Write | Action::Read),
-            "A rule with an AMQP pattern is literal, and allows create, write or read.",
+            "An ACL with an AMQP pattern is literal, and allows create, write or read.",
         )?;
         Regex::from(regex.to_owned()).check().map_err(Invalid::Value)?;
     }

@@ -184,8 +184,9 @@ fn endpoint(text: &str) -> Result<String, String> {
         .parse::<Uri>()
         .ok()
         .filter(|it| security::web::address(it).is_some() && !text.contains(['@', '?', '#']));
-    let url = url
-        .ok_or("the endpoint must be a URL such as https://minio.example:9000, without a login")?;
+    let url = url.ok_or(
+        "the endpoint must be a URL such as https://minio.example:9000, without credentials",
+    )?;
     let default_port = if url.scheme_str() == Some("https") { ":443" } else { ":80" };
     Ok(text.strip_suffix(default_port).unwrap_or(text).to_ascii_lowercase())
 }
@@ -223,7 +224,7 @@ pub(crate) fn login(
 
     // The library panics on a value that no header can hold.
     if settings.iter().any(|(_, value)| value.chars().any(char::is_control)) {
-        Err("the login for S3 has a line break or another control character".to_owned())
+        Err("the credentials for S3 have a line break or another control character".to_owned())
     } else {
         Ok(settings)
     }

@@ -95,7 +95,7 @@ fn check_listener(name: &str, security: ClientSecurity) -> Result<(), String> {
     let lacks_login = name.contains("sasl") && !security.has_login;
     if lacks_tls || lacks_login {
         return Err(
-            "an address does not turn on TLS or a login; give the credentials beside it, or security.protocol in a client's file"
+            "an address does not turn on TLS or authentication; give the credentials beside it, or security.protocol in a client's file"
                 .to_owned(),
         );
     }

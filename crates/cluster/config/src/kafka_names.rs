@@ -189,7 +189,7 @@ pub(crate) static GUARDED: &[GuardedSetting] = &[
     guard("quota.producer.default", is_never, OLD_QUOTA, USE_QUOTAS),
     guard("remote.log.storage.system.enable", is_false, "Kafka's plug-ins for tiered storage", "leave the setting out, and set remote.storage.url"),
     guard("sasl.oauthbearer.jwt.validator.class", is_class_of_kafka, OWN_CLASS, LEAVE_OUT),
-    guard("sasl.server.max.receive.size", |it| is_at_least(it, 64 << 10), "logins below Walser's limit of 64 KiB", LEAVE_OUT),
+    guard("sasl.server.max.receive.size", |it| is_at_least(it, 64 << 10), "authentication requests below Walser's limit of 64 KiB", LEAVE_OUT),
     guard("security.providers", is_empty, OWN_CLASS, LEAVE_OUT),
     guard("share.coordinator.state.topic.replication.factor", is_up_to_three, MORE_COPIES, REASSIGN),
     guard("ssl.allow.dn.changes", is_moot, "", ""),

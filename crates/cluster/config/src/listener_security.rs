@@ -112,8 +112,7 @@ impl ListenerSecurity {
         };
 
         if client_auth != ClientAuth::None && tls.keys.is_some() && tls.trust.is_none() {
-            let problem =
-                format!("{listener} asks for client certificates and trusts no authority");
+            let problem = format!("{listener} asks for client certificates and trusts no CA");
             errors.push(conflict(settings, CLIENT_AUTH, problem, "set ssl.truststore.location"));
         }
 

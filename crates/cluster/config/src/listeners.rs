@@ -192,9 +192,9 @@ pub(crate) fn resolve(settings: &Settings) -> (Listeners, Vec<ConfigError>) {
         let security = ListenerSecurity::read(settings, &listener, protocol, &mut security_errors);
         let lack = match (protocol.has_tls(), security.has_login()) {
             (true, true) => None,
-            (true, false) => Some("no login"),
+            (true, false) => Some("no authentication"),
             (false, true) => Some("no encryption"),
-            (false, false) => Some("neither encryption nor login"),
+            (false, false) => Some("neither encryption nor authentication"),
         };
 
         let lack = if allows_insecure { None } else { lack };

@@ -258,12 +258,12 @@ fn wrong_settings_are_named_with_the_way_out() {
         ),
         (
             "listeners=SSL://a:9093\n",
-            "server.properties:1: SSL://a:9093 is reachable from other machines and has no login; \
+            "server.properties:1: SSL://a:9093 is reachable from other machines and has no authentication; \
              use SASL_SSL, keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it\n",
         ),
         (
             "listeners=PLAINTEXT://192.0.2.1:9092\n",
-            "server.properties:1: PLAINTEXT://192.0.2.1:9092 is reachable from other machines and has neither encryption nor login; \
+            "server.properties:1: PLAINTEXT://192.0.2.1:9092 is reachable from other machines and has neither encryption nor authentication; \
              use SASL_SSL, keep to 127.0.0.1, or start with --insecure to serve anyone who reaches it\n",
         ),
         (

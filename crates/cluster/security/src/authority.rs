@@ -94,7 +94,7 @@ impl Authority {
         if let Some(unfit) = described.iter().find(|it| !it.is_authority || it.subject != it.issuer)
         {
             return Err(SetupError(format!(
-                "{name} has '{}', which is no self-signed authority; for certificates from another authority, set \
+                "{name} has '{}', which is no self-signed CA; for certificates from another CA, set \
                  ssl.keystore.location instead",
                 unfit.subject.escape_debug()
             )));

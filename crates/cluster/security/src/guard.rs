@@ -159,7 +159,7 @@ impl Guard {
     /// Releases before 0.5.0 left no mark in the policy. Their folders have an audit log, or a certificate beside users.
     pub fn check_logins_kept(&self, policy: &Policy) -> Result<(), SetupError> {
         if self.drops_logins(policy) && !self.config.may_drop_logins {
-            let reason = "this cluster is secured, but this start has no login, so every client could read and change \
+            let reason = "this cluster is secured, but this start has no authentication, so every client could read and change \
                           everything; start it with its usual settings or with --secure, or add --insecure to open it";
             return Err(SetupError(reason.to_owned()));
         }
@@ -315,7 +315,7 @@ async fn find_authority(
     // A key from before the setting may still be in the folder, and may be one that has leaked.
     if let Some(path) = Authority::external_location(env, folder) {
         return Err(SetupError(format!(
-            "this node has read its authority from {}; set cluster.authority.location again, or copy that authority to {} and \
+            "this node has read its CA from {}; set cluster.authority.location again, or copy that CA to {} and \
              delete {}",
             path.display(),
             folder.authority().display(),
@@ -328,7 +328,7 @@ async fn find_authority(
             // This is no error, because a member may still have the token from before its authority was replaced.
             if token.as_ref().is_some_and(|token| !authority.knows_issuer_of(token)) {
                 tracing::warn!(
-                    "the join token is ignored, because this data directory has another authority. If the node has formed a \
+                    "the join token is ignored, because this data directory has another CA. If the node has formed a \
                      cluster of its own by mistake, stop it and start it with an empty directory. Otherwise remove the token"
                 );
             }

@@ -112,7 +112,7 @@ impl Broker {
         }
         if guard.drops_logins(quorum.image().policy()) {
             tracing::warn!(
-                "this cluster was secured, and now runs without logins: its users and ACLs do not count"
+                "this cluster was secured, and now runs without authentication: its users and ACLs do not count"
             );
         }
 

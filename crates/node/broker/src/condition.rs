@@ -162,8 +162,8 @@ impl Condition {
         problems.extend(status.stranger.as_ref().map(|address| {
             critical(
                 "other_cluster",
-                format!("The node at {address} takes this one for a member, but this node's folder belongs to another cluster."),
-                "If this node has lost its disk, stop it, move its folder away, and start it with --join.",
+                format!("The node at {address} takes this one for a member, but this node's data directory belongs to another cluster."),
+                "If this node has lost its disk, stop it, move its data directory away, and start it with --join.",
                 Some(&format!("walser start --join {address}")),
             )
         }));
@@ -221,7 +221,7 @@ impl Condition {
         let problem = critical(
             "no_cluster",
             format!(
-                "This node's folder is empty, and it waits for its cluster.{}",
+                "This node's data directory is empty, and it waits for its cluster.{}",
                 waits.collect::<String>()
             ),
             "Start the nodes on the join list. A new cluster needs all of them, and an existing one a majority of its voters.",
@@ -240,7 +240,7 @@ fn no_majority(status: &QuorumStatus) -> Problem {
         summary += &match reach {
             Reach::Answers => continue,
             Reach::CatchesUp => {
-                format!("{who} does not vote, because its folder is empty, old or a copy.")
+                format!("{who} does not vote, because its data directory is empty, old or a copy.")
             }
             Reach::Refuses(reason) => format!("{who} refuses it: {reason}."),
             Reach::Silent => format!("{who} does not answer."),
@@ -250,16 +250,16 @@ fn no_majority(status: &QuorumStatus) -> Problem {
     summary += match status.trust {
         Trust::Whole => "",
         Trust::Copied => {
-            " This node's folder is a copy, so it votes only once all other voters have answered."
+            " This node's data directory is a copy, so it votes only once all other voters have answered."
         }
         Trust::Lost | Trust::Forked => {
-            " This node's folder is empty or old, so it does not vote until it has caught up."
+            " This node's data directory is empty or old, so it does not vote until it has caught up."
         }
     };
 
     let fix = "Start the other nodes, or repair the network between them. If their addresses have changed, start each with \
                --join and the new addresses of all, which loses nothing. With TLS, check that no certificate is revoked, \
-               and that all nodes trust the same authority. Only if the other nodes are gone for good, recover the cluster, \
+               and that all nodes trust the same CA. Only if the other nodes are gone for good, recover the cluster, \
                which may lose records that only they had.";
     critical("no_majority", summary, fix, Some("walser cluster recover"))
 }
@@ -407,7 +407,7 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
                 "The setting {key} of {} differs from the cluster's value{}, which all nodes use.",
                 nodes.join(" and "), value.unwrap_or_default()
             ),
-            "Give those nodes the cluster's value. To change that, run 'walser config set'. Leaving a setting or an MQTT rule out at the start changes nothing.",
+            "Give those nodes the cluster's value. To change that, run 'walser config set'. Leaving a setting or an MQTT topic mapping out at the start changes nothing.",
         )
     })
 }
@@ -415,7 +415,9 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
 /// A warning that names the first feature that the cluster lacks because not all nodes are upgraded.
 fn not_upgraded(image: &Image) -> Option<Problem> {
     let missing = match image.level() {
-        Level::FIRST => "does not notice restored folders yet, and compaction keeps all tombstones",
+        Level::FIRST => {
+            "does not notice restored data directories yet, and compaction keeps all tombstones"
+        }
         level if level < Level::FRAMES => {
             "has no shared settings yet: each leader deletes by its own"
         }

@@ -91,7 +91,7 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
     }
     let asked = || {
         node.asked().ok_or_else(|| {
-            "this node's folder is empty; ask a node that has the cluster's data".to_owned()
+            "this node's data directory is empty; ask a node that has the cluster's data".to_owned()
         })
     };
     let running = || match node {

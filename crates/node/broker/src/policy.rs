@@ -33,7 +33,7 @@ impl Accounts {
         if changes.iter().any(|it| matches!(it, Change::EndLogins(..)))
             && !self.node.image().knows(metadata::Level::CONTRACT)
         {
-            let why = "Logins can be ended once all nodes of the cluster are upgraded.";
+            let why = "Authenticated connections can be ended once all nodes of the cluster are upgraded.";
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
 

@@ -10,7 +10,7 @@ use replicas::error::QuorumUnavailable;
 #[derive(Debug, thiserror::Error)]
 pub enum TokenRefusal {
     /// The caller has not logged in, or has done so with a token.
-    #[error("tokens need a login with something other than a token")]
+    #[error("tokens need authentication with something other than a token")]
     NotAllowed,
     /// `delegation.token.secret.key` is not set.
     #[error("delegation tokens are off")]

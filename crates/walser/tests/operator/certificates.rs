@@ -146,7 +146,7 @@ fn a_new_authority_locks_out_the_old_one_without_a_restart() {
     site.refuses("cert authority finish new.pem --data-dir 1", "this node does not use");
 
     site.out("cert authority use new.pem --data-dir 1");
-    site.refuses("cert authority finish new.pem --data-dir 1", "does not use that authority");
+    site.refuses("cert authority finish new.pem --data-dir 1", "does not use that CA");
     site.on_all("cert authority use new.pem");
     site.out("cert issue admin new-admin.pem --data-dir 2");
     let mut renewed = site.producer("new-admin.pem");
@@ -286,6 +286,6 @@ fn nodes_with_the_same_authority_file_need_no_token_and_follow_it() {
     let start = format!("start --data-dir 4 --listen {} --secure", site.address(4));
     site.refuses(
         &format!("{start} --set cluster.authority.location=no-authority.pem"),
-        "no self-signed authority",
+        "no self-signed CA",
     );
 }

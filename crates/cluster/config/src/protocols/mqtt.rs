@@ -171,13 +171,15 @@ fn parse(item: &str, earlier: &[Rule], default_rule: &Rule) -> Result<Rule, &'st
         return Err(FORM);
     }
     if stem.split('=').skip(1).any(ends_a_rule) {
-        return Err("a comma between two rules");
+        return Err("a comma between two mappings");
     }
 
     let rule = Rule { prefix: format!("{stem}/").into(), topic: topic.into() };
     let mut others = earlier.iter().chain([default_rule]);
     if others.any(|it| it.prefix == rule.prefix || it.topic == rule.topic) {
-        return Err("a prefix and a topic that no other rule has, and not the topic of mqtt.topic");
+        return Err(
+            "a prefix and a topic that no other mapping has, and not the topic of mqtt.topic",
+        );
     }
-    if earlier.len() < RULES_MAX { Ok(rule) } else { Err("at most 1,000 rules") }
+    if earlier.len() < RULES_MAX { Ok(rule) } else { Err("at most 1,000 mappings") }
 }

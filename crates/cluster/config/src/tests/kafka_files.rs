@@ -127,7 +127,7 @@ fn what_would_be_missed_is_refused() {
         ),
         (
             "listener.name.ssl.ssl.client.auth=required\nlisteners=SSL://a:1\nssl.keystore.location=k\n",
-            "SSL://a:1 asks for client certificates and trusts no authority; set ssl.truststore.location",
+            "SSL://a:1 asks for client certificates and trusts no CA; set ssl.truststore.location",
         ),
         (
             "listeners=SASL_SSL://a:1\nsasl.oauthbearer.jwks.endpoint.url=file:k\n\

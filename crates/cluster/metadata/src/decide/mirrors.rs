@@ -172,7 +172,7 @@ fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Re
         *other != name && existing.stage != Stage::Promoted && overlaps(existing)
     }) {
         Some((other, _)) => Err(invalid(format!(
-            "The mirror '{other}' copies the rules or the schemas already, and only one can."
+            "The mirror '{other}' copies the ACLs or the schemas already, and only one can."
         ))),
         None => Ok(()),
     }

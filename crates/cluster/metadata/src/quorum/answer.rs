@@ -100,7 +100,7 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
     let caller = &envelope.address;
     let advice = format!(
         "the node at {caller} takes this one for a member of its cluster, but {dir} belongs to another cluster. If this \
-         node has lost its disk, stop it, move that folder away, and start it with --join {caller}"
+         node has lost its disk, stop it, move that directory away, and start it with --join {caller}"
     );
 
     if envelope.to.is_some() && node.expects_others && node.alone.load(Ordering::Acquire) {
@@ -111,7 +111,7 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
     {
         tracing::error!("{advice}");
     }
-    format!("the folder {dir} at {} belongs to another cluster", node.peers.sender.address)
+    format!("the data directory {dir} at {} belongs to another cluster", node.peers.sender.address)
 }
 
 /// Carries out a message from a node of this cluster.
@@ -215,8 +215,8 @@ pub(super) fn check_history(
 
     let reason = format!(
         "{} has committed metadata (entry {}) that the leader, node {}, lacks. So this node or the others went on from an \
-         old copy; only you know which folders were restored. Nothing was changed here. To keep this folder's history, \
-         stop the others, start this node, and run 'walser cluster recover'. To give it up, move the folder away and \
+         old copy; only you know which data directories were restored. Nothing was changed here. To keep this directory's history, \
+         stop the others, start this node, and run 'walser cluster recover'. To give it up, move the directory away and \
          start with an empty one and --join",
         node.folder.path.display(),
         committed.index,

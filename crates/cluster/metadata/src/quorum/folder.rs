@@ -253,7 +253,7 @@ impl DataDirectory {
         } else {
             tracing::warn!(
                 dir = %self.path.display(), incarnation = own, known,
-                "this folder is older than what the other nodes know of it. The node does not vote or lead until it has \
+                "this data directory is older than what the other nodes know of it. The node does not vote or lead until it has \
                  copied what it lacks"
             );
             state.stored.trust = Trust::Lost;
@@ -427,8 +427,8 @@ fn recovered_from<'a>(
 
 fn forked(path: &Path, node: NodeId) -> String {
     format!(
-        "{} is an old copy of node {node}'s folder, and the node ran from it before the others could tell. It may hold \
-         records that the cluster never saw; 'walser dump' prints them. Move the folder away, and start the node with an \
+        "{} is an old copy of node {node}'s data directory, and the node ran from it before the others could tell. It may hold \
+         records that the cluster never saw; 'walser dump' prints them. Move the directory away, and start the node with an \
          empty one and --join",
         path.display()
     )
@@ -437,7 +437,7 @@ fn forked(path: &Path, node: NodeId) -> String {
 fn left_behind(path: &Path, node: NodeId) -> String {
     format!(
         "the cluster was recovered without node {node}, so {} belongs to its past. It may hold records that the cluster \
-         gave up; 'walser dump' prints them. Move the folder away, and start the node with an empty one and --join",
+         gave up; 'walser dump' prints them. Move the directory away, and start the node with an empty one and --join",
         path.display()
     )
 }

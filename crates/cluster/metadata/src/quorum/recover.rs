@@ -87,7 +87,7 @@ pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError
             newest,
         }),
         _ => refuse(
-            "no node that answers has the cluster's metadata; restore a folder from a backup first",
+            "no node that answers has the cluster's metadata; restore a data directory from a backup first",
         ),
     }
 }

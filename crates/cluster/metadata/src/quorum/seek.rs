@@ -272,7 +272,7 @@ impl AddressStatus {
     fn obstacle(&self) -> String {
         match self {
             AddressStatus::Itself | AddressStatus::Empty { .. } => {
-                "its folder is empty too".to_owned()
+                "its data directory is empty too".to_owned()
             }
             AddressStatus::Leaderless => {
                 "it knows no leader; a majority of the voters must run".to_owned()

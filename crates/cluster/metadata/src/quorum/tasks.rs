@@ -92,7 +92,7 @@ async fn maintain_incarnation(node: &Node) {
             }
             Err(error) if !std::mem::replace(&mut is_logged, true) => tracing::warn!(
                 dir = %folder.path.display(), %error,
-                "cannot write the file incarnation; until this works again, an old copy of a folder may go unnoticed"
+                "cannot write the file incarnation; until this works again, an old copy of a data directory may go unnoticed"
             ),
             Err(_) => {}
         }

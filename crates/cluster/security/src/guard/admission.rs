@@ -126,7 +126,7 @@ impl Guard {
                 return self.check_own_certificate(gate, keyring);
             }
             None if self.is_open() || self.trusts_everybody(gate) => return Ok(()),
-            Some(_) => "set ssl.truststore.location to the authority of their certificates",
+            Some(_) => "set ssl.truststore.location to the CA of their certificates",
             None => {
                 "set inter.broker.listener.name to a listener with TLS, or to a PLAINTEXT listener with User:ANONYMOUS in super.users"
             }

@@ -34,7 +34,7 @@ impl Guard {
     pub fn objection_to_revoking(&self, key_id: &str) -> Option<&'static str> {
         if self.keyrings().any(|keyring| keyring.has_authority_with_key(key_id)) {
             return Some(
-                "That is the key of an authority, which cannot be revoked. Replace the authority instead.",
+                "That is the key of a CA, which cannot be revoked. Replace the CA instead.",
             );
         }
         self.keyrings().any(|keyring| keyring.depends_on_key(key_id)).then_some(
@@ -96,7 +96,7 @@ impl Guard {
 
         let subjects: Vec<_> = found.certificates()?.into_iter().map(|it| it.subject).collect();
         let subjects = subjects.join("; ");
-        tracing::info!(authorities = subjects, "the cluster's authority has changed");
+        tracing::info!(authorities = subjects, "the cluster's CA has changed");
         self.changed(&self.own_node(), "ChangeAuthority", &subjects, "done");
 
         self.decoy_key.store(Arc::new(super::decoy_key(&found)));

@@ -89,7 +89,9 @@ impl TokenEndpoint {
                 && parsed.authority().is_some_and(|it| !it.as_str().contains('@'))
         });
         let url = parsed.ok_or_else(|| {
-            SetupError("it has to begin with https:, http: or file:, and have no login".to_owned())
+            SetupError(
+                "it has to begin with https:, http: or file:, and have no credentials".to_owned(),
+            )
         })?;
         let env = match url.scheme_str() {
             Some("https") => tls::dial_with_tls(env, &client.tls)?,

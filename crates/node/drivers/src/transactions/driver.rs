@@ -205,7 +205,7 @@ impl Machine for HostedShard {
         {
             replicas::refusals::note(
                 "kafka",
-                &"a coordinator has too many transactional ids, or too many of one rule",
+                &"a coordinator has too many transactional ids, or too many of one ACL",
             );
             let replies = vec![(token, request.refuse(TransactionError::UnknownServerError))];
             return coordinators::transactions::TransactionEffects {

@@ -63,7 +63,7 @@ impl Replacement {
         let files::NodeFiles { folder, authority } = files::open(&env, &args.local)?;
         if let Some(path) = Authority::external_location(&env, &folder) {
             return Err(Failure::usage(format!(
-                "this node reads its authority from {} (cluster.authority.location); change that instead",
+                "this node reads its CA from {} (cluster.authority.location); change that instead",
                 path.display()
             )));
         }
@@ -91,14 +91,12 @@ impl Replacement {
     /// Step 2: the node shows a certificate of the new authority, and issues those of clients with it.
     async fn sign(&self) -> Result<(), Failure> {
         if !self.current.trusts(&self.new) {
-            return Err(self.out_of_order("this node does not trust that authority yet", "trust"));
+            return Err(self.out_of_order("this node does not trust that CA yet", "trust"));
         }
 
         let signing = self.new.trusting(&self.current);
         if let Some(node) = self.first_refusal(&signing).await? {
-            return Err(
-                self.out_of_order(&format!("{node} does not accept that authority"), "trust")
-            );
+            return Err(self.out_of_order(&format!("{node} does not accept that CA"), "trust"));
         }
 
         let next = format!(
@@ -111,10 +109,10 @@ impl Replacement {
     /// Step 3: the node trusts no other authority, and closes the connections that have shown a certificate of one.
     async fn finish(&self) -> Result<(), Failure> {
         if !self.current.signs_as(&self.new) {
-            return Err(self.out_of_order("this node does not use that authority yet", "use"));
+            return Err(self.out_of_order("this node does not use that CA yet", "use"));
         }
         if let Some(node) = self.first_refusal(&self.new).await? {
-            return Err(self.out_of_order(&format!("{node} does not use that authority"), "use"));
+            return Err(self.out_of_order(&format!("{node} does not use that CA"), "use"));
         }
 
         let next = format!(

@@ -52,7 +52,7 @@ fn find_key(env: &Env, target: &str) -> Result<Key, Failure> {
     match files::certificates(env, Path::new(target))?.into_iter().next() {
         Some(first) if !first.is_authority => Ok(Key { id: first.key_id, subject: first.subject }),
         _ => Err(Failure::usage(format!(
-            "{target} begins with the certificate of an authority, which cannot be revoked; replace the cluster's with \
+            "{target} begins with the certificate of a CA, which cannot be revoked; replace the cluster's with \
              'walser cert authority', or take another one out of ssl.truststore.location"
         ))),
     }
