@@ -93,7 +93,7 @@ impl From<TurnedAway> for Error {
 }
 
 pub(crate) fn ended() -> Error {
-    Code::LoginFailed.says("The login has ended.")
+    Code::LoginFailed.says("The authentication has ended.")
 }
 
 fn failed() -> Error {
@@ -132,7 +132,7 @@ impl Logins {
         }
 
         let required =
-            || Code::LoginRequired.says("Log in, or send a user and password or a bearer token.");
+            || Code::LoginRequired.says("Sign in, or send a user and password or a bearer token.");
         let authorization = authorization.ok_or_else(required)?;
         let (scheme, secret) = authorization.split_once(' ').ok_or_else(required)?;
         let outcome = match scheme.to_ascii_lowercase().as_str() {

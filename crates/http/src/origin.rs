@@ -35,7 +35,7 @@ pub(crate) fn check(headers: &HeaderMap, allowed: &[String], is_open: bool) -> R
 
     if is_open && !is_known {
         return Err(Code::ForeignOrigin.says(format!(
-            "A broker without a login answers only to localhost and IP addresses. Add http://{host} to http.allowed.origins."
+            "A broker without authentication answers only to localhost and IP addresses. Add http://{host} to http.allowed.origins."
         )));
     }
 

@@ -151,7 +151,10 @@ impl Options {
     pub async fn listen(self, address: &str) -> Result<Bus, Error> {
         let env = Env::system();
         if self.has_protection() {
-            return Err(cannot_open(address, "a hub has no login and no TLS; use a broker"));
+            return Err(cannot_open(
+                address,
+                "a hub has no authentication and no TLS; use a broker",
+            ));
         }
         let mut hub = Hub::start(&env);
         let listening = hub.listen(address, self.listens_anywhere).await;

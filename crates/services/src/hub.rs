@@ -59,7 +59,7 @@ impl Hub {
                 let first = *net.resolve(address).await?.first().ok_or(io::ErrorKind::NotFound)?;
                 if !first.ip().is_loopback() && !is_anywhere {
                     return Err(io::Error::other(
-                        "a hub has no login; use a loopback address, or Options::listen_anywhere",
+                        "a hub has no authentication; use a loopback address, or Options::listen_anywhere",
                     ));
                 }
                 let listener = net.listen(first).await?;

@@ -82,9 +82,9 @@ fn other_logins(agent: &Agent, user: &str) -> Vec<String> {
             (listener.has_login() && !listener.protocol.has_sasl(), "a certificate with its name"),
         ];
         let open = methods.into_iter().filter(|(is_open, _)| *is_open);
-        logins.extend(
-            open.map(|(_, way)| format!("a login at the listener {} with {way}", listener.name)),
-        );
+        logins.extend(open.map(|(_, way)| {
+            format!("authentication at the listener {} with {way}", listener.name)
+        }));
     }
     logins
 }

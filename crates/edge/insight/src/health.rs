@@ -274,7 +274,7 @@ const OUTDATED: Problem = Problem {
 const UNPROTECTED: Problem = Problem {
     id: "unprotected",
     severity: Warning,
-    fix: "Restart the node with TLS and a login. On loopback, that takes --secure.",
+    fix: "Restart the node with TLS and authentication. On loopback, that takes --secure.",
     command: Some("walser start --listen ADDRESS"),
 };
 const CERTIFICATE: Problem = Problem {
@@ -589,7 +589,7 @@ fn security(agent: &Agent, survey: &Survey, findings: &mut Findings) {
     if guard.policy().is_secured() && !agent.gateway().config().security.has_login() {
         findings.add(
             UNPROTECTED,
-            "This cluster was secured, and this node runs without logins.".to_owned(),
+            "This cluster was secured, and this node runs without authentication.".to_owned(),
         );
     }
 

@@ -169,7 +169,7 @@ pub async fn receive(
     };
     asking.await.unwrap_or_else(|| {
         Err(unavailable(format_args!(
-            "The subscription has ended: the node stops, the login or the connection has ended, or the output was blocked for {} seconds.",
+            "The subscription has ended: the node stops, the authentication or the connection has ended, or the output was blocked for {} seconds.",
             SUBSCRIPTION_IDLE_MAX.as_secs()
         )))
     })

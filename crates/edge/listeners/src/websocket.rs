@@ -90,8 +90,7 @@ impl Callback for HandshakeOptions<'_> {
         if let (Some(allowed), Some(origin)) = (self.origins, text(ORIGIN))
             && !is_origin_allowed(origin, text(HOST).unwrap_or_default(), allowed)
         {
-            let advice =
-                "This broker has no login. Add the page's origin to http.allowed.origins.\n";
+            let advice = "This broker has no authentication. Add the page's origin to http.allowed.origins.\n";
             return Err(refusal(StatusCode::FORBIDDEN, advice.to_owned()));
         }
 

@@ -94,7 +94,7 @@ impl MirrorAdmin {
     fn require_rights(&self) -> Result<()> {
         self.agent.require_for_cluster(Action::Alter)?;
         self.agent.require_super_user(
-            "A mirror writes topics, offsets and rules, so only a super user can change one.",
+            "A mirror writes topics, offsets and ACLs, so only a super user can change one.",
         )
     }
 

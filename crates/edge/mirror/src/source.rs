@@ -58,7 +58,7 @@ impl Source {
     ) -> Result<Source, String> {
         check_name(name)?;
         let folder = folder.ok_or_else(|| {
-            format!("the node needs the setting mirror.sources.dir, and a file {name}.properties in that folder")
+            format!("the node needs the setting mirror.sources.dir, and a file {name}.properties in that directory")
         })?;
         let path = Path::new(&folder).join(format!("{name}.properties"));
 

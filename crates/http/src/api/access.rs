@@ -208,7 +208,7 @@ pub(crate) async fn add_acl(call: Call, Json(acl): Json<Acl>) -> Result<()> {
 pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()> {
     let rule = acl.into_rule()?;
     if !call.gateway().guard().policy().acls().iter().any(|it| *it == rule) {
-        return Err(no_such("rule", rule));
+        return Err(no_such("ACL", rule));
     }
     apply(&call, vec![Change::RemoveAcl(rule)]).await
 }

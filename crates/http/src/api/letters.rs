@@ -269,7 +269,7 @@ pub(crate) async fn redrive(
 
 pub(crate) async fn discard(call: Call, Json(selection): Json<Selection>) -> Result<Json<Settled>> {
     if selection.to.is_some() {
-        return Err(invalid("Discarded letters go nowhere. Leave out 'to', or redrive them."));
+        return Err(invalid("Discarded dead letters go nowhere. Leave out 'to', or redrive them."));
     }
     Box::pin(settle(&call, selection, dead_letters::Action::Discard)).await
 }

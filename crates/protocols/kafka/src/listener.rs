@@ -104,7 +104,7 @@ async fn serve(
             tracing::warn!(%peer, what, "connection closed: invalid request");
         }
         CloseCause::LoggedOut => {
-            tracing::debug!(%peer, "connection closed: the login or a right has ended");
+            tracing::debug!(%peer, "connection closed: the authentication or a permission has ended");
         }
         CloseCause::Idle => tracing::debug!(%peer, "connection closed: idle"),
         CloseCause::Isolated => tracing::debug!(%peer, "connection closed: the node is cut off"),

@@ -232,7 +232,7 @@ impl Client {
     /// Does all that can be done now: reads, stores, delivers and writes. An error ends the connection at once.
     fn poll(&mut self, context: &mut Context<'_>) -> Result<Option<BlockingRequest>, End> {
         let is_logged_in = self.logout.poll(context).is_pending();
-        Reason::NOT_AUTHORIZED.unless(is_logged_in, "the login has ended")?;
+        Reason::NOT_AUTHORIZED.unless(is_logged_in, "the authentication has ended")?;
         self.poll_eviction(context);
         self.poll_save(context)?;
 

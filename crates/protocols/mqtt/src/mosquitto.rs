@@ -145,9 +145,9 @@ pub fn translate(text: &str, files: &mut dyn Files) -> Result<Translation, Strin
     translation.needs_login =
         has_rights || has_tls || !(options.allows_anonymous || options.listeners.is_empty());
     if options.allows_anonymous && translation.needs_login {
-        translation
-            .notes
-            .push("anonymous clients are left out: a broker with a login lets none in".to_owned());
+        translation.notes.push(
+            "anonymous clients are left out: a broker with authentication lets none in".to_owned(),
+        );
     }
 
     translation.settings = options.limits.settings(&mut translation.notes);
@@ -222,7 +222,7 @@ impl Translation {
                 "plugin" | "auth_plugin" | "global_plugin" => {
                     options.has_plugin = true;
                     self.notes
-                        .push(format!("the plugin {value} is left out, with its users and rules; use 'walser user' and 'walser acl'"));
+                        .push(format!("the plugin {value} is left out, with its users and ACLs; use 'walser user' and 'walser acl'"));
                 }
                 _ if options.limits.read(name, value) => {}
                 _ if NEEDLESS
@@ -292,7 +292,7 @@ impl Translation {
             match (word, user) {
                 ("user", _) if !rest.is_empty() => user = Some(rest),
                 _ if !is_rule || !["topic", "pattern"].contains(&word) => {
-                    return Err(format!("line {number} of {path} is no rule of Mosquitto"));
+                    return Err(format!("line {number} of {path} is no ACL of Mosquitto"));
                 }
                 ("topic", None) => note("is left out: it is for anonymous clients"),
                 ("topic", Some(name)) if Accounts::check_name(name).is_err() => {
@@ -303,7 +303,7 @@ impl Translation {
                 }
                 ("pattern", _) if names::Pattern::is_valid(filter) => {
                     if access == "deny" && has_users {
-                        note("counts for all users; in Mosquitto, a user's own rules come first");
+                        note("counts for all users; in Mosquitto, a user's own ACLs come first");
                     }
                     self.add_rules(WILDCARD, access, filter);
                 }

@@ -296,7 +296,7 @@ impl MqttAgent {
         }
 
         Err(unavailable(
-            "other connections keep taking this client id, or the nodes have different rules",
+            "other connections keep taking this client id, or the nodes have different topic mappings",
         ))
     }
 

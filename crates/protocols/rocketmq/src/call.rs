@@ -84,7 +84,8 @@ impl Call {
     pub(crate) fn require(&self, action: Action, resource: Resource<'_>, name: &str) -> Result<()> {
         let user = self.agent.caller().principal();
         let refusal = |_| {
-            Code::Forbidden.because(format_args!("{user} lacks the right {action:?} on {name}"))
+            Code::Forbidden
+                .because(format_args!("{user} lacks the permission {action:?} on {name}"))
         };
         self.agent.require(action, resource).map_err(refusal)
     }

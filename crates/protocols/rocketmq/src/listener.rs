@@ -156,7 +156,7 @@ impl Peer {
         if backlog.is_in_the_way(context, (budget, "rocketmq"), self.progress.unsent()) {
             return Poll::Ready("it does not read its answers");
         }
-        self.logout.lock().poll(context).map(|()| "the login has ended")
+        self.logout.lock().poll(context).map(|()| "the authentication has ended")
     }
 
     /// Examines the connection periodically. Returns a reason once it has to be closed.
@@ -167,7 +167,7 @@ impl Peer {
             sleep(PATROL_PERIOD).await;
 
             if self.stranger.lock().is_some() {
-                return "it has not logged in";
+                return "it has not authenticated";
             }
             let has_old_unsent_answer = Arc::strong_count(&last_period) > 1;
             if has_old_unsent_answer {

@@ -15,7 +15,10 @@ fn assert_refused(opened: Result<Bus, Error>, words: &str) {
 #[tokio::test]
 async fn a_hub_does_not_pretend_to_be_protected() {
     assert_refused(Bus::listen("0.0.0.0:0").await, "listen_anywhere");
-    assert_refused(Options::default().user("ada", "x").listen("127.0.0.1:0").await, "no login");
+    assert_refused(
+        Options::default().user("ada", "x").listen("127.0.0.1:0").await,
+        "no authentication",
+    );
 }
 
 #[tokio::test]

@@ -102,7 +102,7 @@ impl<'a> Table<'a> {
         })?;
         let authority = url.authority().map_or("", |it| it.as_str());
         if authority.contains('@') {
-            return Err(format!("{key} cannot hold a login; remove the part before '@'"));
+            return Err(format!("{key} cannot hold credentials; remove the part before '@'"));
         }
         if url.host() != Some(authority) && url.port_u16().is_none_or(|port| port == 0) {
             return Err(format!("{key} needs a port from 1 to 65535, or none"));

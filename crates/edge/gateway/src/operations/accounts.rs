@@ -47,14 +47,15 @@ impl ImportedAccounts {
     /// The warnings to show to the operator, one line each.
     pub fn notes(&self) -> impl Iterator<Item = String> {
         let kept = self.kept.iter().map(|it| {
-            format!("the user {it} is left out with its rights, because that name is taken here; to give it those rights, import them without the user")
+            format!("the user {it} is left out with its permissions, because that name is taken here; to give it those permissions, import them without the user")
         });
         let changed = self
             .changed
             .iter()
             .map(|it| format!("the user {it} of an earlier import gets another password"));
-        let idle = "this broker has no login, so users and rules count only once it has one";
-        let replaced = self.replaced.iter().map(|it| format!("the file replaces the rule '{it}'"));
+        let idle =
+            "this broker has no authentication, so users and ACLs count only once that is on";
+        let replaced = self.replaced.iter().map(|it| format!("the file replaces the ACL '{it}'"));
         kept.chain(changed).chain(replaced).chain(self.is_idle.then(|| idle.to_owned()))
     }
 }

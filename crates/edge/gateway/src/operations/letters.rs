@@ -184,5 +184,5 @@ impl<'a> DeadLetterCursor<'a> {
 }
 
 fn not_begun() -> crate::error::Error {
-    Kind::Failed.because("no action was chosen for the letters")
+    Kind::Failed.because("no action was chosen for the dead letters")
 }

@@ -68,10 +68,10 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
 
         match refused.iter().find(|it| !it.allows) {
             Some(it) => Err(format!(
-                "none that allows is added, because this cluster refuses the rule: {it}"
+                "none that allows is added, because this cluster refuses the ACL: {it}"
             )),
             None => Ok(Vec::from_iter(
-                refused.iter().map(|it| format!("this cluster refuses the rule: {it}")),
+                refused.iter().map(|it| format!("this cluster refuses the ACL: {it}")),
             )),
         }
     };

@@ -532,7 +532,7 @@ fn read_user(entry: &Json, accounts: &mut Accounts, notes: &mut Vec<String>) -> 
     for tag in tags_in(entry) {
         accounts.rules.extend(acls_of_tag(name, tag));
         match tag {
-            "administrator" => notes.push(format!("the administrator {name} can change all users and rules, also those of other protocols")),
+            "administrator" => notes.push(format!("the administrator {name} can change all users and ACLs, also those of other protocols")),
             _ if TAGS.contains(&tag) => {}
             _ => notes.push(format!("the tag {tag} of the user {name} is left out")),
         }

@@ -304,7 +304,7 @@ fn add(
     if let Err(denial) = route_check.check_dead_letter(queue) {
         broker::refusals::note(
             "amqp",
-            &format_args!("a dead letter of queue {name} waits, because of the rule '{denial}'"),
+            &format_args!("a dead letter of queue {name} waits, because of the ACL '{denial}'"),
         );
         return DeadLetterOutcome::Denied;
     }

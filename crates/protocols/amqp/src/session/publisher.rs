@@ -401,7 +401,7 @@ fn admit<'a, 'b>(
                 &format!("exchange {}", exchange.name),
                 &denial.to_string(),
             );
-            return Err(Kind::Denied.because(format_args!("write access refused for user '{}': the message would be passed on against the rule '{denial}'", caller.name())));
+            return Err(Kind::Denied.because(format_args!("write access refused for user '{}': the message would be passed on against the ACL '{denial}'", caller.name())));
         }
     }
     expiration_ms(properties).map(|_| (&**exchange, keys))

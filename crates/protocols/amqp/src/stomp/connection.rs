@@ -91,7 +91,7 @@ impl Protocol for ClientConnection {
         Ok(require(
             self.logout.poll(context).is_pending(),
             "connection_forced",
-            "The login has ended.",
+            "The authentication has ended.",
         )?)
     }
 

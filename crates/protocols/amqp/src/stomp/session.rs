@@ -235,7 +235,7 @@ impl Session {
                 if frame.command == "COMMIT" { self.commit(frames, memory).await } else { Ok(()) }
             }
             "CONNECT" | "STOMP" => {
-                Err(error("Illegal command", "The connection has logged in already."))
+                Err(error("Illegal command", "The connection has authenticated already."))
             }
             other => Err(error(
                 "Bad command",

@@ -312,7 +312,7 @@ impl Protocol for ClientConnection {
 
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), End> {
         Ok(Code::CONNECTION_FORCED
-            .unless(self.logout.poll(context).is_pending(), "the login has ended")?)
+            .unless(self.logout.poll(context).is_pending(), "the authentication has ended")?)
     }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, End> {

@@ -113,7 +113,7 @@ impl Protocol for ClientConnection {
     const NAME: &'static str = "amqp";
 
     fn check_login(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {
-        Ok(require(self.logout.poll(context).is_pending(), FORCED, "the login has ended")?)
+        Ok(require(self.logout.poll(context).is_pending(), FORCED, "the authentication has ended")?)
     }
 
     fn take(&mut self, input: &mut Input) -> Result<bool, Option<Failure>> {

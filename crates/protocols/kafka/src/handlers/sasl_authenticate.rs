@@ -71,5 +71,8 @@ pub(crate) async fn step(peer: &Peer, message: &[u8]) -> Result<(String, i64), F
 const LIFETIME_MS_MAX: i64 = i32::MAX as i64;
 
 fn no_login() -> Fault {
-    Fault::new(ErrorCode::IllegalSaslState, "No login is under way; SaslHandshake begins one.")
+    Fault::new(
+        ErrorCode::IllegalSaslState,
+        "No authentication is under way; SaslHandshake begins one.",
+    )
 }

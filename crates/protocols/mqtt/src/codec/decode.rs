@@ -81,7 +81,7 @@ fn connect_fields(
 
     Reason::BAD_AUTHENTICATION_METHOD.unless(
         !properties.has(AUTHENTICATION_METHOD),
-        "log in with a password or a certificate",
+        "authenticate with a password or a certificate",
     )?;
     PROTOCOL_ERROR
         .unless(!properties.has(AUTHENTICATION_DATA), "authentication data need a method")?;

@@ -191,7 +191,7 @@ async fn log_in(
     let outcome =
         listeners::log_in(gateway.guard(), proof, connect.user.as_deref(), password).await;
     let Some(outcome) = outcome else {
-        return Err(Refusal::new(Reason::NOT_AUTHORIZED, "This broker needs a login."));
+        return Err(Refusal::new(Reason::NOT_AUTHORIZED, "This broker needs authentication."));
     };
 
     outcome.map_err(|error| {

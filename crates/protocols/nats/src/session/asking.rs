@@ -126,7 +126,7 @@ impl Watch {
         bytes_max: usize,
     ) -> Poll<Result<(Vec<Owned>, usize)>> {
         if self.logout.poll(context).is_ready() {
-            return Poll::Ready(Err(Kind::Denied.because("The login has ended.")));
+            return Poll::Ready(Err(Kind::Denied.because("The authentication has ended.")));
         }
         if let Some(throttle) = &mut self.throttle {
             ready!(throttle.poll(context));

@@ -135,7 +135,11 @@ impl Protocol for ClientConnection {
     const UNREAD_TIME_MAX: Duration = broker::limits::READER_STALL_MAX;
 
     fn check_login(&mut self, context: &mut Context<'_>) -> std::result::Result<(), CloseReason> {
-        if self.logout.poll(context).is_ready() { Err("the login has ended") } else { Ok(()) }
+        if self.logout.poll(context).is_ready() {
+            Err("the authentication has ended")
+        } else {
+            Ok(())
+        }
     }
 
     fn take(&mut self, input: &mut Input) -> std::result::Result<bool, CloseReason> {
@@ -154,7 +158,7 @@ impl Protocol for ClientConnection {
         if len > len_max {
             broker::refusals::note(
                 Self::NAME,
-                &"a frame has at most 16 MiB, and 5 MiB before the login",
+                &"a frame has at most 16 MiB, and 5 MiB before authentication",
             );
             return Err("a frame is too large");
         }

@@ -56,7 +56,7 @@ fn an_error_names_the_place_and_no_secret() {
         (SECRET, "whsec_hunter22", "channel 'hook': secrets must list"),
         ("whsec_", "", "channel 'hook': secrets must list"),
         ("http://127", "ftp://127", "channel 'hook': url must begin"),
-        ("http://127", "http://u:hunter2@127", "channel 'hook': url cannot hold a login"),
+        ("http://127", "http://u:hunter2@127", "channel 'hook': url cannot hold credentials"),
         (":9/", ":99999/", "channel 'hook': url "),
         ("[hook]", "[hook]\nca_file = 'ca.pem'", "channel 'hook': ca_file has no effect"),
         ("[mail]", "[mail]\nca_file = 'ca.pem'", "channel 'mail': ca_file: cannot read /ca.pem"),

@@ -108,11 +108,11 @@ impl Relay {
             let answer = smtp.auth(&[Mechanism::Plain, Mechanism::Login], &credentials).await;
             // The relay's words are left out, because they could echo the encoded password.
             answer.map_err(|error| match error.status() {
-                Some(code) => format!("login: SMTP {code}"),
+                Some(code) => format!("authentication: SMTP {code}"),
                 None if error.is_client() => {
-                    "login: the relay offers neither PLAIN nor LOGIN".to_owned()
+                    "authentication: the relay offers neither PLAIN nor LOGIN".to_owned()
                 }
-                None => "login: no valid answer".to_owned(),
+                None => "authentication: no valid answer".to_owned(),
             })?;
         }
         Ok(smtp)

@@ -119,7 +119,7 @@ async fn any_title_and_a_long_token_give_valid_headers() {
 async fn the_step_and_the_code_decide() {
     for (odd, verdict, result) in [
         (("greeting", "554 no"), Verdict::RETRY, "greeting: SMTP 554 no"),
-        (("AUTH", "535 AHUAaHVudGVyMg=="), Verdict::RETRY, "login: SMTP 535"),
+        (("AUTH", "535 AHUAaHVudGVyMg=="), Verdict::RETRY, "authentication: SMTP 535"),
         (("MAIL", "550 no"), Verdict::RETRY, "sender: SMTP 550 no"),
         (("RCPT", "451 later"), Verdict::RETRY, "recipient: SMTP 451 later"),
         (("RCPT", "530 log in"), Verdict::RETRY, "recipient: SMTP 530 log in"),
