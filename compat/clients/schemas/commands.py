@@ -17,7 +17,7 @@ def by_url(scene: Scene) -> None:
     lab.walser("schema", "register", scene.subject, stdin=avro())
     command = ["schema", "show", scene.subject, f"--registry=https://{lab.http[-1]}/registry"]
     trust, user = f"--registry-ca={lab.login['WALSER_CA']}", "--registry-user=admin"
-    for flags, password, part in (([user], PASSWORD, "certificate"), ([trust], PASSWORD, "login"), ([trust, user], "wrong", "login"),
+    for flags, password, part in (([user], PASSWORD, "certificate"), ([trust], PASSWORD, "credentials"), ([trust, user], "wrong", "credentials"),
                                   ([trust, user], PASSWORD, "Order")):
         lab.login["WALSER_REGISTRY_PASSWORD"] = password
         done = lab.run(*command, *flags)

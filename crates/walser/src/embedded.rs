@@ -121,7 +121,7 @@ impl Options {
     fn config(&self, folder: &str) -> Result<BrokerConfig, StartError> {
         if folder.contains(',') {
             return Err(StartError::Settings(format!(
-                "the name of the folder {folder} has a comma"
+                "the name of the data directory {folder} has a comma"
             )));
         }
 

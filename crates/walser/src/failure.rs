@@ -128,10 +128,10 @@ impl From<ClientError> for Failure {
                 "{error} Start one with 'walser quickstart', or name another with --bootstrap-server"
             ),
             ClientError::NotKafka { .. } => {
-                format!("{error} A broker with a login needs --ca, and --user or --cert")
+                format!("{error} A broker with authentication needs --ca, and --user or --cert")
             }
             ClientError::Tls { .. } => {
-                format!("{error}; check that the broker has TLS, and that --ca names its authority")
+                format!("{error}; check that the broker has TLS, and that --ca names its CA")
             }
             _ => error.to_string(),
         };

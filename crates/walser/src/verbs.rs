@@ -106,7 +106,7 @@ pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
     Cluster::connect(&env, &remote.bootstrap_server, options).await.map_err(|error| match error {
         ClientError::ConnectionLost { .. } if !has_login => Failure::new(
             ExitMeaning::Unreachable,
-            format!("{error}; if the broker has a login, add --user"),
+            format!("{error}; if the broker has authentication, add --user"),
         ),
         error => error.into(),
     })

@@ -17,7 +17,7 @@ pub enum BackupError {
     Refused(gateway::Error),
     /// The metadata has secrets, and there is no password.
     #[error(
-        "the metadata has users, rules or other secrets, which need a password; set WALSER_BACKUP_PASSWORD"
+        "the metadata has users, ACLs or other secrets, which need a password; set WALSER_BACKUP_PASSWORD"
     )]
     NoPassword,
     /// The password does not decrypt the metadata.

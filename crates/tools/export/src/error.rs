@@ -25,15 +25,15 @@ pub enum ExportError {
     Registry(#[from] RegistryError),
     #[error("{}: {source}; {}", path.display(), advice(source))]
     Disk { path: PathBuf, source: io::Error },
-    #[error("another export writes to {}; stop it, or name another folder with --to", .0.display())]
+    #[error("another export writes to {}; stop it, or name another directory with --to", .0.display())]
     Locked(PathBuf),
-    #[error("{} holds {found} files; give --format {found}, or name another folder with --to", dir.display())]
+    #[error("{} holds {found} files; give --format {found}, or name another directory with --to", dir.display())]
     OtherFormat { dir: PathBuf, found: &'static str },
     #[error("{} is not a whole file of an export: {reason}; move it away, and run the command again", path.display())]
     Foreign { path: PathBuf, reason: String },
     #[error(
         "{} holds the records of another topic with this name, which was deleted or is in another cluster; move that \
-         folder away, or name another with --to", .0.display()
+         directory away, or name another with --to", .0.display()
     )]
     OtherTopic(PathBuf),
     #[error(
@@ -69,7 +69,9 @@ fn advice(error: &io::Error) -> &'static str {
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             "make room, and run the command again: it continues after the last complete file"
         }
-        io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => "--to has to name a folder",
+        io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => {
+            "--to has to name a directory"
+        }
         _ => "the next run continues after the last complete file",
     }
 }

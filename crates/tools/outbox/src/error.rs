@@ -61,7 +61,7 @@ impl From<tokio_postgres::Error> for OutboxError {
             let broken = cause.and_then(|it| it.downcast_ref::<io::Error>());
             return match broken.map(io::Error::kind) {
                 Some(io::ErrorKind::InvalidData) => OutboxError::Invalid(format!(
-                    "{text}; ?sslrootcert=FILE names the server's authority, or its self-signed certificate"
+                    "{text}; ?sslrootcert=FILE names the server's CA, or its self-signed certificate"
                 )),
                 Some(_) => OutboxError::Unreachable(text),
                 None if error.is_closed() => OutboxError::Unreachable(text),

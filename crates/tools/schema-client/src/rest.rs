@@ -206,10 +206,10 @@ impl Rest {
         let plain = Code(status.as_u16().into());
         match serde_json::from_slice::<Refusal>(body) {
             _ if status == StatusCode::UNAUTHORIZED => plain.because(match self.authorization {
-                Some(_) => format!("{base} does not accept the login"),
-                None if !option.starts_with('-') => format!("{base} needs a login"),
+                Some(_) => format!("{base} does not accept the credentials"),
+                None if !option.starts_with('-') => format!("{base} needs credentials"),
                 None => format!(
-                    "{base} needs a login; give {option}-user, and set {}",
+                    "{base} needs credentials; give {option}-user, and set {}",
                     variable(option, "PASSWORD")
                 ),
             }),
@@ -265,7 +265,7 @@ fn authorization(
 
     let pair = pair.ok_or_else(|| {
         let name = variable(option, "PASSWORD");
-        Failure::usage(format!("the login at the registry needs a password; set {name}"))
+        Failure::usage(format!("authentication at the registry needs a password; set {name}"))
     })?;
     Ok(Some(format!("Basic {}", STANDARD.encode(pair))))
 }

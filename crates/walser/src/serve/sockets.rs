@@ -97,7 +97,7 @@ impl Binder<'_> {
             let needs_protection = !address.ip().is_loopback() && !config.security.allows_insecure;
             if needs_protection && !config.security.is_enforced {
                 return Err(StartError::Settings(format!(
-                    "{name}={text} lets other machines in without a login; start with --secure, \
+                    "{name}={text} lets other machines in without authentication; start with --secure, \
                      or with --insecure on a network that you trust"
                 )));
             }

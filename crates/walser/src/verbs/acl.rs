@@ -133,7 +133,7 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
             && (!patterns.is_empty() || args.vhost.as_ref().is_none_or(|it| is_pattern_in(it, acl)))
     });
     if acls.is_empty() {
-        return Err(Failure::not_found("there is no such rule; 'walser acl list' shows the rules"));
+        return Err(Failure::not_found("there is no such ACL; 'walser acl list' shows the ACLs"));
     }
 
     // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all users have.
@@ -341,7 +341,7 @@ fn print(acls: &[Acl], remote: &Remote, title: &str) -> Result<(), Failure> {
 fn advise(error: ClientError) -> Failure {
     match error.code() {
         Some(ErrorCode::SecurityDisabled) => Failure::failed(
-            "the broker has no login, so it has no ACLs; start it with --secure or --listen",
+            "the broker has no authentication, so it has no ACLs; start it with --secure or --listen",
         ),
         _ => error.into(),
     }

@@ -30,9 +30,9 @@ impl From<ClientSettingsError> for Failure {
     fn from(error: ClientSettingsError) -> Failure {
         match error {
             ClientSettingsError::File(reason) => Failure::usage(reason),
-            ClientSettingsError::NoPassword(user) => Failure::usage(format!(
-                "the login of '{user}' needs a password; set WALSER_PASSWORD"
-            )),
+            ClientSettingsError::NoPassword(user) => {
+                Failure::usage(format!("the user '{user}' needs a password; set WALSER_PASSWORD"))
+            }
             ClientSettingsError::Tls(error) => error.into(),
         }
     }

@@ -153,13 +153,13 @@ async fn show(args: &ShowLettersArgs) -> Result<(), Failure> {
     }
 
     match args.remote.output {
-        OutputFormat::Table if rows.is_empty() => eprintln!("there are no such letters"),
+        OutputFormat::Table if rows.is_empty() => eprintln!("there are no such dead letters"),
         OutputFormat::Table => output::print(&rows.table())?,
         OutputFormat::Json => {}
     }
 
     if letters.next().await?.is_some() {
-        eprintln!("there are more than {} letters; raise --max to see them", args.max);
+        eprintln!("there are more than {} dead letters; raise --max to see them", args.max);
     }
     Ok(())
 }

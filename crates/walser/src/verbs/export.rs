@@ -32,7 +32,7 @@ pub(crate) async fn run(args: &ExportArgs) -> Result<(), Failure> {
         || (url.is_some() && args.file_size > UPLOAD_BYTES_MAX)
     {
         return Err(Failure::usage(
-            "--to takes a folder on this machine, or s3://BUCKET/PREFIX with files of at most 512 MiB",
+            "--to takes a directory on this machine, or s3://BUCKET/PREFIX with files of at most 512 MiB",
         ));
     }
 
@@ -141,7 +141,7 @@ fn report(args: &ExportArgs, done: &Progress, lacks_registry: bool) -> Result<()
         |count, noun| format!("{} {noun}{}", thousands(count), if count == 1 { "" } else { "s" });
     if done.was_continued && !matches!(args.from, Position::Start) {
         eprintln!(
-            "note: --from counts only for the first run into a folder; this one has continued"
+            "note: --from counts only for the first run into a directory; this one has continued"
         );
     }
 

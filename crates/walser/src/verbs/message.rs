@@ -96,7 +96,9 @@ async fn trace(args: &TraceMessageArgs) -> Result<(), Failure> {
             return super::insight::trace(args).await;
         }
         Err(mut failure) if failure.meaning == ExitMeaning::Denied => {
-            failure.lines.push("--now needs only the right to read the message's topic".to_owned());
+            failure
+                .lines
+                .push("--now needs only the permission to read the message's topic".to_owned());
             return Err(failure);
         }
         found => found?,

@@ -98,7 +98,7 @@ impl NewDataDir<'_> {
         let device = |path: &Path| Some(path.metadata().ok()?.dev());
         if device(&resolved).is_some_and(|own| resolved.parent().and_then(device) != Some(own)) {
             return Err(Failure::usage(format!(
-                "{} is a mount point, which {article} {noun} cannot replace; name a new folder inside it",
+                "{} is a mount point, which {article} {noun} cannot replace; name a new directory inside it",
                 data.display()
             )));
         }

@@ -279,7 +279,9 @@ fn warn_of(config: &BrokerConfig) {
 
     for (listener, security) in config.listeners.iter().zip(&config.security.listeners) {
         if !(listener.is_loopback() || (security.protocol.has_tls() && security.has_login())) {
-            tracing::warn!("{listener} is open to other machines, and lacks encryption or a login");
+            tracing::warn!(
+                "{listener} is open to other machines, and lacks encryption or authentication"
+            );
         }
     }
 
@@ -287,7 +289,7 @@ fn warn_of(config: &BrokerConfig) {
         let is_local = host == "localhost" || host.parse().is_ok_and(|it: IpAddr| it.is_loopback());
         if is_local || host.starts_with('*') {
             tracing::warn!(
-                "cluster.node.hosts has {host}: every certificate of the authority with such a name counts as a node's"
+                "cluster.node.hosts has {host}: every certificate of the CA with such a name counts as a node's"
             );
         }
     }
@@ -295,7 +297,7 @@ fn warn_of(config: &BrokerConfig) {
     for listener in &config.listeners_kept_local {
         tracing::warn!(
             "{listener} names no host, and is reachable from this machine alone; start with --insecure to \
-             serve anyone who reaches the port, without encryption or login"
+             serve anyone who reaches the port, without encryption or authentication"
         );
     }
 }

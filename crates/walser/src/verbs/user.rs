@@ -72,7 +72,7 @@ async fn set_password(
         let rights =
             waiting::ask(remote, InsightRequest::Rights(name.clone())).await.unwrap_or_default();
         waiting::warn(
-            "the new user inherits these rights, which already have its name; 'walser acl remove' removes ACLs",
+            "the new user inherits these permissions, which already have its name; 'walser acl remove' removes ACLs",
             rights,
         );
     }
@@ -121,7 +121,7 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
     waiting::Backlogs(remains.sessions).warn("this drops the messages of");
     waiting::warn(
-        "these rights stay for a new user with this name; 'walser acl remove' removes ACLs",
+        "these permissions stay for a new user with this name; 'walser acl remove' removes ACLs",
         remains.rights,
     );
     waiting::warn("these still act for the user", remains.effects);

@@ -122,7 +122,7 @@ fn read_options(options: &[&str], is_secret: bool) -> Result<Settings, String> {
             }
             (None, "sslkey" | "sslidentity" | "sslpassword") => {
                 return Err(format!(
-                    "{name} is for a client certificate, and the relay logs in with a password"
+                    "{name} is for a client certificate, and the relay authenticates with a password"
                 ));
             }
             (None, _) if IGNORED.contains(&name) => {}

@@ -162,7 +162,7 @@ mod built {
         Err(invalid(
             "http.listeners",
             text,
-            "other machines could reach it; use https:// on a broker with a login (--secure), or start with --insecure",
+            "other machines could reach it; use https:// on a broker with authentication (--secure), or start with --insecure",
         ))
     }
 

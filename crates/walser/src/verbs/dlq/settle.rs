@@ -95,7 +95,7 @@ impl SettleRun<'_> {
             Some(trust) => Ok(trust),
             None if user.is_none() && cert.is_none() && command_config.is_none() => Ok(Trust::Open),
             None => Err(Failure::failed(
-                "this broker cannot tell where a letter comes from; upgrade it, or name the target with \
+                "this broker cannot tell where a dead letter comes from; upgrade it, or name the target with \
                  --source TOPIC --to TOPIC",
             )),
         }
@@ -126,7 +126,7 @@ impl SettleRun<'_> {
         let topic = &self.args.target.topic;
         let deleted = (*skipped > 0).then(|| {
             format!(
-                "letters whose record or source partition is deleted stay open: {}; \
+                "dead letters whose record or source partition is deleted stay open: {}; \
                  'walser dlq show {topic}' lists them",
                 thousands(*skipped)
             )
@@ -134,7 +134,7 @@ impl SettleRun<'_> {
 
         let forged = (*doubted > 0).then(|| {
             format!(
-                "letters that may not come from the source that they name stay open: {}; look at them with \
+                "dead letters that may not come from the source that they name stay open: {}; look at them with \
                  'walser dlq show {topic}', and send those that you trust with --source TOPIC --to TOPIC",
                 thousands(*doubted)
             )
