@@ -4,3 +4,11 @@
 pub(crate) mod cluster;
 pub(crate) mod longest;
 mod waits;
+
+use metadata::{ConfigResource, Image, TopicImage};
+
+/// Whether a topic has `delivery.delay`. The setting has no default on the broker, so the metadata decides it alone.
+fn delays_delivery(image: &Image, topic: &TopicImage) -> bool {
+    let overrides = image.config(&ConfigResource::Topic(topic.name.to_string()));
+    overrides.and_then(|it| it.get("delivery.delay")).is_some_and(|value| value == "true")
+}

@@ -97,6 +97,47 @@ fn a_single_replica_that_was_lost_waits_for_a_person() {
     fleet.until_whole(1, 3);
 }
 
+/// Checks that a recovery's plan names delayed records for the topic `t`, and not for the topic `plain`.
+#[track_caller]
+fn check_names_delayed_records(plan: &str) {
+    let is_named = |topic: &str| {
+        let row = plan.lines().find(|line| line.split_whitespace().next() == Some(topic));
+        row.map(|row| row.ends_with("; also waiting delayed records at any offset"))
+    };
+    assert_eq!(is_named("t"), Some(true), "{plan}");
+    assert_eq!(is_named("plain"), Some(false), "{plan}");
+}
+
+#[test]
+fn the_plan_for_a_partition_names_its_delayed_records() {
+    let mut fleet = Fleet::of(3, &[]);
+    fleet.out(1, "topic create plain --partitions 3 --replication-factor 1");
+    fleet.out(
+        1,
+        "topic create t --partitions 3 --replication-factor 1 --config delivery.delay=true",
+    );
+    fleet.kill(&[1]);
+    fleet.wipe(1);
+    fleet.start(&[1]);
+    until("the partitions wait", || fleet.problem(1, "no_safe_leader").is_some());
+
+    check_names_delayed_records(&fleet.out(1, "topic recover --dry-run"));
+}
+
+#[test]
+fn the_plan_for_a_cluster_names_its_delayed_records() {
+    let mut fleet = Fleet::of(3, &[]);
+    fleet.out(3, "topic create plain --partitions 1");
+    fleet.out(3, "topic create t --partitions 1 --config delivery.delay=true");
+    fleet.write(3, "t", 0..1);
+    fleet.kill(&[1, 2]);
+    until("node 3 knows", || {
+        fleet.problem(3, "no_majority").is_some_and(|it| it.matches("does not answer").count() == 2)
+    });
+
+    check_names_delayed_records(&fleet.out(3, "cluster recover --dry-run"));
+}
+
 /// Five nodes, and the replicas of a partition with 10, 20 and 30 records. The last one is down, and was alone in sync.
 /// The first one is down too.
 fn without_a_safe_leader(settings: &[&'static str]) -> (Fleet, [i32; 3]) {

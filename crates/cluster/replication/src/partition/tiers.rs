@@ -170,7 +170,8 @@ impl Partition {
             "the new leader lacks records that the bucket has, and continues after them"
         );
 
-        // The last leader may have moved a waiting record to the end that is lost now.
+        // The last leader may have moved a waiting record to the end that is lost now. This log may have an earlier copy. It must not
+        // be delivered from here, because the skipped offsets may hold its delivery or its recall.
         if log.log_end() >= end || self.delays_delivery() {
             self.set_aside(log, log.log_start())?;
         }

@@ -49,6 +49,8 @@ pub struct PartitionRisk {
     pub risk: Risk,
     /// Whether it refuses `acks=all` until more nodes join.
     pub lacks_replicas: bool,
+    /// Whether the topic has `delivery.delay`. `None` in the answer of an older release.
+    pub delays_delivery: Option<bool>,
 }
 
 /// Which acknowledged records a partition may lose.
@@ -194,6 +196,7 @@ impl RecoveryNode {
                 kept_by,
                 risk,
                 lacks_replicas: needed > survivors.len(),
+                delays_delivery: Some(super::delays_delivery(image, topic)),
             }
         });
         risks.collect()

@@ -51,6 +51,8 @@ pub struct PartitionPlan {
     pub replicas: Vec<(NodeId, ReplicaState)>,
     /// The live ones that the metadata knows to have all committed records.
     pub complete: Vec<NodeId>,
+    /// Whether the topic has `delivery.delay`. `None` in the answer of an older release.
+    pub delays_delivery: Option<bool>,
 }
 
 /// What is known of a replica.
@@ -275,6 +277,7 @@ impl Cluster {
                     of,
                     replicas: replicas.collect(),
                     complete: partition.complete().filter(|node| image.is_alive(*node)).collect(),
+                    delays_delivery: Some(super::delays_delivery(&image, topic)),
                 });
             }
         }
@@ -527,7 +530,13 @@ mod tests {
         };
         let replicas = (1..).map(NodeId).zip(replicas.iter().map(holds)).collect();
         let of = PartitionAtEpoch { topic: TopicId::default(), partition: 0, leader_epoch: 9 };
-        PartitionPlan { topic: String::new(), of, replicas, complete: Vec::new() }
+        PartitionPlan {
+            topic: String::new(),
+            of,
+            replicas,
+            complete: Vec::new(),
+            delays_delivery: None,
+        }
     }
 
     #[track_caller]

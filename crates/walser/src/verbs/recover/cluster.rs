@@ -7,7 +7,7 @@ use broker::{ClusterPlan, PartitionRisk, Risk};
 use env::clock::{Deadline, sleep};
 use serde_json::json;
 
-use super::{Node, named};
+use super::{Node, named, with_delayed_records};
 use crate::cli::remote::Remote;
 use crate::cli::{OutputFormat, RecoverClusterArgs};
 use crate::failure::{ExitMeaning, Failure};
@@ -79,17 +79,21 @@ async fn until_working(remote: &Remote) -> Result<(), Failure> {
 /// A table with the node that keeps each partition, and what the partition may lose.
 fn rows(plan: &ClusterPlan) -> Rows {
     let mut rows = Rows::new(&["topic", "partition", "kept by", "may lose"]);
-    for PartitionRisk { topic, partition, kept_by, kept_end, risk, .. } in &plan.partitions {
+    for PartitionRisk { topic, partition, kept_by, kept_end, risk, delays_delivery, .. } in
+        &plan.partitions
+    {
         let risk = match risk {
             Risk::Nothing => "nothing".to_owned(),
-            Risk::Latest => {
-                format!("records from offset {kept_end} or later, if the others went on alone")
-            }
-            Risk::Behind => {
+            Risk::Latest => with_delayed_records(
+                format!("records from offset {kept_end} or later, if the others went on alone"),
+                *delays_delivery,
+            ),
+            Risk::Behind => with_delayed_records(
                 format!(
                     "records from offset {kept_end} or later; no survivor is known to be in sync"
-                )
-            }
+                ),
+                *delays_delivery,
+            ),
             Risk::Everything => "all records".to_owned(),
         };
         rows.push([json!(topic), json!(partition), json!(kept_by), json!(risk)]);

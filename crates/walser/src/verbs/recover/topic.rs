@@ -4,7 +4,7 @@ use broker::questions::{Choice, Question};
 use broker::{NodeId, PartitionPlan, ReplicaState};
 use serde_json::json;
 
-use super::{Node, named};
+use super::{Node, named, with_delayed_records};
 use crate::cli::{OutputFormat, RecoverTopicArgs};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
@@ -134,7 +134,10 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result
     });
     match given_up.collect::<Vec<_>>().join(", ") {
         known if known.is_empty() => {}
-        known if is_chosen => return Ok(format!("{known}; they are set aside there")),
+        known if is_chosen => {
+            let lost = format!("{known}; they are set aside there");
+            return Ok(with_delayed_records(lost, plan.delays_delivery));
+        }
         known => {
             return Err(format!(
                 "the replicas have different histories, and node {node} lacks the {known}; choose one with --node"
@@ -147,9 +150,10 @@ fn loss(plan: &PartitionPlan, leader: Option<NodeId>, is_chosen: bool) -> Result
     };
     let others: Vec<NodeId> = plan.holders().filter(is_longer).map(|(node, ..)| node).collect();
     let absent = nodes(|state| !matches!(state, ReplicaState::Holds { .. }));
-    Ok(match (others.is_empty(), absent.is_empty()) {
+    let lost = match (others.is_empty(), absent.is_empty()) {
         (false, _) => format!("records that only {} had; they are set aside there", named(&others)),
         (true, false) => format!("records from offset {end} on, if {} had any", named(&absent)),
         (true, true) => format!("records from offset {end} on, if a lost disk had any"),
-    })
+    };
+    Ok(with_delayed_records(lost, plan.delays_delivery))
 }
