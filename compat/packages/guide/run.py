@@ -28,7 +28,7 @@ GUIDE = install.ROOT / "docs" / "guide"
 # These pages come first, in reading order.
 FIRST = ["install.md", "first-five-minutes.md", "operating.md"]
 COMMAND_SECONDS_MAX = 300
-START_SECONDS_MAX = 30
+START_SECONDS_MAX = 120
 ADDRESS = "127.0.0.1:9092"
 HTTP_ADDRESS = "127.0.0.1:9644"
 

@@ -89,6 +89,21 @@ impl Site {
         all[0].clone()
     }
 
+    /// The id of the key of a file's first certificate.
+    fn key(&self, file: &str) -> String {
+        self.first_certificate(file)["key"].as_str().unwrap().to_owned()
+    }
+
+    /// Waits for the periodic pass in which a node stores a revocation, and closes the connections with that key.
+    #[track_caller]
+    fn until_enforced(&self, node: u8, key: &str) {
+        let path = self.sandbox.path(&format!("{node}/security/revoked-keys"));
+        until(&format!("node {node} stores the revocation"), || {
+            let stored = disk().read(&path, 1 << 20).unwrap_or_default();
+            String::from_utf8_lossy(&stored).contains(key)
+        });
+    }
+
     /// Whether a node answers the holder of a certificate, as a client or as a node.
     fn admits(&self, node: u8, certificate: &str) -> bool {
         let login = login(certificate);
@@ -181,8 +196,8 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     leaked.send("before");
     until("the first record", || site.records("admin.pem") == ["before"]);
 
-    let key = site.first_certificate("leaked.pem")["key"].as_str().unwrap().to_owned();
-    assert!(site.read("1/security/audit.log").contains(&key));
+    let key = site.key("leaked.pem");
+    until("the audit log has the key", || site.read("1/security/audit.log").contains(&key));
     site.refuses(&format!("cert revoke {key} {}", login("app.pem")), "lacks the permission");
     site.refuses(&format!("cert revoke 1/security/ca.pem {admin}"), "cannot be revoked");
     let authority = site.first_certificate("1/security/ca.pem");
@@ -191,7 +206,12 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     assert!(site.admits(1, "leaked.pem"));
 
     site.copy("2/security/node.pem", "leaked-node.pem");
-    for target in [&key.to_uppercase(), "leaked.pem", "leaked-node.pem"] {
+    let node_key = site.key("leaked-node.pem");
+    site.out(&format!("cert revoke {} {admin}", key.to_uppercase()));
+
+    // Node 2 has to hear of its own revocation before the controller's next pass cuts it off. It has the most time right after a pass.
+    site.until_enforced(1, &key);
+    for target in ["leaked-node.pem", "leaked.pem"] {
         site.out(&format!("cert revoke {target} {admin}"));
     }
     assert!(site.out(&format!("cert revoked {admin}")).contains("CN=walser-node"));
@@ -202,6 +222,7 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
     nodes.pop().unwrap().stop();
     nodes.push(site.launch(3, "").ready());
     for node in 1..=3 {
+        site.until_enforced(node, &node_key);
         until("others still get in", || site.admits(node, "admin.pem"));
         assert!(!site.admits(node, "leaked.pem"), "node {node}");
         assert!(!site.admits(node, "leaked-node.pem"), "node {node}");

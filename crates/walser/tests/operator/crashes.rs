@@ -82,8 +82,14 @@ fn back_from_a_snapshot_beside_a_node_that_is_behind(settings: &str) -> Fleet {
     fleet.until_in_sync(1, &[1, 2]);
     fleet.freeze(1, |fleet| fleet.back_up(1));
     fleet.write(1, "t", 10..20);
-    // Node 2 saves its high watermark meanwhile.
-    env::thread::rest(std::time::Duration::from_secs(3));
+
+    // An entry of the file ends with the partition and the offset.
+    let entry_end = [&0_i32.to_be_bytes()[..], &20_i64.to_be_bytes()[..]].concat();
+    until("node 2 saves its high watermark", || {
+        let path = fleet.folder(2).join("high-watermarks");
+        let saved = disk().read(&path, 1 << 20).unwrap_or_default();
+        saved.windows(entry_end.len()).any(|bytes| bytes == entry_end.as_slice())
+    });
     fleet.kill(&[1, 2]);
     fleet.restore_unnoticed(1);
 

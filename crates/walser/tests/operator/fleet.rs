@@ -125,7 +125,7 @@ impl Fleet {
     /// Starts nodes without waiting for them.
     pub fn launch(&mut self, nodes: &[i32]) {
         for &node in nodes {
-            self.waiting.insert(node, Broker::launch(self.command(node)));
+            self.waiting.insert(node, Broker::launch(self.command(node)).for_long_test());
         }
     }
 

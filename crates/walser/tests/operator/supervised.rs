@@ -83,6 +83,7 @@ fn surplus_nodes_leave_and_stay_away() {
     fleet.until_holds(1, "single", 0..10);
 
     fleet.stop(3);
+    until("node 3 counts as down", || fleet.status(1)["nodes"][2]["state"] == "down");
     let refused = fleet.run(1, "cluster remove 3 --and-higher");
     assert!(refused.code == 1 && refused.err.contains("is down"), "{refused:?}");
 }
