@@ -1,7 +1,5 @@
 //! Readers that request a lot of data and never receive it.
 
-use wire::Str;
-use wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use wire::messages::fetch::FetchRequest;
 use wire::messages::metadata::MetadataRequest;
 
@@ -47,32 +45,19 @@ fn half_a_gigabyte_of_fetched_records_waits_without_memory() {
 
 #[test]
 fn answers_in_memory_stay_within_the_budget() {
+    // A long rack makes each Metadata response 30 KB. Many topics would too, but an unoptimized broker needs long to list them.
+    let rack = format!("broker.rack={}", "r".repeat(30_000));
     // A budget of 16 MiB.
     let target = Target::start(
         "hostile-metadata",
-        &["queued.max.request.bytes=16777216", "socket.request.max.bytes=1048576"],
+        &["queued.max.request.bytes=16777216", "socket.request.max.bytes=1048576", &rack],
     );
-    // Long names make each response 100 KB.
-    let topics = (0..400).map(|number| CreatableTopic {
-        name: Str::from(format!("{number:0200}")),
-        num_partitions: 1,
-        replication_factor: 1,
-        ..CreatableTopic::default()
-    });
-    let request = CreateTopicsRequest {
-        topics: topics.collect(),
-        timeout_ms: 30_000,
-        ..CreateTopicsRequest::default()
-    };
-    let created = target.connect().call(5, &request);
-    assert!(created.topics.iter().all(|topic| topic.error_code == 0), "{:?}", created.topics[0]);
-    target.expect_service();
     let idle = target.resident();
 
-    // 100 connections with 200 responses of 100 KB each: 2 GB.
+    // 340 connections with 200 responses of 30 KB each: 2 GB.
     let ask = encoded(9, 1, &MetadataRequest { topics: None, ..MetadataRequest::default() });
     let many = ask.repeat(200);
-    let mut readers: Vec<_> = (0..100).map(|_| target.connect()).collect();
+    let mut readers: Vec<_> = (0..340).map(|_| target.connect()).collect();
     for reader in &mut readers {
         assert!(reader.send(&many));
     }
