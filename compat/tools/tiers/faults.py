@@ -5,6 +5,7 @@ import shutil
 import subprocess
 import threading
 import time
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -17,6 +18,8 @@ from tools.tiers.site import EARLIEST, EARLIEST_LOCAL, LAST_TIERED, RECORD_BYTES
 from tools.tiers.store import Answer, Request, refusal
 
 GRACE_SECONDS = 12
+# No check lasts this long.
+LONG_GRACE = {"remote.storage.delete.grace.ms": "86400000"}
 
 
 def outage(site: Site) -> None:
@@ -203,6 +206,19 @@ def copy_of(site: Site) -> Site:
     return copy
 
 
+def disk_clone_of(site: Site) -> Site:
+    """A copy of the stopped node that cannot tell that it is one."""
+    clone = copy_of(site)
+    # Only this file shows that the others are copies.
+    next(clone.nodes[0].data.rglob("incarnation")).unlink()
+    return clone
+
+
+def announcements(site: Site) -> set[str]:
+    """The names of the announced deletions."""
+    return {it for it in site.store.sizes(site.prefix) if it.endswith(".deletion")}
+
+
 def cloned(site: Site) -> None:
     """The clone of a whole disk deletes no object of the original, unless that is away for the whole grace period."""
     grace = {"remote.storage.delete.grace.ms": f"{GRACE_SECONDS}000"}
@@ -214,13 +230,11 @@ def cloned(site: Site) -> None:
     site.brokers.stop()
     objects = site.objects().keys()
 
-    clone = copy_of(site)
-    # Only this file shows that the others are copies.
-    next(clone.nodes[0].data.rglob("incarnation")).unlink()
+    clone = disk_clone_of(site)
     clone.start(grace)
     clone.walser("topic", "delete", "clicks", "--yes")
     trim(clone, "views", 400)
-    until("the announcement", lambda: any(it.endswith(".deletion") for it in site.store.sizes(site.prefix)))
+    until("the announcement", lambda: announcements(site))
 
     site.brokers.start()
     until("the findings", lambda: all("bucket_shared" in it.findings() for it in (site, clone)))
@@ -233,11 +247,70 @@ def cloned(site: Site) -> None:
     until("the deletion by the clone", lambda: objects - site.objects().keys())
 
 
+def warned(site: Site, remove: Callable[[Site], object]) -> None:
+    """A read-only original reports a deletion that its clone has announced, and cancels it only once it may write."""
+    site.start(LONG_GRACE)
+    site.create("clicks")
+    site.write("clicks", range(500))
+    site.moved("clicks", 400)
+    site.walser("config", "set", "remote.storage.read.only=true")
+    site.brokers.stop()
+    # A recent announcement would delay that of the clone.
+    for name in announcements(site):
+        site.store.ask("DELETE", name)
+
+    # The snapshot of a read-only cluster starts read-only.
+    clone = disk_clone_of(site)
+    clone.start(LONG_GRACE)
+    until("the clone's finding", lambda: "bucket_read_only" in clone.findings())
+    remove(clone)
+    clone.walser("config", "set", "remote.storage.read.only=false")
+    announced = until("the announcement", lambda: announcements(site))
+    clone.brokers.stop()
+
+    site.brokers.start()
+    until("the original's finding", lambda: "bucket_deletion" in site.findings())
+    expect("the announcements beside a read-only cluster", announcements(site), announced)
+
+    site.walser("config", "set", "remote.storage.read.only=false")
+    until("the cancellation", lambda: announced.isdisjoint(announcements(site)))
+    until("the end of the finding", lambda: "bucket_deletion" not in site.findings())
+    expect("the records", numbers(site.reader("clicks")), list(range(500)))
+
+
+def warned_of_trim(site: Site) -> None:
+    """The clone of a read-only original trims a topic."""
+    warned(site, lambda clone: trim(clone, "clicks", 300))
+
+
+def warned_of_deletion(site: Site) -> None:
+    """The clone of a read-only original deletes a topic."""
+    warned(site, lambda clone: clone.walser("topic", "delete", "clicks", "--yes"))
+
+
+def overtaken(site: Site) -> None:
+    """The clone of an older snapshot reports the later uploads of its stopped original. A cluster that only restarts reports nothing."""
+    site.start(LONG_GRACE)
+    site.create("clicks")
+    site.write("clicks", range(300))
+    site.moved("clicks", 150)
+    site.brokers.stop()
+    clone = disk_clone_of(site)
+
+    site.brokers.start()
+    for first in range(300, 1_500, 300):
+        site.write("clicks", range(first, first + 300))
+        site.moved("clicks", first + 150)
+    expect("whether a restart raises the finding", "bucket_ahead" in site.findings(), False)
+    site.brokers.stop()
+
+    clone.start(LONG_GRACE)
+    until("the clone's finding", lambda: "bucket_ahead" in clone.findings())
+    expect("whether the clone has become read-only", "bucket_read_only" in clone.findings(), False)
+
+
 def hasty(site: Site) -> None:
     """The grace period begins again after a step of the clock, and while a cluster of release 0.4.0 writes heartbeats."""
-    def announcements() -> set[str]:
-        return {it for it in site.store.sizes(site.prefix) if it.endswith(".deletion")}
-
     Faults().save(clock := site.work / "faults")
     site.nodes[0].variables |= {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(clock)}
     site.start({"remote.storage.delete.grace.ms": "120000"})
@@ -249,9 +322,9 @@ def hasty(site: Site) -> None:
 
     # S3 refuses a clock that is 15 minutes off.
     for seconds in (200, 400):
-        earlier = until("an announcement", announcements)
+        earlier = until("an announcement", lambda: announcements(site))
         Faults(clock_seconds=seconds).save(clock)
-        until("its withdrawal", lambda: earlier.isdisjoint(announcements()))  # noqa: B023
+        until("its withdrawal", lambda: earlier.isdisjoint(announcements(site)))  # noqa: B023
     expect("the objects that are lost after the steps", objects - site.objects().keys(), set())
 
     heartbeat = f"{min(objects).rsplit('/', 4)[0]}/heartbeats/1"

@@ -40,6 +40,16 @@ impl Cluster {
         problems.extend(status.is_shared.then(|| warning("bucket_shared",
  "Another cluster uses this cluster's folder in the bucket, so one of them is a clone. Neither deletes objects while they disagree.".to_owned(),
  "Stop the clone, or run 'walser config set remote.storage.read.only=true' there.")));
+        problems.extend(status.deletion_announced_ago.map(|ago| warning(
+            "bucket_deletion",
+            format!("Another cluster announced {} ago that it will delete records which this read-only cluster has in the bucket. They are lost when that cluster's grace period ends, by default after seven days.", roughly(ago)),
+            "If this is the original, stop the clone, and run 'walser config set remote.storage.read.only=false' here to cancel the deletion. If this is the clone, do nothing.",
+        )));
+        problems.extend((status.partitions_behind_bucket > 0).then(|| warning(
+            "bucket_ahead",
+            format!("Partitions of node {node} for which the bucket has uploads that this cluster does not know: {}. This cluster is a clone, has a clone, or was rolled back. A clone can delete the records of a stopped original.", status.partitions_behind_bucket),
+            "Stop the clone, or run 'walser config set remote.storage.read.only=true' there. After a rollback or a recovery, do nothing.",
+        )));
         problems.extend(status.losses.first().map(|loss| critical(
             "lost_object",
             format!("Partitions of node {node} whose readers stop at a lost object: {}. First: {}.", status.losses.len(), loss.error),

@@ -71,4 +71,21 @@ impl Garbage {
         });
         cuts_a_partition || self.generations.iter().any(|it| live(it).is_some())
     }
+
+    /// Whether this covers uploaded records of the cluster with this image. Manifests do not count, because a listing rebuilds them.
+    pub(super) fn covers_records_of(&self, image: &Image) -> bool {
+        for topic in image.topics() {
+            let generation = Generation { topic: topic.id, number: topic.generation };
+            let is_discarded = self.generations.contains(&generation);
+            for (number, partition) in (0_i32..).zip(&topic.partitions) {
+                let Some(remote) = &partition.remote else { continue };
+                let bounds = self.partitions.get(&(generation, number));
+                let is_trimmed = bounds.is_some_and(|it| it.start > remote.start);
+                if remote.start < remote.end && (is_discarded || is_trimmed) {
+                    return true;
+                }
+            }
+        }
+        false
+    }
 }

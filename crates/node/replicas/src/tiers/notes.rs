@@ -17,6 +17,8 @@ pub(super) struct JobState {
     pub(super) next_listing: Duration,
     /// The lowest epoch to use in the names of new objects. `None` until the bucket was asked.
     pub(super) rank: Option<i32>,
+    /// The monotonic time until which health says that the bucket is ahead of the metadata. `None` until the bucket was asked.
+    pub(super) ahead_until: Option<Duration>,
 }
 
 /// The records of a partition that wait for their upload.
@@ -47,6 +49,8 @@ pub(super) struct SweepStatus {
     pub(super) failure: Option<BucketError>,
     /// The monotonic time until which health says that another cluster uses the folder.
     pub(super) shared_until: Duration,
+    /// While this cluster is read-only: the wall time of the oldest announcement that covers its records.
+    pub(super) announced_ms: Option<i64>,
 }
 
 /// The state after the last round.
@@ -60,6 +64,10 @@ pub struct Status {
     pub losses: Vec<Loss>,
     /// Whether this cluster and a clone have lately disagreed about a deletion.
     pub is_shared: bool,
+    /// How long ago another cluster announced the deletion of records that this read-only cluster has.
+    pub deletion_announced_ago: Option<Duration>,
+    /// The number of partitions for which the bucket had uploads that the metadata does not know.
+    pub partitions_behind_bucket: usize,
 }
 
 /// Why records do not reach the bucket, or do not come back.

@@ -4,6 +4,8 @@
 //! bucket, and carries it out after `remote.storage.delete.grace.ms`. A cluster that needs any of those objects removes the
 //! announcement, and the wait begins again. Release 0.4.0 reads no announcements, so its heartbeats count as its objection.
 //!
+//! A read-only cluster removes no announcement, because it is usually the clone. It reports those that cover its records.
+//!
 //! Committed state never goes back, so a deposed controller deletes nothing wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -77,6 +79,7 @@ impl Tiers {
     pub(super) async fn run_sweeps(&self, bucket: &Bucket) {
         let node = self.node();
         let mut sweeper = Sweeper::default();
+        let mut watched = BTreeMap::new();
         loop {
             env::clock::sleep(node.config().remote.interval).await;
             node.catch_up().await;
@@ -87,16 +90,58 @@ impl Tiers {
             } else if let Err(RoundError::Bucket(error)) = self.sweep(bucket, &mut sweeper).await {
                 failure = Some(error);
             }
+
+            if self.may_write() || !self.is_controller() {
+                watched.clear();
+                self.sweeping.lock().announced_ms = None;
+            } else if let Err(RoundError::Bucket(error)) = self.watch(bucket, &mut watched).await {
+                failure = Some(error);
+            }
             self.sweeping.lock().failure = failure;
         }
+    }
+
+    fn is_controller(&self) -> bool {
+        let node = self.node();
+        node.quorum_status().leader == Some(node.id) && !node.is_cut_off()
     }
 
     /// Whether this node may delete objects: it is the controller of an upgraded cluster that may write to the bucket. Until the
     /// upgrade is finished, the older nodes of this cluster write heartbeats, and delete by themselves.
     fn may_sweep(&self) -> bool {
-        let node = self.node();
-        let is_controller = node.quorum_status().leader == Some(node.id) && !node.is_cut_off();
-        is_controller && self.may_write() && node.image().knows(Level::STREAMS)
+        self.is_controller() && self.may_write() && self.node().image().knows(Level::STREAMS)
+    }
+
+    /// One round of a read-only cluster: finds the oldest announcement that covers its records, for health. `watched` has the
+    /// announcements that earlier rounds have read, by the names of their objects.
+    async fn watch(
+        &self,
+        bucket: &Bucket,
+        watched: &mut BTreeMap<String, Announcement>,
+    ) -> Result<(), RoundError> {
+        let Some(cluster) = self.cluster_folder(bucket, false).await? else { return Ok(()) };
+        let mut names = bucket.list(&format!("{cluster}/deletions"), ANNOUNCEMENTS_MAX).await?;
+        watched.retain(|name, _| names.contains(name));
+
+        // As in `sweep`, an announcement counts from the round after it was read.
+        let image = self.node().image();
+        let announced_ms = watched
+            .values()
+            .filter(|it| it.garbage.covers_records_of(&image))
+            .map(|it| it.time_ms)
+            .min();
+        let before = std::mem::replace(&mut self.sweeping.lock().announced_ms, announced_ms);
+        if before.is_none() && announced_ms.is_some() {
+            tracing::warn!(
+                "another cluster has announced the deletion of records that this read-only cluster has in the bucket. If this is the original, stop the clone"
+            );
+        }
+
+        names.retain(|it| !watched.contains_key(it));
+        for name in names {
+            watched.extend(read(bucket, &name).await?.map(|found| (name, found)));
+        }
+        Ok(())
     }
 
     /// One round of deletions: withdraws disputed announcements, carries out those whose grace period is over, and announces new
