@@ -38,7 +38,7 @@ impl Cluster {
         }
 
         problems.extend(status.is_shared.then(|| warning("bucket_shared",
- "Another cluster uses this cluster's folder in the bucket, so one of them is a clone. Neither deletes objects while they disagree.".to_owned(),
+ "Another cluster uses this cluster's prefix in the bucket, so one of them is a clone. Neither deletes objects while they disagree.".to_owned(),
  "Stop the clone, or run 'walser config set remote.storage.read.only=true' there.")));
         problems.extend(status.deletion_announced_ago.map(|ago| warning(
             "bucket_deletion",
