@@ -149,7 +149,8 @@ class Run:
         began = time.monotonic()
         more = [BULK] * bool(self.chosen.rate) + [LINES] * bool(self.chosen.example)
         ways = [WAYS[it] for it in self.chosen.way if event in KINDS["rights"] or not WAYS[it].needs_logins]
-        found = self.play(event, ways + more, self.chosen.patience)
+        ways = [it for it in ways if it.name not in event.unreleased_ways]
+        found = self.play(event, ways + more, self.chosen.patience) + cells.of_unreleased(event)
         right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
         logs = f"; see {self.work.relative_to(install.ROOT)}/cluster-{self.clusters}" if wrong else ""
         seconds = time.monotonic() - began

@@ -197,5 +197,6 @@ EVENTS = [
     Event("recover-cluster", "`cluster recover` from one node that is behind", recover_cluster, leaves_whole=False),
     Event("drain", "a node is drained and stopped", drain),
     Event("join", "a node joins with a short retention and without MQTT's rules, and leads", join, leaves_whole=False),
-    Event("upgrade", "the nodes of an older release are upgraded one by one", upgrade, build=start_released),
+    Event("upgrade", "the nodes of an older release are upgraded one by one", upgrade, build=start_released,
+          unreleased_ways=("amqp-stream",), leaves_whole=False),
 ]
