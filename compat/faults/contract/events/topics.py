@@ -100,29 +100,33 @@ def ask_first(stage: Stage) -> None:
     """A Kafka client asks for each topic, which creates it."""
     for topic in topics_of(stage):
         stage.nodes[0].ask(messages.METADATA, 7, struct.pack(">i", 1) + messages.string(topic) + b"\1")
-    keep_streams(stage)
+    keep_streams(stage, were_made_first=True)
 
 
 def create_first(stage: Stage) -> None:
     """A person creates each topic, and chooses no retention."""
     for topic in topics_of(stage):
         stage.nodes[0].web("POST topics", {"name": topic, "partitions": 1})
-    keep_streams(stage)
+    keep_streams(stage, were_made_first=True)
 
 
 def create_internal(stage: Stage) -> None:
     """A person creates the internal topics, if the cluster allows that."""
     for topic in table.INTERNAL_TOPICS:
         stage.nodes[0].walser("topic", "create", topic, "--partitions", "1" if topic == table.SCHEMAS else "2")
-    keep_streams(stage)
+    keep_streams(stage, were_made_first=False)
 
 
-def keep_streams(stage: Stage) -> None:
-    """Gives a week's retention to the topics that promise no more than their retention. Queues and internal topics promise more."""
+def keep_streams(stage: Stage, *, were_made_first: bool) -> None:
+    """Gives a week's retention to the topics that promise no more than their retention. Queues and internal topics promise more.
+
+    A stream queue promises more only if it has made its topic. A topic that was there first keeps its own retention.
+    """
     clients.provide(stage.nodes[0], stage.ways)
     stage.whole()
     letters = [f"dlq.{topic}" for way in stage.ways if way.name == "dead-letter" for topic in way.topics()]
-    for topic in letters + [topic for way in stage.ways if way.store == table.TOPIC for topic in way.topics()]:
+    ways = [it for it in stage.ways if it.store == table.TOPIC or (were_made_first and it.name == "amqp-stream")]
+    for topic in letters + [topic for way in ways for topic in way.topics()]:
         stage.nodes[0].web(f"PATCH topics/{topic}/settings", {"changes": {"retention.ms": WEEK_MS}})
 
 
