@@ -283,6 +283,14 @@ class Adapter:
         """The same for a client that cannot leave the number to the cluster."""
         return 3 if self.replicas < 0 else self.replicas
 
+    def in_order(self, idempotent):
+        """The setting that a producer needs to keep its order when it retries, by the name in Java and librdkafka.
+
+        Without idempotence, a batch can overtake an earlier one that failed in a failover. Against a single node the
+        producer keeps its default, so that the order of pipelined requests is checked too.
+        """
+        return {"max.in.flight.requests.per.connection": 1} if "," in self.bootstrap and not idempotent else {}
+
     def version(self):
         """The client's version as its users know it."""
         raise NotImplementedError

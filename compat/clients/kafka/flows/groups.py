@@ -91,9 +91,21 @@ def _group(ctx, row, assignor, second_assignor=None):
         _seen_empty(ctx, group, topics[0], len(first) + len(second) + len(third))
 
 
+def _is_listed(ctx, group):
+    """Whether the client lists the group. If not, refreshes the client's metadata for the next try.
+
+    A client joins the lists of the nodes that it knows. librdkafka forgets a node that was down, and does not look for
+    it before it lists groups. Any client can miss a group that moves to another node between two of the responses.
+    """
+    if group in ctx.adapter.groups():
+        return True
+    ctx.adapter.partition_counts()
+    return False
+
+
 def _seen_alive(ctx, group):
     client = ctx.adapter
-    ctx.check("group-admin", group in client.groups(), "the group is not in the list")
+    ctx.check("group-admin", ctx.settled(lambda: _is_listed(ctx, group), True), "the group is not in the list")
     state = ctx.settled(lambda: client.group_state(group), ("Stable", 2))
     ctx.equal("group-admin", "state and members", state, ("Stable", 2))
     if not ctx.has("delete-group"):

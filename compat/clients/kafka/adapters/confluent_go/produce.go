@@ -3,6 +3,7 @@ package main
 import (
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -28,6 +29,10 @@ func (c *client) producer(options bridge.ProducerOptions, more kafka.ConfigMap) 
 		"linger.ms": 5, "message.timeout.ms": callMs, "message.max.bytes": bridge.BytesMax,
 		"compression.type": options.Codec, "enable.idempotence": options.Idempotent,
 	})
+	// Without idempotence, a batch can overtake an earlier one that failed in a failover.
+	if !options.Idempotent && strings.Contains(c.bootstrap, ",") {
+		(*settings)["max.in.flight.requests.per.connection"] = 1
+	}
 	for key, value := range more {
 		(*settings)[key] = value
 	}

@@ -295,7 +295,7 @@ class ConfluentAdapter(Adapter):
     # Writing and reading.
     def produce(self, topic, records, partition=0, codec="none", idempotent=False):
         producer = LiveProducer(self.bootstrap, topic, partition, **{
-            "compression.type": codec, "enable.idempotence": idempotent,
+            "compression.type": codec, "enable.idempotence": idempotent, **self.in_order(idempotent),
         })
         producer.send(records)
 
@@ -343,7 +343,7 @@ class ConfluentAdapter(Adapter):
         return records
 
     def write_lines(self, topic, path):
-        producer = LiveProducer(self.bootstrap, topic, 0, **{"compression.type": LINES_CODEC})
+        producer = LiveProducer(self.bootstrap, topic, 0, **{"compression.type": LINES_CODEC}, **self.in_order(idempotent=False))
         with open(path, "rb") as lines:
             for number, line in enumerate(lines):
                 try:
@@ -414,7 +414,11 @@ class ConfluentAdapter(Adapter):
 
     def groups(self):
         """Names of all groups."""
-        return {group.group_id for group in self.admin.list_consumer_groups().result(CALL_SECONDS_MAX).valid}
+        listed = raised(self.admin.list_consumer_groups().result, CALL_SECONDS_MAX)
+        # The call succeeds even if some nodes have not answered.
+        if listed.errors:
+            raise ClientError(name_of(listed.errors[0]), str(listed.errors))
+        return {group.group_id for group in listed.valid}
 
     def group_state(self, group):
         """(state, number of members)."""

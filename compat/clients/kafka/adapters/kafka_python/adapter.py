@@ -218,7 +218,7 @@ class KafkaPythonAdapter(Adapter):
     """The pure Python client."""
 
     name = "kafka-python"
-    # Settings that make a producer retry in order; this version does so by default.
+    # Settings that make a producer retry in order; this version is idempotent by default, and then does so.
     retrying = {}
     member_kind = KafkaPythonMember
     eager = RangePartitionAssignor
@@ -269,7 +269,8 @@ class KafkaPythonAdapter(Adapter):
 
     # Writing and reading.
     def produce(self, topic, records, partition=0, codec="none", idempotent=False):
-        producer = LiveProducer(self.bootstrap, topic, partition, enable_idempotence=idempotent,
+        in_order = {key.replace(".", "_"): value for key, value in self.in_order(idempotent).items()}
+        producer = LiveProducer(self.bootstrap, topic, partition, enable_idempotence=idempotent, **in_order,
                                 compression_type=None if codec == "none" else codec)
         try:
             producer.send(records)

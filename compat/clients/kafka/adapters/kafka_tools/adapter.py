@@ -220,7 +220,7 @@ class KafkaToolsAdapter(Adapter):
     # Writing and reading.
     def _producer(self, topic, idempotent, **config):
         config = {"enable.idempotence": str(idempotent).lower(), "linger.ms": 5, "reconnect.backoff.max.ms": 500,
-                  **config}
+                  **self.in_order(idempotent), **config}
         return ["--topic", topic, *PATIENCE, *flags("--reader-property", READER), *flags("--command-property", config)]
 
     def produce(self, topic, records, partition=0, codec="none", idempotent=False):

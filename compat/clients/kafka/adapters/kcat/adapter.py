@@ -217,6 +217,7 @@ class KcatAdapter(Adapter):
                 "-P", "-t", topic, "-p", str(partition), "-z", codec, "-K", KEY_END, "-D", RECORD_END,
                 *(["-Z"] if nulls else []), *options, given=b"".join(line_of(record) for record in run),
                 enable_idempotence=str(idempotent).lower(), linger_ms=5, message_timeout_ms=30_000,
+                **self.in_order(idempotent),
             )
 
     def spread(self, topics, records):
@@ -241,7 +242,7 @@ class KcatAdapter(Adapter):
         return KcatTransactional(self, name)
 
     def write_lines(self, topic, path):
-        self.run("-P", "-t", topic, "-p", "0", "-z", LINES_CODEC, "-l", str(path))
+        self.run("-P", "-t", topic, "-p", "0", "-z", LINES_CODEC, "-l", str(path), **self.in_order(idempotent=False))
 
     def read_lines(self, topic, count, path):
         with open(path, "wb") as lines:

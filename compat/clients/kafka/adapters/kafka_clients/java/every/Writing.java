@@ -65,6 +65,10 @@ final class Writing {
         settings.put("max.request.size", String.valueOf(SIZE_MAX));
         settings.put("reconnect.backoff.max.ms", "500");
         settings.put("delivery.timeout.ms", "55000");
+        // Without idempotence, a batch can overtake an earlier one that failed in a failover.
+        if (!idempotent && bootstrap.contains(",")) {
+            settings.put("max.in.flight.requests.per.connection", "1");
+        }
         for (int at = 0; at < more.length; at += 2) {
             settings.put(more[at], more[at + 1]);
         }

@@ -25,6 +25,17 @@ pub fn producer_config() -> ClientConfig {
     config
 }
 
+/// The configuration of a producer whose records must stay in order.
+fn ordered_config(is_idempotent: bool) -> ClientConfig {
+    let mut config = producer_config();
+    config.set("enable.idempotence", is_idempotent.to_string());
+    // Without idempotence, a batch can overtake an earlier one that failed in a failover.
+    if !is_idempotent && lines::bootstrap().contains(',') {
+        config.set("max.in.flight.requests.per.connection", "1");
+    }
+    config
+}
+
 /// Gives a record to the client; waits while its queue is full.
 pub fn hand_over(
     producer: &FutureProducer,
@@ -84,9 +95,9 @@ pub fn send(
 
 /// Writes records with a producer made for them.
 pub fn produce(call: &Call) -> Answer {
-    let producer: FutureProducer = producer_config()
+    let is_idempotent = call.value("idempotent").as_bool().unwrap_or(false);
+    let producer: FutureProducer = ordered_config(is_idempotent)
         .set("compression.type", call.value("codec").as_str().unwrap_or("none"))
-        .set("enable.idempotence", call.value("idempotent").as_bool().unwrap_or(false).to_string())
         .create()
         .map_err(failed)?;
     let partition = call.value("partition").as_i64().map(|partition| partition as i32);
@@ -110,8 +121,10 @@ pub fn produce_to_unknown(topic: &str) -> Answer {
 
 /// Writes each line of a file.
 pub fn write_lines(call: &Call) -> Answer {
-    let producer: FutureProducer =
-        producer_config().set("compression.type", call.text("codec")?).create().map_err(failed)?;
+    let producer: FutureProducer = ordered_config(false)
+        .set("compression.type", call.text("codec")?)
+        .create()
+        .map_err(failed)?;
     let topic = call.text("topic")?;
     let mut sent = Vec::new();
     for line in lines::lines_of(call.text("path")?)? {
