@@ -19,6 +19,9 @@ TRANSACTION_SECONDS = 10
 DELAY_MS = 1500
 # After a pause, the bulk way makes up for at most so long.
 BULK_SECONDS_MAX = 20
+# The short socket timeouts are for frozen nodes, which a cluster with logins never has. They would also cover SCRAM's key
+# derivation, which librdkafka repeats for each connection. On a busy machine all logins would time out together, again and again.
+LOGIN_PATIENCE = {key: value for key, value in PATIENCE.items() if not key.startswith("socket.")}
 
 
 class Group(Adapter):
@@ -36,7 +39,7 @@ class Group(Adapter):
             hosts = [f"{it}:{logins.KAFKA_PORT}" for it in hosts]
             more = more | {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanisms": "SCRAM-SHA-512", "sasl.username": login.user,
                            "sasl.password": logins.PASSWORD}
-        return {"bootstrap.servers": ",".join(hosts), **PATIENCE, **more}
+        return {"bootstrap.servers": ",".join(hosts), **(LOGIN_PATIENCE if login.key else PATIENCE), **more}
 
     def write(self, host: str) -> None:
         producer = kafka.Producer(self.settings({"enable.idempotence": True, "linger.ms": 2, "request.timeout.ms": 3000,
