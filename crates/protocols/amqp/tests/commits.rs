@@ -1,10 +1,11 @@
-//! Commits of routed messages and the limit of a receiver, on a node with a simulated machine.
+//! Commits of routed messages, the expiry of a queue and the limit of a receiver, on a node with a simulated machine.
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
 use gateway::transactions::Transactor;
 use gateway::{Agent, Error, Gateway, Kind};
 use records::{BatchBuilder, Codec, Timestamp};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use broker::transactions::{
     GATEWAY_PREFIX, InitRequest, ListRequest, TransactionError, TransactionReply,
     TransactionRequest,
 };
-use broker::{Broker, Endpoint, Partition, Security, TopicRef};
+use broker::{Broker, CreateTopic, Endpoint, Partition, Security, TopicRef};
 use env::clock::{sleep, timeout};
 use env::sim::{CrashLoss, Sim};
 use futures_util::FutureExt;
@@ -289,6 +290,71 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
             open.abort().await;
         };
         assert_eq!(tokio::join!(bench.connection.purge("debits"), aborting).0.unwrap(), 1);
+    });
+}
+
+#[test]
+fn a_queue_expires_only_after_its_at_least_once_dead_letter_is_stored() {
+    expire_with_letter_in(0);
+    expire_with_letter_in(1);
+}
+
+/// Lets a queue with two partitions expire while an unroutable dead letter waits in `partition`.
+fn expire_with_letter_in(partition: i32) {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let agent = connection.agent().clone();
+        let gateway = agent.gateway();
+        let new = CreateTopic {
+            name: "jobs".to_owned(),
+            partitions: Some(2),
+            replication_factor: None,
+            assignments: BTreeMap::new(),
+            configs: BTreeMap::new(),
+        };
+        let topic = agent.create_missing_topic(new).await.unwrap();
+
+        let mut arguments = fields::TableBuilder::default();
+        arguments
+            .put("x-dead-letter-exchange", fields::Value::text(""))
+            .put("x-dead-letter-routing-key", fields::Value::text("dead"))
+            .put("x-dead-letter-strategy", fields::Value::text("at-least-once"))
+            .put("x-message-ttl", fields::Value::long(1))
+            .put("x-expires", fields::Value::long(200));
+        let jobs = NewQueue {
+            name: "jobs",
+            is_durable: true,
+            arguments: arguments.table(),
+            ..NewQueue::default()
+        };
+        let (queue, _) = connection.declare_queue(jobs).await.unwrap();
+
+        let flow = agent.flow();
+        let transactor = Transactor::new(gateway.remote().router.clone());
+        let places = vec![(topic.name.clone(), partition)];
+        let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
+        let mut batch = BatchBuilder::new(Codec::None);
+        batch.push(Timestamp(gateway.env().clock.wall_ms()), None, Some(b"job"), &[]);
+        open.append((&topic, partition), (batch.build().unwrap(), false), 0).await.unwrap();
+        open.commit().await.unwrap();
+        open.close().await;
+
+        sim.clock.advance(Duration::from_millis(100));
+        while connection.count(&queue).await.unwrap().unacknowledged == 0 {
+            sleep(PAUSE).await;
+        }
+
+        sim.clock.advance(Duration::from_millis(300));
+        sleep(200 * PAUSE).await;
+        assert!(connection.has_queue("jobs"), "partition {partition} has lost its dead letter");
+
+        let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
+        connection.declare_queue(dead).await.unwrap();
+        while connection.has_queue("jobs") {
+            sleep(PAUSE).await;
+        }
+        assert!(bench.receiver.get("dead", false).await.unwrap().is_some());
     });
 }
 

@@ -86,6 +86,8 @@ pub(crate) struct Attempt {
     pub unroutable: Vec<DeadLetter>,
     /// Some of `refused` are denied by an ACL, or are retained for an at-least-once policy that has ended.
     pub has_protected: bool,
+    /// Some dead letters have an at-least-once guarantee, but are unroutable or refused by a topic.
+    pub has_undeliverable: bool,
     pub has_failed: bool,
     pub is_last: bool,
 }
@@ -180,6 +182,8 @@ pub(crate) async fn write(
         letter.missing_queues = own_misses.iter().map(|copy| copy.queue_id).collect();
         let is_refused = !own_misses.is_empty()
             && own_misses.iter().all(|copy| copy.cause == MissCause::Refused);
+        let is_guaranteed = queue.rules.keeps_unroutable_letters || letter.offset.0 < kept_end;
+        attempt.has_undeliverable |= awaits_binding || (is_refused && is_guaranteed);
 
         if own_misses.is_empty() && !awaits_binding {
             attempt.done.push(letter);

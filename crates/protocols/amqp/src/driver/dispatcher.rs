@@ -455,7 +455,7 @@ impl Dispatcher {
     /// dispatcher of partition 0 decides that.
     fn ends_at(&self) -> Duration {
         if self.partition.id().index > 0
-            || self.letters.has_protected()
+            || self.letters.keeps_queue()
             || self.members.consumers().next().is_some()
         {
             return Duration::MAX;
@@ -477,11 +477,19 @@ impl Dispatcher {
         expires_at.min(abandoned_at)
     }
 
-    /// Asks all partitions to store their dead letters. This dispatcher is asked too, so it has to go on serving meanwhile.
+    /// Asks all partitions to store their dead letters. This dispatcher is asked too, so it has to go on serving meanwhile. Fails
+    /// after a pause if the dead letters of a partition keep the queue.
     fn store_dead_letters(&self) -> BoxFuture<'static, Result<()>> {
         let routing = self.routing.clone();
         let queue = self.queue.clone();
-        async move { routing.store_dead_letters(&queue).await }.boxed()
+        async move {
+            let is_kept = routing.store_dead_letters(&queue).await?;
+            if is_kept {
+                sleep(TICK).await;
+            }
+            Kind::Unavailable.unless(!is_kept, "dead letters keep the queue")
+        }
+        .boxed()
     }
 
     /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending for two ticks. Until then, the

@@ -283,26 +283,29 @@ impl Routing {
         stream::iter(queues).for_each_concurrent(DELETIONS_MAX, delete).await;
     }
 
-    /// Stores the dead letters of a queue that is about to go.
-    pub(crate) async fn store_dead_letters(&self, queue: &Queue) -> Result<()> {
+    /// Stores the dead letters of a queue that is about to go. Returns whether some remain that must not be lost.
+    pub(crate) async fn store_dead_letters(&self, queue: &Queue) -> Result<bool> {
         self.store_dead_letters_of(queue, self.partitions_of(queue).collect()).await
     }
 
-    /// Asks these partitions of a queue to store their pending dead letters. A queue that is already deleted is no error.
+    /// Asks these partitions of a queue to store their pending dead letters. Returns whether some remain that must not be lost. A queue
+    /// that is already deleted is no error.
     pub(crate) async fn store_dead_letters_of(
         &self,
         queue: &Queue,
         partitions: Vec<i32>,
-    ) -> Result<()> {
+    ) -> Result<bool> {
         if queue.rules.dead_letter_exchange.is_none()
             || !self.node().image().knows(broker::Level::FRAMES)
         {
-            return Ok(());
+            return Ok(false);
         }
         let asking =
             partitions.into_iter().map(|it| self.ask(queue, it, QueueRequest::StoreDeadLetters));
-        let mut errors = join_all(Vec::from_iter(asking)).await.into_iter().filter_map(Result::err);
-        errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(()), Err)
+        let answers = join_all(Vec::from_iter(asking)).await;
+        let is_kept = answers.iter().any(|it| matches!(it, Ok(QueueReply::InUse)));
+        let mut errors = answers.into_iter().filter_map(Result::err);
+        errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(is_kept), Err)
     }
 
     /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.

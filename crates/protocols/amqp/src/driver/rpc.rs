@@ -235,7 +235,8 @@ impl StreamStart {
 pub enum QueueReply {
     /// The dispatcher has no such member. It may be a new dispatcher.
     Unknown,
-    /// An exclusive consumer is in the way, or the new one wants to be exclusive.
+    /// An exclusive consumer is in the way, or the new one wants to be exclusive. To [`QueueRequest::StoreDeadLetters`]: dead letters
+    /// remain that must not be lost. Earlier releases take that answer for `Stored`.
     InUse,
     Attached,
     /// The deliveries that follow those that were confirmed.

@@ -31,6 +31,7 @@ pub(super) struct PendingDeadLetters {
     failures: u32,
     is_hindered: bool,
     has_protected: bool,
+    has_undeliverable: bool,
 }
 
 impl PendingDeadLetters {
@@ -42,9 +43,14 @@ impl PendingDeadLetters {
         !self.refused.is_empty()
     }
 
-    /// Whether a dead letter waits because an ACL denies it or its policy has ended. The queue then neither expires nor auto-deletes.
+    /// Whether a dead letter waits because an ACL denies it or its policy has ended. A purge drops such dead letters.
     pub(super) fn has_protected(&self) -> bool {
         self.has_protected && self.len() > 0
+    }
+
+    /// Whether a dead letter waits that cannot be stored and must not be lost. The queue then neither expires nor auto-deletes.
+    pub(super) fn keeps_queue(&self) -> bool {
+        (self.has_protected || self.has_undeliverable) && self.len() > 0
     }
 
     /// Removes the dead letters that were refused, or that wait for their first attempt.
@@ -77,8 +83,9 @@ impl PendingDeadLetters {
 
         let is_last = !self.last.is_empty();
         if !is_last {
+            let keeps_queue = self.keeps_queue();
             for reply in self.answering.drain(..) {
-                drop(reply.send(QueueReply::Stored));
+                drop(reply.send(if keeps_queue { QueueReply::InUse } else { QueueReply::Stored }));
             }
         }
 
@@ -102,10 +109,19 @@ impl PendingDeadLetters {
     /// Ends the current attempt, and queues its unfinished dead letters again. Returns the finished ones, and whether this attempt has
     /// failed after one that had not.
     pub(super) fn finish(&mut self, attempt: Attempt) -> (Vec<DeadLetter>, bool) {
-        let Attempt { done, left, refused, unroutable, has_failed, is_last, has_protected } =
-            attempt;
+        let Attempt {
+            done,
+            left,
+            refused,
+            unroutable,
+            has_failed,
+            is_last,
+            has_protected,
+            has_undeliverable,
+        } = attempt;
         self.under_way = 0;
         self.has_protected = has_protected || (self.has_protected && self.len() > 0);
+        self.has_undeliverable = has_undeliverable || (self.has_undeliverable && self.len() > 0);
 
         // A dead letter that was refused before has passed. The cause is probably gone, so all refused ones are retried at once.
         if done.iter().any(|it| it.was_refused) {
@@ -170,5 +186,25 @@ mod tests {
         // The queue may stay after all, so the unroutable one is kept.
         let (rest, is_last) = letters.begin().unwrap();
         assert_eq!((rest.len(), is_last, answer.try_recv().is_ok()), (2, false, true));
+    }
+
+    #[test]
+    fn an_undeliverable_letter_keeps_its_queue_until_it_is_stored() {
+        let mut letters = PendingDeadLetters::default();
+        let (reply, mut answer) = oneshot::channel();
+        letters.waiting.push_back(dead(0));
+        letters.store_all(reply);
+        let (refused, is_last) = letters.begin().unwrap();
+        letters.finish(Attempt { refused, is_last, has_undeliverable: true, ..Attempt::default() });
+
+        assert!(letters.begin().is_none());
+        assert!(matches!(answer.try_recv(), Ok(QueueReply::InUse)));
+        assert!(letters.keeps_queue());
+        assert!(!letters.has_protected(), "a purge would drop the letter");
+
+        letters.retry_refused();
+        let (done, _) = letters.begin().unwrap();
+        letters.finish(Attempt { done, ..Attempt::default() });
+        assert!(!letters.keeps_queue());
     }
 }
