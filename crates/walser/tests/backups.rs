@@ -1,5 +1,6 @@
 //! `walser backup` with a directory as the bucket. `compat/tools/tiers` has S3, its faults, and three nodes.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
@@ -230,4 +231,17 @@ fn a_mistyped_name_or_time_is_named() {
     let until = "backup restore URL --topics orders --as again --dry-run --until";
     site.warns(&format!("{until} 2020-01-01T00:00:00Z"), "restores no record");
     site.warns(&format!("{until} 2999-01-01T00:00:00Z"), "ends before that time");
+}
+
+#[test]
+fn a_new_directory_is_private_and_an_existing_one_keeps_its_mode() {
+    let site = Site::with_topics(&["orders"]);
+    let saved = site.sandbox.path("saved");
+    let mode = || std::fs::metadata(&saved).unwrap().permissions().mode() & 0o777;
+    site.out("backup create URL");
+    assert_eq!(mode(), 0o700);
+
+    std::fs::set_permissions(&saved, std::fs::Permissions::from_mode(0o750)).unwrap();
+    site.out("backup create URL");
+    assert_eq!(mode(), 0o750);
 }

@@ -62,6 +62,11 @@ pub trait Disk: Send + Sync + Debug {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>>;
     /// Creates a directory and its missing parents. It may already exist.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
+    /// Like [`Disk::create_dir_all`], for a directory that only its owner may enter. Its parents get the usual permissions, and an
+    /// existing directory keeps its own.
+    fn create_secret_dir(&self, path: &Path) -> io::Result<()> {
+        self.create_dir_all(path)
+    }
     /// Makes created, renamed and deleted names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Makes all earlier changes in the directory `path` and below it durable.

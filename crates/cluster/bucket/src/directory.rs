@@ -16,9 +16,12 @@ use crate::store::{BucketError, Fault, Request, Store};
 /// A network file system can hang, and must not take all threads then.
 const THREADS_MAX: usize = 16;
 
+#[derive(Clone)]
 pub(crate) struct Directory {
     env: Env,
     root: PathBuf,
+    /// If the first write has to create `root`, only its owner may enter it.
+    is_private: bool,
     threads: Arc<Semaphore>,
 }
 
@@ -27,6 +30,7 @@ impl Directory {
         Directory {
             env: env.clone(),
             root: root.into(),
+            is_private: false,
             threads: Arc::new(Semaphore::new(THREADS_MAX)),
         }
     }
@@ -64,15 +68,20 @@ impl Directory {
 }
 
 impl Store for Directory {
+    fn private(&self) -> Option<Arc<dyn Store>> {
+        Some(Arc::new(Directory { is_private: true, ..self.clone() }))
+    }
+
     fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()> {
         let random = self.env.random.next_u64();
+        let private_root = self.is_private.then(|| self.root.clone());
         self.run(name, move |disk, path| {
             if is_new && disk.exists(path) {
                 return Ok(());
             }
 
             let unfinished = PathBuf::from(format!("{}.{random:016x}.tmp", path.display()));
-            let outcome = write(disk, &unfinished, path, &content);
+            let outcome = write(disk, private_root.as_deref(), &unfinished, path, &content);
             if outcome.is_err() {
                 let _ = disk.remove_file(&unfinished);
             }
@@ -108,10 +117,20 @@ impl Store for Directory {
     }
 }
 
-/// Writes `content` durably to `path`: syncs it under the name `unfinished`, renames it, and syncs the parent directories.
-fn write(disk: &dyn Disk, unfinished: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
+/// Writes `content` durably to `path`: syncs it under the name `unfinished`, renames it, and syncs the parent directories. If
+/// `private_root` is missing, it is created for its owner only.
+fn write(
+    disk: &dyn Disk,
+    private_root: Option<&Path>,
+    unfinished: &Path,
+    path: &Path,
+    content: &[u8],
+) -> io::Result<()> {
     let folder = path.parent().unwrap_or(path);
     let missing = folder.ancestors().take_while(|it| !disk.exists(it)).count();
+    if let Some(root) = private_root.filter(|it| !disk.exists(it)) {
+        disk.create_secret_dir(root)?;
+    }
     disk.create_dir_all(folder)?;
     let file = disk.open(unfinished, OpenMode::CreateNew)?;
     file.write_all_at(&[IoSlice::new(content)], 0)?;

@@ -90,6 +90,13 @@ impl Bucket {
         Bucket { patience, ..self.clone() }
     }
 
+    /// A handle to this bucket that creates a missing directory for its owner only. An existing directory keeps its permissions.
+    #[must_use]
+    pub fn with_private_root(&self) -> Bucket {
+        let store = self.store.private().unwrap_or_else(|| self.store.clone());
+        Bucket { store, ..self.clone() }
+    }
+
     /// How long its requests are repeated.
     #[must_use]
     pub fn patience(&self) -> Duration {

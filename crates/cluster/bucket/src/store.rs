@@ -1,5 +1,6 @@
 //! What S3 and a directory have in common.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +45,10 @@ pub(crate) type Request<'a, T> = BoxFuture<'a, Result<T, Fault>>;
 
 /// One attempt of each operation of a [`crate::Bucket`].
 pub(crate) trait Store: Send + Sync {
+    /// This store, if it can keep other users of the machine out of a root directory that it creates.
+    fn private(&self) -> Option<Arc<dyn Store>> {
+        None
+    }
     /// With `is_new`, an object that has the name stays as it is.
     fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()>;
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Request<'a, Bytes>;

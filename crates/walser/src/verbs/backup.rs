@@ -42,7 +42,7 @@ pub(crate) fn run(verb: &BackupVerb) -> Result<(), Failure> {
         | BackupVerb::Verify(ChosenArgs { list, .. })
         | BackupVerb::Prune(PruneArgs { list, .. }) => &list.place,
     };
-    let bucket = &open(&place.url, &place.bucket)?;
+    let bucket = &open(&place.url, &place.bucket)?.with_private_root();
     let progress = &Progress::default();
 
     let work = Box::pin(async {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::os::fd::{AsFd, BorrowedFd};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -17,6 +17,9 @@ use crate::os;
 
 /// The mode of a file with secrets.
 const OWNER_ONLY: u32 = 0o600;
+
+/// The mode of a directory with secrets.
+const OWNER_ONLY_DIR: u32 = 0o700;
 
 /// Our own limit on open files if the system sets none.
 const HANDLES_MAX: usize = 200_000;
@@ -94,6 +97,14 @@ impl Disk for SystemDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         std::fs::create_dir_all(path)
+    }
+
+    fn create_secret_dir(&self, path: &Path) -> io::Result<()> {
+        if let Some(parent) = path.parent() {
+            std::fs::create_dir_all(parent)?;
+        }
+        // With `recursive`, an existing directory is no error.
+        std::fs::DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIR).create(path)
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
