@@ -18,7 +18,7 @@ impl Registry {
         )?;
         Code::TOO_LARGE.unless(
             share::admits((self.uses.len(), VERSIONS_MAX), 1, || self.versions_in_scope().count()),
-            format_args!("The subjects of one ACL have their share of the registry's {VERSIONS_MAX} versions. Delete some permanently."),
+            format_args!("Subjects that the same ACL allows share a limit below the registry's {VERSIONS_MAX} versions, and have reached it. Delete some versions permanently."),
         )?;
         self.require_room()
     }
@@ -33,7 +33,7 @@ impl Registry {
         )?;
         Code::TOO_LARGE.unless(
             share::admits((self.bytes, STATE_BYTES_MAX), 1, || self.bytes_in_scope()),
-            format_args!("The subjects of one ACL have their share of the registry's {STATE_BYTES_MAX} bytes. Delete some permanently."),
+            format_args!("Subjects that the same ACL allows share a limit below the registry's {STATE_BYTES_MAX} bytes, and have reached it. Delete some subjects permanently."),
         )
     }
 

@@ -63,7 +63,7 @@ pub(super) fn alter(
         return Err(Refusal::PolicyViolation {
             reason: format!(
                 "At most {CONFIGURED_GROUPS_MAX} groups can have settings, with ids of at most \
-                 {CONFIGURED_GROUP_ID_BYTES_MAX} bytes. The groups of one ACL have a share of them."
+                 {CONFIGURED_GROUP_ID_BYTES_MAX} bytes. Groups that the same ACL allows share a lower limit."
             ),
         });
     }

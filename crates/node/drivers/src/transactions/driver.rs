@@ -205,7 +205,7 @@ impl Machine for HostedShard {
         {
             replicas::refusals::note(
                 "kafka",
-                &"a coordinator has too many transactional ids, or too many of one ACL",
+                &"a coordinator has too many transactional ids, in total or among those that the same ACL allows",
             );
             let replies = vec![(token, request.refuse(TransactionError::UnknownServerError))];
             return coordinators::transactions::TransactionEffects {
