@@ -6,6 +6,7 @@
 //! Deliberately absent: I/O, clocks and randomness. Callers pass in the time, salts and nonces.
 
 mod acl;
+mod admin_passwords;
 mod copies;
 mod imported;
 pub mod limits;
@@ -20,6 +21,7 @@ mod secret;
 pub use share;
 
 pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD, is_in_network};
+pub use admin_passwords::{AdminPassword, AdminPasswords};
 pub use copies::Copies;
 pub use policy::{Change, Incarnation, Invalid, Policy, Token};
 pub use principal::{ANONYMOUS, principal_of};

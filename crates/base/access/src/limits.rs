@@ -14,6 +14,9 @@ pub const KEY_ID_DIGITS: usize = 32;
 /// Most delegation tokens that one principal may have asked for. Any user can ask, and must not crowd out others.
 pub const TOKENS_PER_REQUESTER_MAX: usize = 1_000;
 
+/// The values of `admin.password` that are remembered for one node. A start with a new value hashes it once for each.
+pub(crate) const ADMIN_PASSWORDS_PER_NODE_MAX: usize = 16;
+
 /// Most renewers of one delegation token.
 pub const RENEWERS_MAX: usize = 16;
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::acl::{Acl, Acls};
+use crate::admin_passwords::{AdminPassword, AdminPasswords};
 use crate::limits::{
     ACLS_MAX, ENTRIES_MAX, IMPORTED_ITERATIONS, ITERATIONS, KEY_ID_DIGITS, NAME_BYTES_MAX,
     RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
@@ -30,6 +31,7 @@ pub struct Policy {
     tokens: Arc<BTreeMap<String, Token>>,
     revoked_keys: Arc<BTreeMap<String, String>>,
     is_secured: bool,
+    admin_passwords: Arc<AdminPasswords>,
 }
 
 /// Distinguishes a user from earlier users with the same name, and its current logins from revoked ones. Both numbers are 0 for a user
@@ -129,6 +131,8 @@ pub enum Change {
         /// The subject of a certificate with that key, for people. It may be empty.
         subject: String,
     },
+    /// Records a node's value of `admin.password`. This kind needs cluster version 9.
+    RecordAdminPassword(AdminPassword),
 }
 
 impl Change {
@@ -169,6 +173,9 @@ impl fmt::Display for Change {
                 write!(f, "apply the read denials of {source} to {target}")
             }
             Change::RevokeKey { id, .. } => write!(f, "revoke the key {id}"),
+            Change::RecordAdminPassword(value) => {
+                write!(f, "remember the admin.password of node {}", value.node())
+            }
             Change::SetBirth(user, _) => write!(f, "create the user {user}"),
             Change::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
         }
@@ -224,6 +231,12 @@ impl Policy {
         self.is_secured
     }
 
+    /// The values of `admin.password` that nodes have started with.
+    #[must_use]
+    pub fn admin_passwords(&self) -> &AdminPasswords {
+        &self.admin_passwords
+    }
+
     /// Forgets the sources of a deleted topic.
     pub fn forget_copies_in(&mut self, topic: &str) {
         Arc::make_mut(&mut self.acls).copies.remove(topic);
@@ -275,7 +288,10 @@ impl Policy {
         let room = |count: usize, max| (count < max).then_some(()).ok_or(Invalid::Full(max));
         match change {
             Change::AddAcl(acl) => check_acl(acl).and(room(self.acls.count(), ACLS_MAX)),
-            Change::RemoveAcl(_) | Change::MarkSecured | Change::AddCopy { .. } => Ok(()),
+            Change::RemoveAcl(_)
+            | Change::MarkSecured
+            | Change::AddCopy { .. }
+            | Change::RecordAdminPassword(_) => Ok(()),
             Change::SetCredential { user, hash, credential: None } => {
                 exists(self.users.get(user).is_some_and(|all| all.contains_key(hash)))
             }
@@ -332,6 +348,9 @@ impl Policy {
             Change::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
             Change::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
             Change::SetCredential { user, hash, credential } => {
+                let admin_passwords = Arc::make_mut(&mut self.admin_passwords);
+                admin_passwords.credential_changed(user, *hash, credential.as_ref());
+
                 set(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
                 if credential.is_some() && *hash != Hash::Imported {
                     set(Arc::make_mut(&mut self.users), user, Hash::Imported, None);
@@ -340,6 +359,9 @@ impl Policy {
                     Arc::make_mut(&mut self.incarnations).remove(user);
                     self.remove_tokens_of(user);
                 }
+            }
+            Change::RecordAdminPassword(value) => {
+                Arc::make_mut(&mut self.admin_passwords).record(value.clone());
             }
             Change::MarkSecured => self.is_secured = true,
             Change::RevokeKey { id, subject } => {
@@ -410,6 +432,8 @@ impl Policy {
             .iter()
             .map(|(id, subject)| Change::RevokeKey { id: id.clone(), subject: subject.clone() });
         let secured = self.is_secured.then_some(Change::MarkSecured);
+        // These have to follow the users, whose credentials would withdraw them.
+        let admin_passwords = self.admin_passwords.iter().cloned().map(Change::RecordAdminPassword);
 
         incarnations
             .chain(users)
@@ -419,6 +443,7 @@ impl Policy {
             .chain(copies)
             .chain(revocations)
             .chain(secured)
+            .chain(admin_passwords)
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) const CLASS_KEYS: [&str; 3] =
 #[rustfmt::skip]
 pub(crate) const SECURITY_KEYS: &[ConfigKey] = &[
     unset("admin.password", Password,
-        "The password of the first user in super.users, applied at every start. If it is not set, the first start generates a password and prints it.")
+        "The password of the first user in super.users, applied when a node starts with a new value. A value that any node had before a command changed or deleted that user is not applied again. If it is not set, the first start generates a password and prints it.")
         .not_in_kafka("Kafka creates its first users when its storage is formatted"),
     preset("allow.everyone.if.no.acl.found", Boolean, "false",
         "Whether everybody may use a resource that no ACL covers."),

@@ -174,7 +174,11 @@ impl Broker {
                 cleaners,
             }),
             settings: Arc::new(Settings { node: node.clone(), guard: guard.clone() }),
-            accounts: Accounts { node: node.clone(), guard: guard.clone() },
+            accounts: Accounts {
+                node: node.clone(),
+                guard: guard.clone(),
+                unrecorded: tokio::sync::Notify::new(),
+            },
             cluster: Arc::new(Cluster {
                 node: node.clone(),
                 replicas: replicas.clone(),
@@ -213,6 +217,10 @@ impl Broker {
         tasks.spawn(replicas::late_starts::run(replicas.clone()));
         tasks.spawn(self.cluster.tiers.clone().run());
         tasks.spawn(announce_when_possible(node.clone()));
+        if node.config_at_start.security.admin_password.is_some() {
+            let broker = self.clone();
+            tasks.spawn(async move { broker.accounts.record_admin_password_after_upgrade().await });
+        }
         tasks.spawn(self.membership.clone().stay_admitted());
         tasks.spawn(self.applier.moves.clone().move_replicas());
         crate::disk_probes::spawn(&mut tasks, replicas, self.connections.clone());

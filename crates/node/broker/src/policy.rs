@@ -2,20 +2,27 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use access::scram::Mechanism;
-use access::{Change, Invalid, Policy, Secret};
+use access::{AdminPassword, Change, Invalid, Policy, Secret};
 use metadata::{Operation, Outcome};
 use security::{Caller, Guard};
+use tokio::sync::Notify;
 
 use replicas::Node;
 use replicas::error::QuorumUnavailable;
+
+/// The pause between attempts to record `admin.password` while the quorum is unavailable.
+const RECORD_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Changes users, ACLs, quotas and delegation tokens.
 #[derive(Debug)]
 pub struct Accounts {
     pub(crate) node: Arc<Node>,
     pub(crate) guard: Arc<Guard>,
+    /// Notified if `admin.password` is in force, but the cluster's version is too low to record it.
+    pub(crate) unrecorded: Notify,
 }
 
 impl Accounts {
@@ -84,8 +91,8 @@ impl Accounts {
         Ok(self.guard.policy())
     }
 
-    /// Gives the first super user the password in `admin.password`. Without that setting, the founder of a cluster
-    /// in which nobody could log in makes up a password, and returns it.
+    /// Gives the first super user the password in `admin.password`, if that value is new. Without that setting, the founder of a
+    /// cluster in which nobody could log in makes up a password, and returns it.
     #[env::boxed]
     pub async fn ensure_admin(&self) -> Result<Option<Secret>, QuorumUnavailable> {
         let config = self.node.config();
@@ -100,33 +107,109 @@ impl Accounts {
             return Ok(None);
         };
 
-        let known = policy.users().get(admin);
+        if let Some(given) = &config.security.admin_password {
+            return self.apply_admin_password(admin, given).await.map(|()| None);
+        }
+
         let is_stored = |it: &String| {
             it.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
         };
         let has_others = config.security.super_users.iter().any(is_stored)
             || listeners.iter().any(|it| !it.plain_users.is_empty());
-        let password = match &config.security.admin_password {
-            Some(given)
-                if known.is_some_and(|all| {
-                    all.iter().all(|(hash, it)| it.accepts(*hash, given.expose()))
-                }) =>
-            {
-                return Ok(None);
-            }
-            Some(given) => given.clone(),
-            None if has_others || !config.cluster_join.is_empty() => return Ok(None),
-            None => Secret::new(security::random_text(&self.node.env)),
-        };
+        if has_others || !config.cluster_join.is_empty() {
+            return Ok(None);
+        }
 
+        let password = Secret::new(security::random_text(&self.node.env));
         let changes = Change::password(admin, password.expose_text(), self.node.env.random.id());
-        let results = self
-            .change_policy(&self.guard.anonymous(Ipv4Addr::UNSPECIFIED.into()), changes)
-            .await?;
+        self.change_at_start(changes).await?;
+        Ok(Some(password))
+    }
+
+    /// Makes `given` the password of `admin`, unless that would bring back a replaced password.
+    async fn apply_admin_password(
+        &self,
+        admin: &str,
+        given: &Secret,
+    ) -> Result<(), QuorumUnavailable> {
+        let image = self.node.image();
+        let is_in_force = has_password(image.policy(), admin, given);
+        if !image.knows(metadata::Level::STREAMS) {
+            if !is_in_force {
+                let salt = self.node.env.random.id();
+                self.change_at_start(Change::password(admin, given.expose_text(), salt)).await?;
+            }
+            self.unrecorded.notify_one();
+            return Ok(());
+        }
+
+        let recorded = image.policy().admin_passwords();
+        let is_unchanged = recorded.is_newest_of(self.node.id.0, admin, given.expose());
+        if is_in_force {
+            if !is_unchanged {
+                let record = Change::RecordAdminPassword(self.value_of(admin, given));
+                self.change_at_start(vec![record]).await?;
+            }
+        } else if recorded.is_withdrawn(admin, given.expose()) {
+            tracing::warn!(
+                user = admin,
+                "admin.password is ignored, because a command has changed or deleted the user since a node had this value; \
+                 remove the setting, set it to the current password, or reset the password with a value that you have not used before"
+            );
+        } else if is_unchanged {
+            tracing::warn!(
+                user = admin,
+                "admin.password is ignored, because another node has started with a newer value; give all nodes the same value"
+            );
+        } else {
+            self.change_at_start(self.value_of(admin, given).to_changes()).await?;
+            tracing::info!(user = admin, "applied a new value of admin.password");
+        }
+        Ok(())
+    }
+
+    /// Records `admin.password` as soon as the cluster's version allows it, if this node started before that.
+    pub(crate) async fn record_admin_password_after_upgrade(&self) {
+        self.unrecorded.notified().await;
+        let config = self.node.config();
+        let Some(admin) = config.security.admin() else { return };
+        let Some(given) = &config.security.admin_password else { return };
+
+        let mut applied = self.node.applied.subscribe();
+        while !self.node.image().knows(metadata::Level::STREAMS) {
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+
+        loop {
+            // The value was in force after this node's start. If it no longer is, a command may have replaced it.
+            let mut value = self.value_of(admin, given);
+            value.is_withdrawn = !has_password(self.node.image().policy(), admin, given);
+            if self.change_at_start(vec![Change::RecordAdminPassword(value)]).await.is_ok() {
+                return;
+            }
+            env::clock::sleep(RECORD_AGAIN_AFTER).await;
+        }
+    }
+
+    fn value_of(&self, admin: &str, given: &Secret) -> AdminPassword {
+        AdminPassword::new(self.node.id.0, admin, given.expose(), &self.node.env.random.id())
+    }
+
+    /// Makes changes that the node's settings call for, and no client.
+    async fn change_at_start(&self, changes: Vec<Change>) -> Result<(), QuorumUnavailable> {
+        let caller = self.guard.anonymous(Ipv4Addr::UNSPECIFIED.into());
+        let results = self.change_policy(&caller, changes).await?;
         results
             .into_iter()
             .collect::<Result<(), _>>()
-            .map_err(|invalid| QuorumUnavailable(invalid.to_string()))?;
-        Ok(config.security.admin_password.is_none().then_some(password))
+            .map_err(|invalid| QuorumUnavailable(invalid.to_string()))
     }
+}
+
+/// Whether the user exists, and all its credentials are those of `password`.
+fn has_password(policy: &Policy, user: &str, password: &Secret) -> bool {
+    let credentials = policy.users().get(user);
+    credentials.is_some_and(|all| all.iter().all(|(hash, it)| it.accepts(*hash, password.expose())))
 }

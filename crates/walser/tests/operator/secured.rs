@@ -90,6 +90,92 @@ fn a_follower_stores_a_new_admin_password_at_its_start() {
     assert_eq!(listed.code, 0, "{listed:?}");
 }
 
+/// Secured nodes that start with `admin.password`.
+struct AdminSite {
+    sandbox: Sandbox,
+    subnet: u8,
+}
+
+impl AdminSite {
+    fn start(&self, node: u8, password: &str, more: &[&str]) -> Broker {
+        let address = format!("127.{}.{}.{node}:19092", 16 + std::process::id() % 200, self.subnet);
+        let mut command = walser();
+        command.args(["start", "--secure", "--listen", &address, "--data-dir"]);
+        command.arg(self.sandbox.path(&node.to_string())).args(more);
+        command.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
+        command.env("WALSER_ADMIN_PASSWORD", password);
+        Broker::spawn(command)
+    }
+
+    fn restart(&self, broker: Broker, node: u8, password: &str) -> Broker {
+        assert_eq!(broker.stop(), Some(0));
+        self.start(node, password, &[])
+    }
+
+    fn join(&self, node: u8, password: &str) -> Broker {
+        let mut token = walser();
+        token.args(["cluster", "token", "--data-dir"]).arg(self.sandbox.path("1"));
+        self.start(node, password, &["--join", finished(token, "").out.trim()])
+    }
+
+    /// Runs a command as `admin`, and returns whether it succeeded.
+    fn run(&self, broker: &Broker, password: &str, line: &str, input: &str) -> bool {
+        let mut command = walser();
+        command.args(line.split(' ')).args(["--user", "admin", "-b", &broker.address, "--ca"]);
+        command.arg(self.sandbox.path("1/security/ca.pem")).env("WALSER_PASSWORD", password);
+        finished(command, input).code == 0
+    }
+
+    fn accepts(&self, broker: &Broker, password: &str) -> bool {
+        self.run(broker, password, "user list", "")
+    }
+}
+
+#[test]
+fn a_restart_does_not_bring_back_a_withdrawn_admin_password() {
+    let site = AdminSite { sandbox: Sandbox::new("withdrawn-password"), subnet: 246 };
+    let set = "user password admin --password-stdin";
+    let node = site.start(1, "leaked", &[]);
+    assert!(site.run(&node, "leaked", set, "typed-first\n"));
+    assert!(site.run(&node, "typed-first", set, "typed-second\n"));
+
+    let node = site.restart(node, 1, "leaked");
+    assert!(!site.accepts(&node, "leaked"));
+    assert!(site.accepts(&node, "typed-second"));
+
+    // A new value resets the password, and a rollback of the settings does not undo that.
+    let node = site.restart(node, 1, "reset");
+    let node = site.restart(node, 1, "leaked");
+    assert!(site.accepts(&node, "reset"));
+
+    // The deletion closes the command's own connection, so the command may miss the answer.
+    site.run(&node, "reset", "user delete admin", "");
+    assert!(!site.accepts(&node, "reset"));
+    let node = site.restart(node, 1, "reset");
+    assert!(!site.accepts(&node, "reset"));
+
+    let node = site.restart(node, 1, "unused");
+    assert!(site.accepts(&node, "unused"));
+}
+
+#[test]
+fn only_a_new_value_of_a_node_changes_the_admin_password() {
+    let site = AdminSite { sandbox: Sandbox::new("rotated-password"), subnet: 245 };
+    let first = site.start(1, "old", &[]);
+    let second = site.join(2, "new");
+
+    let first = site.restart(first, 1, "old");
+    assert!(site.accepts(&first, "new"));
+
+    // A deliberate return.
+    let second = site.restart(second, 2, "old");
+    assert!(site.accepts(&second, "old"));
+
+    assert!(site.run(&second, "old", "user password admin --password-stdin", "typed\n"));
+    let third = site.join(3, "old");
+    assert!(site.accepts(&third, "typed"));
+}
+
 #[test]
 fn a_user_who_may_not_see_settings_creates_and_lists_a_topic() {
     let sandbox = Sandbox::new("ordinary-user");
