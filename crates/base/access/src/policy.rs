@@ -47,7 +47,7 @@ pub struct Incarnation {
 /// A delegation token. Its secret is derived from its id, and is not stored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Token {
-    /// Its id.
+    /// Its id, from [`Token::new_id`].
     pub id: String,
     /// The principal that it logs in as.
     pub owner: String,
@@ -64,6 +64,19 @@ pub struct Token {
 }
 
 impl Token {
+    /// The id of a new token. `key_id` is the key of the requester's certificate, if it has logged in with one. The key is part of the id,
+    /// because the stored record has no field for it.
+    #[must_use]
+    pub fn new_id(random: &str, key_id: Option<&str>) -> String {
+        key_id.map_or_else(|| random.to_owned(), |key_id| format!("{random}-{key_id}"))
+    }
+
+    /// The key of the certificate that asked for the token. `None` after another kind of login, and for a token of an earlier release.
+    #[must_use]
+    pub fn key_id(&self) -> Option<&str> {
+        self.id.rsplit_once('-').map(|(_, key_id)| key_id)
+    }
+
     /// Whether a principal may renew the token or end it.
     #[must_use]
     pub fn belongs_to(&self, principal: &str) -> bool {
@@ -124,7 +137,8 @@ pub enum Change {
         /// The topic with the copies.
         target: String,
     },
-    /// Refuses every certificate with a key, for good. This kind needs cluster version 9.
+    /// Refuses every certificate with a key, for good, and removes the delegation tokens that the key has asked for. This kind needs
+    /// cluster version 9.
     RevokeKey {
         /// The key's id, in lower case.
         id: String,
@@ -320,6 +334,10 @@ impl Policy {
             }
             Change::AddToken(token) => {
                 require(
+                    token.key_id().is_none_or(|it| !self.revoked_keys.contains_key(it)),
+                    "The key of the requester's certificate is revoked.",
+                )?;
+                require(
                     token.renewers.len() <= RENEWERS_MAX,
                     &format!("A token has at most {RENEWERS_MAX} renewers."),
                 )?;
@@ -367,6 +385,7 @@ impl Policy {
             Change::RevokeKey { id, subject } => {
                 let keys = Arc::make_mut(&mut self.revoked_keys);
                 keys.entry(id.clone()).or_insert_with(|| subject.clone());
+                Arc::make_mut(&mut self.tokens).retain(|_, it| it.key_id() != Some(id.as_str()));
             }
             Change::AddCopy { source, target } => {
                 Arc::make_mut(&mut self.acls).add_copy(source, target);
@@ -435,13 +454,14 @@ impl Policy {
         // These have to follow the users, whose credentials would withdraw them.
         let admin_passwords = self.admin_passwords.iter().cloned().map(Change::RecordAdminPassword);
 
+        // Incarnations and revocations come before the tokens, because applying one searches all tokens.
         incarnations
+            .chain(revocations)
             .chain(users)
             .chain(quotas)
             .chain(acls)
             .chain(tokens)
             .chain(copies)
-            .chain(revocations)
             .chain(secured)
             .chain(admin_passwords)
     }

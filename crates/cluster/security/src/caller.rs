@@ -20,8 +20,10 @@ pub(crate) enum Proof {
     None,
     /// It is a node of this cluster.
     Node,
-    /// With something that the cluster does not store: a certificate, or a password in the settings.
+    /// With a password in the settings, which the cluster does not store.
     External,
+    /// With a certificate whose key has this id.
+    Certificate(Arc<str>),
     /// With a bearer token that expires at this time.
     Bearer(i64),
     /// With a password that the cluster stores.
@@ -81,7 +83,17 @@ impl Caller {
     /// Whether it may use the requests for delegation tokens. A token must not prolong itself.
     #[must_use]
     pub fn may_manage_tokens(&self) -> bool {
-        matches!(self.proof, Proof::External | Proof::Bearer(_) | Proof::Password(..))
+        matches!(
+            self.proof,
+            Proof::External | Proof::Certificate(_) | Proof::Bearer(_) | Proof::Password(..)
+        )
+    }
+
+    /// The id of its certificate's key, if it is a client that has logged in with a certificate.
+    #[must_use]
+    pub fn key_id(&self) -> Option<&str> {
+        let Proof::Certificate(key_id) = &self.proof else { return None };
+        Some(&**key_id)
     }
 
     /// Whether it has logged in as a user.

@@ -173,6 +173,7 @@ impl AdminRequest for CertificateRequest {
                 json(&agent.revoke_key(id, subject).await)
             }
             CertificateRequest::ListRevoked => json(&agent.revoked_keys()),
+            CertificateRequest::RevokeTokens { user } => json(&agent.revoke_tokens(user).await),
         }
     }
 }

@@ -151,6 +151,12 @@ impl Gateway {
         self.broker.guard()
     }
 
+    /// Changes users, ACLs and revocations. It checks no permission, so the code of a connection uses an [`Agent`](crate::Agent) instead.
+    #[must_use]
+    pub fn accounts(&self) -> &broker::Accounts {
+        self.broker.accounts()
+    }
+
     /// The open connections of this node.
     #[must_use]
     pub fn connections(&self) -> &Arc<broker::activity::Connections> {

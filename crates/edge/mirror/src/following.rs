@@ -3,6 +3,7 @@
 pub(crate) mod checklist;
 pub(crate) mod groups;
 mod promotion;
+mod revocations;
 mod round;
 pub(crate) mod rules;
 pub(crate) mod schemas;

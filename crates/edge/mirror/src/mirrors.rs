@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use broker::{Node, TopicId};
+use broker::{Accounts, Node, TopicId};
 use env::Env;
 use gateway::{Gateway, Kind, OwnClients, Remote, Result};
 use metadata::mirrors::{MirrorChange, Mirroring, Step};
@@ -51,6 +51,7 @@ impl Drop for PendingFetch<'_> {
 pub(crate) struct Mirrors {
     pub(crate) remote: Arc<Remote>,
     pub(crate) own: OwnClients,
+    pub(crate) accounts: Accounts,
     plain: Env,
     /// The progress of the partitions that this node leads. The lock is held only for look-ups.
     pub(crate) progress: Mutex<HashMap<(TopicId, i32), Progress>>,
@@ -65,6 +66,7 @@ impl Mirrors {
         Mirrors {
             remote: gateway.remote().clone(),
             own: gateway.own_clients(),
+            accounts: gateway.accounts().clone(),
             plain,
             progress: Mutex::default(),
             asked_ms: Mutex::default(),

@@ -17,7 +17,7 @@ use replicas::error::QuorumUnavailable;
 const RECORD_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Changes users, ACLs, quotas and delegation tokens.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Accounts {
     pub(crate) node: Arc<Node>,
     pub(crate) guard: Arc<Guard>,

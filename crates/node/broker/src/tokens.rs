@@ -1,4 +1,6 @@
 //! Delegation tokens (KIP-48): creates, renews, expires and lists them. Expired tokens are removed when a new one is created.
+//!
+//! A token logs in without the credential that asked for it, so the revocation of a certificate's key has to end tokens too.
 
 use access::{Action, Change, Invalid, Resource, ResourceKind, Secret, Token};
 use security::Caller;
@@ -6,10 +8,13 @@ use security::Caller;
 use crate::policy::Accounts;
 use replicas::error::QuorumUnavailable;
 
+/// The most removals of tokens in one entry of the metadata log.
+const REMOVALS_MAX: usize = 500;
+
 /// Why a request about tokens is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenRefusal {
-    /// The caller has not logged in, or has done so with a token.
+    /// The caller has not logged in, or has done so with a token or with a key that is now revoked.
     #[error("tokens need authentication with something other than a token")]
     NotAllowed,
     /// `delegation.token.secret.key` is not set.
@@ -42,7 +47,7 @@ impl Accounts {
         renewers: Vec<String>,
         lifetime_ms: Option<i64>,
     ) -> Result<(Token, Secret), TokenRefusal> {
-        let id = security::random_text(&self.node.env);
+        let id = Token::new_id(&security::random_text(&self.node.env), caller.key_id());
         let secret = self.token_secret(caller, &id)?;
         if !renewers.iter().chain([&owner]).all(|it| it.starts_with("User:")) {
             return Err(TokenRefusal::NotUser);
@@ -119,9 +124,67 @@ impl Accounts {
         Ok(shown.collect())
     }
 
+    /// Revokes a certificate's key for a caller whose permission has been checked. `subject` is empty if it is unknown.
+    ///
+    /// The revocation itself removes the tokens that the key has asked for. The key's holder could also read the secret of each token that
+    /// belongs to its principal, so those tokens are ended next. The subject and the key's own tokens tell the principal.
+    #[env::boxed]
+    pub async fn revoke_key(
+        &self,
+        caller: &Caller,
+        id: String,
+        subject: String,
+    ) -> Result<Result<(), Invalid>, QuorumUnavailable> {
+        let mut principals = if subject.is_empty() {
+            Vec::new()
+        } else {
+            self.guard.principals_of_subject(&subject)
+        };
+        for token in self.newest_policy().await?.tokens().values() {
+            if token.key_id() == Some(id.as_str()) && !principals.contains(&token.requester) {
+                principals.push(token.requester.clone());
+            }
+        }
+
+        let revocation = vec![Change::RevokeKey { id, subject }];
+        if let Some(Err(invalid)) = self.change_policy(caller, revocation).await?.pop() {
+            return Ok(Err(invalid));
+        }
+        self.revoke_tokens(caller, Some(principals)).await?;
+        Ok(Ok(()))
+    }
+
+    /// Ends the tokens that belong to one of `principals`, or all tokens for `None`. The caller's permission has been checked. Returns how
+    /// many tokens have ended.
+    #[env::boxed]
+    pub async fn revoke_tokens(
+        &self,
+        caller: &Caller,
+        principals: Option<Vec<String>>,
+    ) -> Result<usize, QuorumUnavailable> {
+        let policy = self.newest_policy().await?;
+        let mut removals = Vec::new();
+        for token in policy.tokens().values() {
+            if principals.as_ref().is_none_or(|all| all.iter().any(|it| token.belongs_to(it))) {
+                removals.push(Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
+            }
+        }
+
+        let mut ended = 0;
+        for chunk in removals.chunks(REMOVALS_MAX) {
+            // A removal is refused only if its token is already gone.
+            let results = self.change_policy(caller, chunk.to_vec()).await?;
+            ended += results.iter().filter(|it| it.is_ok()).count();
+        }
+        Ok(ended)
+    }
+
     /// The secret for an id, if the caller may use tokens at all.
     fn token_secret(&self, caller: &Caller, id: &str) -> Result<Secret, TokenRefusal> {
-        if !caller.may_manage_tokens() {
+        // The connections of a revoked key stay open for a few seconds.
+        let policy = self.guard.policy();
+        let is_revoked = caller.key_id().is_some_and(|it| policy.revoked_keys().contains_key(it));
+        if is_revoked || !caller.may_manage_tokens() {
             return Err(TokenRefusal::NotAllowed);
         }
         self.guard.token_secret(id).ok_or(TokenRefusal::Disabled)

@@ -30,6 +30,18 @@ pub(crate) enum UserVerb {
     List(Remote),
     /// Delete a user and its tokens, and close its connections. Its ACLs and quotas are kept.
     Delete(super::preview::WithDryRun<UserArgs>),
+    /// Revoke the delegation tokens that a user owns, has requested or may renew, and close their connections. This also works for a user
+    /// that logs in with a certificate or with OAuth.
+    RevokeTokens {
+        /// The user.
+        #[arg(value_parser = user, required_unless_present = "all")]
+        name: Option<String>,
+        /// Revoke the tokens of all users.
+        #[arg(long, conflicts_with = "name")]
+        all: bool,
+        #[command(flatten)]
+        remote: Remote,
+    },
     /// Print the secret key with which a user's RocketMQ clients sign requests. Requires the user's password.
     #[command(mut_arg("password_stdin", |it| it.help("Read the user's password from standard input").long_help(None)))]
     Key(PasswordArgs),

@@ -15,7 +15,7 @@ pub(crate) enum CertVerb {
     Renew(RenewCertArgs),
     /// Write a key and a client certificate for authentication on an SSL listener (mutual TLS).
     Issue(IssueCertArgs),
-    /// Revoke a certificate's key permanently, and close the connections that have presented it.
+    /// Revoke a certificate's key permanently, close the connections that have presented it, and revoke its user's delegation tokens.
     Revoke {
         /// A file with the certificate, or the id of its key from 'walser cert show' or the audit log.
         #[arg(value_name = "FILE|KEY")]

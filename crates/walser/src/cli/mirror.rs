@@ -73,7 +73,7 @@ pub(crate) struct ChoiceArgs {
     /// The groups to leave out, such as groups that have already moved to the target cluster.
     #[arg(long, value_name = "PATTERNS", value_delimiter = ',')]
     pub(crate) exclude_groups: Option<Vec<String>>,
-    /// Copy the ACLs on topics, groups and transactional ids.
+    /// Copy the ACLs on topics, groups and transactional ids, and the revoked certificate keys of a Walser source.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) acls: Option<bool>,
     /// Copy the schemas, with their ids.

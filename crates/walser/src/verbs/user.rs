@@ -6,10 +6,12 @@ use broker::access::scram::Mechanism;
 use broker::access::{Hash, Secret};
 use broker::security::random_text;
 use client::{Admin, ClientOptions, Cluster, Login};
+use gateway::CertificateRequest;
 use insight::access::UserRemains;
 use insight::request::InsightRequest;
 use serde_json::json;
 
+use super::recover::Node;
 use super::{connect, credentials, waiting};
 use crate::cli::preview::WithDryRun;
 use crate::cli::remote::Remote;
@@ -41,6 +43,9 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
         }
         UserVerb::List(remote) => list(&remote).await,
         UserVerb::Delete(WithDryRun { args, dry_run }) => delete(&args, dry_run).await,
+        UserVerb::RevokeTokens { name, all, remote } => {
+            revoke_tokens(if all { None } else { name }, &remote).await
+        }
         UserVerb::Key(args) => key(&args).await,
     }
 }
@@ -133,6 +138,15 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
         admin.set_password(name, hash, None).await?;
     }
     report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
+}
+
+/// Revokes the delegation tokens of a user, or of all users for `None`.
+async fn revoke_tokens(user: Option<String>, remote: &Remote) -> Result<(), Failure> {
+    let node = Node::reach(remote).await?;
+    let count: usize = node.administer(CertificateRequest::RevokeTokens { user }).await?;
+
+    let noun = if count == 1 { "token" } else { "tokens" };
+    report(remote, &json!({"revoked": count}), &format!("revoked {count} delegation {noun}\n"))
 }
 
 /// Prints the user's signing key. It logs in as the user with SCRAM, which reveals the salt, and derives the key from the salt and the

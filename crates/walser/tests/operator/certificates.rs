@@ -256,6 +256,52 @@ fn a_revoked_key_is_refused_and_its_connections_end() {
 }
 
 #[test]
+fn revoking_tokens_needs_the_permission_and_no_stored_user() {
+    let site = Site::new();
+    let _node = site.launch(1, "").ready();
+    site.out("cert issue admin admin.pem --data-dir 1");
+    site.out("cert issue app app.pem --data-dir 1");
+    let admin = login("admin.pem");
+
+    site.refuses(&format!("user revoke-tokens app {}", login("app.pem")), "lacks the permission");
+    site.refuses(&format!("user revoke-tokens {admin}"), "required");
+    for whose in ["app", "--all"] {
+        let out = site.out(&format!("user revoke-tokens {whose} {admin}"));
+        assert!(out.contains("revoked 0 delegation tokens"), "{out}");
+    }
+}
+
+#[cfg(feature = "mirror")]
+#[test]
+fn a_mirror_copies_revocations_with_the_acls() {
+    let site = Site::new();
+    site.out("cert authority create authority.pem");
+    let settings = "--set cluster.authority.location=authority.pem --set mirror.sources.dir=.";
+    let _clusters = [1, 2].map(|node| site.launch(node, settings)).map(Launched::ready);
+    site.out("cert issue admin admin.pem --data-dir 1");
+    site.out("cert issue admin leaked.pem --data-dir 1");
+    site.out("cert issue mirror mirror.pem --data-dir 1");
+    let admin = login("admin.pem");
+    for action in ["describe", "describe-configs"] {
+        site.out(&format!("acl allow mirror --cluster --action {action} {admin}"));
+    }
+
+    let source = format!(
+        "bootstrap.servers={}\nsecurity.protocol=SSL\nssl.ca.location=1/security/ca.pem\n\
+         ssl.certificate.location=mirror.pem\nssl.key.location=mirror.pem\n",
+        site.address(1)
+    );
+    site.sandbox.write("main.properties", &source);
+    site.out(&format!("mirror create main --topics t --acls -b {} {admin}", site.address(2)));
+    assert!(site.admits(2, "leaked.pem"));
+
+    site.out(&format!("cert revoke leaked.pem {admin}"));
+    site.until_enforced(2, &site.key("leaked.pem"));
+    assert!(!site.admits(2, "leaked.pem"));
+    assert!(site.admits(2, "admin.pem"));
+}
+
+#[test]
 fn a_check_counts_the_partitions_that_its_user_may_not_see() {
     let site = Site::new();
     let mut nodes = site.start_three();

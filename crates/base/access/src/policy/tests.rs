@@ -92,3 +92,37 @@ fn an_incarnation_outlasts_a_snapshot_and_a_new_password() {
     policy.to_changes().for_each(|it| copy.apply(&it));
     assert_eq!(copy, policy);
 }
+
+#[test]
+fn a_revoked_key_loses_its_tokens_and_gets_no_new_one() {
+    let leaked = "a".repeat(KEY_ID_DIGITS);
+    let other = "b".repeat(KEY_ID_DIGITS);
+    let add_token = |random: &str, key_id: Option<&str>| {
+        Change::AddToken(Token {
+            id: Token::new_id(random, key_id),
+            owner: "User:u".to_owned(),
+            requester: "User:admin".to_owned(),
+            renewers: Vec::new(),
+            issued_ms: 1,
+            expires_ms: 2,
+            expires_ms_max: 3,
+        })
+    };
+
+    let mut policy = Policy::default();
+    policy.apply(&add_token("1", Some(&leaked)));
+    policy.apply(&add_token("2", Some(&other)));
+    policy.apply(&add_token("3", None));
+    let before = policy.clone();
+
+    policy.apply(&Change::RevokeKey { id: leaked.clone(), subject: String::new() });
+    let kept: Vec<_> = policy.tokens().values().map(Token::key_id).collect();
+    assert_eq!(kept, [Some(other.as_str()), None]);
+    assert!(policy.ends_logins_of(&before));
+    assert!(policy.check(&add_token("4", Some(&leaked))).is_err());
+    assert_eq!(policy.check(&add_token("4", Some(&other))), Ok(()));
+
+    let mut copy = Policy::default();
+    policy.to_changes().for_each(|it| copy.apply(&it));
+    assert_eq!(copy, policy);
+}

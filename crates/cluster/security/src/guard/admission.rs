@@ -97,7 +97,8 @@ impl Guard {
 
         let subject = &certificate.subject;
         let user = keyring.mapping.user(&certificate.subject);
-        let mut caller = Caller::new(user.as_ref().unwrap_or(subject), address, Proof::External);
+        let proof = Proof::Certificate(certificate.key_id.as_str().into());
+        let mut caller = Caller::new(user.as_ref().unwrap_or(subject), address, proof);
         if for_nodes.is_some() {
             self.admit_node(gate, keyring, &certificate).map_err(invalid)?;
             caller.proof = Proof::Node;

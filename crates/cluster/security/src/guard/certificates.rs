@@ -42,6 +42,13 @@ impl Guard {
         )
     }
 
+    /// The principals that a certificate with this subject logs in as. Each listener has its own mapping rules.
+    #[must_use]
+    pub fn principals_of_subject(&self, subject: &str) -> Vec<String> {
+        let users = self.keyrings().filter_map(|keyring| keyring.mapping.user(subject));
+        users.map(|user| access::principal_of(&user)).collect()
+    }
+
     /// Keeps the certificates up to date until the future is dropped. Returns at once if no listener has TLS.
     #[env::boxed]
     pub async fn watch_certificates(self: Arc<Guard>) {

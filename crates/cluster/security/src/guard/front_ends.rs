@@ -75,7 +75,8 @@ impl Guard {
         let Some(certificate) = certificate else { return Ok((stream, None)) };
 
         let user = keyring.mapping.user(&certificate.subject);
-        let caller = user.map(|user| Caller::new(&user, entrance.address, Proof::External));
+        let proof = Proof::Certificate(certificate.key_id.as_str().into());
+        let caller = user.map(|user| Caller::new(&user, entrance.address, proof));
         if let Some(caller) = &caller {
             self.record_certificate(caller, "", &certificate);
         }

@@ -37,7 +37,7 @@ impl Guard {
     /// count.
     pub(super) fn end_ms(&self, caller: &Caller) -> Option<i64> {
         match &caller.proof {
-            Proof::None | Proof::Node | Proof::External => None,
+            Proof::None | Proof::Node | Proof::External | Proof::Certificate(_) => None,
             Proof::Bearer(expires_ms) => Some(*expires_ms),
             Proof::Password(password) => {
                 let incarnation = self.policy.load().incarnation(caller.name());
@@ -102,7 +102,7 @@ impl Logout {
     #[must_use]
     pub fn covers(&self, caller: &Caller) -> bool {
         let mut known = self.0.iter().flat_map(|it| &it.callers);
-        matches!(caller.proof, Proof::None | Proof::Node | Proof::External)
+        matches!(caller.proof, Proof::None | Proof::Node | Proof::External | Proof::Certificate(_))
             || known.any(|it| it.proof == caller.proof && it.principal() == caller.principal())
     }
 

@@ -1,14 +1,14 @@
-//! Revokes the keys of certificates, and lists the revoked ones.
+//! Revokes the keys of certificates and delegation tokens, and lists the revoked keys.
 
 use std::collections::BTreeMap;
 
-use broker::access::{Action, Change};
+use broker::access::{Action, principal_of};
 use serde::{Deserialize, Serialize};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
-/// A request of `walser cert`.
+/// A request of `walser cert` or `walser user revoke-tokens`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateRequest {
@@ -21,16 +21,31 @@ pub enum CertificateRequest {
     },
     /// [`Agent::revoked_keys`]
     ListRevoked,
+    /// [`Agent::revoke_tokens`]
+    RevokeTokens {
+        /// The user's name. `None` stands for all users.
+        user: Option<String>,
+    },
 }
 
 impl Agent {
-    /// Makes all nodes refuse the certificates with a key, and close the connections that have shown one.
+    /// Makes all nodes refuse the certificates with a key, and close the connections that have shown one. Also ends the delegation
+    /// tokens that the key's holder may know.
     pub async fn revoke_key(&self, id: String, subject: String) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
         if let Some(objection) = self.gateway.guard().objection_to_revoking(&id) {
             return Err(Kind::Invalid.because(objection));
         }
-        self.change_policy(vec![Change::RevokeKey { id, subject }]).await
+        let outcome = self.gateway.accounts().revoke_key(self.caller(), id, subject).await?;
+        outcome.map_err(|refusal| Kind::Invalid.because(refusal))
+    }
+
+    /// Ends the delegation tokens that a user owns, has asked for or may renew, or all tokens for `None`. The user needs no stored
+    /// password. Returns how many tokens have ended.
+    pub async fn revoke_tokens(&self, user: Option<String>) -> Result<usize> {
+        self.require_for_cluster(Action::Alter)?;
+        let principals = user.map(|user| vec![principal_of(&user)]);
+        Ok(self.gateway.accounts().revoke_tokens(self.caller(), principals).await?)
     }
 
     /// The ids of the revoked keys, each with the subject of its certificate.

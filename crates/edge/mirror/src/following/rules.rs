@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use broker::access::{Acl, Change, Policy, ResourceKind};
 use metadata::mirrors::MirrorChange;
 
+use super::revocations;
 use super::round::{ErrorAsText, Round};
 use crate::copy_sources;
 
@@ -31,8 +32,8 @@ fn usable(
     (wanted, Vec::from_iter(refused))
 }
 
-/// Copies the source's ACLs, and writes each change to the audit log. Returns a problem for each ACL that this cluster refuses, or an
-/// error if one of those is a denial.
+/// Copies the source's revoked keys and ACLs, and writes each change to the audit log. Returns a problem for each revocation or ACL that
+/// this cluster refuses, or an error if one of those ACLs is a denial.
 pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
     if !round.mirror.choice.acls {
         return Ok(Vec::new());
@@ -42,6 +43,7 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
             BTreeSet::from_iter(round.theirs().acls().await.text()?.into_iter().filter(is_copied));
         let connection = round.source.cluster.any().await.text()?;
         copy_sources::follow(round.mirrors, round.mirror, &connection).await?;
+        let mut problems = revocations::follow(round.mirrors, &connection).await?;
 
         let image = round.image();
         let guard = &round.mirrors.remote.guard;
@@ -66,14 +68,13 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
             );
         }
 
-        match refused.iter().find(|it| !it.allows) {
-            Some(it) => Err(format!(
+        if let Some(it) = refused.iter().find(|it| !it.allows) {
+            return Err(format!(
                 "none that allows is added, because this cluster refuses the ACL: {it}"
-            )),
-            None => Ok(Vec::from_iter(
-                refused.iter().map(|it| format!("this cluster refuses the ACL: {it}")),
-            )),
+            ));
         }
+        problems.extend(refused.iter().map(|it| format!("this cluster refuses the ACL: {it}")));
+        Ok(problems)
     };
     copying.await.map_err(|error: String| format!("the ACLs are not copied: {error}; 'walser mirror set --acls=false' goes on without them"))
 }

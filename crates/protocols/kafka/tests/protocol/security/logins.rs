@@ -224,6 +224,53 @@ async fn a_certificate_names_the_user_if_it_is_ours_and_valid() {
 }
 
 #[tokio::test]
+async fn a_revocation_ends_the_tokens_whose_secrets_the_key_could_know() {
+    let node = Node::secured(&[
+        "listener.security.protocol.map=PLAINTEXT:SSL",
+        "ssl.client.auth=required",
+    ])
+    .await;
+    let guard = node.broker.guard();
+    let accounts = node.broker.accounts();
+    let operator = guard.own_node();
+    let owners = || {
+        let policy = guard.policy();
+        let mut names: Vec<_> = policy.tokens().values().map(|it| it.owner.clone()).collect();
+        names.sort();
+        names
+    };
+
+    for (requester, owner) in
+        [("app", "app"), ("admin", "app"), ("admin", "job"), ("admin", "oauth"), ("web", "web")]
+    {
+        let keys = node.authority().issue_for_client(&node.sim.env(), requester, 1).ok();
+        let request = CreateDelegationTokenRequest {
+            owner_principal_type: Some("User".into()),
+            owner_principal_name: Some(owner.into()),
+            ..Default::default()
+        };
+        assert_eq!(node.connect_with_tls(keys).await.call(3, &request).await.error_code, 0);
+    }
+
+    // Without a subject, the key's own token tells the principal.
+    let policy = guard.policy();
+    let token = policy.tokens().values().find(|it| it.requester == "User:app").unwrap();
+    let key_id = token.key_id().expect("the key that has asked").to_owned();
+    accounts.revoke_key(&operator, key_id, String::new()).await.unwrap().unwrap();
+    assert_eq!(owners(), ["User:job", "User:oauth", "User:web"]);
+
+    // This key has asked for no token.
+    accounts.revoke_key(&operator, "0".repeat(32), "CN=job".to_owned()).await.unwrap().unwrap();
+    assert_eq!(owners(), ["User:oauth", "User:web"]);
+
+    let without_password = Some(vec!["User:oauth".to_owned()]);
+    assert_eq!(accounts.revoke_tokens(&operator, without_password).await.unwrap(), 1);
+    assert_eq!(owners(), ["User:web"]);
+    assert_eq!(accounts.revoke_tokens(&operator, None).await.unwrap(), 1);
+    assert!(owners().is_empty());
+}
+
+#[tokio::test]
 async fn only_a_valid_token_makes_a_node() {
     let node = Node::secured(&[WITH_TLS]).await;
     let env = node.sim.env();
