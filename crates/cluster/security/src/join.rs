@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::authority::Authority;
 use crate::error::{SetupError, because};
-use crate::limits::{LOGIN_WITHIN, STORE_BYTES_MAX};
+use crate::limits::{FETCH_WITHIN, STORE_BYTES_MAX};
 use crate::tls::{self, FINGERPRINT_BYTES};
 
 const PREFIX: &str = "walser-";
@@ -70,9 +70,9 @@ impl Authority {
         let pinned = tls::dial_to_join(env, &ticket[..FINGERPRINT_BYTES])?;
         let mut failure =
             SetupError("the token names no other member; add one with --join HOST:PORT".to_owned());
-        let deadline = env::clock::Deadline::after(LOGIN_WITHIN);
+        let deadline = env::clock::Deadline::after(FETCH_WITHIN);
         for member in members.iter().cycle().take_while(|_| !deadline.has_passed()) {
-            let answer = env::clock::timeout(LOGIN_WITHIN / 3, ask(&pinned, member, &ticket)).await;
+            let answer = env::clock::timeout(FETCH_WITHIN / 3, ask(&pinned, member, &ticket)).await;
             match answer.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
                 Ok(pem) if pem.is_empty() => {
                     return Err(SetupError(format!(

@@ -6,7 +6,11 @@ use std::time::Duration;
 pub const DAY_MS: i64 = 86_400_000;
 
 /// The time for TLS and login together. A stranger must not hold a connection for long.
-pub const LOGIN_WITHIN: Duration = Duration::from_secs(10);
+/// librdkafka waits as long. If the broker gave up first, busy clients would restart SCRAM's key derivation again and again.
+pub const LOGIN_WITHIN: Duration = Duration::from_secs(30);
+
+/// The time to fetch an OAuth token or the cluster's authority. The keys of an identity provider get half, because a login waits.
+pub const FETCH_WITHIN: Duration = Duration::from_secs(10);
 
 /// The largest request before a login. The largest tokens in use have a few kilobytes.
 pub const LOGIN_REQUEST_BYTES_MAX: usize = 64 << 10;

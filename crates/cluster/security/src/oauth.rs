@@ -18,7 +18,7 @@ use hyper::{Method, Uri};
 
 use self::token::{Keys, Rejected};
 use crate::error::{SetupError, because};
-use crate::limits::{KEYS_READ_PAUSE, LOGIN_WITHIN, REDIRECTS_MAX, STORE_BYTES_MAX};
+use crate::limits::{FETCH_WITHIN, KEYS_READ_PAUSE, REDIRECTS_MAX, STORE_BYTES_MAX};
 use crate::tls;
 use crate::web::{self, Connection, Failure};
 
@@ -126,7 +126,7 @@ impl Issuer {
         let json = match &self.place {
             Place::File(path) => self.env.disk.read(path, STORE_BYTES_MAX)?.into(),
             Place::Server { url, allows_insecure } => env::clock::timeout(
-                LOGIN_WITHIN / 2,
+                FETCH_WITHIN / 2,
                 Box::pin(get(&self.env, url.clone(), *allows_insecure)),
             )
             .await

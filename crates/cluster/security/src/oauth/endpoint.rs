@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::sync::Mutex;
 
 use crate::error::SetupError;
-use crate::limits::{LOGIN_WITHIN, STORE_BYTES_MAX};
+use crate::limits::{FETCH_WITHIN, STORE_BYTES_MAX};
 use crate::tls;
 use crate::web::{self, Connection, Failure};
 
@@ -114,7 +114,7 @@ impl TokenEndpoint {
             return Ok(issued.token.clone());
         }
 
-        let answer = env::clock::timeout(LOGIN_WITHIN, post(&self.env, url, client)).await;
+        let answer = env::clock::timeout(FETCH_WITHIN, post(&self.env, url, client)).await;
         let (status, body) =
             answer.unwrap_or_else(|| Err("no answer in time".into())).map_err(|error| NoToken {
                 reason: format!("{url} does not answer: {error}"),

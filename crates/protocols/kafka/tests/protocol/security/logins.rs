@@ -111,11 +111,12 @@ async fn a_stranger_gets_few_bytes_few_requests_and_little_time() {
     let mut large = node.connect().await;
     large.write(&(LOGIN_REQUEST_BYTES_MAX as u32 + 1).to_be_bytes()).await;
     let mut silent = node.connect().await;
-    let step = LOGIN_WITHIN * 3 / 4;
+    // librdkafka gives a login 30 seconds, and a busy client needs them.
+    let step = Duration::from_secs(25);
     assert_eq!(timeout(step, client.frame()).await, Some(None), "too many requests");
     assert_eq!(timeout(step, large.frame()).await, Some(None), "too large");
     assert_eq!(timeout(step, silent.frame()).await, None, "there is still time");
-    assert_eq!(timeout(step, silent.frame()).await, Some(None), "too late");
+    assert_eq!(timeout(LOGIN_WITHIN / 2, silent.frame()).await, Some(None), "too late");
 }
 
 #[tokio::test]
