@@ -289,7 +289,7 @@ def warned_of_deletion(site: Site) -> None:
 
 
 def overtaken(site: Site) -> None:
-    """The clone of an older snapshot reports the later uploads of its stopped original. A cluster that only restarts reports nothing."""
+    """The clone of an older snapshot keeps the later uploads of its stopped original. A cluster that only restarts reports nothing."""
     site.start(LONG_GRACE)
     site.create("clicks")
     site.write("clicks", range(300))
@@ -307,6 +307,14 @@ def overtaken(site: Site) -> None:
     clone.start(LONG_GRACE)
     until("the clone's finding", lambda: "bucket_ahead" in clone.findings())
     expect("whether the clone has become read-only", "bucket_read_only" in clone.findings(), False)
+
+    objects = site.objects().keys()
+    clone.walser("config", "set", "remote.storage.delete.grace.ms=0")
+    clone.walser("topic", "delete", "clicks", "--yes")
+    time.sleep(2)
+    expect("the objects that the original has lost", objects - site.objects().keys(), set())
+    clone.walser("config", "set", "remote.storage.delete.paused=false")
+    until("the deletion", lambda: not site.objects())
 
 
 def hasty(site: Site) -> None:

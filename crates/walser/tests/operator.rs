@@ -3,6 +3,7 @@
 
 mod balance;
 mod certificates;
+mod clones;
 mod consumers;
 mod crashes;
 mod damage;

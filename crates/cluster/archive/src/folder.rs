@@ -61,6 +61,12 @@ impl Folder {
         manifest.rsplitn(3, '/').last().unwrap_or_default()
     }
 
+    /// The revision in the name of `manifest`.
+    #[must_use]
+    pub fn revision_of(manifest: &str) -> Option<u64> {
+        number(manifest)
+    }
+
     /// The whole name of an entry's object.
     #[must_use]
     pub fn path(&self, entry: &Entry) -> String {

@@ -68,6 +68,10 @@ pub struct RemoteConfig {
     pub check_interval: Duration,
     /// `remote.storage.delete.grace.ms`.
     pub delete_grace_ms: i64,
+    /// `remote.storage.delete.paused`.
+    pub is_delete_paused: bool,
+    /// `remote.storage.ahead.found.ms`.
+    pub ahead_found_ms: i64,
     /// `log.retention.hold`.
     pub holds_retention: bool,
     /// `remote.storage.read.only`.
@@ -104,6 +108,8 @@ impl RemoteConfig {
             interval: Duration::from_millis(read.ms("remote.log.manager.task.interval.ms")),
             check_interval: Duration::from_millis(read.ms("remote.storage.check.interval.ms")),
             delete_grace_ms: read.parsed("remote.storage.delete.grace.ms"),
+            is_delete_paused: read.boolean("remote.storage.delete.paused"),
+            ahead_found_ms: read.parsed("remote.storage.ahead.found.ms"),
             holds_retention: read.boolean("log.retention.hold"),
             is_read_only: read.boolean("remote.storage.read.only"),
         }

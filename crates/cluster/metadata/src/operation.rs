@@ -451,6 +451,21 @@ impl Operation {
         Operation::AlterConfigs { alterations: vec![alteration], validate_only: false }
     }
 
+    /// The operation that keeps the cluster from deleting objects, because its bucket has unknown uploads. Those up to the wall time
+    /// `found_ms` cause no further pause.
+    #[must_use]
+    pub fn pause_deletions(found_ms: i64) -> Operation {
+        let edits = vec![
+            ("remote.storage.delete.paused".to_owned(), ConfigEdit::Set("true".to_owned())),
+            ("remote.storage.ahead.found.ms".to_owned(), ConfigEdit::Set(found_ms.to_string())),
+        ];
+        let alteration = ConfigAlteration {
+            resource: ConfigResource::ClusterDefault,
+            change: ConfigChange::Incremental(edits),
+        };
+        Operation::AlterConfigs { alterations: vec![alteration], validate_only: false }
+    }
+
     /// Whether the operation is a dry run that writes nothing.
     #[must_use]
     pub fn is_validation(&self) -> bool {

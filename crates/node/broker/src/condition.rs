@@ -104,6 +104,7 @@ impl Cluster {
             condition.problems.extend(settings(&image));
             condition.problems.extend(self.bucket_problems());
             condition.problems.extend(self.read_only_bucket());
+            condition.problems.extend(self.paused_deletions());
             condition.problems.extend(self.held_retention());
             if !self.node.quorum.is_alone() {
                 condition.problems.extend(not_upgraded(&image));

@@ -3,10 +3,12 @@
 //! Each round compares the logs with the metadata, and does what is missing. It remembers nothing that a new leader would need.
 //! [`uploads`] stores objects, [`retention`] moves the log start offset, and [`sweep`] deletes the objects below it, on the
 //! controller's node and after a grace period. [`reads`] serves readers, and [`check`] looks for lost objects. While
-//! `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata.
+//! `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata. [`ahead`] pauses the deletions if
+//! another cluster has uploaded to the same folder.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
 
+mod ahead;
 mod check;
 mod garbage;
 mod notes;
@@ -30,6 +32,7 @@ use replication::{Partition, PartitionId};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
+use self::ahead::Place;
 pub use self::notes::{Failure, Status};
 use self::notes::{JobState, SweepStatus};
 use crate::node::Node;
@@ -222,10 +225,16 @@ impl Tiers {
         let name = format!("{}/{}", folder_of(cluster, generation), job.led.partition);
         let folder = self.replicas.downloads.folder(&name)?;
         if !self.may_write() {
+            // Another cluster may upload meanwhile.
+            job.notes.has_compared = false;
             return self.repair_in_memory(job, &folder).await;
         }
 
-        let repaired = self.repair(job, &folder).await;
+        let place = Place { cluster, generation, partition: job.led.partition, folder: &folder };
+        let repaired = match self.compare_once(job, place).await {
+            Ok(()) => self.repair(job, &folder).await,
+            failed => failed,
+        };
         // Retention frees room, so it also runs if the bucket takes nothing.
         let retained = self.retain_objects(job, &folder).await.and(self.retain_segments(job).await);
         repaired?;

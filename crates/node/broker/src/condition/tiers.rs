@@ -45,11 +45,6 @@ impl Cluster {
             format!("Another cluster announced {} ago that it will delete records which this read-only cluster has in the bucket. They are lost when that cluster's grace period ends, by default after seven days.", roughly(ago)),
             "If this is the original, stop the clone, and run 'walser config set remote.storage.read.only=false' here to cancel the deletion. If this is the clone, do nothing.",
         )));
-        problems.extend((status.partitions_behind_bucket > 0).then(|| warning(
-            "bucket_ahead",
-            format!("Partitions of node {node} for which the bucket has uploads that this cluster does not know: {}. This cluster is a clone, has a clone, or was rolled back. A clone can delete the records of a stopped original.", status.partitions_behind_bucket),
-            "Stop the clone, or run 'walser config set remote.storage.read.only=true' there. After a rollback or a recovery, do nothing.",
-        )));
         problems.extend(status.losses.first().map(|loss| critical(
             "lost_object",
             format!("Partitions of node {node} whose readers stop at a lost object: {}. First: {}.", status.losses.len(), loss.error),
@@ -86,6 +81,17 @@ impl Cluster {
                 "bucket_read_only",
                 "The cluster only reads its bucket, as after a start from copied data directories. Tiered topics stay on the disks without retention.".to_owned(),
                 "Let it write once the original cluster is gone for good. Two clusters would mix their objects.",
+            )
+        })
+    }
+
+    pub(super) fn paused_deletions(&self) -> Option<Problem> {
+        self.node.config().remote.is_delete_paused.then(|| Problem {
+            command: Some("walser config set remote.storage.delete.paused=false".to_owned()),
+            ..warning(
+                "bucket_ahead",
+                "The cluster deletes no objects, as after it has found unknown uploads in its bucket. It is a clone, has a clone, or was rolled back. The bucket grows.".to_owned(),
+                "On a clone, do nothing. Resume the deletions once no other cluster needs the objects, as after a rollback or a recovery.",
             )
         })
     }

@@ -1,11 +1,8 @@
 //! Looks for lost objects before a reader needs them, by comparing each manifest with a listing.
 //!
 //! It then requests the first lost object as a reader would, so that health reports the loss in the same way.
-//!
-//! A new leader also looks once for uploads that the metadata does not know, which show a clone or a rollback.
 
 use std::collections::HashSet;
-use std::time::Duration;
 
 use archive::{Folder, MissingPart};
 use bucket::BucketError;
@@ -14,33 +11,10 @@ use records::Offset;
 use super::{Job, RoundError, Tiers, folder_name};
 
 impl Tiers {
-    /// Looks once for a manifest that this cluster cannot have written. Health reports one for a grace period.
-    ///
-    /// It changes nothing else, because an original that returns after its clone has uploaded finds the same.
-    async fn compare_revisions(&self, job: &mut Job, folder: &Folder) -> Result<(), RoundError> {
-        let grace_ms = u64::try_from(self.node().config().remote.delete_grace_ms).unwrap_or(0);
-        if job.notes.ahead_until.is_some() || grace_ms == 0 {
-            return Ok(());
-        }
-
-        // The next revision may be that of a leader which has died before its commit.
-        let revision = job.partition.remote().map_or(0, |it| it.revision);
-        let is_ahead = folder.manifest_after(revision + 1).await?.is_some();
-
-        // If the revision has changed meanwhile, the listing may show this cluster's own uploads. The next round looks again.
-        if job.partition.remote().map_or(0, |it| it.revision) == revision {
-            let lasting = Duration::from_millis(if is_ahead { grace_ms } else { 0 });
-            job.notes.ahead_until = Some(self.node().env.clock.monotonic().saturating_add(lasting));
-        }
-        Ok(())
-    }
-
     /// Checks now and then that the bucket still has all objects of a partition. Starts a download at the first gap, which finds and
     /// reports the loss.
     #[env::boxed]
     pub(super) async fn check(&self, job: &mut Job, folder: &Folder) -> Result<(), RoundError> {
-        self.compare_revisions(job, folder).await?;
-
         let Some(known) = job.partition.remote() else { return Ok(()) };
         let Some(name) = &known.manifest else { return Ok(()) };
         let downloads = &self.replicas.downloads;

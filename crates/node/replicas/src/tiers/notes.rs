@@ -17,8 +17,8 @@ pub(super) struct JobState {
     pub(super) next_listing: Duration,
     /// The lowest epoch to use in the names of new objects. `None` until the bucket was asked.
     pub(super) rank: Option<i32>,
-    /// The monotonic time until which health says that the bucket is ahead of the metadata. `None` until the bucket was asked.
-    pub(super) ahead_until: Option<Duration>,
+    /// Whether this leader has looked for uploads that the metadata does not know.
+    pub(super) has_compared: bool,
 }
 
 /// The records of a partition that wait for their upload.
@@ -66,8 +66,6 @@ pub struct Status {
     pub is_shared: bool,
     /// How long ago another cluster announced the deletion of records that this read-only cluster has.
     pub deletion_announced_ago: Option<Duration>,
-    /// The number of partitions for which the bucket had uploads that the metadata does not know.
-    pub partitions_behind_bucket: usize,
 }
 
 /// Why records do not reach the bucket, or do not come back.

@@ -71,14 +71,12 @@ impl Tiers {
             let age_ms = clock.wall_ms().saturating_sub(time_ms);
             Duration::from_millis(u64::try_from(age_ms).unwrap_or(0))
         };
-        let is_behind = |job: &&Job| job.notes.ahead_until.is_some_and(|until| now < until);
         *self.status.lock() = Status {
             lag_bytes: jobs.iter().map(|it| it.notes.backlog.bytes).sum(),
             failure,
             losses,
             is_shared: now < self.sweeping.lock().shared_until,
             deletion_announced_ago: announced_ms.map(age),
-            partitions_behind_bucket: jobs.iter().filter(is_behind).count(),
         };
     }
 

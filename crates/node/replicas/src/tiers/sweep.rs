@@ -6,6 +6,9 @@
 //!
 //! A read-only cluster removes no announcement, because it is usually the clone. It reports those that cover its records.
 //!
+//! While `remote.storage.delete.paused` is set, a cluster still removes the announcements that it disputes. It makes none, and
+//! carries out none.
+//!
 //! Committed state never goes back, so a deposed controller deletes nothing wrong.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +19,7 @@ use bucket::{Bucket, BucketError};
 use metadata::{Generation, Level, Tier};
 use uuid::Uuid;
 
+use super::ahead::Place;
 use super::garbage::Garbage;
 use super::{RoundError, Tiers, folder_of, submit};
 
@@ -106,10 +110,15 @@ impl Tiers {
         node.quorum_status().leader == Some(node.id) && !node.is_cut_off()
     }
 
-    /// Whether this node may delete objects: it is the controller of an upgraded cluster that may write to the bucket. Until the
+    /// Whether this node acts on announcements: it is the controller of an upgraded cluster that may write to the bucket. Until the
     /// upgrade is finished, the older nodes of this cluster write heartbeats, and delete by themselves.
     fn may_sweep(&self) -> bool {
         self.is_controller() && self.may_write() && self.node().image().knows(Level::STREAMS)
+    }
+
+    /// Whether this node may announce deletions and carry them out.
+    fn may_delete(&self) -> bool {
+        self.may_sweep() && !self.node().config().remote.is_delete_paused
     }
 
     /// One round of a read-only cluster: finds the oldest announcement that covers its records, for health. `watched` has the
@@ -221,7 +230,7 @@ impl Tiers {
             (0..grace_ms / ANNOUNCEMENTS_PER_GRACE).contains(&time_ms.saturating_sub(it.time_ms))
         };
         if node.quorum.doubts_time()
-            || !self.may_sweep()
+            || !self.may_delete()
             || sweeper.announced.values().any(is_recent)
         {
             return Ok(());
@@ -263,6 +272,10 @@ impl Tiers {
         cluster: Uuid,
         sweeper: &mut Sweeper,
     ) -> Result<(), RoundError> {
+        if !self.may_delete() {
+            return Ok(());
+        }
+
         let node = self.node();
         let due_ms = self.due_ms(sweeper);
         let due = sweeper
@@ -309,22 +322,25 @@ impl Tiers {
         for ((generation, number), bounds) in
             garbage.partitions.into_iter().take(PARTITIONS_AT_ONCE)
         {
-            if !self.may_sweep() {
+            let folder =
+                Folder::new(bucket, &format!("{}/{number}", folder_of(cluster, generation)));
+            let place = Place { cluster, generation, partition: number, folder: &folder };
+            let compared = self.pause_if_ahead(place, None).await;
+            if !self.may_delete() {
                 return Ok(false);
             }
 
-            let folder =
-                Folder::new(bucket, &format!("{}/{number}", folder_of(cluster, generation)));
             let deleting = async {
+                compared?;
                 folder.delete_below(bounds.start).await?;
-                folder.delete_before(bounds.revision).await
+                folder.delete_before(bounds.revision).await.map_err(RoundError::Bucket)
             };
 
             match deleting.await {
                 Ok(()) => drop(sweeper.deleted.partitions.insert((generation, number), bounds)),
                 Err(error) => {
                     self.cluster_folder(bucket, may_create).await?;
-                    outcome = Err(error.into());
+                    outcome = Err(error);
                 }
             }
         }
@@ -349,7 +365,7 @@ impl Tiers {
     ) -> Result<(), RoundError> {
         let now = self.node().env.clock.monotonic();
         let waited = sweeper.empty_since.get(&generation).map(|since| now.saturating_sub(*since));
-        if !self.may_sweep() || waited.is_some_and(|it| it < LATE_WRITES) {
+        if !self.may_delete() || waited.is_some_and(|it| it < LATE_WRITES) {
             return Ok(());
         }
 

@@ -207,8 +207,10 @@ fn print_next_steps(args: &RestoreArgs, backup: &Backup, image: &Image) -> std::
 fn founding(node: NodeId, image: &Image) -> Result<Vec<Operation>, Failure> {
     let hold = ConfigChange::Incremental(vec![
         ("log.retention.hold".to_owned(), ConfigEdit::Set("true".to_owned())),
-        // The new cluster has its own prefix in the bucket, so it may write there.
+        // The new cluster has its own prefix in the bucket, so it may write and delete there.
         ("remote.storage.read.only".to_owned(), ConfigEdit::Delete),
+        ("remote.storage.delete.paused".to_owned(), ConfigEdit::Delete),
+        ("remote.storage.ahead.found.ms".to_owned(), ConfigEdit::Delete),
     ]);
     let alterations =
         vec![ConfigAlteration { resource: ConfigResource::ClusterDefault, change: hold }];
