@@ -86,6 +86,13 @@ pub struct Finding {
     command: Option<String>,
 }
 
+impl Finding {
+    /// Whether it is about the bucket or retention. These findings come with the node's condition, but contradict none of the `CHECKS`.
+    fn is_outside_checks(&self) -> bool {
+        self.id.starts_with("bucket") || ["lost_object", "retention_held"].contains(&&*self.id)
+    }
+}
+
 impl std::fmt::Display for Finding {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{} {}", self.summary, self.fix)?;
@@ -347,7 +354,7 @@ async fn without_queues(agent: &Agent) -> Result<Health> {
     for Check { name, run } in CHECKS {
         let known = findings.all.len();
         run(agent, &survey, &mut findings);
-        if findings.all.len() == known {
+        if findings.all.iter().skip(known).all(Finding::is_outside_checks) {
             passed.push(name);
         }
     }

@@ -1,7 +1,7 @@
 //! What a supervisor without a shell needs: probes, stop hooks, and commands that it can repeat.
 
 use crate::operator::fleet::{Fleet, until};
-use crate::support::Sandbox;
+use crate::support::{Sandbox, disk};
 
 #[test]
 fn a_stop_hook_waits_only_for_what_can_change() {
@@ -62,6 +62,36 @@ fn a_check_waits_for_replicas_on_new_nodes_and_notices_a_crash_at_once() {
 
     fleet.kill(&[3]);
     assert_eq!(fleet.run(1, "cluster check --in-sync").code, 1);
+}
+
+#[test]
+fn a_check_warns_of_a_missing_bucket() {
+    let sandbox = Sandbox::new("bucket");
+    let mut fleet = Fleet::joining(&[1]);
+    let url = format!("remote.storage.url=file://{}", sandbox.path("bucket").display());
+    disk().create_dir_all(&sandbox.path("bucket")).unwrap();
+    fleet.settings.push(url.leak());
+    fleet.start(&[1]);
+    fleet.out(1, "topic create t --partitions 1 --config remote.storage.enable=true");
+
+    fleet.stop(1);
+    fleet.settings.clear();
+    fleet.start(&[1]);
+    until("the check passes with a warning", || {
+        let checked = fleet.run(1, "cluster check");
+        checked.code == 0 && checked.err.contains("warning: Node 1 has no bucket")
+    });
+    until("a rollout gets the warning too", || {
+        fleet.run(1, "cluster check --can-stop -o json").out.contains("Node 1 has no bucket")
+    });
+
+    if cfg!(feature = "http") {
+        until("the check of the nodes passes", || {
+            let health = fleet.get(1, "/api/v1/health");
+            health.contains("Node 1 has no bucket")
+                && health.contains(r#""passed":["All nodes answer"#)
+        });
+    }
 }
 
 #[test]

@@ -69,7 +69,7 @@ struct Verdict {
     /// What to say if there is no problem.
     good: String,
     problems: Vec<String>,
-    /// Nodes that are down or slow. They do not change the exit code, which rollouts wait for.
+    /// Nodes that are down, and the rest of the node's condition. They do not change the exit code, which rollouts wait for.
     warnings: Vec<String>,
 }
 
@@ -92,8 +92,8 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
 
     let condition = condition.unwrap_or_default();
     let down = condition.down.iter().map(|id| format!("Node {id} is down."));
-    let slow = condition.problems.iter().filter(|it| ["hung_disk", "slow_node"].contains(&&*it.id));
-    let warnings = down.chain(slow.map(ToString::to_string)).collect();
+    let mut warnings: Vec<String> =
+        down.chain(condition.problems.iter().map(ToString::to_string)).collect();
 
     if let Some(asked) = args.can_stop {
         let request = if args.stop_hook {
@@ -107,7 +107,9 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
         return Ok(Verdict { good: format!("node {id} can stop"), problems, warnings });
     }
     let findings: Vec<Finding> = node.administer_within(InsightRequest::Check, VIEW_WITHIN).await?;
-    let mut problems: Vec<_> = findings.iter().map(ToString::to_string).collect();
+    let mut problems: Vec<String> = findings.iter().map(ToString::to_string).collect();
+    warnings.retain(|warning| !problems.contains(warning));
+
     let good = if args.in_sync {
         problems.extend(under_replication(&node).await?);
         ALL_IN_SYNC
