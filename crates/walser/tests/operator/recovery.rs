@@ -9,6 +9,8 @@ mod readers;
 #[cfg(all(feature = "stomp", feature = "http"))]
 mod transactions;
 
+use serde_json::{Value, json};
+
 use crate::operator::fleet::{Fleet, until};
 use crate::operator::folders::three;
 
@@ -58,6 +60,34 @@ fn a_survivor_tells_the_truth_and_becomes_a_cluster() {
     fleet.until_whole(1, 3);
     fleet.kill(&[3]);
     fleet.until_holds(1, "t", 0..20);
+}
+
+#[test]
+fn survivors_with_empty_directories_keep_nothing() {
+    let mut fleet = three("");
+    fleet.out(1, "topic create single --partitions 3 --replication-factor 1");
+    fleet.out(1, "cluster check --in-sync --wait 40");
+    fleet.kill(&[2, 3]);
+    until("node 1 knows", || fleet.problem(1, "no_majority").is_some());
+    [2, 3].into_iter().for_each(|node| fleet.wipe(node));
+    fleet.launch(&[2, 3]);
+
+    let mut plan = Value::Null;
+    until("all three survive", || {
+        let planned = fleet.run(1, "cluster recover --dry-run -o json");
+        plan = serde_json::from_str(&planned.out).unwrap_or_default();
+        plan["survivors"] == json!([1, 2, 3])
+    });
+    let partitions = plan["partitions"].as_array().unwrap();
+    let replicated = partitions.iter().find(|it| it["topic"] == "t").unwrap();
+    assert_eq!(replicated["kept_by"], json!([1]), "{plan}");
+    let lost = partitions.iter().filter(|it| it["may_lose"] == "all records");
+    assert_eq!(lost.count(), 2, "{plan}");
+
+    let recovered = fleet.out(1, "cluster recover --yes");
+    assert!(!recovered.contains("add empty nodes"), "{recovered}");
+    fleet.start(&[]);
+    fleet.until_holds(1, "t", 0..10);
 }
 
 #[test]

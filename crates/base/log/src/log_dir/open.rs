@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
+use env::disk::DirEntry;
 use env::{Disk, Env};
 use parking_lot::{Condvar, Mutex};
 
@@ -17,7 +18,7 @@ use super::{LogDir, Logs, Unwritten, checksum, in_use, rebuild};
 use crate::catalogue::Catalogue;
 use crate::error::LogError;
 use crate::files;
-use crate::journal::{Journal, JournalConfig};
+use crate::journal::{self, Journal, JournalConfig};
 use crate::names::CATALOGUE;
 use crate::room::FreeSpace;
 
@@ -25,6 +26,15 @@ use crate::room::FreeSpace;
 const CATALOGUE_MAX: u64 = 512 << 20;
 
 impl LogDir {
+    /// Whether the directory, which need not be open, is known to hold no records: it has neither a journal nor a partition's directory.
+    #[must_use]
+    pub fn is_unused(disk: &dyn Disk, path: &Path) -> bool {
+        let may_hold_records = |entry: &DirEntry| {
+            entry.name == journal::DIR_NAME || (entry.is_dir && entry.name.contains('-'))
+        };
+        disk.read_dir(path).is_ok_and(|entries| !entries.iter().any(may_hold_records))
+    }
+
     /// Opens a log directory. Initializes it if it is empty or missing, with a random cluster id.
     pub fn open(env: &Env, path: &Path, node_id: i32) -> Result<LogDir, LogDirError> {
         LogDir::open_in_cluster(env, path, node_id, None)

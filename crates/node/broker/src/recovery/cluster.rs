@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use log::Watermarks;
+use log::{LogDir, Watermarks};
 use metadata::{Image, NodeId, TopicId, TopicImage, Trust};
 use serde::{Deserialize, Serialize};
 
@@ -41,7 +41,7 @@ pub struct PartitionRisk {
     pub topic: String,
     /// The partition.
     pub partition: i32,
-    /// The survivors that have a replica.
+    /// The survivors that have a replica, except those whose log directories are empty.
     pub kept_by: Vec<NodeId>,
     /// They have at least the records below this offset.
     pub kept_end: i64,
@@ -71,12 +71,16 @@ pub enum Risk {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Saved {
     is_whole: bool,
+    /// Whether all its log directories are known to hold no records. An older release does not say.
+    #[serde(default)]
+    is_empty: bool,
     offsets: Vec<((TopicId, i32), i64)>,
 }
 
 /// What a survivor has saved, with its offsets in a map.
 struct Survivor {
     is_whole: bool,
+    is_empty: bool,
     offsets: BTreeMap<(TopicId, i32), i64>,
 }
 
@@ -105,13 +109,16 @@ impl RecoveryNode {
     pub(crate) async fn saved(&self) -> Result<Saved, String> {
         let disk = self.env.disk.clone();
         let dirs = self.log_dirs.clone();
+        let is_trusted = self.quorum.status().trust == Trust::Whole;
         let read = move || {
             let all = dirs.iter().flat_map(|dir| Watermarks::read(&*disk, dir).offsets);
-            all.map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
-                .collect()
+            let offsets = all
+                .map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
+                .collect();
+            let is_empty = dirs.iter().all(|dir| LogDir::is_unused(&*disk, dir));
+            Saved { is_whole: is_trusted && !is_empty, is_empty, offsets }
         };
-        let offsets = env::blocking(read).await.map_err(|error| error.to_string())?;
-        Ok(Saved { is_whole: self.quorum.status().trust == Trust::Whole, offsets })
+        env::blocking(read).await.map_err(|error| error.to_string())
     }
 
     /// Plans a recovery of the cluster. Forwards the question, at most once, to the survivor with the newest metadata.
@@ -134,12 +141,13 @@ impl RecoveryNode {
 
         let mut survivors = BTreeMap::new();
         for &node in &found.nodes {
-            let Saved { is_whole, offsets } = if node == self.node {
+            let Saved { is_whole, is_empty, offsets } = if node == self.node {
                 self.saved().await?
             } else {
                 ask(&self.quorum, node, &Question::Saved, ANSWER_WITHIN).await?
             };
-            survivors.insert(node, Survivor { is_whole, offsets: offsets.into_iter().collect() });
+            let offsets = offsets.into_iter().collect();
+            survivors.insert(node, Survivor { is_whole, is_empty, offsets });
         }
 
         let image = self.quorum.image();
@@ -167,7 +175,7 @@ impl RecoveryNode {
                 .replicas
                 .iter()
                 .copied()
-                .filter(|it| survivors.contains_key(it))
+                .filter(|node| survivors.get(node).is_some_and(|it| !it.is_empty))
                 .collect();
 
             let saved = kept_by

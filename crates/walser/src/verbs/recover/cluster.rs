@@ -52,9 +52,12 @@ pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
 
     if !is_json {
         let survivors = named(&plan.survivors);
-        output::print(&format!(
-            "recovered the cluster on {survivors}; add empty nodes with 'walser start --join'\n"
-        ))?;
+        let next = if plan.gone.is_empty() {
+            "wait for the replicas with 'walser cluster check --in-sync --wait 600'"
+        } else {
+            "add empty nodes with 'walser start --join'"
+        };
+        output::print(&format!("recovered the cluster on {survivors}; {next}\n"))?;
     }
     Ok(())
 }
