@@ -127,6 +127,10 @@ impl From<ClientError> for Failure {
             ClientError::Connect { .. } => format!(
                 "{error} Start one with 'walser quickstart', or name another with --bootstrap-server"
             ),
+            // The request that carries Walser's own commands means nothing to a user.
+            ClientError::Broker { api: "Envelope", subject, code, .. } => {
+                format!("{subject} refused the command: {} ({})", code.message(), code.name())
+            }
             ClientError::NotKafka { .. } => {
                 format!("{error} A broker with authentication needs --ca, and --user or --cert")
             }
@@ -185,5 +189,26 @@ impl From<std::io::Error> for Failure {
             }
             _ => Failure::failed(error.to_string()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_denied_command_does_not_name_the_request_that_carries_it() {
+        let failure = Failure::from(ClientError::Broker {
+            api: "Envelope",
+            subject: "host:9092".to_owned(),
+            code: ErrorCode::ClusterAuthorizationFailed,
+            message: None,
+        });
+
+        assert_eq!(failure.meaning, ExitMeaning::Denied);
+        assert!(
+            failure.lines.concat().starts_with("host:9092 refused the command: "),
+            "{failure:?}"
+        );
     }
 }

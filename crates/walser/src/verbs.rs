@@ -108,8 +108,22 @@ pub(crate) async fn connect(remote: &Remote) -> Result<Cluster, Failure> {
             ExitMeaning::Unreachable,
             format!("{error}; if the broker has authentication, add --user"),
         ),
-        error => error.into(),
+        error => connection_failure(remote, error),
     })
+}
+
+/// Converts the error of a first connection. A user who gives credentials has a cluster, and needs no advice on the quickstart.
+fn connection_failure(remote: &Remote, error: ClientError) -> Failure {
+    let given = &remote.credentials;
+    let has_credentials = given.user.is_some()
+        || given.ca.is_some()
+        || given.cert.is_some()
+        || given.command_config.is_some();
+    if has_credentials && matches!(error, ClientError::Connect { .. }) {
+        let line = format!("{error} Start it, or name another with --bootstrap-server");
+        return Failure::new(ExitMeaning::Unreachable, line);
+    }
+    error.into()
 }
 
 /// Listens for SIGTERM and SIGINT. Once this exists, neither signal ends the process by itself.

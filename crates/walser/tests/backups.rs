@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use crate::support::{Broker, Refusal, Sandbox, disk};
+use crate::support::{Broker, Refusal, Sandbox, disk, finished, walser};
 
 /// A node, and the place of its backups.
 struct Site {
@@ -224,7 +224,16 @@ fn the_messages_of_a_queue_return_through_a_copy() {
 fn a_mistyped_name_or_time_is_named() {
     let site = Site::with_topics(&["orders"]);
     site.refuses("backup restore URL --topics orders", "has no backup");
+    let list = || {
+        let mut command = walser();
+        command.args(site.words("backup list URL"));
+        finished(command, "")
+    };
+    let missing = list();
+    assert!(missing.code == 0 && missing.err.contains("does not exist"), "{missing:?}");
+
     site.warns("backup create URL --exclude ordrs", "no topic matches 'ordrs'");
+    assert_eq!(list().err, "");
     site.refuses("backup restore URL --topics orders,ordrs", "no topic matches 'ordrs'");
     site.refuses("backup restore URL --topics orders --as __consumer_offsets", "internal");
 

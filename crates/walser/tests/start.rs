@@ -357,6 +357,16 @@ fn a_command_without_a_broker_fails_with_advice() {
     let done = finished(command, "");
     assert_eq!((done.code, done.out.as_str()), (3, ""), "{done:?}");
     assert!(done.err.contains("walser quickstart"), "{done:?}");
+
+    let sandbox = Sandbox::new("advice");
+    let file = sandbox.write("client.properties", "security.protocol=PLAINTEXT\n");
+    for verb in [["topic", "list"], ["cluster", "check"]] {
+        let mut command = walser();
+        command.args(verb).args(["-b", &free.to_string(), "--command-config"]).arg(&file);
+        let done = finished(command, "");
+        assert_eq!(done.code, 3, "{done:?}");
+        assert!(done.err.contains("Start it, or name another"), "{done:?}");
+    }
 }
 
 #[test]

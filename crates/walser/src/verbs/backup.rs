@@ -5,6 +5,8 @@ mod place;
 mod showing;
 mod topics;
 
+use std::path::Path;
+
 use backup::{Backup, BackupError, BackupRetention, Options, Progress};
 use broker::bucket::Bucket;
 use env::Env;
@@ -118,7 +120,14 @@ async fn create(args: &CreateArgs, bucket: &Bucket, progress: &Progress) -> Resu
         .and(reported)
 }
 
+/// Prints the backups. A missing directory is only a warning, because the first backup creates it.
 async fn list(args: &ListArgs, bucket: &Bucket) -> Result<(), Failure> {
+    if let Some(dir) = bucket.url().strip_prefix("file://")
+        && !Env::system().disk.exists(Path::new(dir))
+    {
+        eprintln!("warning: the directory {} does not exist", output::harmless(dir));
+    }
+
     let mut rows = Rows::new(COLUMNS);
     let mut failures = Vec::new();
     for id in Backup::ids(bucket).await.map_err(BackupError::from)? {

@@ -52,7 +52,7 @@ impl Node {
                 Err(error) => {
                     let may_wait = options.login.is_some()
                         && matches!(error, ClientError::Connect { kind: ErrorKind::TimedOut, .. });
-                    failure = error.into();
+                    failure = super::connection_failure(remote, error);
                     failure.lines.extend(may_wait.then(|| {
                         "a node that waits for its cluster knows no users yet; leave out --user and WALSER_USER, and give --cert \
                          DATA_DIR/security/node.pem"
