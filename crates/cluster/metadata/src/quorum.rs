@@ -109,6 +109,10 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 /// How long a stopping leader waits for the others to hear of it.
 const LEAVE_WITHIN: Duration = Duration::from_millis(200);
 
+/// How long a node that has founded a cluster stops if another cluster takes it for a member. Running members call within two
+/// seconds, and the rest is for machines that boot after it. Later, a forgotten node must not be able to stop it.
+const PROBATION: Duration = Duration::from_secs(600);
+
 /// A handle to a running quorum. Clones are cheap and share the quorum.
 #[derive(Clone)]
 pub struct Quorum {
@@ -175,6 +179,18 @@ impl StartMode {
             // A node that is no member either stopped before it had the entry that makes it one, or was removed.
             _ => (is_member || has_address).then_some(StartMode::Return),
         }
+    }
+
+    /// The monotonic time at which the [`PROBATION`] ends. `None` unless this start founds a cluster, or another cluster has
+    /// stopped the last process.
+    fn probation_end(self, env: &Env, folder: &DataDirectory) -> Option<Duration> {
+        let is_suspect = match self {
+            StartMode::Lead { is_new, .. } => is_new,
+            // A directory that is no copy listens only after `DataDirectory::doubt`.
+            StartMode::Listen => !folder.is_new_copy(),
+            StartMode::Join | StartMode::Return => false,
+        };
+        is_suspect.then(|| env.clock.monotonic() + PROBATION)
     }
 }
 
@@ -277,12 +293,11 @@ impl Quorum {
             cluster_id: config.cluster_id.clone().unwrap_or_default(),
         };
         let published = opened.published;
-        let listener = config.node_listener.clone();
         let peers = Arc::new(Peers::new(
             env.clone(),
             sender,
             published.clone(),
-            listener,
+            config.node_listener.clone(),
             Some(folder.clone()),
         ));
         peers.joined(&opened.members);
@@ -301,6 +316,7 @@ impl Quorum {
         let node = Arc::new(Node {
             clock,
             contact: Contact::new(env.clock.clone(), leads_alone),
+            probation_end: start_mode.probation_end(&env, &folder),
             env,
             id,
             raft: raft.clone(),

@@ -137,6 +137,12 @@ impl Fleet {
         self.running.extend(ready);
     }
 
+    /// Starts a node and waits until it is ready, while those launched before go on waiting.
+    pub fn start_beside_waiting(&mut self, node: i32) {
+        let ready = Broker::launch(self.command(node)).for_long_test().ready();
+        self.running.insert(node, ready);
+    }
+
     /// Runs a node that has to end by itself.
     pub fn refused(&self, node: i32) -> Refusal {
         let mut command = self.command(node);

@@ -77,3 +77,57 @@ fn a_second_cluster_stops_when_the_first_one_calls() {
         fleet.until_holds(2, "t", 0..10);
     }
 }
+
+/// A cluster of three with ten records in `t`. Node 1 has founded it without a join list.
+fn founded_without_a_join_list() -> Fleet {
+    let mut fleet = Fleet::joining(&[]);
+    fleet.start(&[1]);
+    fleet.join = vec![1];
+    fleet.start(&[2, 3]);
+    until("three voters", || fleet.voters(2) == [1, 2, 3] && fleet.voters(3) == [1, 2, 3]);
+    fleet.out(1, "topic create t --replication-factor 3");
+    fleet.write(1, "t", 0..10);
+    fleet.join.clear();
+    fleet
+}
+
+#[test]
+fn a_founder_without_a_join_list_stops_after_it_has_lost_its_disk() {
+    let mut fleet = founded_without_a_join_list();
+    fleet.stop(1);
+    fleet.wipe(1);
+
+    // The second start is that of a service manager.
+    for _ in 0..2 {
+        let ended = fleet.refused(1);
+        assert!(ended.code == 7 && ended.err.contains("walser dump"), "{ended:?}");
+    }
+
+    fleet.wipe(1);
+    fleet.join = vec![2, 3];
+    fleet.start(&[1]);
+    fleet.until_holds(1, "t", 0..10);
+}
+
+#[test]
+fn a_forgotten_node_stops_neither_an_established_node_nor_its_copy() {
+    let mut fleet = founded_without_a_join_list();
+    fleet.kill(&[1, 2, 3]);
+    fleet.wipe(1);
+    fleet.start(&[1]);
+    fleet.out(1, "topic create own");
+    fleet.stop(1);
+    fleet.back_up(1);
+
+    fleet.launch(&[2]);
+    fleet.start_beside_waiting(1);
+    until("node 2 calls", || fleet.problem(1, "other_cluster").is_some());
+    fleet.write(1, "own", 0..10);
+
+    fleet.stop(1);
+    let is_in_place = false;
+    fleet.restore(1, is_in_place);
+    fleet.start_beside_waiting(1);
+    until("node 2 calls the copy", || fleet.problem(1, "other_cluster").is_some());
+    fleet.write(1, "own", 0..10);
+}

@@ -100,10 +100,12 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
     let caller = &envelope.address;
     let advice = format!(
         "the node at {caller} takes this one for a member of its cluster, but {dir} belongs to another cluster. If this \
-         node has lost its disk, stop it, move that directory away, and start it with --join {caller}"
+         node has lost its disk, stop it, move that directory away, and start it with --join {caller}. Keep the directory: it \
+         may hold records that the cluster never saw; 'walser dump' prints them. If the node is not meant to be a member, stop \
+         the other cluster, or run 'walser cluster remove' there"
     );
 
-    if envelope.to.is_some() && node.expects_others && node.alone.load(Ordering::Acquire) {
+    if envelope.to.is_some() && node.yields_to_other_cluster() {
         node.folder.doubt();
         node.folder.halt(advice);
     } else if envelope.to.is_some()

@@ -44,7 +44,8 @@ pub struct QuorumConfig {
     /// The identity of the cluster to join, if it has one.
     pub identity: Option<Identity>,
     /// Whether the operator meant this node to be one of several. If it is alone nevertheless, and another cluster
-    /// takes it for a member, it has founded a second cluster by mistake and stops.
+    /// takes it for a member, it has founded a second cluster by mistake and stops. Other nodes do that only while
+    /// their cluster is new.
     pub expects_others: bool,
     /// The start settings that the controller reads.
     pub defaults: Defaults,

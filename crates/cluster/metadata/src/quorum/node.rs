@@ -55,6 +55,8 @@ pub(super) struct Node {
     pub(super) defaults: Defaults,
     /// See [`super::QuorumConfig::expects_others`].
     pub(super) expects_others: bool,
+    /// The monotonic time until which this node's cluster counts as new. `None` if it was established before this start.
+    pub(super) probation_end: Option<Duration>,
     /// The address of the last node of another cluster that took this one for a member, and when it did.
     pub(super) stranger: Mutex<Option<(String, Duration)>>,
     /// Members that were unregistered while this node led.
@@ -126,6 +128,13 @@ impl Leadership {
 impl Node {
     pub(super) fn leadership(&self) -> Leadership {
         Leadership::of(&self.raft.server_metrics().borrow())
+    }
+
+    /// Whether this node has to assume that it founded its cluster by mistake, if another cluster takes it for a member. A cluster
+    /// that has ever had a second node never does.
+    pub(super) fn yields_to_other_cluster(&self) -> bool {
+        let is_new = self.probation_end.is_some_and(|end| self.contact.now() < end);
+        self.alone.load(Ordering::Acquire) && (self.expects_others || is_new)
     }
 
     /// Whether this node is the only voter.
