@@ -14,6 +14,7 @@ mod folders;
 mod founding;
 mod letters;
 mod members;
+mod mounts;
 mod outdated;
 mod publishers;
 mod recovery;

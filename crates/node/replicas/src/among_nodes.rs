@@ -34,6 +34,8 @@ pub(crate) enum Request {
     Batches { topic: TopicId, partition: i32, from: i64, end: i64 },
     /// Checks a whole replica. Its log end if nothing is damaged, as `Option<i64>`.
     Check { topic: TopicId, partition: i32 },
+    /// Whether the node's bucket is the cluster's, as a [`crate::tiers::marker::Marker`]. It needs [`metadata::Level::STREAMS`].
+    Marker,
 }
 
 /// The disk usage and the repair counts of a node.
@@ -114,6 +116,7 @@ impl Replicas {
             Request::Check { topic, partition } => postcard::to_stdvec(
                 &replicas.replica(topic, partition).and_then(|it| replicas.check(&it)),
             ),
+            Request::Marker => postcard::to_stdvec(&replicas.marker_at(node)),
         };
         env::blocking(answer).await.ok()?.ok()
     }

@@ -1,12 +1,13 @@
 //! The partitions of this node, and what all readers and writers of them share.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use archive::Cache;
 use bucket::Bucket;
-use metadata::{Operation, Outcome};
+use metadata::{NodeId, Operation, Outcome};
 use replication::{Partition, Peers, Replicator};
 
 use crate::budget::Budget;
@@ -16,6 +17,7 @@ use crate::limits::{HANDLES_FOR_A_RECOVERY, RECOVERIES_AT_ONCE};
 use crate::log_dirs::LogDirs;
 use crate::node::Node;
 use crate::schema_gate::SchemaGate;
+use crate::tiers::marker::Marker;
 use crate::topic_table::{Topic, TopicRef, TopicTable};
 
 /// The partitions of this node.
@@ -35,6 +37,8 @@ pub struct Replicas {
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
     pub downloads: Cache,
+    /// Whether this node, and the followers of the tiered partitions that it leads, have found the marker in their bucket.
+    pub(crate) markers: parking_lot::Mutex<BTreeMap<NodeId, Marker>>,
     /// The memory for requests and replies in flight.
     pub budget: Budget,
     /// What became of damaged replicas.
@@ -73,6 +77,7 @@ impl Replicas {
             downloads: bucket
                 .map(|it| Cache::new(&node.env, it, config.remote.cache_bytes))
                 .unwrap_or_default(),
+            markers: parking_lot::Mutex::default(),
             mended: RepairCounts::default(),
             trims_held_until: Duration::ZERO.into(),
             pause: parking_lot::Mutex::default(),

@@ -4,13 +4,14 @@
 //! [`uploads`] stores objects, [`retention`] moves the log start offset, and [`sweep`] deletes the objects below it, on the
 //! controller's node and after a grace period. [`reads`] serves readers, and [`check`] looks for lost objects. While
 //! `remote.storage.read.only` is set, a round changes nothing in the bucket or in the metadata. [`ahead`] pauses the deletions if
-//! another cluster has uploaded to the same folder.
+//! another cluster has uploaded to the same folder. [`marker`] keeps uploaded records on the disks while a replica has another bucket.
 //!
 //! Invariant: a segment is deleted only below the end that the metadata has, and an object only below the start there.
 
 mod ahead;
 mod check;
 mod garbage;
+pub(crate) mod marker;
 mod notes;
 pub(crate) mod reads;
 mod retention;
@@ -33,6 +34,7 @@ use tokio::sync::Semaphore;
 use uuid::Uuid;
 
 use self::ahead::Place;
+use self::marker::Marker;
 pub use self::notes::{Failure, Status};
 use self::notes::{JobState, SweepStatus};
 use crate::node::Node;
@@ -111,6 +113,7 @@ impl Tiers {
             let round_error = self.round(bucket, &mut jobs).await;
             let has_more = jobs.iter().any(|it| it.has_more);
             self.report(&jobs, round_error).await;
+            self.ask_for_markers(&jobs).await;
             notes = jobs
                 .into_iter()
                 .map(|it| ((it.partition.id().clone(), it.generation), it.notes))
@@ -209,12 +212,17 @@ impl Tiers {
         let Some(id) = node.image().bucket_folder() else { return Ok(None) };
         match bucket.get(&marker_of(&id.to_string()), MARKER_BYTES_MAX).await {
             Err(BucketError::Missing(marker)) => {
+                self.note_marker(Marker::Missing);
                 let reason = format!(
                     "it lacks {marker}, so it is not the bucket that this cluster has used; compare remote.storage.url on all nodes"
                 );
                 Err(BucketError::Failed(reason).into())
             }
-            other => Ok(other.map(|_| Some(id))?),
+            Err(error) => Err(error.into()),
+            Ok(_) => {
+                self.note_marker(Marker::Found);
+                Ok(Some(id))
+            }
         }
     }
 

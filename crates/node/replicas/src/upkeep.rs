@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use records::Offset;
 use replication::Partition;
 use tokio::sync::Notify;
 
@@ -211,7 +210,7 @@ impl Upkeep {
 
         log.expire_producers();
 
-        let uploaded_end = partition.remote().map(|it| Offset(it.end));
+        let uploaded_end = self.replicas.deletable_end(partition, log.log_start());
         let may_delete = match uploaded_end {
             Some(_) => self.node.may_delete_segments(partition),
             None => self.node.may_apply_retention(partition),

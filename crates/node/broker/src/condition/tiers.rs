@@ -26,12 +26,12 @@ impl Cluster {
                 warning(
                     "bucket",
                     format!("Node {node} cannot use {}: {}. {lasting}", bucket.url(), failure.reason.trim_end_matches('.')),
-                    "Repair the bucket or the settings for it. Until then, tiered topics stay on the disks, and readers of older records may wait.",
+                    "Repair the bucket or the settings for it. Until then, readers of older records may wait. Records stay on the disks unless they are uploaded and all running replicas have found the cluster's bucket.",
                 )
             })),
             None if self.has_tiered_topics() => problems.push(warning(
                 "bucket",
-                format!("Node {node} has no bucket, so the tiered partitions that it leads stay on the disks, and their uploaded records cannot be read."),
+                format!("Node {node} has no bucket, so the tiered partitions with a replica there stay on the disks, and it cannot serve their uploaded records."),
                 "Start it with the remote.storage settings of the other nodes.",
             )),
             None => {}
