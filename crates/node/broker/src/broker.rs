@@ -177,7 +177,7 @@ impl Broker {
             accounts: Accounts {
                 node: node.clone(),
                 guard: guard.clone(),
-                unrecorded: tokio::sync::Notify::new(),
+                unrecorded: Arc::default(),
             },
             cluster: Arc::new(Cluster {
                 node: node.clone(),

@@ -22,7 +22,7 @@ pub struct Accounts {
     pub(crate) node: Arc<Node>,
     pub(crate) guard: Arc<Guard>,
     /// Notified if `admin.password` is in force, but the cluster's version is too low to record it.
-    pub(crate) unrecorded: Notify,
+    pub(crate) unrecorded: Arc<Notify>,
 }
 
 impl Accounts {

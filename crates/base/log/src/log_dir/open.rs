@@ -28,7 +28,7 @@ const CATALOGUE_MAX: u64 = 512 << 20;
 impl LogDir {
     /// Whether the directory, which need not be open, is known to hold no records: it has neither a journal nor a partition's directory.
     #[must_use]
-    pub fn is_unused(disk: &dyn Disk, path: &Path) -> bool {
+    pub fn holds_no_records(disk: &dyn Disk, path: &Path) -> bool {
         let may_hold_records = |entry: &DirEntry| {
             entry.name == journal::DIR_NAME || (entry.is_dir && entry.name.contains('-'))
         };

@@ -115,7 +115,7 @@ impl RecoveryNode {
             let offsets = all
                 .map(|((topic, partition), offset)| ((TopicId(topic), partition), offset.0))
                 .collect();
-            let is_empty = dirs.iter().all(|dir| LogDir::is_unused(&*disk, dir));
+            let is_empty = dirs.iter().all(|dir| LogDir::holds_no_records(&*disk, dir));
             Saved { is_whole: is_trusted && !is_empty, is_empty, offsets }
         };
         env::blocking(read).await.map_err(|error| error.to_string())
