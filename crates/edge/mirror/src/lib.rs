@@ -12,6 +12,7 @@ mod following;
 mod limits;
 mod marks;
 mod mirrors;
+mod node_keys;
 mod patterns;
 mod planted;
 mod progress;
@@ -31,6 +32,7 @@ pub use metadata::mirrors::{Choice, Stage};
 pub use self::following::checklist::Check;
 pub use self::following::groups::{offsets_of, set_offsets};
 use self::mirrors::Mirrors;
+use self::node_keys::{KeysRequest, NodeKeys};
 pub use self::patterns::matches;
 pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
 pub use self::returning::{COPY_BACK_GROUP, Claim, LEASE_TIME};
@@ -43,6 +45,9 @@ pub use self::status::{PartitionStatus, Status};
 pub fn attach(gateway: &Gateway, plain: Env) {
     let mirrors = Arc::new(Mirrors::new(gateway, plain));
     gateway.remote().router.serve(&mirrors, status::report);
+    gateway.remote().router.serve(&mirrors, |mirrors: Arc<Mirrors>, _: KeysRequest| {
+        std::future::ready(Ok(NodeKeys::of(&mirrors.remote.guard)))
+    });
     gateway.remote().spawn(driver::run(mirrors.clone()));
     gateway.attach(&mirrors);
 

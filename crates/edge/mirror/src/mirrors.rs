@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use broker::{Accounts, Node, TopicId};
+use broker::{Accounts, Node, NodeId, TopicId};
 use env::Env;
 use gateway::{Gateway, Kind, OwnClients, Remote, Result};
 use metadata::mirrors::{MirrorChange, Mirroring, Step};
@@ -11,6 +11,7 @@ use metadata::{Operation, PartitionAtEpoch};
 use parking_lot::Mutex;
 
 use crate::limits::SILENCE_MS;
+use crate::node_keys::NodeKeys;
 use crate::progress::Progress;
 use crate::source::Source;
 
@@ -59,6 +60,8 @@ pub(crate) struct Mirrors {
     asked_ms: Mutex<HashMap<SourceNode, i64>>,
     /// By mirror and part.
     pub(crate) problems: Mutex<BTreeMap<(String, Part), Problems>>,
+    /// The newest answer of each node about its keys.
+    pub(crate) node_keys: Mutex<BTreeMap<NodeId, NodeKeys>>,
 }
 
 impl Mirrors {
@@ -71,6 +74,7 @@ impl Mirrors {
             progress: Mutex::default(),
             asked_ms: Mutex::default(),
             problems: Mutex::default(),
+            node_keys: Mutex::default(),
         }
     }
 

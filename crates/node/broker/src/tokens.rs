@@ -127,7 +127,10 @@ impl Accounts {
     /// Revokes a certificate's key for a caller whose permission has been checked. `subject` is empty if it is unknown.
     ///
     /// The revocation itself removes the tokens that the key has asked for. The key's holder could also read the secret of each token that
-    /// belongs to its principal, so those tokens are ended next. The subject and the key's own tokens tell the principal.
+    /// belongs to its principal, so those tokens are ended too. The subject and the key's own tokens tell the principal.
+    ///
+    /// Those tokens end before the revocation, because a mirror does not retry a key that is revoked. A second pass ends the tokens that
+    /// were created in between.
     #[env::boxed]
     pub async fn revoke_key(
         &self,
@@ -140,14 +143,20 @@ impl Accounts {
         } else {
             self.guard.principals_of_subject(&subject)
         };
-        for token in self.newest_policy().await?.tokens().values() {
+        let policy = self.newest_policy().await?;
+        for token in policy.tokens().values() {
             if token.key_id() == Some(id.as_str()) && !principals.contains(&token.requester) {
                 principals.push(token.requester.clone());
             }
         }
 
-        let revocation = vec![Change::RevokeKey { id, subject }];
-        if let Some(Err(invalid)) = self.change_policy(caller, revocation).await?.pop() {
+        // A revocation that will be refused ends no token. The key's own tokens stay for now, so that a retry learns the principal too.
+        let revocation = Change::RevokeKey { id: id.clone(), subject };
+        if self.node.image().knows(metadata::Level::STREAMS) && policy.check(&revocation).is_ok() {
+            self.remove_tokens(caller, Some(principals.as_slice()), Some(id.as_str())).await?;
+        }
+
+        if let Some(Err(invalid)) = self.change_policy(caller, vec![revocation]).await?.pop() {
             return Ok(Err(invalid));
         }
         self.revoke_tokens(caller, Some(principals)).await?;
@@ -162,10 +171,22 @@ impl Accounts {
         caller: &Caller,
         principals: Option<Vec<String>>,
     ) -> Result<usize, QuorumUnavailable> {
+        self.remove_tokens(caller, principals.as_deref(), None).await
+    }
+
+    /// Like [`Accounts::revoke_tokens`], but keeps the tokens that the key `spared_key` has asked for.
+    async fn remove_tokens(
+        &self,
+        caller: &Caller,
+        principals: Option<&[String]>,
+        spared_key: Option<&str>,
+    ) -> Result<usize, QuorumUnavailable> {
         let policy = self.newest_policy().await?;
         let mut removals = Vec::new();
         for token in policy.tokens().values() {
-            if principals.as_ref().is_none_or(|all| all.iter().any(|it| token.belongs_to(it))) {
+            let is_spared = spared_key.is_some() && token.key_id() == spared_key;
+            if !is_spared && principals.is_none_or(|all| all.iter().any(|it| token.belongs_to(it)))
+            {
                 removals.push(Change::SetTokenExpiry { id: token.id.clone(), expires_ms: None });
             }
         }

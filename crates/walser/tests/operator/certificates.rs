@@ -273,11 +273,12 @@ fn revoking_tokens_needs_the_permission_and_no_stored_user() {
 
 #[cfg(feature = "mirror")]
 #[test]
-fn a_mirror_copies_revocations_with_the_acls() {
+fn a_mirror_copies_revocations_except_those_of_its_own_nodes() {
     let site = Site::new();
     site.out("cert authority create authority.pem");
     let settings = "--set cluster.authority.location=authority.pem --set mirror.sources.dir=.";
     let _clusters = [1, 2].map(|node| site.launch(node, settings)).map(Launched::ready);
+    let _joined = site.launch(3, &format!("{settings} --join {}", site.address(2))).ready();
     site.out("cert issue admin admin.pem --data-dir 1");
     site.out("cert issue admin leaked.pem --data-dir 1");
     site.out("cert issue mirror mirror.pem --data-dir 1");
@@ -299,6 +300,16 @@ fn a_mirror_copies_revocations_with_the_acls() {
     site.until_enforced(2, &site.key("leaked.pem"));
     assert!(!site.admits(2, "leaked.pem"));
     assert!(site.admits(2, "admin.pem"));
+
+    // The directory `3` holds node 2 of the target. It is not the controller, which runs the rounds of the mirror.
+    let node_key = site.key("3/security/node.pem");
+    site.out(&format!("cert revoke 3/security/node.pem {admin}"));
+    let on_target = |line: &str| site.run(&format!("{line} -b {} {admin}", site.address(2))).out;
+    until("the mirror reports the key", || on_target("mirror status").contains("node 2 uses it"));
+    assert!(!on_target("cert revoked").contains(&node_key));
+
+    site.out("cert renew --data-dir 3");
+    site.until_enforced(2, &node_key);
 }
 
 #[test]

@@ -1,16 +1,18 @@
 //! Copies the revoked certificate keys of a Walser source. Both clusters may trust the same CA, and the copied ACLs would then give a
-//! revoked key its permissions here. A revocation is never taken back.
+//! revoked key its permissions here. A revocation is never taken back, so that of a key which a node here uses is postponed.
 
 use std::collections::BTreeMap;
 
-use broker::access::Change;
+use broker::Level;
+use broker::access::{Change, Policy};
 use client::Connection;
 use gateway::CertificateRequest;
 use gateway::admin::{self, AdminRequest};
 
 use super::round::ErrorAsText;
-use crate::limits::SOURCE_WAIT;
+use crate::limits::{REVOKED_KEYS_MAX, SOURCE_WAIT};
 use crate::mirrors::Mirrors;
+use crate::node_keys::KeysInUse;
 
 /// Asks a node of the source for its revoked keys, and revokes them here. Returns a problem for each key that this cluster refuses to revoke.
 #[env::boxed]
@@ -28,6 +30,8 @@ pub(super) async fn follow(
         outcome => outcome.map_err(|error| error.message)?,
     };
 
+    // Every round asks, even without a new key, so that the keys of a node are known when it goes down.
+    let in_use = KeysInUse::gather(mirrors).await;
     let guard = &mirrors.remote.guard;
     let caller = guard.own_node();
     let mut problems = Vec::new();
@@ -37,10 +41,17 @@ pub(super) async fn follow(
             continue;
         }
 
+        if let Some(reason) = obstacle(mirrors, &in_use).or_else(|| lack_of_room(&policy)) {
+            problems.push(format!("this cluster copies no more revoked keys: {reason}"));
+            break;
+        }
+
         // The check comes first, so that a refusal does not go to the audit log in every round.
         let revocation = Change::RevokeKey { id: id.clone(), subject: subject.clone() };
         let refusal = if let Some(objection) = guard.objection_to_revoking(&id) {
             Some(objection.to_owned())
+        } else if let Some(objection) = in_use.objection(&id, &subject) {
+            Some(objection)
         } else if let Err(invalid) = policy.check(&revocation) {
             Some(invalid.to_string())
         } else {
@@ -52,4 +63,43 @@ pub(super) async fn follow(
         }
     }
     Ok(problems)
+}
+
+/// Returns the reason why the keys of the live nodes are not all known.
+fn obstacle(mirrors: &Mirrors, in_use: &KeysInUse) -> Option<String> {
+    if !mirrors.node().image().knows(Level::STREAMS) {
+        return Some("keys can be revoked once all of its nodes are upgraded".to_owned());
+    }
+    in_use.silent_node().map(|node| format!("node {node} does not report which keys it uses"))
+}
+
+/// Returns the reason why the list of revoked keys takes no further copy.
+fn lack_of_room(policy: &Policy) -> Option<String> {
+    (policy.revoked_keys().len() >= REVOKED_KEYS_MAX).then(|| {
+        format!(
+            "it has {REVOKED_KEYS_MAX}, and keeps the rest of its list for 'walser cert revoke'"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copies_leave_room_for_the_own_revocations() {
+        let revocation = |number: usize| Change::RevokeKey {
+            id: format!("{number:032x}"),
+            subject: String::new(),
+        };
+        let mut policy = Policy::default();
+        for number in 1..REVOKED_KEYS_MAX {
+            policy.apply(&revocation(number));
+        }
+        assert_eq!(lack_of_room(&policy), None);
+
+        policy.apply(&revocation(REVOKED_KEYS_MAX));
+        assert!(lack_of_room(&policy).is_some());
+        assert_eq!(policy.check(&revocation(0)), Ok(()));
+    }
 }

@@ -253,6 +253,11 @@ async fn a_revocation_ends_the_tokens_whose_secrets_the_key_could_know() {
         assert_eq!(node.connect_with_tls(keys).await.call(3, &request).await.error_code, 0);
     }
 
+    // A refused revocation ends no token.
+    let refused = accounts.revoke_key(&operator, "no id".to_owned(), "CN=job".to_owned()).await;
+    assert!(refused.unwrap().is_err());
+    assert_eq!(owners().len(), 5);
+
     // Without a subject, the key's own token tells the principal.
     let policy = guard.policy();
     let token = policy.tokens().values().find(|it| it.requester == "User:app").unwrap();
@@ -269,6 +274,13 @@ async fn a_revocation_ends_the_tokens_whose_secrets_the_key_could_know() {
     assert_eq!(owners(), ["User:web"]);
     assert_eq!(accounts.revoke_tokens(&operator, None).await.unwrap(), 1);
     assert!(owners().is_empty());
+
+    // The principal's tokens end first, so a failure in between leaves a revocation that is tried again.
+    let log = node.audit_log();
+    let of_job = policy.tokens().values().find(|it| it.owner == "User:job").unwrap();
+    let removed_at = log.find(&format!("remove token {}", of_job.id)).unwrap();
+    let revoked_at = log.find(&format!("revoke the key {}", "0".repeat(32))).unwrap();
+    assert!(removed_at < revoked_at, "{log}");
 }
 
 #[tokio::test]

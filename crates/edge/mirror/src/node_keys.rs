@@ -1,0 +1,150 @@
+//! The certificate keys that the nodes of this cluster use, so that a copied revocation locks out no node.
+//!
+//! A node that is down cannot answer. Its last answer and the subjects of the other nodes stand in for it. The answers are only in the
+//! memory of the node that has asked.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use broker::security::Guard;
+use broker::{Level, NodeId};
+use env::clock::timeout;
+use futures_util::future::join_all;
+use gateway::rpc::{Reply, Rpc};
+use serde::{Deserialize, Serialize};
+
+use crate::limits::KEYS_WAIT;
+use crate::mirrors::Mirrors;
+
+/// Asks a node for its [`NodeKeys`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct KeysRequest;
+
+/// The subject of each certificate that a node presents, by the id of its key.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct NodeKeys(BTreeMap<String, String>);
+
+impl Rpc for KeysRequest {
+    const ID: &'static [u8] = &[30];
+    const LEVEL: Level = Level::STREAMS;
+    type Reply = NodeKeys;
+}
+
+impl Reply for NodeKeys {
+    const ID: &'static [u8] = &[17];
+}
+
+impl NodeKeys {
+    pub(crate) fn of(guard: &Guard) -> NodeKeys {
+        NodeKeys(guard.certificates().into_iter().map(|it| (it.key_id, it.subject)).collect())
+    }
+}
+
+/// What is known about the keys of all registered nodes.
+#[derive(Debug, Default)]
+pub(crate) struct KeysInUse {
+    /// The newest answer of each node that has ever answered.
+    answers: BTreeMap<NodeId, NodeKeys>,
+    /// The fenced nodes.
+    down: BTreeSet<NodeId>,
+    /// A live node that has not answered this time.
+    silent: Option<NodeId>,
+}
+
+impl KeysInUse {
+    /// Asks all live nodes, and remembers their answers.
+    #[env::boxed]
+    pub(crate) async fn gather(mirrors: &Mirrors) -> KeysInUse {
+        let image = mirrors.node().image();
+        let own_id = mirrors.node().id;
+        let mut keys = KeysInUse::default();
+        let mut asking = Vec::new();
+        for node in image.brokers() {
+            if node.fenced && node.id != own_id {
+                keys.down.insert(node.id);
+            } else {
+                asking.push(ask(mirrors, node.id));
+            }
+        }
+        let replies = join_all(asking).await;
+
+        let mut remembered = mirrors.node_keys.lock();
+        remembered.retain(|node, _| image.broker(*node).is_some());
+        for (node, reply) in replies {
+            if let Some(answer) = reply {
+                remembered.insert(node, answer);
+            } else {
+                keys.silent = Some(node);
+            }
+        }
+        keys.answers.clone_from(&remembered);
+        keys
+    }
+
+    /// A live node that has not answered. The quorum may depend on it, so no key is safe to revoke until it answers or is fenced.
+    pub(crate) fn silent_node(&self) -> Option<NodeId> {
+        self.silent
+    }
+
+    /// Returns the reason to postpone a revocation: a node uses the key, or may use it. `subject` is empty if it is unknown.
+    pub(crate) fn objection(&self, key_id: &str, subject: &str) -> Option<String> {
+        if let Some((node, _)) = self.answers.iter().find(|(_, keys)| keys.0.contains_key(key_id)) {
+            return Some(format!("node {node} uses it; give that node a new key and certificate"));
+        }
+
+        let mut node_subjects = self.answers.values().flat_map(|keys| keys.0.values());
+        let node = if subject.is_empty() {
+            self.down.iter().find(|node| !self.answers.contains_key(*node))?
+        } else if node_subjects.any(|it| it == subject) {
+            self.down.first()?
+        } else {
+            return None;
+        };
+        Some(format!(
+            "node {node} is down and may use it; start or remove that node, or run 'walser cert revoke' here"
+        ))
+    }
+}
+
+async fn ask(mirrors: &Mirrors, node: NodeId) -> (NodeId, Option<NodeKeys>) {
+    let reply = timeout(KEYS_WAIT, mirrors.remote.router.at_node(node, &KeysRequest)).await;
+    (node, reply.and_then(Result::ok))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const WILDCARD: &str = "CN=*.example.com";
+
+    /// Node 1 has the key `new`, and node 2 still has the key `old`.
+    fn with_down(down: &[i32]) -> KeysInUse {
+        let answer = |id: &str| NodeKeys(BTreeMap::from([(id.to_owned(), WILDCARD.to_owned())]));
+        KeysInUse {
+            answers: BTreeMap::from([(NodeId(1), answer("new")), (NodeId(2), answer("old"))]),
+            down: down.iter().copied().map(NodeId).collect(),
+            silent: None,
+        }
+    }
+
+    #[test]
+    fn the_key_of_any_node_waits_even_if_that_node_is_down() {
+        for keys in [with_down(&[]), with_down(&[2])] {
+            assert!(keys.objection("old", "").unwrap().starts_with("node 2 uses it"));
+        }
+        assert_eq!(with_down(&[]).objection("older", WILDCARD), None);
+    }
+
+    #[test]
+    fn a_node_that_is_down_postpones_only_keys_that_may_be_its_own() {
+        let never_answered = with_down(&[3]);
+        assert_eq!(never_answered.objection("other", "CN=app"), None);
+        for subject in [WILDCARD, ""] {
+            let reason = never_answered.objection("other", subject).unwrap();
+            assert!(reason.starts_with("node 3 is down"), "{reason}");
+        }
+
+        let has_answered = with_down(&[2]);
+        assert_eq!(has_answered.objection("other", ""), None);
+        assert!(has_answered.objection("other", WILDCARD).is_some());
+    }
+}
