@@ -1,4 +1,5 @@
-//! The values of `admin.password` that nodes have started with. They keep a restart from bringing back a replaced password.
+//! The values of `admin.password` that nodes have started with, and the former passwords of their user. They keep a restart from
+//! bringing back a replaced password.
 //!
 //! A value is stored like any password, as salted SCRAM credentials. Nobody can log in with these.
 
@@ -6,14 +7,15 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::limits::ADMIN_PASSWORDS_PER_NODE_MAX;
+use crate::limits::{ADMIN_PASSWORDS_PER_NODE_MAX, FORMER_ADMIN_CREDENTIALS_MAX};
 use crate::policy::Change;
 use crate::scram::{Credential, Hash};
 
-/// A value of `admin.password` that a node has started with.
+/// A value of `admin.password` that a node has started with, or a former credential of its user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AdminPassword {
-    node: i32,
+    /// `None` for a former credential. A node's settings may have that password without the node having started with it.
+    node: Option<i32>,
     user: String,
     credentials: BTreeMap<Hash, Credential>,
     /// Whether something other than the setting has changed or removed a credential of the user since.
@@ -26,7 +28,7 @@ impl AdminPassword {
     pub fn new(node: i32, user: &str, password: &[u8], salt: &[u8]) -> AdminPassword {
         let credentials =
             Hash::ALL.map(|hash| (hash, Credential::of_password(hash, password, salt))).into();
-        AdminPassword { node, user: user.to_owned(), credentials, is_withdrawn: false }
+        AdminPassword { node: Some(node), user: user.to_owned(), credentials, is_withdrawn: false }
     }
 
     /// The changes that record this value, and then make it the user's password.
@@ -40,7 +42,7 @@ impl AdminPassword {
         [Change::RecordAdminPassword(self.clone())].into_iter().chain(credentials).collect()
     }
 
-    pub(crate) fn node(&self) -> i32 {
+    pub(crate) fn node(&self) -> Option<i32> {
         self.node
     }
 
@@ -50,7 +52,7 @@ impl AdminPassword {
     }
 }
 
-/// The recorded values of all nodes, oldest first.
+/// The recorded values of all nodes and the former credentials, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AdminPasswords(Vec<AdminPassword>);
 
@@ -58,10 +60,11 @@ impl AdminPasswords {
     /// Whether `password` is the newest recorded value of `node`.
     #[must_use]
     pub fn is_newest_of(&self, node: i32, user: &str, password: &[u8]) -> bool {
-        self.0.iter().rfind(|it| it.node == node).is_some_and(|it| it.matches(user, password))
+        let newest = self.0.iter().rfind(|it| it.node == Some(node));
+        newest.is_some_and(|it| it.matches(user, password))
     }
 
-    /// Whether any node had `password` before a command changed or removed a credential of `user`.
+    /// Whether `user` or any node had `password` before a command changed or removed a credential of `user`.
     #[must_use]
     pub fn is_withdrawn(&self, user: &str, password: &[u8]) -> bool {
         self.0.iter().any(|it| it.is_withdrawn && it.matches(user, password))
@@ -71,28 +74,59 @@ impl AdminPasswords {
         self.0.iter()
     }
 
-    /// Adds a value. A node that is at its limit loses its oldest one.
+    /// Adds a value. A node that is at its limit loses its oldest one. The former credentials have a limit of their own.
     pub(crate) fn record(&mut self, value: AdminPassword) {
+        let count_max = if value.node.is_some() {
+            ADMIN_PASSWORDS_PER_NODE_MAX
+        } else {
+            FORMER_ADMIN_CREDENTIALS_MAX
+        };
         let count = self.0.iter().filter(|it| it.node == value.node).count();
         let oldest = self.0.iter().position(|it| it.node == value.node);
-        if let Some(oldest) = oldest.filter(|_| count >= ADMIN_PASSWORDS_PER_NODE_MAX) {
+        if let Some(oldest) = oldest.filter(|_| count >= count_max) {
             self.0.remove(oldest);
         }
         self.0.push(value);
     }
 
-    /// Withdraws all values for `user`, unless the user's new credential is that of a recorded value. Salts are random, so only
-    /// [`AdminPassword::to_changes`] sets such a credential.
-    pub(crate) fn credential_changed(&mut self, user: &str, hash: Hash, new: Option<&Credential>) {
-        let is_from_setting =
-            new.is_some() && self.0.iter().any(|it| it.credentials.get(&hash) == new);
-        if is_from_setting {
+    /// Records the credentials that `user` has lost. Then withdraws all values for `user`, unless `new` comes from a node's setting.
+    ///
+    /// Does nothing for a user without recorded values. No user has any below cluster version 9, so nodes of earlier releases reach the
+    /// same state.
+    pub(crate) fn credential_changed(
+        &mut self,
+        user: &str,
+        hash: Hash,
+        new: Option<&Credential>,
+        lost: BTreeMap<Hash, Credential>,
+    ) {
+        if !self.0.iter().any(|it| it.user == user) {
             return;
         }
 
+        // Each hash gets its own entry, because a change covers one hash, and the hashes can have different passwords.
+        for (lost_hash, credential) in lost {
+            if !self.is_from_setting(lost_hash, &credential) {
+                self.record(AdminPassword {
+                    node: None,
+                    user: user.to_owned(),
+                    credentials: BTreeMap::from([(lost_hash, credential)]),
+                    is_withdrawn: false,
+                });
+            }
+        }
+
+        if new.is_some_and(|it| self.is_from_setting(hash, it)) {
+            return;
+        }
         for value in self.0.iter_mut().filter(|it| it.user == user) {
             value.is_withdrawn = true;
         }
+    }
+
+    /// Whether a node's recorded value has this credential. Salts are random, so only [`AdminPassword::to_changes`] sets such a one.
+    fn is_from_setting(&self, hash: Hash, credential: &Credential) -> bool {
+        self.0.iter().any(|it| it.node.is_some() && it.credentials.get(&hash) == Some(credential))
     }
 }
 

@@ -17,6 +17,9 @@ pub const TOKENS_PER_REQUESTER_MAX: usize = 1_000;
 /// The values of `admin.password` that are remembered for one node. A start with a new value hashes it once for each.
 pub(crate) const ADMIN_PASSWORDS_PER_NODE_MAX: usize = 16;
 
+/// The former credentials that are remembered for the user of `admin.password`. A password has two, and each costs a start one hash.
+pub(crate) const FORMER_ADMIN_CREDENTIALS_MAX: usize = 32;
+
 /// Most renewers of one delegation token.
 pub const RENEWERS_MAX: usize = 16;
 

@@ -145,7 +145,7 @@ pub enum Change {
         /// The subject of a certificate with that key, for people. It may be empty.
         subject: String,
     },
-    /// Records a node's value of `admin.password`. This kind needs cluster version 9.
+    /// Records a node's value of `admin.password`, or a former credential of its user. This kind needs cluster version 9.
     RecordAdminPassword(AdminPassword),
 }
 
@@ -187,9 +187,10 @@ impl fmt::Display for Change {
                 write!(f, "apply the read denials of {source} to {target}")
             }
             Change::RevokeKey { id, .. } => write!(f, "revoke the key {id}"),
-            Change::RecordAdminPassword(value) => {
-                write!(f, "remember the admin.password of node {}", value.node())
-            }
+            Change::RecordAdminPassword(value) => match value.node() {
+                Some(node) => write!(f, "remember the admin.password of node {node}"),
+                None => f.write_str("remember a former password"),
+            },
             Change::SetBirth(user, _) => write!(f, "create the user {user}"),
             Change::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
         }
@@ -245,7 +246,7 @@ impl Policy {
         self.is_secured
     }
 
-    /// The values of `admin.password` that nodes have started with.
+    /// The values of `admin.password` that nodes have started with, and the former passwords of their user.
     #[must_use]
     pub fn admin_passwords(&self) -> &AdminPasswords {
         &self.admin_passwords
@@ -366,9 +367,7 @@ impl Policy {
             Change::AddAcl(acl) => Arc::make_mut(&mut self.acls).insert(acl.clone()),
             Change::RemoveAcl(acl) => Arc::make_mut(&mut self.acls).remove(acl),
             Change::SetCredential { user, hash, credential } => {
-                let admin_passwords = Arc::make_mut(&mut self.admin_passwords);
-                admin_passwords.credential_changed(user, *hash, credential.as_ref());
-
+                let mut lost = self.users.get(user).cloned().unwrap_or_default();
                 set(Arc::make_mut(&mut self.users), user, *hash, credential.clone());
                 if credential.is_some() && *hash != Hash::Imported {
                     set(Arc::make_mut(&mut self.users), user, Hash::Imported, None);
@@ -377,6 +376,12 @@ impl Policy {
                     Arc::make_mut(&mut self.incarnations).remove(user);
                     self.remove_tokens_of(user);
                 }
+
+                if let Some(kept) = self.users.get(user) {
+                    lost.retain(|key, old| kept.get(key) != Some(&*old));
+                }
+                let admin_passwords = Arc::make_mut(&mut self.admin_passwords);
+                admin_passwords.credential_changed(user, *hash, credential.as_ref(), lost);
             }
             Change::RecordAdminPassword(value) => {
                 Arc::make_mut(&mut self.admin_passwords).record(value.clone());

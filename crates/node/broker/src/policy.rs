@@ -153,7 +153,7 @@ impl Accounts {
         } else if recorded.is_withdrawn(admin, given.expose()) {
             tracing::warn!(
                 user = admin,
-                "admin.password is ignored, because a command has changed or deleted the user since a node had this value; \
+                "admin.password is ignored, because a command has changed or deleted the user since this value was in use; \
                  remove the setting, set it to the current password, or reset the password with a value that you have not used before"
             );
         } else if is_unchanged {

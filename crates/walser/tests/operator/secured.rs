@@ -143,6 +143,10 @@ fn a_restart_does_not_bring_back_a_withdrawn_admin_password() {
     assert!(!site.accepts(&node, "leaked"));
     assert!(site.accepts(&node, "typed-second"));
 
+    // No node has started with this value while it was the password.
+    let node = site.restart(node, 1, "typed-first");
+    assert!(site.accepts(&node, "typed-second"));
+
     // A new value resets the password, and a rollback of the settings does not undo that.
     let node = site.restart(node, 1, "reset");
     let node = site.restart(node, 1, "leaked");
