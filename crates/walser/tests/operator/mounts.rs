@@ -90,6 +90,35 @@ fn local_retention_resumes_once_all_replicas_have_the_bucket() {
 }
 
 #[test]
+fn the_leader_names_a_stopped_follower_that_holds_back_local_retention() {
+    let (mut fleet, owner) = uploaded_to_one_node();
+    let repaired = owner % 3 + 1;
+    let stopped = repaired % 3 + 1;
+    let names_only_stopped = |fleet: &Fleet| {
+        let summary = fleet.problem(owner, "bucket_follower");
+        summary.is_some_and(|it| it.ends_with(&format!(": {stopped}.")))
+    };
+
+    use_bucket_of(&mut fleet, owner);
+    fleet.stop(repaired);
+    fleet.start(&[repaired]);
+    fleet.until_whole(owner, 3);
+    until("the finding", || names_only_stopped(&fleet));
+
+    fleet.stop(stopped);
+    until("the follower is down", || {
+        let status = fleet.status(owner);
+        status["nodes"].as_array().is_some_and(|all| all.iter().any(|it| it["state"] != "alive"))
+    });
+    until("the finding without the follower", || names_only_stopped(&fleet));
+    assert!(has_first_segment(&fleet, owner));
+
+    fleet.start(&[stopped]);
+    until("local retention", || !has_first_segment(&fleet, owner));
+    until("the end of the finding", || fleet.problem(owner, "bucket_follower").is_none());
+}
+
+#[test]
 fn total_retention_frees_the_disks_of_replicas_without_the_bucket() {
     let (fleet, owner) = uploaded_to_one_node();
     fleet.out(owner, "topic alter t --config retention.ms=100");

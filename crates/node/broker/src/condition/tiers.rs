@@ -37,6 +37,7 @@ impl Cluster {
             None => {}
         }
 
+        problems.extend(self.followers_without_bucket());
         problems.extend(status.is_shared.then(|| warning("bucket_shared",
  "Another cluster uses this cluster's prefix in the bucket, so one of them is a clone. Neither deletes objects while they disagree.".to_owned(),
  "Stop the clone, or run 'walser config set remote.storage.read.only=true' there.")));
@@ -52,6 +53,24 @@ impl Cluster {
             None,
         )));
         problems
+    }
+
+    /// Names the followers that hold back local retention. The leader has to, because a follower that has stopped reports nothing.
+    fn followers_without_bucket(&self) -> Option<Problem> {
+        let followers = self.replicas.followers_without_bucket();
+        if followers.is_empty() {
+            return None;
+        }
+
+        let node = self.node.id;
+        let names = Vec::from_iter(followers.iter().map(ToString::to_string)).join(", ");
+        Some(warning(
+            "bucket_follower",
+            format!(
+                "Local retention waits and the disks fill for partitions that node {node} leads. Followers that had another bucket, or none, when they last answered: {names}."
+            ),
+            "Give all nodes the same bucket: mount its directory, or correct remote.storage.url. Start those followers if they are down, or remove them from the cluster if they are gone for good.",
+        ))
     }
 
     /// Asks `nodes`, except this one, for their problems with the bucket. Asks nobody if this node has no tiered topics.

@@ -42,6 +42,15 @@ impl Replicas {
         self.markers.lock().get(&node).copied().unwrap_or(Marker::Unknown)
     }
 
+    /// The followers of this node's tiered partitions whose last answer was that they have another bucket, or none. They hold back
+    /// local retention, also after they have stopped.
+    #[must_use]
+    pub fn followers_without_bucket(&self) -> BTreeSet<NodeId> {
+        let markers = self.markers.lock();
+        let missing = markers.iter().filter(|(_, marker)| **marker == Marker::Missing);
+        missing.map(|(node, _)| *node).filter(|node| *node != self.node.id).collect()
+    }
+
     /// The offset below which a partition's segments may be deleted, or `None` if the metadata has no range in the bucket for it.
     /// `local_start` is the start of its local log.
     pub(crate) fn deletable_end(
