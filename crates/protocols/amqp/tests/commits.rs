@@ -18,6 +18,7 @@ use walser_amqp::session::receiver::{Receiver, Settlement};
 use walser_amqp::{AmqpAgent, Outcome};
 
 use broker::config::{BrokerConfig, Settings};
+use broker::topology::Queue;
 use broker::transactions::{
     GATEWAY_PREFIX, InitRequest, ListRequest, TransactionError, TransactionReply,
     TransactionRequest,
@@ -299,46 +300,57 @@ fn a_queue_expires_only_after_its_at_least_once_dead_letter_is_stored() {
     expire_with_letter_in(1);
 }
 
+/// Declares the queue `jobs` with two partitions. Its messages expire after 1 ms, each to the queue that its key names. The queue itself
+/// expires after 200 ms.
+async fn declare_jobs(connection: &HostConnection) -> Arc<Queue> {
+    let new = CreateTopic {
+        name: "jobs".to_owned(),
+        partitions: Some(2),
+        replication_factor: None,
+        assignments: BTreeMap::new(),
+        configs: BTreeMap::new(),
+    };
+    connection.agent().create_missing_topic(new).await.unwrap();
+
+    let mut arguments = fields::TableBuilder::default();
+    arguments
+        .put("x-dead-letter-exchange", fields::Value::text(""))
+        .put("x-dead-letter-strategy", fields::Value::text("at-least-once"))
+        .put("x-message-ttl", fields::Value::long(1))
+        .put("x-expires", fields::Value::long(200));
+    let jobs = NewQueue {
+        name: "jobs",
+        is_durable: true,
+        arguments: arguments.table(),
+        ..NewQueue::default()
+    };
+    connection.declare_queue(jobs).await.unwrap().0
+}
+
+/// Appends a record with this key to one partition of a queue.
+async fn append(connection: &HostConnection, queue: &Queue, partition: i32, key: &str) {
+    let agent = connection.agent().clone();
+    let gateway = agent.gateway();
+    let topic = gateway.current(queue.topic).unwrap();
+    let flow = agent.flow();
+    let transactor = Transactor::new(gateway.remote().router.clone());
+    let places = vec![(topic.name.clone(), partition)];
+    let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
+
+    let mut batch = BatchBuilder::new(Codec::None);
+    batch.push(Timestamp(gateway.env().clock.wall_ms()), Some(key.as_bytes()), Some(b"job"), &[]);
+    open.append((&topic, partition), (batch.build().unwrap(), false), 0).await.unwrap();
+    open.commit().await.unwrap();
+    open.close().await;
+}
+
 /// Lets a queue with two partitions expire while an unroutable dead letter waits in `partition`.
 fn expire_with_letter_in(partition: i32) {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
-        let agent = connection.agent().clone();
-        let gateway = agent.gateway();
-        let new = CreateTopic {
-            name: "jobs".to_owned(),
-            partitions: Some(2),
-            replication_factor: None,
-            assignments: BTreeMap::new(),
-            configs: BTreeMap::new(),
-        };
-        let topic = agent.create_missing_topic(new).await.unwrap();
-
-        let mut arguments = fields::TableBuilder::default();
-        arguments
-            .put("x-dead-letter-exchange", fields::Value::text(""))
-            .put("x-dead-letter-routing-key", fields::Value::text("dead"))
-            .put("x-dead-letter-strategy", fields::Value::text("at-least-once"))
-            .put("x-message-ttl", fields::Value::long(1))
-            .put("x-expires", fields::Value::long(200));
-        let jobs = NewQueue {
-            name: "jobs",
-            is_durable: true,
-            arguments: arguments.table(),
-            ..NewQueue::default()
-        };
-        let (queue, _) = connection.declare_queue(jobs).await.unwrap();
-
-        let flow = agent.flow();
-        let transactor = Transactor::new(gateway.remote().router.clone());
-        let places = vec![(topic.name.clone(), partition)];
-        let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
-        let mut batch = BatchBuilder::new(Codec::None);
-        batch.push(Timestamp(gateway.env().clock.wall_ms()), None, Some(b"job"), &[]);
-        open.append((&topic, partition), (batch.build().unwrap(), false), 0).await.unwrap();
-        open.commit().await.unwrap();
-        open.close().await;
+        let queue = declare_jobs(&connection).await;
+        append(&connection, &queue, partition, "dead").await;
 
         sim.clock.advance(Duration::from_millis(100));
         while connection.count(&queue).await.unwrap().unacknowledged == 0 {
@@ -349,6 +361,61 @@ fn expire_with_letter_in(partition: i32) {
         sleep(200 * PAUSE).await;
         assert!(connection.has_queue("jobs"), "partition {partition} has lost its dead letter");
 
+        let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
+        connection.declare_queue(dead).await.unwrap();
+        while connection.has_queue("jobs") {
+            sleep(PAUSE).await;
+        }
+        assert!(bench.receiver.get("dead", false).await.unwrap().is_some());
+    });
+}
+
+#[test]
+fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let mut arguments = fields::TableBuilder::default();
+        arguments
+            .put("x-max-length", fields::Value::long(1))
+            .put("x-overflow", fields::Value::text("reject-publish"));
+        let new = NewQueue {
+            name: "full",
+            is_durable: true,
+            arguments: arguments.table(),
+            ..NewQueue::default()
+        };
+        let (full, _) = connection.declare_queue(new).await.unwrap();
+        append(&connection, &full, 0, "full").await;
+        while connection.count(&full).await.unwrap().ready < 1 {
+            sleep(PAUSE).await;
+        }
+
+        let jobs = declare_jobs(&connection).await;
+        append(&connection, &jobs, 1, "dead").await;
+        append(&connection, &jobs, 1, "full").await;
+        sim.clock.advance(Duration::from_millis(100));
+        while connection.count(&jobs).await.unwrap().unacknowledged < 2 {
+            sleep(PAUSE).await;
+        }
+
+        // The dead letter that waits when the queue expires exceeds the limit.
+        sim.clock.advance(Duration::from_millis(300));
+        while connection.count(&full).await.unwrap().ready < 2 {
+            sleep(PAUSE).await;
+        }
+
+        // A later one waits for room, also beyond the dispatcher's tick of five seconds.
+        append(&connection, &jobs, 1, "full").await;
+        sim.clock.advance(Duration::from_millis(100));
+        sleep(Duration::from_secs(7)).await;
+        assert_eq!(connection.count(&full).await.unwrap().ready, 2);
+
+        for _ in 0..3 {
+            while bench.receiver.get("full", false).await.unwrap().is_none() {
+                sleep(PAUSE).await;
+            }
+        }
         let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
         connection.declare_queue(dead).await.unwrap();
         while connection.has_queue("jobs") {

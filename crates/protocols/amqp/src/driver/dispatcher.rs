@@ -477,17 +477,28 @@ impl Dispatcher {
         expires_at.min(abandoned_at)
     }
 
-    /// Asks all partitions to store their dead letters. This dispatcher is asked too, so it has to go on serving meanwhile. Fails
-    /// after a pause if the dead letters of a partition keep the queue.
+    /// Asks all partitions to store their dead letters, until none keeps the queue. This dispatcher is asked too, so it has to go on
+    /// serving meanwhile.
+    ///
+    /// Each such request lets dead letters exceed the limits of their target queues. So it is repeated only after the partitions that
+    /// keep the queue have finished their dead letters.
     fn store_dead_letters(&self) -> BoxFuture<'static, Result<()>> {
         let routing = self.routing.clone();
         let queue = self.queue.clone();
         async move {
-            let is_kept = routing.store_dead_letters(&queue).await?;
-            if is_kept {
+            loop {
+                let keeping = routing.store_dead_letters(&queue).await?;
+                if keeping.is_empty() {
+                    return Ok(());
+                }
+
                 sleep(TICK).await;
+                for partition in keeping {
+                    while !routing.is_settled(&queue, partition).await {
+                        sleep(TICK).await;
+                    }
+                }
             }
-            Kind::Unavailable.unless(!is_kept, "dead letters keep the queue")
         }
         .boxed()
     }

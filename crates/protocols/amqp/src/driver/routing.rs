@@ -283,29 +283,44 @@ impl Routing {
         stream::iter(queues).for_each_concurrent(DELETIONS_MAX, delete).await;
     }
 
-    /// Stores the dead letters of a queue that is about to go. Returns whether some remain that must not be lost.
-    pub(crate) async fn store_dead_letters(&self, queue: &Queue) -> Result<bool> {
+    /// Stores the dead letters of a queue that is about to go. Returns the partitions where some remain that must not be lost.
+    pub(crate) async fn store_dead_letters(&self, queue: &Queue) -> Result<Vec<i32>> {
         self.store_dead_letters_of(queue, self.partitions_of(queue).collect()).await
     }
 
-    /// Asks these partitions of a queue to store their pending dead letters. Returns whether some remain that must not be lost. A queue
-    /// that is already deleted is no error.
+    /// Asks these partitions of a queue to store their pending dead letters. Returns those where some remain that must not be lost. A
+    /// queue that is already deleted is no error.
     pub(crate) async fn store_dead_letters_of(
         &self,
         queue: &Queue,
         partitions: Vec<i32>,
-    ) -> Result<bool> {
+    ) -> Result<Vec<i32>> {
         if queue.rules.dead_letter_exchange.is_none()
             || !self.node().image().knows(broker::Level::FRAMES)
         {
-            return Ok(false);
+            return Ok(Vec::new());
         }
-        let asking =
-            partitions.into_iter().map(|it| self.ask(queue, it, QueueRequest::StoreDeadLetters));
-        let answers = join_all(Vec::from_iter(asking)).await;
-        let is_kept = answers.iter().any(|it| matches!(it, Ok(QueueReply::InUse)));
-        let mut errors = answers.into_iter().filter_map(Result::err);
-        errors.find(|it| !it.is(Kind::NotFound)).map_or(Ok(is_kept), Err)
+        let mut asking = Vec::new();
+        for partition in &partitions {
+            asking.push(self.ask(queue, *partition, QueueRequest::StoreDeadLetters));
+        }
+        let answers = join_all(asking).await;
+
+        let mut keeping = Vec::new();
+        for (partition, answer) in partitions.into_iter().zip(answers) {
+            match answer {
+                Ok(QueueReply::InUse) => keeping.push(partition),
+                Err(error) if !error.is(Kind::NotFound) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(keeping)
+    }
+
+    /// Whether a partition reports no unacknowledged message, and so no pending dead letter. Asking is no use of the queue.
+    pub(crate) async fn is_settled(&self, queue: &Queue, partition: i32) -> bool {
+        let counting = Box::pin(self.ask(queue, partition, QueueRequest::Count { is_use: false }));
+        matches!(counting.await, Ok(QueueReply::Counted(Depth { unacknowledged: 0, .. })))
     }
 
     /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.
