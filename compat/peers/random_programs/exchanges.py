@@ -38,6 +38,11 @@ def is_limited(given: dict[str, Any]) -> bool:
     return any(it.startswith("x-max-length") for it in given)
 
 
+def queue_of(taker: str) -> str:
+    """The queue in a consumer's tag, or in the label of a `basic.get`."""
+    return next(it for it in taker.split() if it in QUEUES)
+
+
 def declarations(dice: random.Random) -> list[Step]:
     """Those of all queues. In a quarter of the programs, the first queue rejects messages, and no dead letter reaches it."""
     chosen = [arguments(dice) for _ in QUEUES]
@@ -95,6 +100,8 @@ class Player:
         self.consumers: set[str] = set()
         # The tags of the unsettled deliveries, by an order that both brokers share.
         self.held: list[tuple[tuple[bytes, str], int]] = []
+        # The quorum queues in which a requeued message may wait. It is their next delivery.
+        self.returned_to: set[str] = set()
         lines = [pika.BlockingConnection(pika.ConnectionParameters("127.0.0.1", port, heartbeat=0)) for port in (ports[0], ports[-1])]
         for line in lines:
             cleanup.callback(line.close)
@@ -155,6 +162,11 @@ class Player:
         return any("x-dead-letter-exchange" in it and (expiration == "0" or it.get("x-message-ttl") == 0 or is_limited(it))
                    for it in self.queues.values())
 
+    def repeats_blind_key(self, key: str, headers: dict[str, Any]) -> bool:
+        """Whether a key in `BCC` is also a dead-letter routing key, or the routing key of a message with `CC`."""
+        keys = {it.get("x-dead-letter-routing-key") for it in self.queues.values()} | ({key} if "CC" in headers else set())
+        return not keys.isdisjoint(headers.get("BCC", []))
+
     def send(self, channel: Any, message: Step) -> None:
         """Publishes a message."""
         exchange, key, body, headers, priority, expiration = message
@@ -162,6 +174,9 @@ class Player:
             accept("amqp-letter-order")
             exchange, headers = "", {name: value for name, value in headers.items() if "CC" not in name}
             priority = None if any("x-max-priority" in it for it in self.queues.values()) else priority
+        if self.repeats_blind_key(key, headers):
+            accept("amqp-letter-keys")
+            headers = {name: value for name, value in headers.items() if name != "BCC"}
         headers = {name: self.named(value) for name, value in headers.items()} or None
         if expiration == "0" and any("x-max-priority" in it for it in self.queues.values()):
             accept("amqp-priority-expiry")
@@ -221,10 +236,15 @@ class Player:
         if self.held:
             self.held.sort(key=lambda it: it[0])
             (_, taker), tag = self.held.pop(number % len(self.held))
-            queue = next(it for it in taker.split() if it in QUEUES)
+            queue = queue_of(taker)
             if how == "requeue" and is_limited(self.queues[queue]) and any(queue in it for it in self.consumers):
                 accept("amqp-requeue-limit")
                 how = "ack"
+            if how == "requeue" and queue in self.returned_to:
+                accept("amqp-quorum-returns")
+                how = "ack"
+            if how == "requeue" and "x-queue-type" in self.queues[queue]:
+                self.returned_to.add(queue)
             if how == "ack":
                 self.reader.basic_ack(tag)
             else:
@@ -243,14 +263,19 @@ class Player:
             for queue in (it for it, given in self.queues.items() if "x-queue-type" in given):
                 self.cancel(queue, 0)
                 self.cancel(queue, 1)
-                for _, tag in sorted(it for it in self.held if queue in it[0][1])[1:]:
+                unsettled = sorted(it for it in self.held if queue in it[0][1])
+                kept = 0 if queue in self.returned_to else 1
+                for _, tag in unsettled[kept:]:
                     self.reader.basic_ack(tag)
+                if unsettled:
+                    self.returned_to.add(queue)
             self.reader.close()
         self.reader, self.held, self.consumers = self.reader.connection.channel(), [], set()
 
     def note(self, taker: str, is_settled: bool, parts: tuple[Any, ...]) -> None:
         """Notes a delivery."""
         method, properties, body = parts
+        self.returned_to.discard(queue_of(taker))
         if not is_settled:
             self.held.append(((body, taker), method.delivery_tag))
         headers = dict(properties.headers or {})
