@@ -220,6 +220,9 @@ class Player:
     def consume(self, queue: str, priority: int, prefetch: int, is_settled: bool) -> None:
         """Begins a consumer, unless the queue has one with this priority."""
         if (tag := f"{queue} {priority}") not in self.consumers:
+            if prefetch and "x-queue-type" in self.queues[queue] and any(taker == tag for (_, taker), _ in self.held):
+                accept("amqp-quorum-tag")
+                return
             self.reader.basic_qos(prefetch_count=prefetch)
             self.reader.basic_consume(self.prefix + queue, lambda _, *parts: self.note(tag, is_settled, parts), is_settled,
                                       consumer_tag=tag, arguments={"x-priority": priority})
