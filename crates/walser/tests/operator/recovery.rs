@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 
 use crate::operator::fleet::{Fleet, until};
 use crate::operator::folders::three;
+use crate::support::disk;
 
 #[test]
 fn a_survivor_tells_the_truth_and_becomes_a_cluster() {
@@ -64,28 +65,35 @@ fn a_survivor_tells_the_truth_and_becomes_a_cluster() {
 
 #[test]
 fn survivors_with_empty_directories_keep_nothing() {
-    let mut fleet = three("");
-    fleet.out(1, "topic create single --partitions 3 --replication-factor 1");
+    let mut fleet = Fleet::of(5, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 5");
+    fleet.out(1, "topic create single --partitions 5 --replication-factor 1");
+    fleet.write(1, "t", 0..10);
     fleet.out(1, "cluster check --in-sync --wait 40");
-    fleet.kill(&[2, 3]);
-    until("node 1 knows", || fleet.problem(1, "no_majority").is_some());
-    [2, 3].into_iter().for_each(|node| fleet.wipe(node));
-    fleet.launch(&[2, 3]);
+    until("five voters", || (1..=2).all(|node| fleet.voters(node).len() == 5));
+    fleet.kill(&[1, 2, 3, 4, 5]);
+
+    // Node 2 has only the metadata, like a new disk that has joined just before the majority was lost.
+    let records = fleet
+        .names(2)
+        .into_iter()
+        .filter(|it| it == "journal" || it.starts_with("t-") || it.starts_with("single-"));
+    records.for_each(|it| disk().remove_dir_all(&fleet.folder(2).join(it)).unwrap());
+    fleet.launch(&[1, 2]);
 
     let mut plan = Value::Null;
-    until("all three survive", || {
+    until("both survive", || {
         let planned = fleet.run(1, "cluster recover --dry-run -o json");
         plan = serde_json::from_str(&planned.out).unwrap_or_default();
-        plan["survivors"] == json!([1, 2, 3])
+        plan["survivors"] == json!([1, 2])
     });
     let partitions = plan["partitions"].as_array().unwrap();
     let replicated = partitions.iter().find(|it| it["topic"] == "t").unwrap();
     assert_eq!(replicated["kept_by"], json!([1]), "{plan}");
-    let lost = partitions.iter().filter(|it| it["may_lose"] == "all records");
-    assert_eq!(lost.count(), 2, "{plan}");
+    let keeps_any = |it: &Value| it["kept_by"].as_array().unwrap().contains(&json!(2));
+    assert!(!partitions.iter().any(keeps_any), "{plan}");
 
-    let recovered = fleet.out(1, "cluster recover --yes");
-    assert!(!recovered.contains("add empty nodes"), "{recovered}");
+    fleet.out(1, "cluster recover --yes");
     fleet.start(&[]);
     fleet.until_holds(1, "t", 0..10);
 }

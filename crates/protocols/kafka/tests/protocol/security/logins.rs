@@ -112,10 +112,11 @@ async fn a_stranger_gets_few_bytes_few_requests_and_little_time() {
     large.write(&(LOGIN_REQUEST_BYTES_MAX as u32 + 1).to_be_bytes()).await;
     let mut silent = node.connect().await;
     // librdkafka gives a login 30 seconds, and a busy client needs them.
-    let step = Duration::from_secs(25);
+    let step = Duration::from_secs(12);
     assert_eq!(timeout(step, client.frame()).await, Some(None), "too many requests");
     assert_eq!(timeout(step, large.frame()).await, Some(None), "too large");
     assert_eq!(timeout(step, silent.frame()).await, None, "there is still time");
+    assert_eq!(timeout(step, silent.frame()).await, None, "there is still time after 24 s");
     assert_eq!(timeout(LOGIN_WITHIN / 2, silent.frame()).await, Some(None), "too late");
 }
 
