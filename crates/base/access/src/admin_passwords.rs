@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::{ADMIN_PASSWORDS_PER_NODE_MAX, FORMER_ADMIN_CREDENTIALS_MAX};
-use crate::policy::Change;
 use crate::scram::{Credential, Hash};
 
 /// A value of `admin.password` that a node has started with, or a former credential of its user.
@@ -16,8 +15,8 @@ use crate::scram::{Credential, Hash};
 pub struct AdminPassword {
     /// `None` for a former credential. A node's settings may have that password without the node having started with it.
     node: Option<i32>,
-    user: String,
-    credentials: BTreeMap<Hash, Credential>,
+    pub(crate) user: String,
+    pub(crate) credentials: BTreeMap<Hash, Credential>,
     /// Whether something other than the setting has changed or removed a credential of the user since.
     pub is_withdrawn: bool,
 }
@@ -29,17 +28,6 @@ impl AdminPassword {
         let credentials =
             Hash::ALL.map(|hash| (hash, Credential::of_password(hash, password, salt))).into();
         AdminPassword { node: Some(node), user: user.to_owned(), credentials, is_withdrawn: false }
-    }
-
-    /// The changes that record this value, and then make it the user's password.
-    #[must_use]
-    pub fn to_changes(&self) -> Vec<Change> {
-        let credentials = self.credentials.iter().map(|(hash, credential)| Change::SetCredential {
-            user: self.user.clone(),
-            hash: *hash,
-            credential: Some(credential.clone()),
-        });
-        [Change::RecordAdminPassword(self.clone())].into_iter().chain(credentials).collect()
     }
 
     pub(crate) fn node(&self) -> Option<i32> {
@@ -124,7 +112,7 @@ impl AdminPasswords {
         }
     }
 
-    /// Whether a node's recorded value has this credential. Salts are random, so only [`AdminPassword::to_changes`] sets such a one.
+    /// Whether a node's recorded value has this credential. Salts are random, so only `Change::admin_password` sets such a one.
     fn is_from_setting(&self, hash: Hash, credential: &Credential) -> bool {
         self.0.iter().any(|it| it.node.is_some() && it.credentials.get(&hash) == Some(credential))
     }

@@ -160,6 +160,18 @@ impl Change {
         };
         Hash::ALL.map(change).into()
     }
+
+    /// The changes that record a value of `admin.password`, and then make it the user's password.
+    #[must_use]
+    pub fn admin_password(value: &AdminPassword) -> Vec<Change> {
+        let credentials =
+            value.credentials.iter().map(|(hash, credential)| Change::SetCredential {
+                user: value.user.clone(),
+                hash: *hash,
+                credential: Some(credential.clone()),
+            });
+        [Change::RecordAdminPassword(value.clone())].into_iter().chain(credentials).collect()
+    }
 }
 
 impl fmt::Display for Change {

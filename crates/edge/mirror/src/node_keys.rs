@@ -9,11 +9,12 @@ use broker::security::Guard;
 use broker::{Level, NodeId};
 use env::clock::timeout;
 use futures_util::future::join_all;
+use gateway::Remote;
 use gateway::rpc::{Reply, Rpc};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::KEYS_WAIT;
-use crate::mirrors::Mirrors;
 
 /// Asks a node for its [`NodeKeys`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -51,23 +52,26 @@ pub(crate) struct KeysInUse {
 }
 
 impl KeysInUse {
-    /// Asks all live nodes, and remembers their answers.
+    /// Asks all live nodes, and keeps their answers in `remembered`.
     #[env::boxed]
-    pub(crate) async fn gather(mirrors: &Mirrors) -> KeysInUse {
-        let image = mirrors.node().image();
-        let own_id = mirrors.node().id;
+    pub(crate) async fn gather(
+        remote: &Remote,
+        remembered: &Mutex<BTreeMap<NodeId, NodeKeys>>,
+    ) -> KeysInUse {
+        let image = remote.node().image();
+        let own_id = remote.node().id;
         let mut keys = KeysInUse::default();
         let mut asking = Vec::new();
         for node in image.brokers() {
             if node.fenced && node.id != own_id {
                 keys.down.insert(node.id);
             } else {
-                asking.push(ask(mirrors, node.id));
+                asking.push(ask(remote, node.id));
             }
         }
         let replies = join_all(asking).await;
 
-        let mut remembered = mirrors.node_keys.lock();
+        let mut remembered = remembered.lock();
         remembered.retain(|node, _| image.broker(*node).is_some());
         for (node, reply) in replies {
             if let Some(answer) = reply {
@@ -105,8 +109,8 @@ impl KeysInUse {
     }
 }
 
-async fn ask(mirrors: &Mirrors, node: NodeId) -> (NodeId, Option<NodeKeys>) {
-    let reply = timeout(KEYS_WAIT, mirrors.remote.router.at_node(node, &KeysRequest)).await;
+async fn ask(remote: &Remote, node: NodeId) -> (NodeId, Option<NodeKeys>) {
+    let reply = timeout(KEYS_WAIT, remote.router.at_node(node, &KeysRequest)).await;
     (node, reply.and_then(Result::ok))
 }
 

@@ -162,7 +162,7 @@ impl Accounts {
                 "admin.password is ignored, because another node has started with a newer value; give all nodes the same value"
             );
         } else {
-            self.change_at_start(self.value_of(admin, given).to_changes()).await?;
+            self.change_at_start(Change::admin_password(&self.value_of(admin, given))).await?;
             tracing::info!(user = admin, "applied a new value of admin.password");
         }
         Ok(())

@@ -34,7 +34,7 @@ pub(crate) enum Request {
     Batches { topic: TopicId, partition: i32, from: i64, end: i64 },
     /// Checks a whole replica. Its log end if nothing is damaged, as `Option<i64>`.
     Check { topic: TopicId, partition: i32 },
-    /// Whether the node's bucket is the cluster's, as a [`crate::tiers::marker::Marker`]. It needs [`metadata::Level::STREAMS`].
+    /// Whether the node's bucket is the cluster's, as a [`crate::tiers::notes::Marker`]. It needs [`metadata::Level::STREAMS`].
     Marker,
 }
 

@@ -17,7 +17,7 @@ use crate::limits::{HANDLES_FOR_A_RECOVERY, RECOVERIES_AT_ONCE};
 use crate::log_dirs::LogDirs;
 use crate::node::Node;
 use crate::schema_gate::SchemaGate;
-use crate::tiers::marker::Marker;
+use crate::tiers::notes::Marker;
 use crate::topic_table::{Topic, TopicRef, TopicTable};
 
 /// The partitions of this node.

@@ -11,8 +11,8 @@
 mod ahead;
 mod check;
 mod garbage;
-pub(crate) mod marker;
-mod notes;
+mod marker;
+pub(crate) mod notes;
 pub(crate) mod reads;
 mod retention;
 mod status;
@@ -33,10 +33,8 @@ use replication::{Partition, PartitionId};
 use tokio::sync::Semaphore;
 use uuid::Uuid;
 
-use self::ahead::Place;
-use self::marker::Marker;
 pub use self::notes::{Failure, Status};
-use self::notes::{JobState, SweepStatus};
+use self::notes::{JobState, Marker, SweepStatus};
 use crate::node::Node;
 use crate::observer::Observer;
 use crate::replicas::Replicas;
@@ -57,6 +55,15 @@ pub struct Tiers {
     status: Mutex<Status>,
     /// The outcome of the last round of deletions.
     sweeping: Mutex<SweepStatus>,
+}
+
+/// A partition and its folder in the bucket.
+#[derive(Clone, Copy)]
+struct Place<'a> {
+    cluster: Uuid,
+    generation: Generation,
+    partition: i32,
+    folder: &'a Folder,
 }
 
 /// The work on one partition in one round.

@@ -1,7 +1,7 @@
 //! What withdraws a value of `admin.password`, and how long the policy remembers it.
 
 use super::*;
-use crate::Policy;
+use crate::{Change, Policy};
 
 fn apply(policy: &mut Policy, changes: &[Change]) {
     for change in changes {
@@ -12,7 +12,7 @@ fn apply(policy: &mut Policy, changes: &[Change]) {
 
 fn start(policy: &mut Policy, node: i32, password: &str) {
     let value = AdminPassword::new(node, "admin", password.as_bytes(), b"salt");
-    apply(policy, &value.to_changes());
+    apply(policy, &Change::admin_password(&value));
 }
 
 fn set_by_command(policy: &mut Policy, password: &str) {

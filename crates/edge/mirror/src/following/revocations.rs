@@ -31,7 +31,7 @@ pub(super) async fn follow(
     };
 
     // Every round asks, even without a new key, so that the keys of a node are known when it goes down.
-    let in_use = KeysInUse::gather(mirrors).await;
+    let in_use = KeysInUse::gather(&mirrors.remote, &mirrors.node_keys).await;
     let guard = &mirrors.remote.guard;
     let caller = guard.own_node();
     let mut problems = Vec::new();

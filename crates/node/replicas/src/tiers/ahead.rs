@@ -9,19 +9,9 @@ use std::sync::Arc;
 
 use archive::Folder;
 use bucket::BucketError;
-use metadata::{Generation, Level, Operation, Outcome, PartitionImage, Tier};
-use uuid::Uuid;
+use metadata::{Level, Operation, Outcome, PartitionImage, Tier};
 
-use super::{Job, RoundError, Tiers, submit};
-
-/// A partition and its folder in the bucket.
-#[derive(Clone, Copy)]
-pub(super) struct Place<'a> {
-    pub(super) cluster: Uuid,
-    pub(super) generation: Generation,
-    pub(super) partition: i32,
-    pub(super) folder: &'a Folder,
-}
+use super::{Job, Place, RoundError, Tiers, submit};
 
 impl Tiers {
     /// Whether the cluster looks for unknown uploads. An operator who sets no grace period has ruled out clones, and the older nodes

@@ -11,27 +11,14 @@ use std::time::Duration;
 use metadata::{Image, Level, NodeId};
 use records::Offset;
 use replication::Partition;
-use serde::{Deserialize, Serialize};
 
+use super::notes::Marker;
 use super::{Job, Tiers};
 use crate::among_nodes::Request;
 use crate::replicas::Replicas;
 
 /// How long a round waits for the answer of another node. The previous answer stays in force after that.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-
-/// What a node last found when it read the marker. A failed request changes nothing, so neither does an outage of the bucket.
-///
-/// The order of the variants is part of the messages between nodes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Marker {
-    /// The node has not read it since its start.
-    Unknown,
-    /// The node's bucket is the cluster's.
-    Found,
-    /// The node has another bucket, or none.
-    Missing,
-}
 
 impl Replicas {
     /// What `node`, which may be this one, is known to have found.

@@ -6,6 +6,20 @@ use archive::Loss;
 use bucket::BucketError;
 use metadata::Remote;
 use records::Offset;
+use serde::{Deserialize, Serialize};
+
+/// What a node last found when it read the marker. A failed request changes nothing, so neither does an outage of the bucket.
+///
+/// The order of the variants is part of the messages between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Marker {
+    /// The node has not read it since its start.
+    Unknown,
+    /// The node's bucket is the cluster's.
+    Found,
+    /// The node has another bucket, or none.
+    Missing,
+}
 
 /// What a partition's job remembers between rounds, to save work.
 #[derive(Debug, Default)]

@@ -19,9 +19,8 @@ use bucket::{Bucket, BucketError};
 use metadata::{Generation, Level, Tier};
 use uuid::Uuid;
 
-use super::ahead::Place;
 use super::garbage::Garbage;
-use super::{RoundError, Tiers, folder_of, submit};
+use super::{Place, RoundError, Tiers, folder_of, submit};
 
 const KIND: seal::Kind = *b"WLD1";
 const ENDING: &str = ".deletion";
