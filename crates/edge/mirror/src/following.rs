@@ -155,7 +155,7 @@ async fn work(
             problems.extend(groups::follow(&round, cache, is_last).await.problems);
             problems
         }
-        (_, Part::Rules) => rules::follow(&round).await.unwrap_or_else(|it| vec![it]),
+        (_, Part::Rules) => rules::follow(&round, false).await.unwrap_or_else(|it| vec![it]),
         (_, Part::Slow) => {
             let mut problems = unmatched(&round).await;
             problems.extend(settings::follow(&round).await);

@@ -308,8 +308,14 @@ fn a_mirror_copies_revocations_except_those_of_its_own_nodes() {
     until("the mirror reports the key", || on_target("mirror status").contains("node 2 uses it"));
     assert!(!on_target("cert revoked").contains(&node_key));
 
+    // After a promotion, no round would copy the key.
+    let promote = format!("mirror promote main --yes -b {} {admin}", site.address(2));
+    let waiting = site.run(&format!("{promote} --wait 5s"));
+    assert!(waiting.code != 0, "{waiting:?}");
+
     site.out("cert renew --data-dir 3");
     site.until_enforced(2, &node_key);
+    until("the promotion ends", || on_target("mirror status").contains("promoted"));
 }
 
 #[test]

@@ -48,7 +48,7 @@ pub(super) async fn release(round: &Round<'_>, cache: &mut groups::GroupCache) -
 
     let releasing = async {
         settings::follow(round).await.into_iter().try_for_each(Err)?;
-        rules::follow(round).await?;
+        rules::follow(round, is_last).await?;
         schemas::follow(round).await?;
         // Last, so that no copied offset belongs to a later record.
         if unseal_moved(round, &sealed).await? {

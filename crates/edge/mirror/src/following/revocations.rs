@@ -14,19 +14,28 @@ use crate::limits::{REVOKED_KEYS_MAX, SOURCE_WAIT};
 use crate::mirrors::Mirrors;
 use crate::node_keys::KeysInUse;
 
-/// Asks a node of the source for its revoked keys, and revokes them here. Returns a problem for each key that this cluster refuses to revoke.
+/// A problem for each key of the source that this cluster has not revoked.
+#[derive(Debug, Default)]
+pub(super) struct NotRevoked {
+    /// A later round can revoke these keys, so a promotion waits for them.
+    pub(super) postponed: Vec<String>,
+    pub(super) refused: Vec<String>,
+}
+
+/// Asks a node of the source for its revoked keys, and revokes them here.
 #[env::boxed]
 pub(super) async fn follow(
     mirrors: &Mirrors,
     connection: &Connection,
-) -> Result<Vec<String>, String> {
+) -> Result<NotRevoked, String> {
+    let mut left = NotRevoked::default();
     if connection.versions().feature(wire::WALSER).is_none() {
-        return Ok(Vec::new());
+        return Ok(left);
     }
 
     let answer = connection.ask_node(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
     let theirs: BTreeMap<String, String> = match admin::read(&answer.text()?) {
-        Err(error) if error.message.starts_with(admin::UNKNOWN) => return Ok(Vec::new()),
+        Err(error) if error.message.starts_with(admin::UNKNOWN) => return Ok(left),
         outcome => outcome.map_err(|error| error.message)?,
     };
 
@@ -34,7 +43,6 @@ pub(super) async fn follow(
     let in_use = KeysInUse::gather(&mirrors.remote, &mirrors.node_keys).await;
     let guard = &mirrors.remote.guard;
     let caller = guard.own_node();
-    let mut problems = Vec::new();
     for (id, subject) in theirs {
         let policy = guard.policy();
         if policy.revoked_keys().contains_key(&id) {
@@ -42,16 +50,18 @@ pub(super) async fn follow(
         }
 
         if let Some(reason) = obstacle(mirrors, &in_use).or_else(|| lack_of_room(&policy)) {
-            problems.push(format!("this cluster copies no more revoked keys: {reason}"));
+            left.postponed.push(format!("this cluster copies no more revoked keys: {reason}"));
             break;
+        }
+        if let Some(reason) = in_use.objection(&id, &subject) {
+            left.postponed.push(format!("this cluster does not revoke the key {id} yet: {reason}"));
+            continue;
         }
 
         // The check comes first, so that a refusal does not go to the audit log in every round.
         let revocation = Change::RevokeKey { id: id.clone(), subject: subject.clone() };
         let refusal = if let Some(objection) = guard.objection_to_revoking(&id) {
             Some(objection.to_owned())
-        } else if let Some(objection) = in_use.objection(&id, &subject) {
-            Some(objection)
         } else if let Err(invalid) = policy.check(&revocation) {
             Some(invalid.to_string())
         } else {
@@ -59,10 +69,10 @@ pub(super) async fn follow(
             outcome.text().err()
         };
         if let Some(reason) = refusal {
-            problems.push(format!("this cluster does not revoke the key {id}: {reason}"));
+            left.refused.push(format!("this cluster does not revoke the key {id}: {reason}"));
         }
     }
-    Ok(problems)
+    Ok(left)
 }
 
 /// Returns the reason why the keys of the live nodes are not all known.

@@ -33,8 +33,9 @@ fn usable(
 }
 
 /// Copies the source's revoked keys and ACLs, and writes each change to the audit log. Returns a problem for each revocation or ACL that
-/// this cluster refuses, or an error if one of those ACLs is a denial.
-pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
+/// this cluster refuses, or an error if one of those ACLs is a denial. No round follows one that `is_last`, so it also fails for a
+/// postponed revocation.
+pub(super) async fn follow(round: &Round<'_>, is_last: bool) -> Result<Vec<String>, String> {
     if !round.mirror.choice.acls {
         return Ok(Vec::new());
     }
@@ -43,7 +44,11 @@ pub(super) async fn follow(round: &Round<'_>) -> Result<Vec<String>, String> {
             BTreeSet::from_iter(round.theirs().acls().await.text()?.into_iter().filter(is_copied));
         let connection = round.source.cluster.any().await.text()?;
         copy_sources::follow(round.mirrors, round.mirror, &connection).await?;
-        let mut problems = revocations::follow(round.mirrors, &connection).await?;
+        let not_revoked = revocations::follow(round.mirrors, &connection).await?;
+        if is_last && let Some(postponed) = not_revoked.postponed.first() {
+            return Err(postponed.clone());
+        }
+        let mut problems = [not_revoked.postponed, not_revoked.refused].concat();
 
         let image = round.image();
         let guard = &round.mirrors.remote.guard;

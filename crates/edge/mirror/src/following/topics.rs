@@ -73,7 +73,7 @@ async fn require_denials(
     }
 
     if acls.is_none() {
-        *acls = Some(super::rules::follow(round).await);
+        *acls = Some(super::rules::follow(round, false).await);
     }
     match acls {
         Some(Err(problem)) => Err(format!("the topic {topic} waits, because {problem}")),
