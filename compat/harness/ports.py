@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 # Linux gives outgoing connections the ports from 32768 on, and other systems higher ones.
-BLOCKS = range(20_000, 32_000, 50)
+# The folders of released clusters, which `cargo test` opens, remember ports below 21000.
+BLOCKS = range(21_000, 32_000, 50)
 _held: list[socket.socket] = []
 _lock = threading.Lock()
 
