@@ -344,7 +344,7 @@ async fn append(connection: &HostConnection, queue: &Queue, partition: i32, key:
     open.close().await;
 }
 
-/// Lets a queue with two partitions expire while an unroutable dead letter waits in `partition`.
+/// A queue with two partitions reaches its `x-expires` while an unroutable dead letter waits in `partition`.
 fn expire_with_letter_in(partition: i32) {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
