@@ -5,7 +5,6 @@
 use gateway::transactions::Transactor;
 use gateway::{Agent, Error, Gateway, Kind};
 use records::{BatchBuilder, Codec, Timestamp};
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use broker::transactions::{
     GATEWAY_PREFIX, InitRequest, ListRequest, TransactionError, TransactionReply,
     TransactionRequest,
 };
-use broker::{Broker, CreateTopic, Endpoint, Partition, Security, TopicRef};
+use broker::{Broker, Endpoint, NodeId, Partition, Security, TopicRef};
 use env::clock::{sleep, timeout};
 use env::sim::{CrashLoss, Sim};
 use futures_util::FutureExt;
@@ -159,13 +158,14 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
     assert_eq!(seen, [[1, 1, 1], [2, 2, 0], [2, 2, 1]]);
 }
 
-/// Takes the leader from a topic's only partition, and elects it again as `walser topic recover` does.
-async fn recover(broker: &Broker, name: &str) {
+/// Takes the leader from a partition, and elects it again as `walser topic recover` does.
+async fn recover(broker: &Broker, name: &str, index: i32) {
     let node = broker.node();
     let broker_epoch = broker.image().broker(node).unwrap().epoch;
     let topic = broker.image().topic(name).unwrap().id;
-    let partition = || broker.image().topic(name).unwrap().partition(0).unwrap().clone();
-    let led = || PartitionAtEpoch { topic, partition: 0, leader_epoch: partition().leader_epoch.0 };
+    let partition = || broker.image().topic(name).unwrap().partition(index).unwrap().clone();
+    let led =
+        || PartitionAtEpoch { topic, partition: index, leader_epoch: partition().leader_epoch.0 };
 
     let dispute = Operation::Dispute { node, broker_epoch, partitions: vec![led()] };
     broker.member().submit(dispute).await.unwrap();
@@ -210,7 +210,7 @@ fn a_message_that_a_recovery_overtakes_is_not_confirmed() {
             }
             sleep(20 * PAUSE).await;
         }
-        recover(&bench.broker, "debits").await;
+        recover(&bench.broker, "debits", 0).await;
 
         assert_eq!(storing.await.refused, [1]);
     });
@@ -228,7 +228,7 @@ fn overtake_commit(recovered: &str) {
             assert!((&mut committing).now_or_never().is_none(), "the commit has ended too early");
             tokio::task::yield_now().await;
         }
-        recover(&broker, recovered).await;
+        recover(&broker, recovered, 0).await;
 
         let error = committing.await.expect_err(recovered);
         // The coordinator itself notices its recovery if it has not answered yet.
@@ -300,22 +300,69 @@ fn a_queue_expires_only_after_its_at_least_once_dead_letter_is_stored() {
     expire_with_letter_in(1);
 }
 
+#[test]
+fn a_queue_stays_for_the_dead_letters_of_a_policy_that_was_deleted() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let queue = declare_jobs(&connection).await;
+        append(&connection, &queue, 1, "dead").await;
+        connection.agent().delete_policy("/", "letters").await.unwrap();
+
+        sim.clock.advance(Duration::from_millis(100));
+        while connection.count(&queue).await.unwrap().unacknowledged == 0 {
+            sleep(PAUSE).await;
+        }
+
+        sim.clock.advance(Duration::from_millis(300));
+        sleep(200 * PAUSE).await;
+        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+
+        dead_letter_jobs(&connection).await;
+        sim.clock.advance(Duration::from_secs(6));
+        assert_dead_letter_arrives(&mut bench).await;
+    });
+}
+
+#[test]
+fn a_queue_expires_only_after_a_new_leader_has_found_its_dead_letters() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let queue = declare_jobs(&connection).await;
+        append(&connection, &queue, 1, "dead").await;
+
+        // Only in a cluster does a new leader wait for the claims of consumers, which takes 500 ms.
+        let other = Operation::RegisterBroker {
+            node: NodeId(2),
+            previous: None,
+            incarnation: queue.topic.0,
+            endpoints: Vec::new(),
+            rack: None,
+            directories: Vec::new(),
+            replaced: Vec::new(),
+            fenced: true,
+        };
+        bench.broker.member().submit(other).await.unwrap();
+        recover(&bench.broker, "jobs", 1).await;
+
+        sim.clock.advance(Duration::from_millis(300));
+        sleep(200 * PAUSE).await;
+        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+
+        sim.clock.advance(Duration::from_secs(1));
+        assert_dead_letter_arrives(&mut bench).await;
+    });
+}
+
 /// Declares the queue `jobs` with two partitions. Its messages expire after 1 ms, each to the queue that its key names. The queue itself
 /// expires after 200 ms.
 async fn declare_jobs(connection: &HostConnection) -> Arc<Queue> {
-    let new = CreateTopic {
-        name: "jobs".to_owned(),
-        partitions: Some(2),
-        replication_factor: None,
-        assignments: BTreeMap::new(),
-        configs: BTreeMap::new(),
-    };
-    connection.agent().create_missing_topic(new).await.unwrap();
+    dead_letter_jobs(connection).await;
 
     let mut arguments = fields::TableBuilder::default();
     arguments
-        .put("x-dead-letter-exchange", fields::Value::text(""))
-        .put("x-dead-letter-strategy", fields::Value::text("at-least-once"))
+        .put("x-queue-type", fields::Value::text("quorum"))
         .put("x-message-ttl", fields::Value::long(1))
         .put("x-expires", fields::Value::long(200));
     let jobs = NewQueue {
@@ -324,7 +371,31 @@ async fn declare_jobs(connection: &HostConnection) -> Arc<Queue> {
         arguments: arguments.table(),
         ..NewQueue::default()
     };
-    connection.declare_queue(jobs).await.unwrap().0
+    let (queue, _) = connection.declare_queue(jobs).await.unwrap();
+
+    let topic = connection.agent().gateway().current(queue.topic).unwrap();
+    connection.agent().grow_topic(&topic, 2).await.unwrap();
+    queue
+}
+
+/// Sets the policy `letters`, which dead-letters the messages of `jobs` at least once.
+async fn dead_letter_jobs(connection: &HostConnection) {
+    let policy = serde_json::json!({
+        "name": "letters",
+        "pattern": "^jobs$",
+        "definition": { "dead-letter-exchange": "", "dead-letter-strategy": "at-least-once" },
+    });
+    connection.agent().set_policy(&serde_json::from_value(policy).unwrap()).await.unwrap();
+}
+
+/// Declares the queue `dead`, waits until `jobs` has expired, and takes its dead letter.
+async fn assert_dead_letter_arrives(bench: &mut Bench) {
+    let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
+    bench.connection.declare_queue(dead).await.unwrap();
+    while bench.connection.has_queue("jobs") {
+        sleep(PAUSE).await;
+    }
+    assert!(bench.receiver.get("dead", false).await.unwrap().is_some());
 }
 
 /// Appends a record with this key to one partition of a queue.
@@ -361,12 +432,7 @@ fn expire_with_letter_in(partition: i32) {
         sleep(200 * PAUSE).await;
         assert!(connection.has_queue("jobs"), "partition {partition} has lost its dead letter");
 
-        let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
-        connection.declare_queue(dead).await.unwrap();
-        while connection.has_queue("jobs") {
-            sleep(PAUSE).await;
-        }
-        assert!(bench.receiver.get("dead", false).await.unwrap().is_some());
+        assert_dead_letter_arrives(&mut bench).await;
     });
 }
 
@@ -416,12 +482,7 @@ fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
                 sleep(PAUSE).await;
             }
         }
-        let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
-        connection.declare_queue(dead).await.unwrap();
-        while connection.has_queue("jobs") {
-            sleep(PAUSE).await;
-        }
-        assert!(bench.receiver.get("dead", false).await.unwrap().is_some());
+        assert_dead_letter_arrives(&mut bench).await;
     });
 }
 

@@ -301,7 +301,7 @@ impl Dispatcher {
                 }
             }
 
-            if let Some((letters, is_last)) = self.letters.begin() {
+            if let Some((letters, is_last)) = self.letters.begin(stall.is_some()) {
                 storing = Some(self.attempt_dead_letters(letters, is_last));
             }
 

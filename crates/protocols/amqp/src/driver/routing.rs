@@ -293,13 +293,10 @@ impl Routing {
     pub(crate) async fn store_dead_letters_of(
         &self,
         queue: &Queue,
-        partitions: Vec<i32>,
+        mut partitions: Vec<i32>,
     ) -> Result<Vec<i32>> {
-        if queue.rules.dead_letter_exchange.is_none()
-            || !self.node().image().knows(broker::Level::FRAMES)
-        {
-            return Ok(Vec::new());
-        }
+        partitions.retain(|it| self.may_have_dead_letters(queue, *it));
+
         let mut asking = Vec::new();
         for partition in &partitions {
             asking.push(self.ask(queue, *partition, QueueRequest::StoreDeadLetters));
@@ -315,6 +312,15 @@ impl Routing {
             }
         }
         Ok(keeping)
+    }
+
+    /// Whether a partition can have pending dead letters, and its leader understands the request to store them. Without a dead-letter
+    /// exchange, it still retains those of an at-least-once policy that has ended.
+    fn may_have_dead_letters(&self, queue: &Queue, partition: i32) -> bool {
+        let image = self.node().image();
+        let retains_letters = image.topology().kept_letters_end(queue.topic, partition) > 0;
+        image.knows(broker::Level::FRAMES)
+            && (queue.rules.dead_letter_exchange.is_some() || retains_letters)
     }
 
     /// Whether a partition reports no unacknowledged message, and so no pending dead letter. Asking is no use of the queue.

@@ -72,7 +72,9 @@ impl PendingDeadLetters {
 
     /// Starts an attempt. Returns its dead letters, and whether it is their last attempt. `None` if an attempt is in progress, or nothing
     /// waits.
-    pub(super) fn begin(&mut self) -> Option<(Vec<DeadLetter>, bool)> {
+    ///
+    /// A dispatcher that `is_stalled` waits for tiered storage, which may have more expired messages. So it keeps its queue.
+    pub(super) fn begin(&mut self, is_stalled: bool) -> Option<(Vec<DeadLetter>, bool)> {
         if self.under_way > 0 {
             return None;
         }
@@ -83,7 +85,7 @@ impl PendingDeadLetters {
 
         let is_last = !self.last.is_empty();
         if !is_last {
-            let keeps_queue = self.keeps_queue();
+            let keeps_queue = is_stalled || self.keeps_queue();
             for reply in self.answering.drain(..) {
                 drop(reply.send(if keeps_queue { QueueReply::InUse } else { QueueReply::Stored }));
             }
@@ -168,24 +170,34 @@ mod tests {
         let mut letters = PendingDeadLetters::default();
         let (reply, mut answer) = oneshot::channel();
         letters.waiting.extend([dead(0), dead(1)]);
-        let (left, _) = letters.begin().unwrap();
+        let (left, _) = letters.begin(false).unwrap();
         letters.store_all(reply);
-        assert!(letters.begin().is_none());
+        assert!(letters.begin(false).is_none());
         letters.finish(Attempt { left, has_failed: true, ..Attempt::default() });
 
-        let (mut done, is_last) = letters.begin().unwrap();
+        let (mut done, is_last) = letters.begin(false).unwrap();
         assert_eq!((done.len(), is_last), (2, true));
         letters.waiting.push_back(dead(2));
         letters.finish(Attempt { left: done.split_off(1), done, is_last, ..Attempt::default() });
 
-        let (unroutable, is_last) = letters.begin().unwrap();
+        let (unroutable, is_last) = letters.begin(false).unwrap();
         assert_eq!((unroutable[0].offset, unroutable.len(), is_last), (Offset(1), 1, true));
         assert!(answer.try_recv().is_err());
         letters.finish(Attempt { unroutable, is_last, ..Attempt::default() });
 
         // The queue may stay after all, so the unroutable one is kept.
-        let (rest, is_last) = letters.begin().unwrap();
+        let (rest, is_last) = letters.begin(false).unwrap();
         assert_eq!((rest.len(), is_last, answer.try_recv().is_ok()), (2, false, true));
+    }
+
+    #[test]
+    fn a_stalled_dispatcher_keeps_its_queue() {
+        let mut letters = PendingDeadLetters::default();
+        let (reply, mut answer) = oneshot::channel();
+        letters.store_all(reply);
+
+        assert!(letters.begin(true).is_none());
+        assert!(matches!(answer.try_recv(), Ok(QueueReply::InUse)));
     }
 
     #[test]
@@ -194,16 +206,16 @@ mod tests {
         let (reply, mut answer) = oneshot::channel();
         letters.waiting.push_back(dead(0));
         letters.store_all(reply);
-        let (refused, is_last) = letters.begin().unwrap();
+        let (refused, is_last) = letters.begin(false).unwrap();
         letters.finish(Attempt { refused, is_last, has_undeliverable: true, ..Attempt::default() });
 
-        assert!(letters.begin().is_none());
+        assert!(letters.begin(false).is_none());
         assert!(matches!(answer.try_recv(), Ok(QueueReply::InUse)));
         assert!(letters.keeps_queue());
         assert!(!letters.has_protected(), "a purge would drop the letter");
 
         letters.retry_refused();
-        let (done, _) = letters.begin().unwrap();
+        let (done, _) = letters.begin(false).unwrap();
         letters.finish(Attempt { done, ..Attempt::default() });
         assert!(!letters.keeps_queue());
     }

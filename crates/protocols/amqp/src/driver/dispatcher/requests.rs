@@ -77,10 +77,10 @@ impl Dispatcher {
                     update.leaves || update.syncs,
                 ),
             },
-            QueueRequest::Count { .. } | QueueRequest::Purge | QueueRequest::CountAll => {
-                self.postponed.push((ask, reply));
-            }
-            QueueRequest::StoreDeadLetters => self.letters.store_all(reply),
+            QueueRequest::Count { .. }
+            | QueueRequest::CountAll
+            | QueueRequest::Purge
+            | QueueRequest::StoreDeadLetters => self.postponed.push((ask, reply)),
             QueueRequest::Describe(member) => {
                 let consumers = Vec::from_iter(self.members.find(member).map(|it| {
                     let connection =
@@ -123,7 +123,8 @@ impl Dispatcher {
         }
     }
 
-    /// Answers the drains, counts and purges that have waited for a complete dispatch pass.
+    /// Serves the requests that have waited for a complete dispatch pass: drains, counts, purges, and those to store the dead letters.
+    /// Only such a pass finds all expired messages.
     pub(super) fn answer_postponed(&mut self) {
         for (ask, reply) in std::mem::take(&mut self.postponed) {
             // A declaration must not find a queue that is about to be deleted. A drain must not find a queue empty while its head is still
@@ -132,6 +133,11 @@ impl Dispatcher {
                 || matches!(ask, QueueRequest::Update { member, .. } if self.awaits_read(member))
             {
                 self.postponed.push((ask, reply));
+                continue;
+            }
+
+            if matches!(ask, QueueRequest::StoreDeadLetters) {
+                self.letters.store_all(reply);
                 continue;
             }
 
