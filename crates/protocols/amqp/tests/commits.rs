@@ -305,7 +305,7 @@ fn a_queue_stays_for_the_dead_letters_of_a_policy_that_was_deleted() {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
-        let queue = declare_jobs(&connection).await;
+        let queue = declare_jobs(&connection, Some(1)).await;
         append(&connection, &queue, 1, "dead").await;
         connection.agent().delete_policy("/", "letters").await.unwrap();
 
@@ -325,11 +325,58 @@ fn a_queue_stays_for_the_dead_letters_of_a_policy_that_was_deleted() {
 }
 
 #[test]
+fn a_queue_keeps_a_message_that_was_rejected_before_its_policy_was_deleted() {
+    keep_rejected_message(async |bench, tag| {
+        reject(bench, tag).await;
+        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+    });
+}
+
+#[test]
+fn a_queue_keeps_a_message_that_is_rejected_after_its_policy_was_deleted() {
+    keep_rejected_message(async |bench, tag| {
+        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+        reject(bench, tag).await;
+    });
+}
+
+async fn reject(bench: &mut Bench, tag: u64) {
+    bench.receiver.settle(tag..=tag, Outcome::Reject, None);
+    bench.receiver.flush().await.unwrap();
+}
+
+/// `events` rejects the delivery with a tag, and deletes the at-least-once policy of its queue. The queue has to outlast its `x-expires`.
+fn keep_rejected_message(events: impl AsyncFnOnce(&mut Bench, u64)) {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let queue = declare_jobs(&connection, None).await;
+        append(&connection, &queue, 0, "dead").await;
+        while connection.count(&queue).await.unwrap().ready == 0 {
+            sleep(PAUSE).await;
+        }
+
+        let (delivery, _) = bench.receiver.get("jobs", false).await.unwrap().unwrap();
+        events(&mut bench, delivery.tag).await;
+        let depth = connection.count(&queue).await.unwrap();
+        assert_eq!((depth.ready, depth.unacknowledged), (0, 1));
+
+        sim.clock.advance(Duration::from_millis(300));
+        sleep(200 * PAUSE).await;
+        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+
+        dead_letter_jobs(&connection).await;
+        sim.clock.advance(Duration::from_secs(6));
+        assert_dead_letter_arrives(&mut bench).await;
+    });
+}
+
+#[test]
 fn a_queue_expires_only_after_a_new_leader_has_found_its_dead_letters() {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
-        let queue = declare_jobs(&connection).await;
+        let queue = declare_jobs(&connection, Some(1)).await;
         append(&connection, &queue, 1, "dead").await;
 
         // Only in a cluster does a new leader wait for the claims of consumers, which takes 500 ms.
@@ -355,16 +402,17 @@ fn a_queue_expires_only_after_a_new_leader_has_found_its_dead_letters() {
     });
 }
 
-/// Declares the queue `jobs` with two partitions. Its messages expire after 1 ms, each to the queue that its key names. The queue itself
-/// expires after 200 ms.
-async fn declare_jobs(connection: &HostConnection) -> Arc<Queue> {
+/// Declares the queue `jobs` with two partitions. It dead-letters each message to the queue that its key names, and expires after 200 ms.
+async fn declare_jobs(connection: &HostConnection, ttl_ms: Option<i64>) -> Arc<Queue> {
     dead_letter_jobs(connection).await;
 
     let mut arguments = fields::TableBuilder::default();
     arguments
         .put("x-queue-type", fields::Value::text("quorum"))
-        .put("x-message-ttl", fields::Value::long(1))
         .put("x-expires", fields::Value::long(200));
+    if let Some(ms) = ttl_ms {
+        arguments.put("x-message-ttl", fields::Value::long(ms));
+    }
     let jobs = NewQueue {
         name: "jobs",
         is_durable: true,
@@ -420,7 +468,7 @@ fn expire_with_letter_in(partition: i32) {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
-        let queue = declare_jobs(&connection).await;
+        let queue = declare_jobs(&connection, Some(1)).await;
         append(&connection, &queue, partition, "dead").await;
 
         sim.clock.advance(Duration::from_millis(100));
@@ -457,7 +505,7 @@ fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
             sleep(PAUSE).await;
         }
 
-        let jobs = declare_jobs(&connection).await;
+        let jobs = declare_jobs(&connection, Some(1)).await;
         append(&connection, &jobs, 1, "dead").await;
         append(&connection, &jobs, 1, "full").await;
         sim.clock.advance(Duration::from_millis(100));

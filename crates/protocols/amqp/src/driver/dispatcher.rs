@@ -395,7 +395,7 @@ impl Dispatcher {
         }
 
         self.limits_kept_at = now + TICK;
-        if self.routing.node().image().topology().kept_letters_end(topic, index) == i64::MAX {
+        if self.kept_letters_end() == Offset::MAX {
             let requested =
                 TopologyRequest::KeepLetters(topic, index, self.partition.high_watermark().0);
             let routing = self.routing.clone();
@@ -403,12 +403,20 @@ impl Dispatcher {
         }
     }
 
-    /// Whether dead letters are pending although a policy has just removed the dead-letter exchange. `before` are the queue's earlier
-    /// settings.
+    /// The messages below this offset keep the guarantee of an at-least-once policy that has ended. It is `Offset::MAX` from that
+    /// change until [`Dispatcher::limit_kept_letters`] has lowered it.
+    fn kept_letters_end(&self) -> Offset {
+        let index = self.partition.id().index;
+        Offset(self.routing.node().image().topology().kept_letters_end(self.queue.topic, index))
+    }
+
+    /// Whether dead letters without an at-least-once guarantee are pending although a policy has just removed the dead-letter exchange.
+    /// `before` are the queue's earlier settings.
     fn has_orphaned_letters(&self, before: &QueueArguments) -> bool {
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
+            && self.kept_letters_end() < Offset::MAX
     }
 
     /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.

@@ -324,7 +324,13 @@ impl Dispatcher {
 
     /// Applies an outcome to records that `holder` was given. An acknowledgement counts even if another member holds the record by now.
     fn settle(&mut self, holder: &Holder, level: usize, offsets: Range<Offset>, outcome: Outcome) {
-        let has_letters = self.queue.rules.dead_letter_exchange.is_some();
+        // A rejected record below this offset becomes a dead letter.
+        let letters_end = match outcome {
+            Outcome::Reject if self.queue.rules.dead_letter_exchange.is_none() => {
+                self.kept_letters_end()
+            }
+            _ => Offset::MAX,
+        };
         let dead_letter_holder = &self.dead_letter_holder;
         let dead = &mut self.letters.waiting;
         let partition = &self.partition;
@@ -343,7 +349,7 @@ impl Dispatcher {
 
                         progress.put_back(holder, offset..offset.next(), false);
                         let deliveries = progress.head(offset).1.saturating_add(1);
-                        if has_letters && progress.hold(offset, dead_letter_holder) {
+                        if offset < letters_end && progress.hold(offset, dead_letter_holder) {
                             dead.push_back(DeadLetter {
                                 offset,
                                 level,
