@@ -181,16 +181,18 @@ impl StartMode {
         }
     }
 
-    /// The monotonic time at which the [`PROBATION`] ends. `None` unless this start founds a cluster, or another cluster has
-    /// stopped the last process.
+    /// The monotonic time at which the [`PROBATION`] ends. `None` unless the cluster is new, or another cluster has stopped
+    /// the last process.
     fn probation_end(self, env: &Env, folder: &DataDirectory) -> Option<Duration> {
-        let is_suspect = match self {
-            StartMode::Lead { is_new, .. } => is_new,
+        let left = match self {
+            StartMode::Lead { is_new: true, .. } => PROBATION,
+            StartMode::Join | StartMode::Return => return None,
+            _ if folder.is_new_copy() => return None,
+            StartMode::Lead { .. } => PROBATION.checked_sub(folder.age(env.clock.wall_ms())?)?,
             // A directory that is no copy listens only after `DataDirectory::doubt`.
-            StartMode::Listen => !folder.is_new_copy(),
-            StartMode::Join | StartMode::Return => false,
+            StartMode::Listen => PROBATION,
         };
-        is_suspect.then(|| env.clock.monotonic() + PROBATION)
+        Some(env.clock.monotonic() + left)
     }
 }
 
@@ -491,8 +493,13 @@ impl Quorum {
     /// its partitions then, so it must accept no writes. Costs a look at the clock.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
-        self.inner.node.contact.is_lost()
-            || self.inner.node.folder.has_halted.load(Ordering::Relaxed)
+        self.inner.node.contact.is_lost() || self.has_halted()
+    }
+
+    /// Whether the node has to stop. [`Quorum::halted`] says why.
+    #[must_use]
+    pub fn has_halted(&self) -> bool {
+        self.inner.node.folder.has_halted.load(Ordering::Relaxed)
     }
 
     /// Whether this node has yet to compare its clock with that of another node that could tell it.

@@ -157,9 +157,10 @@ impl Condition {
             !has_majority && matches!(peer.reach, Reach::Silent | Reach::Refuses(_))
         };
 
-        let mut problems = Vec::from_iter(
-            (!has_majority && !quorum.is_cut_off_by_hung_disk()).then(|| no_majority(status)),
-        );
+        // The advice for a lost majority includes a recovery, which would do harm if the fault is this node's own.
+        let has_own_fault = quorum.has_halted() || quorum.is_cut_off_by_hung_disk();
+        let mut problems =
+            Vec::from_iter((!has_majority && !has_own_fault).then(|| no_majority(status)));
         problems.extend(status.stranger.as_ref().map(|address| {
             critical(
                 "other_cluster",

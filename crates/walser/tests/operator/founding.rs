@@ -1,6 +1,7 @@
 //! One configuration for all nodes gives one cluster, whatever starts first and whichever disk is lost.
 
 use crate::operator::fleet::{Fleet, until};
+use crate::support::disk;
 
 #[test]
 fn a_node_says_whom_it_waits_for_and_founds_nothing_alone() {
@@ -101,12 +102,26 @@ fn a_founder_without_a_join_list_stops_after_it_has_lost_its_disk() {
     for _ in 0..2 {
         let ended = fleet.refused(1);
         assert!(ended.code == 7 && ended.err.contains("walser dump"), "{ended:?}");
+        assert!(!ended.out.contains("cluster recover"), "{ended:?}");
     }
 
     fleet.wipe(1);
     fleet.join = vec![2, 3];
     fleet.start(&[1]);
     fleet.until_holds(1, "t", 0..10);
+}
+
+#[test]
+fn a_new_founder_also_stops_after_a_restart() {
+    let mut fleet = founded_without_a_join_list();
+    fleet.kill(&[1, 2, 3]);
+    fleet.wipe(1);
+    fleet.start(&[1]);
+    fleet.stop(1);
+
+    fleet.launch(&[2]);
+    let ended = fleet.refused(1);
+    assert!(ended.code == 7 && ended.err.contains("walser dump"), "{ended:?}");
 }
 
 #[test]
@@ -119,6 +134,8 @@ fn a_forgotten_node_stops_neither_an_established_node_nor_its_copy() {
     fleet.stop(1);
     fleet.back_up(1);
 
+    // A test cannot wait ten minutes. Without this file, the directory has no age, and counts as established.
+    disk().remove_file(&fleet.folder(1).join("__cluster_metadata/incarnation")).unwrap();
     fleet.launch(&[2]);
     fleet.start_beside_waiting(1);
     until("node 2 calls", || fleet.problem(1, "other_cluster").is_some());

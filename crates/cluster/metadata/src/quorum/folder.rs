@@ -12,6 +12,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use env::Env;
 use parking_lot::Mutex;
@@ -178,6 +179,13 @@ impl DataDirectory {
     /// Whether this is a copy that has not registered yet. If such a node leads, the original cluster may still run elsewhere.
     pub(super) fn is_new_copy(&self) -> bool {
         self.is_copy && !self.state.lock().has_registered
+    }
+
+    /// The time since the file `incarnation` was created. `None` if the file is missing, if the file system keeps no creation times,
+    /// or if the clock is behind that time.
+    pub(super) fn age(&self, now_ms: i64) -> Option<Duration> {
+        let born_ms = self.file.lock().born_ns()? / 1_000_000;
+        u64::try_from(i128::from(now_ms) - born_ms).ok().map(Duration::from_millis)
     }
 
     pub(super) fn note_registration(&self) {
