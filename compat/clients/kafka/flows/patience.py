@@ -23,6 +23,7 @@ FAILOVER = re.compile("|".join((
     "_TRANSPORT", "transport failure", "_WAIT_COORD", "KafkaConnectionError", "NodeNotReadyError", "ECONNREFUSED",
     "UnknownBrokerIdError", "KafkaJSConnectionClosedError",
     "ECONNRESET", "PLT_KFK_NETWORK", "[Cc]onnection (refused|reset|closed)", "broken pipe", r"\bEOF\b",
+    "broker closed the connection immediately",
 )))
 # The controller has died, and nobody knows whether it did the work.
 UNDECIDED = ("REQUEST_TIMED_OUT",)

@@ -243,7 +243,11 @@ func (m *member) partition(ctx context.Context, generation *kafka.Generation, to
 	}
 	defer commit()
 	for ctx.Err() == nil {
-		m.paused.RLock()
+		// This must end with its generation, even in a pause. The group joins again only after that.
+		if !m.paused.TryRLock() {
+			time.Sleep(fetchWait)
+			continue
+		}
 		soon, done := context.WithTimeout(ctx, fetchWait)
 		message, err := reader.ReadMessage(soon)
 		done()
