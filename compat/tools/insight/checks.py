@@ -356,7 +356,7 @@ def subscribers(lab: Lab) -> None:
     command.terminate()
     expect("its end", (command.communicate(timeout=PATIENCE_SECONDS)[0].split(), command.returncode), ([*map(str, range(130, 250))], 0))
     command = lab.subscribe("amqp", "consume", "jobs", "--max=999")
-    publish(channel, "", "jobs", "more than a pipe holds" * 10_000)
+    channel.basic_publish("", "jobs", "more than a pipe holds" * 10_000)
     lab.settles("a blocked output", left, [("jobs", 0, 1, 1)])
     command.terminate()
     expect("its end", command.wait(PATIENCE_SECONDS), 1)
