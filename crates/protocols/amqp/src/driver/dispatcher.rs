@@ -410,13 +410,17 @@ impl Dispatcher {
         Offset(self.routing.node().image().topology().kept_letters_end(self.queue.topic, index))
     }
 
-    /// Whether dead letters without an at-least-once guarantee are pending although a policy has just removed the dead-letter exchange.
-    /// `before` are the queue's earlier settings.
+    /// Whether pending dead letters return to the queue, because a policy has just removed the dead-letter exchange. `before` are the
+    /// queue's earlier settings.
+    ///
+    /// At-least-once dead letters stay pending in a queue that deletes itself, because ready messages would not keep it.
     fn has_orphaned_letters(&self, before: &QueueArguments) -> bool {
+        let deletes_itself =
+            self.queue.rules.expires_ms.is_some() || self.queue.declared.is_auto_delete;
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
-            && self.kept_letters_end() < Offset::MAX
+            && !(deletes_itself && self.kept_letters_end() == Offset::MAX)
     }
 
     /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.
