@@ -172,6 +172,8 @@ class Run:
                 self.lose_partition()
             if self.chosen.plant == "no-heal" and step.number == 1:
                 driver.hurt(schedule.ISOLATE, self.chosen.nodes)
+                # The cluster looks whole until it notices the isolation, and the next step would heal that.
+                time.sleep(5)
                 self.cluster.wait(self.cluster.not_whole, 10)
         self.problems += self.gateway.finish() if self.gateway else []
         with ThreadPoolExecutor() as pool:

@@ -143,11 +143,14 @@ class Clients:
         return place, message.offset() + 1
 
     def _read(self, reader: str) -> None:
+        # If this reader stalls, its last statistics show the state of each connection and partition.
+        statistics = self.worker.options.history.parent / f"{reader}.json"
         # For a tail, an offset that is gone is a fault and not a reason to start over. The final read takes what there is.
         consumer = confluent_kafka.Consumer({
             **self.common, "group.id": "unused", "enable.auto.commit": False, "check.crcs": True,
             "auto.offset.reset": "earliest" if reader.startswith(AGAIN) else "error",
             "fetch.wait.max.ms": 100, "fetch.error.backoff.ms": 50,
+            "statistics.interval.ms": 10_000, "stats_cb": self._callback(statistics.write_text),
         })
         consumer.assign([TopicPartition(topic, partition, 0) for topic, partition in places.PLACES])
         reads, position = Runs(self.worker.history, "read", reader), dict.fromkeys(range(len(places.PLACES)), 0)
