@@ -210,8 +210,9 @@ impl Machine for SessionShard {
         token: Token,
         (request, limits): Self::Request,
     ) -> Step<Self> {
-        // Retained messages follow from committed records of other partitions.
-        let barrier = !matches!(request, Request::Retained { .. });
+        // Retained messages follow from committed records of other partitions, so a subscriber need not wait for their copies to be
+        // committed. `Request::after` has no filter, and has to wait: retention deletes those records once it has the answer.
+        let barrier = !matches!(&request, Request::Retained { filter, .. } if !filter.is_empty());
         let mut changes = Changes::default();
         let reply = self.handle(request, now.0, limits, &mut changes);
         Step { barrier, ..step(changes, vec![(token, reply)]) }
@@ -243,5 +244,24 @@ impl Machine for SessionShard {
 
     fn replace(_: Reply, _: Unavailable) -> Reply {
         Reply::Later
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn waits_for_commit(request: Request) -> bool {
+        let request = (request, Limits::default());
+        SessionShard::default().take(Duration::ZERO, Timestamp(0), Token(0), request).barrier
+    }
+
+    #[test]
+    fn retention_waits_until_the_retained_copies_are_committed_and_a_subscriber_does_not() {
+        assert!(waits_for_commit(Request::after(Vec::new())));
+
+        let filter = "plant/#".into();
+        let page = Request::Retained { filter, after: String::new(), barrier: Vec::new() };
+        assert!(!waits_for_commit(page));
     }
 }

@@ -90,7 +90,8 @@ impl Request {
         if let Request::Dated(_, request) = self { request } else { self }
     }
 
-    /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`.
+    /// A request that selects nothing, and so only waits until the shard has scanned all records below `barrier`, and has committed its
+    /// copies of their retained messages.
     #[must_use]
     pub fn after(barrier: Marks) -> Request {
         Request::Retained { filter: "".into(), after: String::new(), barrier }
