@@ -1,6 +1,8 @@
-//! Commits of routed messages, the expiry of a queue and the limit of a receiver, on a node with a simulated machine.
+//! Commits of routed messages and the limit of a receiver, on a node with a simulated machine.
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
+
+mod expiry;
 
 use gateway::transactions::Transactor;
 use gateway::{Agent, Error, Gateway, Kind};
@@ -17,12 +19,11 @@ use walser_amqp::session::receiver::{Receiver, Settlement};
 use walser_amqp::{AmqpAgent, Outcome};
 
 use broker::config::{BrokerConfig, Settings};
-use broker::topology::Queue;
 use broker::transactions::{
     GATEWAY_PREFIX, InitRequest, ListRequest, TransactionError, TransactionReply,
     TransactionRequest,
 };
-use broker::{Broker, Endpoint, NodeId, Partition, Security, TopicRef};
+use broker::{Broker, Endpoint, Partition, Security, TopicRef};
 use env::clock::{sleep, timeout};
 use env::sim::{CrashLoss, Sim};
 use futures_util::FutureExt;
@@ -291,246 +292,6 @@ fn a_queue_is_not_empty_while_a_message_waits_behind_an_open_transaction() {
             open.abort().await;
         };
         assert_eq!(tokio::join!(bench.connection.purge("debits"), aborting).0.unwrap(), 1);
-    });
-}
-
-#[test]
-fn a_queue_expires_only_after_its_at_least_once_dead_letter_is_stored() {
-    expire_with_letter_in(0);
-    expire_with_letter_in(1);
-}
-
-#[test]
-fn a_queue_stays_for_the_dead_letters_of_a_policy_that_was_deleted() {
-    let sim = Sim::new(1);
-    live(&sim, async |mut bench| {
-        let connection = bench.connection.clone();
-        let queue = declare_jobs(&connection, Some(1)).await;
-        append(&connection, &queue, 1, "dead").await;
-        connection.agent().delete_policy("/", "letters").await.unwrap();
-
-        sim.clock.advance(Duration::from_millis(100));
-        while connection.count(&queue).await.unwrap().unacknowledged == 0 {
-            sleep(PAUSE).await;
-        }
-
-        sim.clock.advance(Duration::from_millis(300));
-        sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
-
-        dead_letter_jobs(&connection).await;
-        sim.clock.advance(Duration::from_secs(6));
-        assert_dead_letter_arrives(&mut bench).await;
-    });
-}
-
-#[test]
-fn a_queue_keeps_a_message_that_was_rejected_before_its_policy_was_deleted() {
-    keep_rejected_message(async |bench, tag| {
-        reject(bench, tag).await;
-        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
-    });
-}
-
-#[test]
-fn a_queue_keeps_a_message_that_is_rejected_after_its_policy_was_deleted() {
-    keep_rejected_message(async |bench, tag| {
-        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
-        reject(bench, tag).await;
-    });
-}
-
-async fn reject(bench: &mut Bench, tag: u64) {
-    bench.receiver.settle(tag..=tag, Outcome::Reject, None);
-    bench.receiver.flush().await.unwrap();
-}
-
-/// `events` rejects the delivery with a tag, and deletes the at-least-once policy of its queue. The queue has to outlast its `x-expires`.
-fn keep_rejected_message(events: impl AsyncFnOnce(&mut Bench, u64)) {
-    let sim = Sim::new(1);
-    live(&sim, async |mut bench| {
-        let connection = bench.connection.clone();
-        let queue = declare_jobs(&connection, None).await;
-        append(&connection, &queue, 0, "dead").await;
-        while connection.count(&queue).await.unwrap().ready == 0 {
-            sleep(PAUSE).await;
-        }
-
-        let (delivery, _) = bench.receiver.get("jobs", false).await.unwrap().unwrap();
-        events(&mut bench, delivery.tag).await;
-        let depth = connection.count(&queue).await.unwrap();
-        assert_eq!((depth.ready, depth.unacknowledged), (0, 1));
-
-        sim.clock.advance(Duration::from_millis(300));
-        sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
-
-        dead_letter_jobs(&connection).await;
-        sim.clock.advance(Duration::from_secs(6));
-        assert_dead_letter_arrives(&mut bench).await;
-    });
-}
-
-#[test]
-fn a_queue_expires_only_after_a_new_leader_has_found_its_dead_letters() {
-    let sim = Sim::new(1);
-    live(&sim, async |mut bench| {
-        let connection = bench.connection.clone();
-        let queue = declare_jobs(&connection, Some(1)).await;
-        append(&connection, &queue, 1, "dead").await;
-
-        // Only in a cluster does a new leader wait for the claims of consumers, which takes 500 ms.
-        let other = Operation::RegisterBroker {
-            node: NodeId(2),
-            previous: None,
-            incarnation: queue.topic.0,
-            endpoints: Vec::new(),
-            rack: None,
-            directories: Vec::new(),
-            replaced: Vec::new(),
-            fenced: true,
-        };
-        bench.broker.member().submit(other).await.unwrap();
-        recover(&bench.broker, "jobs", 1).await;
-
-        sim.clock.advance(Duration::from_millis(300));
-        sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
-
-        sim.clock.advance(Duration::from_secs(1));
-        assert_dead_letter_arrives(&mut bench).await;
-    });
-}
-
-/// Declares the queue `jobs` with two partitions. It dead-letters each message to the queue that its key names, and expires after 200 ms.
-async fn declare_jobs(connection: &HostConnection, ttl_ms: Option<i64>) -> Arc<Queue> {
-    dead_letter_jobs(connection).await;
-
-    let mut arguments = fields::TableBuilder::default();
-    arguments
-        .put("x-queue-type", fields::Value::text("quorum"))
-        .put("x-expires", fields::Value::long(200));
-    if let Some(ms) = ttl_ms {
-        arguments.put("x-message-ttl", fields::Value::long(ms));
-    }
-    let jobs = NewQueue {
-        name: "jobs",
-        is_durable: true,
-        arguments: arguments.table(),
-        ..NewQueue::default()
-    };
-    let (queue, _) = connection.declare_queue(jobs).await.unwrap();
-
-    let topic = connection.agent().gateway().current(queue.topic).unwrap();
-    connection.agent().grow_topic(&topic, 2).await.unwrap();
-    queue
-}
-
-/// Sets the policy `letters`, which dead-letters the messages of `jobs` at least once.
-async fn dead_letter_jobs(connection: &HostConnection) {
-    let policy = serde_json::json!({
-        "name": "letters",
-        "pattern": "^jobs$",
-        "definition": { "dead-letter-exchange": "", "dead-letter-strategy": "at-least-once" },
-    });
-    connection.agent().set_policy(&serde_json::from_value(policy).unwrap()).await.unwrap();
-}
-
-/// Declares the queue `dead`, waits until `jobs` has expired, and takes its dead letter.
-async fn assert_dead_letter_arrives(bench: &mut Bench) {
-    let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
-    bench.connection.declare_queue(dead).await.unwrap();
-    while bench.connection.has_queue("jobs") {
-        sleep(PAUSE).await;
-    }
-    assert!(bench.receiver.get("dead", false).await.unwrap().is_some());
-}
-
-/// Appends a record with this key to one partition of a queue.
-async fn append(connection: &HostConnection, queue: &Queue, partition: i32, key: &str) {
-    let agent = connection.agent().clone();
-    let gateway = agent.gateway();
-    let topic = gateway.current(queue.topic).unwrap();
-    let flow = agent.flow();
-    let transactor = Transactor::new(gateway.remote().router.clone());
-    let places = vec![(topic.name.clone(), partition)];
-    let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
-
-    let mut batch = BatchBuilder::new(Codec::None);
-    batch.push(Timestamp(gateway.env().clock.wall_ms()), Some(key.as_bytes()), Some(b"job"), &[]);
-    open.append((&topic, partition), (batch.build().unwrap(), false), 0).await.unwrap();
-    open.commit().await.unwrap();
-    open.close().await;
-}
-
-/// A queue with two partitions reaches its `x-expires` while an unroutable dead letter waits in `partition`.
-fn expire_with_letter_in(partition: i32) {
-    let sim = Sim::new(1);
-    live(&sim, async |mut bench| {
-        let connection = bench.connection.clone();
-        let queue = declare_jobs(&connection, Some(1)).await;
-        append(&connection, &queue, partition, "dead").await;
-
-        sim.clock.advance(Duration::from_millis(100));
-        while connection.count(&queue).await.unwrap().unacknowledged == 0 {
-            sleep(PAUSE).await;
-        }
-
-        sim.clock.advance(Duration::from_millis(300));
-        sleep(200 * PAUSE).await;
-        assert!(connection.has_queue("jobs"), "partition {partition} has lost its dead letter");
-
-        assert_dead_letter_arrives(&mut bench).await;
-    });
-}
-
-#[test]
-fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
-    let sim = Sim::new(1);
-    live(&sim, async |mut bench| {
-        let connection = bench.connection.clone();
-        let mut arguments = fields::TableBuilder::default();
-        arguments
-            .put("x-max-length", fields::Value::long(1))
-            .put("x-overflow", fields::Value::text("reject-publish"));
-        let new = NewQueue {
-            name: "full",
-            is_durable: true,
-            arguments: arguments.table(),
-            ..NewQueue::default()
-        };
-        let (full, _) = connection.declare_queue(new).await.unwrap();
-        append(&connection, &full, 0, "full").await;
-        while connection.count(&full).await.unwrap().ready < 1 {
-            sleep(PAUSE).await;
-        }
-
-        let jobs = declare_jobs(&connection, Some(1)).await;
-        append(&connection, &jobs, 1, "dead").await;
-        append(&connection, &jobs, 1, "full").await;
-        sim.clock.advance(Duration::from_millis(100));
-        while connection.count(&jobs).await.unwrap().unacknowledged < 2 {
-            sleep(PAUSE).await;
-        }
-
-        // The dead letter that waits when the queue expires exceeds the limit.
-        sim.clock.advance(Duration::from_millis(300));
-        while connection.count(&full).await.unwrap().ready < 2 {
-            sleep(PAUSE).await;
-        }
-
-        // A later one waits for room, also beyond the dispatcher's tick of five seconds.
-        append(&connection, &jobs, 1, "full").await;
-        sim.clock.advance(Duration::from_millis(100));
-        sleep(Duration::from_secs(7)).await;
-        assert_eq!(connection.count(&full).await.unwrap().ready, 2);
-
-        for _ in 0..3 {
-            while bench.receiver.get("full", false).await.unwrap().is_none() {
-                sleep(PAUSE).await;
-            }
-        }
-        assert_dead_letter_arrives(&mut bench).await;
     });
 }
 
