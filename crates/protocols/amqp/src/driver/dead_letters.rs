@@ -84,6 +84,8 @@ pub(crate) struct Attempt {
     pub refused: Vec<DeadLetter>,
     /// The dead letters for which no queue is bound. Only the last attempt before a deletion fills this. Others put them in `left`.
     pub unroutable: Vec<DeadLetter>,
+    /// The dead letters without an at-least-once guarantee whose exchange a policy has removed. Their messages become ready again.
+    pub orphaned: Vec<DeadLetter>,
     /// Some of `refused` are denied by an ACL, or are retained for an at-least-once policy that has ended.
     pub has_protected: bool,
     /// Some dead letters have an at-least-once guarantee, but are unroutable or refused by a topic.
@@ -152,9 +154,9 @@ pub(crate) async fn write(
     let Report { mut missed, error, .. } = round.store(routing.clone()).await.confirm(&routing);
     missed.sort_unstable_by_key(|copy| copy.number);
 
-    let waits = |it: &DeadLetterOutcome| {
-        *it == DeadLetterOutcome::Unroutable && queue.rules.keeps_unroutable_letters
-    };
+    let has_exchange = queue.rules.dead_letter_exchange.is_some();
+    let is_at_least_once = has_exchange && queue.rules.keeps_unroutable_letters;
+    let waits = |it: &DeadLetterOutcome| *it == DeadLetterOutcome::Unroutable && is_at_least_once;
     let has_failed = missed.iter().any(|copy| copy.cause != MissCause::Refused)
         || outcomes.is_empty()
         || (!is_last && outcomes.iter().any(waits));
@@ -170,6 +172,10 @@ pub(crate) async fn write(
             attempt.refused.push(letter);
             continue;
         }
+        if outcome == DeadLetterOutcome::Unroutable && !has_exchange {
+            attempt.orphaned.push(letter);
+            continue;
+        }
 
         let own_misses = match outcome {
             DeadLetterOutcome::Added(number) => misses_of(&missed, number),
@@ -182,7 +188,7 @@ pub(crate) async fn write(
         letter.missing_queues = own_misses.iter().map(|copy| copy.queue_id).collect();
         let is_refused = !own_misses.is_empty()
             && own_misses.iter().all(|copy| copy.cause == MissCause::Refused);
-        let is_guaranteed = queue.rules.keeps_unroutable_letters || letter.offset.0 < kept_end;
+        let is_guaranteed = is_at_least_once || letter.offset.0 < kept_end;
         attempt.has_undeliverable |= awaits_binding || (is_refused && is_guaranteed);
 
         if own_misses.is_empty() && !awaits_binding {

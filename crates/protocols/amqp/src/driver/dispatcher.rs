@@ -14,6 +14,7 @@ mod members;
 mod requests;
 mod streaming;
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -413,14 +414,15 @@ impl Dispatcher {
     /// Whether pending dead letters return to the queue, because a policy has just removed the dead-letter exchange. `before` are the
     /// queue's earlier settings.
     ///
-    /// At-least-once dead letters stay pending in a queue that deletes itself, because ready messages would not keep it.
+    /// At-least-once dead letters stay pending in a queue that deletes itself, because ready messages would not keep it. The other dead
+    /// letters of such a queue return after their next attempt.
     fn has_orphaned_letters(&self, before: &QueueArguments) -> bool {
         let deletes_itself =
             self.queue.rules.expires_ms.is_some() || self.queue.declared.is_auto_delete;
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
-            && !(deletes_itself && self.kept_letters_end() == Offset::MAX)
+            && !(deletes_itself && self.kept_letters_end() > self.start())
     }
 
     /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.
@@ -607,8 +609,15 @@ impl Dispatcher {
         .boxed()
     }
 
-    /// Finishes the records whose dead letters an attempt has stored or dropped.
-    fn note_attempt(&mut self, attempt: Attempt) {
+    /// Finishes the records whose dead letters an attempt has stored or dropped, and makes the orphaned ones ready again.
+    fn note_attempt(&mut self, mut attempt: Attempt) {
+        for DeadLetter { level, offset, .. } in attempt.orphaned.drain(..) {
+            let offsets = offset..offset.next();
+            let holder = &self.dead_letter_holder;
+            self.levels[level].progress.with(|it| it.put_back(holder, offsets.clone(), false));
+            self.note_returned(offsets);
+        }
+
         // Of several failed attempts in a row, only the first is logged.
         let (finished, is_first_failure) = self.letters.finish(attempt);
         for DeadLetter { level, offset, .. } in finished {
@@ -627,9 +636,14 @@ impl Dispatcher {
         for level in &self.levels {
             level.progress.with(|it| it.put_back(holder, Offset::ZERO..Offset::MAX, counts));
         }
-        self.members.rewind(Offset::ZERO);
+        self.note_returned(Offset::ZERO..Offset::MAX);
+    }
+
+    /// Lets the members and the backlog see that these records may be ready again.
+    fn note_returned(&mut self, offsets: Range<Offset>) {
+        self.members.rewind(offsets.start);
         if let Some(backlog) = &mut self.backlog {
-            backlog.note_returned(Offset::ZERO..Offset::MAX);
+            backlog.note_returned(offsets);
         }
     }
 }

@@ -10,6 +10,7 @@ use env::sim::Sim;
 use gateway::transactions::Transactor;
 use metadata::Operation;
 use records::{BatchBuilder, Codec, Timestamp};
+use serde_json::json;
 use walser_amqp::Outcome;
 use walser_amqp::session::connection::{HostConnection, NewQueue};
 
@@ -61,6 +62,76 @@ fn a_queue_keeps_a_message_that_is_rejected_after_its_policy_was_deleted() {
     });
 }
 
+#[test]
+fn a_queue_keeps_a_rejected_message_if_its_policy_ends_in_two_steps() {
+    keep_rejected_message(async |bench, tag| {
+        reject(bench, tag).await;
+        end_guarantee(bench).await;
+        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+    });
+}
+
+#[test]
+fn a_dead_letter_without_a_guarantee_returns_to_a_queue_that_keeps_others() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        declare_full(&connection).await;
+        let queue = declare_jobs(&connection, None).await;
+        append_and_reject(&mut bench, &queue, "dead").await;
+        end_guarantee(&bench).await;
+        append_and_reject(&mut bench, &queue, "full").await;
+
+        connection.agent().delete_policy("/", "letters").await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let depth = connection.count(&queue).await.unwrap();
+        assert_eq!((depth.ready, depth.unacknowledged), (1, 1));
+    });
+}
+
+#[test]
+fn a_purge_drops_the_dead_letters_of_a_strategy_without_an_exchange() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let queue = declare_jobs(&connection, None).await;
+        append_and_reject(&mut bench, &queue, "dead").await;
+        set_policy(&connection, json!({ "dead-letter-strategy": "at-least-once" })).await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(connection.count(&queue).await.unwrap().unacknowledged, 1);
+
+        connection.purge("jobs").await.unwrap();
+        assert_eq!(connection.count(&queue).await.unwrap().unacknowledged, 0);
+    });
+}
+
+/// Replaces the policy of `jobs` by one without a strategy, and waits until the guarantee covers only the messages that exist.
+async fn end_guarantee(bench: &Bench) {
+    set_policy(&bench.connection, json!({ "dead-letter-exchange": "" })).await;
+
+    let topic = bench.partition("jobs").id().topic_id;
+    while bench.broker.image().topology().kept_letters_end(topic, 0) == i64::MAX {
+        sleep(PAUSE).await;
+    }
+}
+
+/// Appends a message with this key to `jobs`, takes it and rejects it.
+async fn append_and_reject(bench: &mut Bench, queue: &Arc<Queue>, key: &str) {
+    let tag = append_and_take(bench, queue, key).await;
+    reject(bench, tag).await;
+}
+
+/// Appends a message with this key to `jobs`, and returns the tag of its delivery.
+async fn append_and_take(bench: &mut Bench, queue: &Arc<Queue>, key: &str) -> u64 {
+    append(&bench.connection, queue, 0, key).await;
+    while bench.connection.count(queue).await.unwrap().ready == 0 {
+        sleep(PAUSE).await;
+    }
+
+    let (delivery, _) = bench.receiver.get("jobs", false).await.unwrap().unwrap();
+    delivery.tag
+}
+
 async fn reject(bench: &mut Bench, tag: u64) {
     bench.receiver.settle(tag..=tag, Outcome::Reject, None);
     bench.receiver.flush().await.unwrap();
@@ -72,13 +143,9 @@ fn keep_rejected_message(events: impl AsyncFnOnce(&mut Bench, u64)) {
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
         let queue = declare_jobs(&connection, None).await;
-        append(&connection, &queue, 0, "dead").await;
-        while connection.count(&queue).await.unwrap().ready == 0 {
-            sleep(PAUSE).await;
-        }
+        let tag = append_and_take(&mut bench, &queue, "dead").await;
 
-        let (delivery, _) = bench.receiver.get("jobs", false).await.unwrap().unwrap();
-        events(&mut bench, delivery.tag).await;
+        events(&mut bench, tag).await;
         let depth = connection.count(&queue).await.unwrap();
         assert_eq!((depth.ready, depth.unacknowledged), (0, 1));
 
@@ -149,12 +216,35 @@ async fn declare_jobs(connection: &HostConnection, ttl_ms: Option<i64>) -> Arc<Q
 
 /// Sets the policy `letters`, which dead-letters the messages of `jobs` at least once.
 async fn dead_letter_jobs(connection: &HostConnection) {
-    let policy = serde_json::json!({
-        "name": "letters",
-        "pattern": "^jobs$",
-        "definition": { "dead-letter-exchange": "", "dead-letter-strategy": "at-least-once" },
-    });
+    let definition = json!({ "dead-letter-exchange": "", "dead-letter-strategy": "at-least-once" });
+    set_policy(connection, definition).await;
+}
+
+/// Sets the policy `letters` for `jobs`.
+async fn set_policy(connection: &HostConnection, definition: serde_json::Value) {
+    let policy = json!({ "name": "letters", "pattern": "^jobs$", "definition": definition });
     connection.agent().set_policy(&serde_json::from_value(policy).unwrap()).await.unwrap();
+}
+
+/// Declares the queue `full`, and gives it the one message that it has room for.
+async fn declare_full(connection: &HostConnection) -> Arc<Queue> {
+    let mut arguments = fields::TableBuilder::default();
+    arguments
+        .put("x-max-length", fields::Value::long(1))
+        .put("x-overflow", fields::Value::text("reject-publish"));
+    let new = NewQueue {
+        name: "full",
+        is_durable: true,
+        arguments: arguments.table(),
+        ..NewQueue::default()
+    };
+    let (full, _) = connection.declare_queue(new).await.unwrap();
+
+    append(connection, &full, 0, "full").await;
+    while connection.count(&full).await.unwrap().ready < 1 {
+        sleep(PAUSE).await;
+    }
+    full
 }
 
 /// Declares the queue `dead`, waits until `jobs` has expired, and takes its dead letter.
@@ -210,22 +300,7 @@ fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
-        let mut arguments = fields::TableBuilder::default();
-        arguments
-            .put("x-max-length", fields::Value::long(1))
-            .put("x-overflow", fields::Value::text("reject-publish"));
-        let new = NewQueue {
-            name: "full",
-            is_durable: true,
-            arguments: arguments.table(),
-            ..NewQueue::default()
-        };
-        let (full, _) = connection.declare_queue(new).await.unwrap();
-        append(&connection, &full, 0, "full").await;
-        while connection.count(&full).await.unwrap().ready < 1 {
-            sleep(PAUSE).await;
-        }
-
+        let full = declare_full(&connection).await;
         let jobs = declare_jobs(&connection, Some(1)).await;
         append(&connection, &jobs, 1, "dead").await;
         append(&connection, &jobs, 1, "full").await;

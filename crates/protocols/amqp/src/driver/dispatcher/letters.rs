@@ -120,6 +120,7 @@ impl PendingDeadLetters {
             is_last,
             has_protected,
             has_undeliverable,
+            orphaned: _,
         } = attempt;
         self.under_way = 0;
         self.has_protected = has_protected || (self.has_protected && self.len() > 0);

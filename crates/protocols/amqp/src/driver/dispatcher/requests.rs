@@ -373,10 +373,7 @@ impl Dispatcher {
         }
         match outcome {
             Outcome::Requeue | Outcome::Release => {
-                self.members.rewind(offsets.start);
-                if let Some(backlog) = &mut self.backlog {
-                    backlog.note_returned(offsets);
-                }
+                self.note_returned(offsets);
             }
             Outcome::Accept => {
                 if let Some(backlog) = &mut self.backlog {
