@@ -38,9 +38,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let given = arguments.iter().any(|argument| argument.split('=').next() == Some("--walser"));
     let profile = if guard || talks { "release" } else { "dist" };
     let mut build = Command::new("cargo");
-    build.args(["build", "--quiet", "--profile", profile, "--package", "walser-bench"]);
-    if !talks && !given {
-        build.args(["--package", "walser"]);
+    build.args(["build", "--quiet", "--profile", profile]);
+    // Naming the broker gives the libraries its features, so that the benchmark reuses the broker's build.
+    build.args(["--package", "walser-bench", "--package", "walser"]);
+    if talks || given {
+        build.args(["--bin", "walser-bench", "--bin", "walser-bench-report"]);
     }
 
     let built = build.current_dir(&root).status().context("cargo cannot be started")?;

@@ -71,14 +71,15 @@ def build_publishers(directory: Path) -> None:
 
 
 PUBLISHERS = Tool("endurance-publishers", sorted((HERE / "publishers").iterdir()), build_publishers)
-GENERATOR = install.ROOT / "target/release/walser-bench"
+GENERATOR = install.ROOT / "target/dist/walser-bench"
 
 
 def prepare() -> None:
     """Installs the generators and nats-server."""
     PUBLISHERS.ready()
     natsserver.server()
-    subprocess.run(["cargo", "build", "--release", "--package=walser", "--package=walser-bench", "--bin=walser-bench"],
+    # Naming the broker gives the libraries its features, so that the generator reuses the build of `cargo xtask dist`.
+    subprocess.run(["cargo", "build", "--profile=dist", "--package=walser", "--package=walser-bench", "--bin=walser-bench"],
                    cwd=install.ROOT, check=True)
 
 
