@@ -13,8 +13,8 @@ PACKAGES = [
     *(f"faults/{it}" for it in ("alerts", "bounds", "chaos", "contract", "gateway", "levels", "slips", "upgrade")),
     *(f"tools/{it}" for it in ("balance", "export", "insight", "mirror", "outbox", "security", "tiers")),
     *(f"packages/{it}" for it in ("containers", "guide/protocols.py", "guide/servers.py", "helm", "quickstart")),
-    *(f"harness/{it}.py" for it in ("cases", "environments", "history", "isolation", "local_address", "natsserver", "ports", "results",
-                                       "scenarios", "suite")),
+    *(f"harness/{it}.py" for it in ("cases", "environments", "history", "isolation", "local_address", "natsserver", "ports", "preload",
+                                       "results", "scenarios", "suite")),
     *(f"peers/{it}" for it in ("avro", "from_mosquitto", "from_rabbitmq")),
     "conftest.py", "pinned_pytest.py",
 ]

@@ -17,7 +17,7 @@ import acknowledgements
 import hour
 from servers import HERE, NAMES, WORK, Figures, Servers
 
-from harness import brokers, install, natsserver, publishing, rabbitmq
+from harness import brokers, install, natsserver, preload, publishing, rabbitmq
 from harness.lab import expect
 
 PARTS = ("hour", "paper", "backlog", "slow-nodes", "acknowledgements")
@@ -123,6 +123,8 @@ def main() -> None:
     if "RabbitMQ" in options.server:
         rabbitmq.isolate()
     brokers.Broker.binary = options.binary.resolve()
+    if options.part in ("slow-nodes", "acknowledgements"):
+        preload.require_dynamic(brokers.Broker.binary)
     is_whole = options.scale == 1 and "Walser" in options.server
     broken = publishing.obstacles(brokers.Broker.binary, publishing.REPEATS, is_warm=True) if is_whole else ["it is not whole"]
     if is_whole and broken:

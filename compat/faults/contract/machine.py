@@ -12,7 +12,7 @@ from faults.chaos import network
 from faults.chaos.cluster import PORT, NamespacedNode, Setup
 from faults.contract import api
 from faults.contract.ways import table
-from harness import install
+from harness import install, preload
 from harness.cache import Tool
 
 SOURCE = Path(__file__).with_name("machine.c")
@@ -67,6 +67,7 @@ class Machine(NamespacedNode):
 
     def __init__(self, work: Path, disk: Path, number: int, setup: Setup) -> None:
         super().__init__(work, disk, number, setup)
+        preload.require_dynamic(setup.binary)
         self.host = network.address(number)
         # All nodes share the file, so that their settings do not differ.
         channels = work.with_name("channels.toml")

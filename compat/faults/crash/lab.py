@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from faults.crash import wire
-from harness import brokers, install
+from harness import brokers, install, preload
 
 REPORTS = install.ROOT / "target" / "reliability"
 # With these settings a log directory has files of every kind within a second.
@@ -164,6 +164,7 @@ def shim():
     built = REPORTS / "shim.so"
     REPORTS.mkdir(parents=True, exist_ok=True)
     install.need("cc", "gcc", "libc6-dev")
+    preload.require_dynamic(brokers.Broker.binary)
     install.run("the shim that makes calls fail", ["cc", "-O1", "-Wall", "-Werror", "-shared", "-fPIC", "-o", str(built),
                                                    str(source), "-ldl"])
     return built

@@ -12,6 +12,7 @@ from typing import Any
 import confluent_kafka as kafka
 
 from faults.contract.machine import SHIM, Faults
+from harness import brokers, preload
 from harness.lab import expect, until
 from tools.tiers.history import trim
 from tools.tiers.site import EARLIEST, EARLIEST_LOCAL, LAST_TIERED, RECORD_BYTES, TIERED, Site, beside, numbers
@@ -319,6 +320,7 @@ def overtaken(site: Site) -> None:
 
 def hasty(site: Site) -> None:
     """The grace period begins again after a step of the clock, and while a cluster of release 0.4.0 writes heartbeats."""
+    preload.require_dynamic(brokers.Broker.binary)
     Faults().save(clock := site.work / "faults")
     site.nodes[0].variables |= {"LD_PRELOAD": str(SHIM.ready() / "machine.so"), "MACHINE_FAULTS": str(clock)}
     site.start({"remote.storage.delete.grace.ms": "120000"})
