@@ -39,7 +39,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let profile = if guard || talks { "release" } else { "dist" };
     let mut build = Command::new("cargo");
     build.args(["build", "--quiet", "--profile", profile]);
-    // Naming the broker gives the libraries its features, so that the benchmark reuses the broker's build.
+    // Cargo chooses the libraries' features from all named packages. With the broker among them, it reuses the broker's build.
     build.args(["--package", "walser-bench", "--package", "walser"]);
     if talks || given {
         build.args(["--bin", "walser-bench", "--bin", "walser-bench-report"]);

@@ -78,7 +78,7 @@ def prepare() -> None:
     """Installs the generators and nats-server."""
     PUBLISHERS.ready()
     natsserver.server()
-    # Naming the broker gives the libraries its features, so that the generator reuses the build of `cargo xtask dist`.
+    # Cargo chooses the libraries' features from all named packages. With the broker among them, it reuses the broker's build.
     subprocess.run(["cargo", "build", "--profile=dist", "--package=walser", "--package=walser-bench", "--bin=walser-bench"],
                    cwd=install.ROOT, check=True)
 

@@ -639,7 +639,7 @@ impl Dispatcher {
         self.note_returned(Offset::ZERO..Offset::MAX);
     }
 
-    /// Lets the members and the backlog see that these records may be ready again.
+    /// Rewinds the members to these returned records, and marks the records for the backlog to count again.
     fn note_returned(&mut self, offsets: Range<Offset>) {
         self.members.rewind(offsets.start);
         if let Some(backlog) = &mut self.backlog {
