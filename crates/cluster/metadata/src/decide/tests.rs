@@ -2,6 +2,7 @@
 
 mod balance;
 mod cluster;
+mod dead_letters;
 mod guards;
 mod mirrors;
 mod moves;

@@ -10,7 +10,7 @@ use crate::topology::model::Author;
 use crate::topology::naming::topic_of;
 use crate::topology::objection::TopologyRefusal;
 use crate::topology::request::TopologyRequest;
-use crate::topology::state::{Change, Queue};
+use crate::topology::state::{Change, PROVISIONAL_END_MIN, Queue};
 
 /// The record that carries out a request, unless it changes nothing. `create` adds the topic of a new queue, and returns its id.
 pub(crate) fn decide(
@@ -64,7 +64,7 @@ pub(crate) fn decide(
             Some(queue) => Change::SetQueue(Queue { was_consumed: true, ..(**queue).clone() }),
             None => return Ok(None),
         },
-        TopologyRequest::KeepLetters(topic, partition, end) => {
+        TopologyRequest::KeepLetters { topic, partition, end, .. } => {
             Change::KeepLetters(topic, partition, end)
         }
         TopologyRequest::Bind(binding) => Change::Bind(binding),
@@ -107,16 +107,14 @@ pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<Meta
     let mut after = image.topology().clone();
     after.apply(&change);
 
-    let is_at_least_once = |queue: &Queue| {
-        queue.rules.keeps_unroutable_letters && queue.rules.dead_letter_exchange.is_some()
-    };
+    let provisional = PROVISIONAL_END_MIN.saturating_add_unsigned(image.version());
     let mut records = Vec::new();
-    for queue in image.topology().queues().filter(|queue| is_at_least_once(queue)) {
-        if after.queue_of(queue.topic).is_some_and(|queue| !is_at_least_once(queue)) {
+    for queue in image.topology().queues().filter(|queue| queue.rules.is_at_least_once()) {
+        if after.queue_of(queue.topic).is_some_and(|queue| !queue.rules.is_at_least_once()) {
             let count = image.topic_by_id(queue.topic).map_or(0, |topic| topic.partitions.len());
             let changes = (0..)
                 .take(count)
-                .map(|partition| Change::KeepLetters(queue.topic, partition, i64::MAX));
+                .map(|partition| Change::KeepLetters(queue.topic, partition, provisional));
             records.extend(changes.map(Box::new).map(MetadataRecord::Topology));
         }
     }

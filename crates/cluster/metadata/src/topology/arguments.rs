@@ -271,6 +271,12 @@ impl QueueArguments {
         self.kind == QueueType::Stream
     }
 
+    /// Whether the queue dead-letters at least once, which needs both the strategy and an exchange.
+    #[must_use]
+    pub fn is_at_least_once(&self) -> bool {
+        self.keeps_unroutable_letters && self.dead_letter_exchange.is_some()
+    }
+
     /// Whether the queue has a limit on its length.
     #[must_use]
     pub fn is_limited(&self) -> bool {

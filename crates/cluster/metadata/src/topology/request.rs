@@ -60,8 +60,17 @@ pub enum TopologyRequest {
     DeletePolicy(Name),
     /// See [`Change::SetQuorumDefault`].
     SetQuorumDefault(Arc<str>, bool),
-    /// See [`Change::KeepLetters`].
-    KeepLetters(TopicId, i32, i64),
+    /// Lower the provisional [`Topology::kept_letters_end`] of a partition.
+    KeepLetters {
+        /// The queue's topic.
+        topic: TopicId,
+        /// The partition's index.
+        partition: i32,
+        /// The provisional end that the leader has seen. After a later change of the policy, the request changes nothing.
+        provisional: i64,
+        /// The offset to lower it to.
+        end: i64,
+    },
     /// Add an operator policy, or replace it.
     SetOperatorPolicy(Policy),
     /// Delete an operator policy.
@@ -82,7 +91,7 @@ impl TopologyRequest {
             | TopologyRequest::SetPolicy(_)
             | TopologyRequest::DeletePolicy(_)
             | TopologyRequest::SetQuorumDefault(..) => Level::FRAMES,
-            TopologyRequest::KeepLetters(..) => Level::PROVENANCE,
+            TopologyRequest::KeepLetters { .. } => Level::PROVENANCE,
             TopologyRequest::DeclareQueue { declared, .. } if declared.is_stream() => {
                 Level::STREAMS
             }
@@ -218,8 +227,8 @@ impl Topology {
                 }
                 self.parameters().is_changed_by(parameter)
             }
-            TopologyRequest::KeepLetters(topic, partition, _) => {
-                Ok(self.kept_letters_end(*topic, *partition) == i64::MAX)
+            TopologyRequest::KeepLetters { topic, partition, provisional, .. } => {
+                Ok(self.provisional_letters_end(*topic, *partition) == Some(*provisional))
             }
             TopologyRequest::DeletePolicy(name) => Ok(self.policies.get(name).is_some()),
             TopologyRequest::SetQuorumDefault(host, is_quorum) => {

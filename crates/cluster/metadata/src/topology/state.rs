@@ -65,6 +65,9 @@ impl Queue {
     }
 }
 
+/// A provisional [`Topology::kept_letters_end`] is this number plus the version of the metadata. No log reaches it.
+pub(crate) const PROVISIONAL_END_MIN: i64 = 1 << 62;
+
 /// A change of the topology. Removing something also removes its bindings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
@@ -180,11 +183,17 @@ impl Topology {
     }
 
     /// The offset below which a queue drops no message for lack of a dead-letter route, because a policy had promised
-    /// at-least-once dead-lettering for those messages. The change of that policy sets `i64::MAX`, and the partition's leader
-    /// lowers it to its log end.
+    /// at-least-once dead-lettering for those messages. The change of that policy sets a provisional end above all offsets, and
+    /// the partition's leader lowers it to the end of its committed records.
     #[must_use]
     pub fn kept_letters_end(&self, topic: TopicId, partition: i32) -> i64 {
         self.kept_letters.get(&topic).and_then(|ends| ends.get(&partition)).copied().unwrap_or(0)
+    }
+
+    /// [`Topology::kept_letters_end`], if the partition's leader has not lowered it yet. Each change of a policy sets another value.
+    #[must_use]
+    pub fn provisional_letters_end(&self, topic: TopicId, partition: i32) -> Option<i64> {
+        Some(self.kept_letters_end(topic, partition)).filter(|end| *end >= PROVISIONAL_END_MIN)
     }
 
     /// All policies, sorted.

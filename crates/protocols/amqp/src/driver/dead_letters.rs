@@ -155,7 +155,7 @@ pub(crate) async fn write(
     missed.sort_unstable_by_key(|copy| copy.number);
 
     let has_exchange = queue.rules.dead_letter_exchange.is_some();
-    let is_at_least_once = has_exchange && queue.rules.keeps_unroutable_letters;
+    let is_at_least_once = queue.rules.is_at_least_once();
     let waits = |it: &DeadLetterOutcome| *it == DeadLetterOutcome::Unroutable && is_at_least_once;
     let has_failed = missed.iter().any(|copy| copy.cause != MissCause::Refused)
         || outcomes.is_empty()

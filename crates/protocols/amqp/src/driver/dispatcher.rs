@@ -390,21 +390,28 @@ impl Dispatcher {
     /// only the messages below it are still retained until their dead letters are stored.
     fn limit_kept_letters(&mut self, now: Duration) {
         let topic = self.queue.topic;
-        let index = self.partition.id().index;
+        let partition = self.partition.id().index;
         if now < self.limits_kept_at {
             return;
         }
 
         self.limits_kept_at = now + TICK;
-        if self.kept_letters_end() == Offset::MAX {
-            let requested =
-                TopologyRequest::KeepLetters(topic, index, self.partition.high_watermark().0);
+        let image = self.routing.node().image();
+        let Some(provisional) = image.topology().provisional_letters_end(topic, partition) else {
+            return;
+        };
+
+        // The metadata names a new leader before the partition does, and that leader may have confirmed further messages.
+        let current = image.topic_by_id(topic).and_then(|it| it.partition(partition));
+        if current.is_some_and(|it| it.leader_epoch == self.epoch) {
+            let end = self.partition.high_watermark().0;
+            let requested = TopologyRequest::KeepLetters { topic, partition, provisional, end };
             let routing = self.routing.clone();
             self.routing.remote.spawn(async move { _ = routing.change_topology(requested).await });
         }
     }
 
-    /// The messages below this offset keep the guarantee of an at-least-once policy that has ended. It is `Offset::MAX` from that
+    /// The messages below this offset keep the guarantee of an at-least-once policy that has ended. It is above all offsets from that
     /// change until [`Dispatcher::limit_kept_letters`] has lowered it.
     fn kept_letters_end(&self) -> Offset {
         let index = self.partition.id().index;

@@ -110,7 +110,7 @@ async fn end_guarantee(bench: &Bench) {
     set_policy(&bench.connection, json!({ "dead-letter-exchange": "" })).await;
 
     let topic = bench.partition("jobs").id().topic_id;
-    while bench.broker.image().topology().kept_letters_end(topic, 0) == i64::MAX {
+    while bench.broker.image().topology().provisional_letters_end(topic, 0).is_some() {
         sleep(PAUSE).await;
     }
 }
