@@ -8,7 +8,7 @@ const { createRequire } = require('module')
 const login = require('../login.cjs')
 
 const from = createRequire(process.argv[2] + '/package.json')
-const { Kafka, CompressionTypes, CompressionCodecs, ConfigResourceTypes, logLevel } = from('kafkajs')
+const { Kafka, CompressionTypes, CompressionCodecs, ConfigResourceTypes, Partitioners, logLevel } = from('kafkajs')
 
 const CODECS = {
   none: CompressionTypes.None,
@@ -271,10 +271,25 @@ async function readLines ({ topic, count, path }) {
   await new Promise((resolve) => out.end(resolve))
 }
 
+// One call for each partition that kafkajs' partitioner chooses. When kafkajs retries a `send`, it skips the nodes that have
+// answered. If one of them has taken over a partition meanwhile, `send` succeeds without writing that partition's records.
+async function byPartition (call) {
+  if (call.partition !== null) return [call]
+  const partitionMetadata = await known(call.topic)
+  const choose = Partitioners.DefaultPartitioner()
+  const calls = new Map()
+  for (const record of call.records) {
+    const partition = choose({ topic: call.topic, partitionMetadata, message: messageIn(record, null) })
+    if (!calls.has(partition)) calls.set(partition, { ...call, partition, records: [] })
+    calls.get(partition).records.push(record)
+  }
+  return calls.values()
+}
+
 async function produce (call) {
   const producer = await openProducer(call)
   try {
-    await send(producer, call)
+    for (const one of await byPartition(call)) await send(producer, one)
   } finally {
     await producer.disconnect()
   }
@@ -293,12 +308,12 @@ async function unknownTopic ({ topic }) {
   return codes
 }
 
-// Waits until the broker knows a topic.
+// Waits until the broker knows a topic; returns its partitions.
 async function known (topic) {
   for (const ends = Date.now() + CALL_MS_MAX; ;) {
     try {
       const [found] = (await admin.fetchTopicMetadata({ topics: [topic] })).topics
-      if (found.partitions.length > 0 && found.partitions.every((one) => one.leader >= 0)) return
+      if (found.partitions.length > 0 && found.partitions.every((one) => one.leader >= 0)) return found.partitions
     } catch (error) {
       if (codeOf(error) !== 'UNKNOWN_TOPIC_OR_PARTITION' || Date.now() > ends) throw error
     }
