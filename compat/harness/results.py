@@ -54,7 +54,9 @@ restarts and errors. `kafka-tools` stands for Kafka's command-line tools.
 Some clients have faults of their own. kafka-go returns the records of aborted transactions. After CORRUPT_MESSAGE, aiokafka, kafkajs and
 franz-go retry forever, and kafka-go may stop without an error. platformatic cannot read snappy-java's framing, and kafka-go rejects
 the lz4 of aiokafka and rskafka. If a leader changes during a `send` to several partitions, kafkajs can report success without
-writing some of them. So send to one partition in each call, as the checks do."""),
+writing some of them. So send to one partition in each call, as the checks do. A consumer of librdkafka 2.16 can deadlock if a broker
+leaves just after it has become a leader ([issue 5476](https://github.com/confluentinc/librdkafka/issues/5476)). It then returns no records, no
+error and no statistics, and the application has to create a new one."""),
     "rocketmq": Section("RocketMQ", """\
 The checks cover all types of messages and consumers, and signed requests. The Rust client has no lite topics, push consumer, recall or
 priority."""),
