@@ -53,6 +53,7 @@ CHECKS = {
     "backups.secrets": ONE,
     "restores.deleted": BOTH,
     "restores.renamed": ONE,
+    "restores.during_move": THREE,
     "restores.resumed": BOTH,
     "restores.transfers": BOTH,
     "restores.history": THREE,

@@ -96,6 +96,24 @@ def renamed(site: Site) -> None:
     expect("the records of the original", numbers(site.reader("orders")), list(range(110)))
 
 
+def during_move(site: Site) -> None:
+    """A topic that was backed up during a move returns without the replica that the move was adding."""
+    def replicas(topic: str) -> int:
+        return len(site.walser("topic", "describe", topic)[0]["partitions"][0]["replicas"])
+
+    site.start()
+    site.walser("topic", "create", "orders", "--partitions=1", "--replication-factor=1")
+    site.write("orders", range(1_000))
+    site.walser("config", "set", "balance.bytes.per.second=10000")
+    site.walser("cluster", "remove", str(site.nodes.index(site.leader("orders")) + 1), "--no-wait")
+    until("the start of the move", lambda: replicas("orders") == 2)
+    done(site, "create")
+    expect("the replicas after the backup", replicas("orders"), 2)
+
+    done(site, "restore", "--topics=orders", "--as=again")
+    expect("the replicas of the restored topic", replicas("again"), 1)
+
+
 def kill_halfway(site: Site, *words: str) -> None:
     """Kills a restore that has got the first half of the objects of `orders`."""
     objects = sorted(it for it, size in site.objects().items() if size > 1 << 20)

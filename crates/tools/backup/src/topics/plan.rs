@@ -277,10 +277,9 @@ impl<'a> Plan<'a> {
 
         let mut sources = saved.policy().acls().copies().sources_of(&topic.name);
         sources.insert(&topic.name);
-        let replicas = topic
-            .partitions
-            .iter()
-            .map(|it| it.replicas.len())
+        let replicas = (0..)
+            .take(topic.partitions.len())
+            .map(|number| topic.factor(number))
             .min()
             .filter(|it| topic.fixed_factor && *it <= present.brokers().count());
         let new = NewTopic {
