@@ -3,6 +3,8 @@
 mod damage;
 mod fault;
 
+use std::time::Duration;
+
 use anyhow::Result;
 
 use self::fault::Fault;
@@ -104,12 +106,16 @@ impl Kind {
     }
 }
 
+/// The other nodes notice a rollback of this length: a node raises its incarnation once a second, and they have to hear of it.
+const NOTICEABLE_ROLLBACK: Duration = Duration::from_secs(2);
+
 pub(crate) struct Faults {
     mix: Vec<Kind>,
     pause_ms_max: u64,
     active: Vec<Fault>,
     /// A node has lost data or is new, so the others may not be able to spare another.
     has_weak_node: bool,
+    snapshots_taken_at: Duration,
 }
 
 impl Faults {
@@ -120,7 +126,13 @@ impl Faults {
         }
 
         let pause_ms_max = world.plan.faulty_time.as_secs() * dice::pick(&[50, 100, 200, 400]);
-        Faults { mix, pause_ms_max, active: Vec::new(), has_weak_node: false }
+        Faults {
+            mix,
+            pause_ms_max,
+            active: Vec::new(),
+            has_weak_node: false,
+            snapshots_taken_at: world.now(),
+        }
     }
 
     /// Begins and heals faults for some time.
@@ -193,8 +205,13 @@ impl Faults {
         self.active.push(Fault::begin(world, kind, node, time)?);
 
         if kind == Kind::Restore {
+            let is_noticeable = world.now() >= self.snapshots_taken_at + NOTICEABLE_ROLLBACK;
             // Only running nodes can tell that a disk was rolled back.
             world.run_for(time)?;
+            if !is_noticeable {
+                // The node would vote without the metadata that it has confirmed. So it starts last, as the runbook says.
+                world.run_until("the others serve alone", |it| replicas::check_fenced(it, node))?;
+            }
             self.heal_all(world)?;
             world.run_until("the restored node is in sync", replicas::check_in_sync)?;
             self.has_weak_node = world.plan.faults.contains(&Kind::Join);

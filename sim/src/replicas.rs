@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
-use broker::Partition;
+use broker::{NodeId, Partition};
 use records::Offset;
 
 use crate::history;
@@ -33,6 +33,19 @@ pub(crate) fn check_in_sync(world: &World) -> Result<()> {
                     && partition.isr.len() == 3;
                 ensure!(is_whole, "node {node} sees in {}: {partition:?}", topic.name);
             }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that all other nodes of its cluster count a node as down.
+pub(crate) fn check_fenced(world: &World, node: usize) -> Result<()> {
+    let id = NodeId(node.try_into()?);
+    for (other, host) in &world.hosts {
+        if *other != node && Site::of(*other) == Site::of(node) {
+            let gateway = host.gateway().with_context(|| format!("node {other} is not ready"))?;
+            let is_fenced = gateway.image().broker(id).is_some_and(|broker| broker.fenced);
+            ensure!(is_fenced, "node {other} counts node {node} as alive");
         }
     }
     Ok(())
