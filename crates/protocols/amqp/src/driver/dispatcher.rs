@@ -93,8 +93,8 @@ struct Dispatcher {
     limits_kept_at: Duration,
     /// The log start that the last trim has asked for, or a later one that the last dispatch pass has seen.
     trimmed_to: Offset,
-    /// Set if the last dispatch pass has stopped at records that are only in tiered storage. The dispatcher must not end because of that:
-    /// its end would count as a failed delivery of every record that its members hold.
+    /// Set if the last dispatch pass has stopped at records that cannot be read yet, as in tiered storage. The dispatcher must not end
+    /// because of that: its end would count as a failed delivery of every record that its members hold.
     stall: Option<ReadRefusal>,
     /// A member of a stream queue can take the records of another read at once.
     has_more_to_stream: bool,
@@ -118,7 +118,8 @@ struct WaitingHead {
     expires_ms: Option<i64>,
 }
 
-/// Reads committed records from an offset on. If they are not available from tiered storage yet, fails and sets `stall`.
+/// Reads committed records from an offset on, which was below the last stable offset. If they are not available yet, fails and sets
+/// `stall`.
 async fn read(
     routing: &Routing,
     partition: &Arc<Partition>,
@@ -131,6 +132,12 @@ async fn read(
             if refusal.awaits_bucket() || matches!(refusal, ReadRefusal::LostInBucket(_)) =>
         {
             Err(unavailable(stall.insert(refusal)))
+        }
+        // The last stable offset of a reopened log can be lower than before, until the high watermark has reached the log's end.
+        Ok(window) if window.offsets.is_empty() => {
+            let start = partition.log_start();
+            let end = partition.last_stable();
+            Err(unavailable(stall.insert(ReadRefusal::OutOfRange { asked: from, start, end })))
         }
         outcome => Ok(outcome?),
     }

@@ -33,7 +33,7 @@ impl Dispatcher {
             let window =
                 super::read(&self.routing, &self.partition, backlog.end, &mut self.stall).await?;
             backlog.extend(&window, &ends, rules);
-            if reads.next().is_none() || window.offsets.is_empty() {
+            if reads.next().is_none() {
                 return Ok(false);
             }
         }
@@ -67,9 +67,7 @@ impl Dispatcher {
             }
         }
 
-        if !window.offsets.is_empty() {
-            backlog.note_returned(window.offsets.end..offsets.end);
-        }
+        backlog.note_returned(window.offsets.end..offsets.end);
         Ok(())
     }
 

@@ -73,7 +73,7 @@ impl PendingDeadLetters {
     /// Starts an attempt. Returns its dead letters, and whether it is their last attempt. `None` if an attempt is in progress, or nothing
     /// waits.
     ///
-    /// A dispatcher that `is_stalled` waits for tiered storage, which may have more expired messages. So it keeps its queue.
+    /// A dispatcher that `is_stalled` waits for records, which may be more expired messages. So it keeps its queue.
     pub(super) fn begin(&mut self, is_stalled: bool) -> Option<(Vec<DeadLetter>, bool)> {
         if self.under_way > 0 {
             return None;

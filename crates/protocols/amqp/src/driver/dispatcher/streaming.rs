@@ -79,8 +79,7 @@ impl Dispatcher {
             };
 
             let is_through = member.take_from(&read.window);
-            member.awaits_read =
-                is_through && member.stream.position < end.0 && !read.window.offsets.is_empty();
+            member.awaits_read = is_through && member.stream.position < end.0;
             self.has_more_to_stream |= member.awaits_read;
             let may_keep = read.permit.is_some() || read.window.bytes <= FREE_BYTES;
             member.read = (may_keep && !is_through).then(|| read.clone());
