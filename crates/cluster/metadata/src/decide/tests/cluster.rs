@@ -346,7 +346,8 @@ fn topics_without_a_fixed_factor_follow_the_live_brokers() {
 
     cluster.fence(3);
     cluster.fence(4);
-    assert_eq!(factor(&mut cluster, free("d", 3)), 2);
+    assert_eq!(factor(&mut cluster, free("d", 4)), 3, "with two, one disk could acknowledge alone");
+    assert_eq!(cluster.topic("d").partition(0).unwrap().isr.len(), 2);
 
     // As in Kafka, a broker that is down counts for a number that the client names.
     assert_eq!(factor(&mut cluster, spread("e", 2, 3)), 3);
@@ -355,7 +356,7 @@ fn topics_without_a_fixed_factor_follow_the_live_brokers() {
 
     let to = |name: &str| NewPartitions { name: name.to_owned(), total: 3, assignments: None };
     cluster.grow(to("a")).unwrap();
-    assert_eq!(cluster.topic("a").partition(2).unwrap().replicas.len(), 2);
+    assert_eq!(cluster.topic("a").partition(2).unwrap().replicas.len(), 3);
 
     cluster.grow(to("c")).unwrap();
     assert!(cluster.topic("c").fixed_factor && !cluster.topic("a").fixed_factor);
