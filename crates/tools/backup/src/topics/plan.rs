@@ -277,9 +277,13 @@ impl<'a> Plan<'a> {
 
         let mut sources = saved.policy().acls().copies().sources_of(&topic.name);
         sources.insert(&topic.name);
+        // A partition that is moving has its old replicas and its new ones.
         let replicas = (0..)
-            .take(topic.partitions.len())
-            .map(|number| topic.factor(number))
+            .zip(&topic.partitions)
+            .map(|(number, partition)| match topic.reassignments.get(&number) {
+                Some(moving) => moving.origin.len().max(moving.target.len()),
+                None => partition.replicas.len(),
+            })
             .min()
             .filter(|it| topic.fixed_factor && *it <= present.brokers().count());
         let new = NewTopic {
