@@ -105,7 +105,8 @@ impl Log {
     /// this is the high watermark.
     ///
     /// The high watermark must not be lower than in earlier calls. After the log was opened, the
-    /// result may be too low until the high watermark reaches the end that the log had then.
+    /// result may be too low until the high watermark reaches the end that the log had then, unless
+    /// [`Log::assume_stable`] has been called.
     #[must_use]
     pub fn last_stable(&self, high_watermark: Offset) -> Offset {
         let first = self.transactions.first_unstable.load(Ordering::Acquire);
@@ -118,6 +119,11 @@ impl Log {
         });
         // A transaction may have begun with records that are deleted now.
         first.map_or(high_watermark, |first| first.max(self.log_start()).min(high_watermark))
+    }
+
+    /// Tells a reopened log the last stable offset that it had when it was closed.
+    pub fn assume_stable(&self, stable: Offset) {
+        self.transactions.change(|ongoing| ongoing.assume_stable(stable));
     }
 
     /// The aborted transactions with records in `from..to`, sorted by their markers. For a fetch

@@ -130,6 +130,8 @@ pub struct Partition {
     is_start_decided: AtomicBool,
     /// [`Log::has_ended_transactions`], when the log was last closed.
     had_ended_transactions: AtomicBool,
+    /// [`Log::last_stable`], when the log was last closed.
+    was_stable_to: AtomicI64,
     /// The epoch of the last record, [`UNKNOWN_EPOCH`] or [`NO_LOG`]. Valid while the log is not open.
     last_epoch: AtomicI32,
     high_watermark: AtomicI64,
@@ -302,6 +304,7 @@ impl Partition {
             source_start: AtomicI64::new(0),
             is_start_decided: false.into(),
             had_ended_transactions: false.into(),
+            was_stable_to: AtomicI64::new(0),
             last_epoch: AtomicI32::new(UNKNOWN_EPOCH),
             high_watermark: AtomicI64::new(high_watermark.0),
             state: Mutex::new(State {
@@ -487,13 +490,13 @@ impl Partition {
         }
     }
 
-    /// No record below this offset belongs to an open transaction.
+    /// No record below this offset belongs to an open transaction. A closed log does not know its open transactions, so open it first,
+    /// unless it is [at rest](Partition::at_rest).
     #[must_use]
     pub fn last_stable(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
             Some(log) => log.last_stable(high_watermark),
-            // A log with an open transaction is opened before anything is answered.
             None => high_watermark,
         }
     }
@@ -597,6 +600,7 @@ impl DurableListener for Partition {
         self.change(|replica| replica.opened(ends_of(log)));
         self.is_start_decided.store(log.is_start_decided(), Ordering::Release);
         self.had_ended_transactions.store(log.has_ended_transactions(), Ordering::Release);
+        self.was_stable_to.store(log.last_stable(self.high_watermark()).0, Ordering::Release);
         self.log_start.store(log.log_start().0, Ordering::Release);
         self.last_epoch.store(log.last_epoch().0, Ordering::Release);
         if log.first_open_transaction().is_some() {

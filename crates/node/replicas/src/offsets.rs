@@ -87,6 +87,12 @@ impl OffsetAt {
 }
 
 impl Replicas {
+    /// The last stable offset. Opens the log if it may have an open transaction.
+    pub async fn stable_end(&self, partition: &Arc<Partition>) -> Result<Offset, OffsetRefusal> {
+        let found = self.find_offset(partition, OffsetAt::Latest, Isolation::Committed).await?;
+        Ok(found.offset.unwrap_or_default())
+    }
+
     /// Looks up an offset over both tiers, among what the isolation allows to see.
     #[env::boxed]
     pub async fn find_offset(

@@ -99,6 +99,12 @@ impl OngoingTransactions {
         let settled = self.ended.partition_point(|ended| ended.marker < high_watermark);
         self.ended.drain(..settled);
     }
+
+    /// Lets no ended transaction hold readers back below `stable`.
+    pub fn assume_stable(&mut self, stable: Offset) {
+        self.ended.iter_mut().for_each(|ended| ended.first = ended.first.max(stable));
+        self.ended.retain(|ended| ended.first <= ended.marker);
+    }
 }
 
 #[cfg(test)]

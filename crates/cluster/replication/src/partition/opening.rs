@@ -96,6 +96,16 @@ impl Partition {
         Some(log)
     }
 
+    /// The last stable offset of the closed log. A log's files do not say when its transactions ended.
+    fn stable_when_closed(&self) -> Offset {
+        let high_watermark = self.high_watermark();
+        match &*self.log.load() {
+            // This partition has not heard of the closing yet.
+            Some(closed) => closed.last_stable(high_watermark),
+            None => Offset(self.was_stable_to.load(Ordering::Acquire)).min(high_watermark),
+        }
+    }
+
     /// Opens and recovers the log, and makes it this partition's current one. The caller holds `opening`.
     fn open(self: &Arc<Partition>) -> Result<Arc<Log>, LogError> {
         let PartitionId { topic_id, topic, index } = &self.id;
@@ -116,6 +126,7 @@ impl Partition {
         // Sets the high watermark before other threads can find the log.
         self.change(|replica| replica.opened(ends_of(&log)));
         self.keep_marks(&log);
+        log.assume_stable(self.stable_when_closed());
         self.log.store(Some(log.clone()));
 
         // The settings and the role may have changed since they were read above.

@@ -618,6 +618,35 @@ async fn a_closed_log_with_records_after_its_high_watermark_does_not_pass_for_em
     cluster.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_reopened_log_keeps_its_last_stable_offset() {
+    let cluster = Cluster::new(1);
+    let leader = cluster.nodes[0].clone();
+    let partition = leader.partition(0);
+    let marker = log::Marker {
+        producer_id: records::ProducerId(7),
+        epoch: records::ProducerEpoch(0),
+        committed: true,
+        coordinator_epoch: 0,
+        version: 1,
+    };
+    partition.log().unwrap().append_marker(&marker, partition.leader_epoch()).unwrap();
+    let committed = leader.append(0, "committed").unwrap();
+    assert_eq!(outcome(&partition, &committed).await, Ok(()));
+
+    leader.is_cut_off.store(true, Ordering::Release);
+    leader.append(0, "not committed").unwrap();
+    until("the log is closed", || {
+        leader.storage.dir.rest_unused();
+        partition.open_log().is_none()
+    })
+    .await;
+
+    let log = partition.log().unwrap();
+    assert_eq!(log.last_stable(Offset(2)), Offset(2));
+    cluster.stop().await;
+}
+
 #[tokio::test]
 async fn a_log_that_was_reopened_just_before_a_crash_is_longer_than_the_catalogue_says() {
     let wires = Arc::new(Wires::default());

@@ -220,7 +220,7 @@ impl Leader {
             Position::End => OffsetAt::Latest,
             Position::Time(ms) => OffsetAt::Time(Timestamp(ms)),
         };
-        let end = partition.last_stable();
+        let end = self.replicas.stable_end(&partition).await.map_err(unavailable)?;
         let found = self.replicas.find_offset(&partition, at, Isolation::Committed).await;
         Ok(found.map_err(unavailable)?.offset.unwrap_or(end).into())
     }

@@ -133,7 +133,7 @@ async fn read(
         {
             Err(unavailable(stall.insert(refusal)))
         }
-        // The last stable offset of a reopened log can be lower than before, until the high watermark has reached the log's end.
+        // The read has opened the log, whose last stable offset turns out to be lower.
         Ok(window) if window.offsets.is_empty() => {
             let start = partition.log_start();
             let end = partition.last_stable();

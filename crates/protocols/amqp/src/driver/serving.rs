@@ -55,7 +55,8 @@ impl Routing {
             }
             QueueRequest::Purge => {
                 let partition = self.led_partition(topic, number)?;
-                timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, until_stable(&partition)).await;
+                let waiting = Box::pin(until_stable(&self, &partition));
+                timeout(COMMIT_TIMEOUT + COMMIT_TIMEOUT / 2, waiting).await;
                 Box::pin(self.delayed((topic, id, number), true)).await?
             }
             _ => (0, 0),
@@ -165,9 +166,10 @@ impl Routing {
 }
 
 /// Waits for the end of the transactions that are open now. Confirmed messages may lie behind them.
-async fn until_stable(partition: &Partition) {
+async fn until_stable(routing: &Routing, partition: &Arc<Partition>) {
     let end = partition.high_watermark();
-    while partition.last_stable() < end {
+    let replicas = &routing.remote.replicas;
+    while replicas.stable_end(partition).await.unwrap_or_else(|_| partition.last_stable()) < end {
         sleep(PATROL_MIN).await;
     }
 }

@@ -76,7 +76,7 @@ impl Driver {
         Kind::Unavailable
             .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
         let start = partition.log_start().0;
-        let end = partition.last_stable().0;
+        let end = self.remote.replicas.stable_end(&partition).await.map_err(unavailable)?.0;
         let bytes = self.remote.replicas.cold_reads.run(move || partition.size_bytes()).await;
         Ok(NodeReply::Bounds(Bounds {
             start,
