@@ -220,7 +220,11 @@ impl Leader {
             Position::End => OffsetAt::Latest,
             Position::Time(ms) => OffsetAt::Time(Timestamp(ms)),
         };
-        let end = self.replicas.stable_end(&partition).await.map_err(unavailable)?;
+        // Only a search by time can find nothing.
+        let end = match at {
+            OffsetAt::Time(_) => self.replicas.stable_end(&partition).await.map_err(unavailable)?,
+            _ => partition.last_stable(),
+        };
         let found = self.replicas.find_offset(&partition, at, Isolation::Committed).await;
         Ok(found.map_err(unavailable)?.offset.unwrap_or(end).into())
     }

@@ -75,8 +75,8 @@ impl Driver {
         let partition = self.remote.led(&place)?;
         Kind::Unavailable
             .unless(partition.knows_high_watermark(), "the new leader is not ready")?;
-        let start = partition.log_start().0;
         let end = self.remote.replicas.stable_end(&partition).await.map_err(unavailable)?.0;
+        let start = partition.log_start().0.min(end);
         let bytes = self.remote.replicas.cold_reads.run(move || partition.size_bytes()).await;
         Ok(NodeReply::Bounds(Bounds {
             start,

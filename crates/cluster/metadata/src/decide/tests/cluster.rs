@@ -336,7 +336,7 @@ fn added_replicas_go_to_other_racks_and_idle_brokers() {
 
 /// The cluster chooses the number of replicas unless the creator did.
 #[test]
-fn topics_without_a_fixed_factor_follow_the_live_brokers() {
+fn topics_without_a_fixed_factor_get_three_replicas_and_more_only_on_live_brokers() {
     let mut cluster = Cluster::new(4);
     let free = |name: &str, factor| NewTopic { fixed_factor: false, ..spread(name, 2, factor) };
     let factor = |cluster: &mut Cluster, new| cluster.create(new).unwrap().replication_factor;
