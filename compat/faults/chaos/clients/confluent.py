@@ -24,6 +24,8 @@ GROUP = places.GROUPS["confluent"]
 STATISTICS_SECONDS = 5
 # librdkafka's main thread writes statistics whatever the brokers do. After this long without any, it is deadlocked.
 SILENCE_SECONDS_MAX = 20
+# The known race is rare, so more deadlocks in one run have another cause.
+DEADLOCKS_MAX = 2
 # By default librdkafka asks every five minutes who leads, and waits a minute for an answer of a frozen broker. Then most
 # of a run would test its patience.
 PATIENCE = {
@@ -157,6 +159,9 @@ class Clients:
         position = dict.fromkeys(range(len(places.PLACES)), 0)
         while not self._read_from(reader, reads, position):
             self.worker.history.text("client", "deadlock", reader)
+            if len(self.deadlocked) > DEADLOCKS_MAX:
+                self.worker.problem(f"librdkafka has deadlocked {len(self.deadlocked)} times")
+                return
             print(f"librdkafka has deadlocked in {reader}; a new consumer continues", file=sys.stderr, flush=True)
 
     def _read_from(self, reader: str, reads: Runs, position: dict[int, int]) -> bool:
