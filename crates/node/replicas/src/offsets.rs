@@ -89,6 +89,13 @@ impl OffsetAt {
 impl Replicas {
     /// The last stable offset. Opens the log if it may have an open transaction.
     pub async fn stable_end(&self, partition: &Arc<Partition>) -> Result<Offset, OffsetRefusal> {
+        if let Some(log) = partition.open_log() {
+            return Ok(log.last_stable(partition.high_watermark()));
+        }
+        if let Some((_, end)) = partition.at_rest() {
+            return Ok(end);
+        }
+
         let found = self.find_offset(partition, OffsetAt::Latest, Isolation::Committed).await?;
         Ok(found.offset.unwrap_or_default())
     }
