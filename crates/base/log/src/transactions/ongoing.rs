@@ -100,7 +100,7 @@ impl OngoingTransactions {
         self.ended.drain(..settled);
     }
 
-    /// Lets no ended transaction hold readers back below `stable`.
+    /// Marks all offsets below `stable` as stable. Open transactions stay as they are.
     pub fn assume_stable(&mut self, stable: Offset) {
         self.ended.iter_mut().for_each(|ended| ended.first = ended.first.max(stable));
         self.ended.retain(|ended| ended.first <= ended.marker);
