@@ -100,7 +100,7 @@ impl Partition {
     fn stable_when_closed(&self) -> Offset {
         let high_watermark = self.high_watermark();
         match &*self.log.load() {
-            // This partition has not heard of the closing yet.
+            // The log is closed, but `rested` has not stored its offset yet.
             Some(closed) => closed.last_stable(high_watermark),
             None => Offset(self.was_stable_to.load(Ordering::Acquire)).min(high_watermark),
         }

@@ -220,7 +220,7 @@ impl Leader {
             Position::End => OffsetAt::Latest,
             Position::Time(ms) => OffsetAt::Time(Timestamp(ms)),
         };
-        // Only a search by time can find nothing.
+        // Only a search by time falls back to `end`.
         let end = match at {
             OffsetAt::Time(_) => self.replicas.stable_end(&partition).await.map_err(unavailable)?,
             _ => partition.last_stable(),
