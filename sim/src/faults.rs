@@ -153,8 +153,8 @@ impl Faults {
         Ok(())
     }
 
-    /// Heals all faults but one that the cluster has to tolerate. Returns its node, if there is such a fault.
-    pub(crate) fn heal_majority(&mut self, world: &mut World) -> Result<Option<usize>> {
+    /// Heals all faults but one that the cluster has to tolerate. Returns whether there is such a fault.
+    pub(crate) fn heal_majority(&mut self, world: &mut World) -> Result<bool> {
         let lasting = self
             .active
             .iter()
@@ -163,7 +163,7 @@ impl Faults {
 
         self.heal_all(world)?;
         self.active.extend(lasting);
-        Ok(self.active.first().map(|fault| fault.node))
+        Ok(!self.active.is_empty())
     }
 
     pub(crate) fn heal_all(&mut self, world: &mut World) -> Result<()> {

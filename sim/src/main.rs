@@ -56,16 +56,9 @@ fn run() -> Result<()> {
     let mut faults = Faults::new(world);
     world.network.lose_packets(world.plan.loses_one_in);
     faults.run(world)?;
-    if let Some(sick) = faults.heal_majority(world)? {
-        clients.forget_progress();
-        world.run_until("the majority serves all workloads", |world| {
-            if replicas::has_only_copy(world, sick) { Ok(()) } else { clients.check_progress() }
-        })?;
-        history::count(if replicas::has_only_copy(world, sick) {
-            "only_copies"
-        } else {
-            "majorities"
-        });
+    if faults.heal_majority(world)? {
+        clients.demand_progress(world, "the majority serves all workloads")?;
+        history::count("majorities");
         faults.heal_all(world)?;
     }
 

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::ops::Range;
 
 use anyhow::{Context, Result, ensure};
-use broker::{NodeId, Partition, PartitionImage};
+use broker::{NodeId, Partition};
 use records::Offset;
 
 use crate::history;
@@ -49,19 +49,6 @@ pub(crate) fn check_fenced(world: &World, node: usize) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Whether a partition waits for this node, because it lost its other in-sync replica before it had grown to three replicas.
-pub(crate) fn has_only_copy(world: &World, node: usize) -> bool {
-    let is_node = |id: NodeId| usize::try_from(id.0) == Ok(node);
-    let waits = |partition: &PartitionImage| {
-        partition.leader.is_none()
-            && partition.replicas.len() < 3
-            && partition.complete().map(is_node).eq([true])
-    };
-
-    let mut gateways = world.hosts.values().filter_map(|host| host.gateway());
-    gateways.any(|it| it.image().topics().any(|topic| topic.partitions.iter().any(waits)))
 }
 
 /// Adds to the history what each node knows of the partitions that cannot take records.

@@ -110,17 +110,10 @@ impl Clients {
 
     /// Waits until each workload has confirmed and delivered a new message.
     pub(crate) fn demand_progress(&self, world: &mut World, goal: &str) -> Result<()> {
-        self.forget_progress();
-        world.run_until(goal, |_| self.check_progress())
-    }
-
-    pub(crate) fn forget_progress(&self) {
         self.ledgers.lock().iter().for_each(|ledger| ledger.forget_progress());
-    }
-
-    /// Checks that each workload has confirmed and delivered a message since [`Clients::forget_progress`].
-    pub(crate) fn check_progress(&self) -> Result<()> {
-        self.ledgers.lock().iter().try_for_each(|ledger| ledger.check_progress())
+        world.run_until(goal, |_| {
+            self.ledgers.lock().iter().try_for_each(|ledger| ledger.check_progress())
+        })
     }
 
     /// Stops the writers, and waits until all confirmed messages have arrived.

@@ -69,7 +69,7 @@ ORDER = {
 # These keep writing until the broker has restarted. If they ran beside the other flows, they would slow down the last
 # clients for minutes. So all clients run them at the same time.
 OPEN_ACROSS_RESTART = ("restart", "pump")
-# Leaves the number of replicas to the cluster, which makes three, or fewer while a node is down.
+# Leaves the number of replicas to the cluster, which makes up to three.
 BY_DEFAULT = -1
 # How often a flow may start while nodes die.
 ATTEMPTS = 3

@@ -12,8 +12,8 @@ pub const PARTITIONS_PER_OPERATION_MAX: usize = 10_000;
 /// Most replicas of a partition. The smallest protocol field that holds the number is an `i16`.
 pub const REPLICAS_PER_PARTITION_MAX: usize = i16::MAX as usize;
 
-/// The replicas of a partition whose topic has no fixed replication factor, if that many brokers
-/// are alive. Three are the fewest that survive the loss of one with a majority left.
+/// The replicas of a partition whose topic has no fixed replication factor, if the cluster has that
+/// many brokers. Three are the fewest that survive the loss of one with a majority left.
 pub const REPLICAS_DEFAULT: usize = 3;
 
 /// Most partitions that one [`crate::Operation::Tend`] changes. More follow with the next one, so

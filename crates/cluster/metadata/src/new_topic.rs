@@ -30,8 +30,8 @@ pub enum Placement {
         /// The number of partitions.
         partitions: i32,
         /// The number of replicas per partition. Without [`NewTopic::fixed_factor`] it is only a target:
-        /// the topic gets at least [`crate::limits::REPLICAS_DEFAULT`] if that many brokers are
-        /// alive, and never more than are alive.
+        /// the topic gets at least [`crate::limits::REPLICAS_DEFAULT`] if the cluster has that many
+        /// brokers. Beyond that number, it gets no more than are alive.
         replication_factor: i16,
     },
     /// Explicit replica lists by partition number.

@@ -19,7 +19,7 @@ use crate::operation::{CreatedTopic, NewPartitions};
 use crate::placement::{Loads, spread};
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
-use crate::steering::Placing;
+use crate::steering::{Placing, Service};
 use crate::topic_name::{check_topic_name, colliding};
 
 type Decision<T> = Result<(Vec<MetadataRecord>, T), Refusal>;
@@ -241,15 +241,19 @@ fn new_partition(image: &Image, replicas: NodeList) -> PartitionImage {
     }
 }
 
-/// The number of replicas of new partitions. If the creator did not choose it, a broker that is
-/// down does not stand in the way, and [`super::tend`] adds replicas later.
+/// The number of replicas of new partitions. If the creator did not choose it, it is as many as the cluster has room for, and
+/// [`super::tend`] adds replicas later. Brokers that are down count up to the default number, because fewer replicas would lower the
+/// default of `min.insync.replicas` to 1.
 fn factor(image: &Image, fixed: bool, wanted: i16) -> i16 {
     if fixed || wanted <= 0 {
         return wanted;
     }
-    let live = image.brokers().filter(|broker| image.takes_replicas(broker.id)).count().max(1);
+
+    let live = image.brokers().filter(|broker| image.takes_replicas(broker.id)).count();
+    let staying = image.brokers().filter(|it| image.service(it.id) != Service::Leaving).count();
+    let room = live.max(staying.min(REPLICAS_DEFAULT)).max(1);
     let wanted = usize::try_from(wanted).unwrap_or(0).max(REPLICAS_DEFAULT);
-    i16::try_from(wanted.min(live)).unwrap_or(i16::MAX)
+    i16::try_from(wanted.min(room)).unwrap_or(i16::MAX)
 }
 
 fn positive(partitions: i32) -> Result<usize, Refusal> {

@@ -336,7 +336,7 @@ fn added_replicas_go_to_other_racks_and_idle_brokers() {
 
 /// The cluster chooses the number of replicas unless the creator did.
 #[test]
-fn topics_without_a_fixed_factor_follow_the_live_brokers() {
+fn topics_without_a_fixed_factor_get_three_replicas_and_more_only_on_live_brokers() {
     let mut cluster = Cluster::new(4);
     let free = |name: &str, factor| NewTopic { fixed_factor: false, ..spread(name, 2, factor) };
     let factor = |cluster: &mut Cluster, new| cluster.create(new).unwrap().replication_factor;
@@ -346,7 +346,8 @@ fn topics_without_a_fixed_factor_follow_the_live_brokers() {
 
     cluster.fence(3);
     cluster.fence(4);
-    assert_eq!(factor(&mut cluster, free("d", 3)), 2);
+    assert_eq!(factor(&mut cluster, free("d", 4)), 3, "with two, one disk could acknowledge alone");
+    assert_eq!(cluster.topic("d").partition(0).unwrap().isr.len(), 2);
 
     // As in Kafka, a broker that is down counts for a number that the client names.
     assert_eq!(factor(&mut cluster, spread("e", 2, 3)), 3);
@@ -355,7 +356,7 @@ fn topics_without_a_fixed_factor_follow_the_live_brokers() {
 
     let to = |name: &str| NewPartitions { name: name.to_owned(), total: 3, assignments: None };
     cluster.grow(to("a")).unwrap();
-    assert_eq!(cluster.topic("a").partition(2).unwrap().replicas.len(), 2);
+    assert_eq!(cluster.topic("a").partition(2).unwrap().replicas.len(), 3);
 
     cluster.grow(to("c")).unwrap();
     assert!(cluster.topic("c").fixed_factor && !cluster.topic("a").fixed_factor);
