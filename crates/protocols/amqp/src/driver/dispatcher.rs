@@ -9,6 +9,7 @@
 mod backlog;
 mod counting;
 mod dispatching;
+mod ending;
 mod letters;
 mod members;
 mod requests;
@@ -37,8 +38,8 @@ use self::members::Members;
 use super::dead_letters::{self, Attempt, DeadLetter};
 use super::routing::Routing;
 use super::rpc::{QueueReply, QueueRequest};
-use super::slots::{IdleSummary, Key, Reply, Request, needs_running_dispatcher};
-use crate::limits::{CLAIM_WAIT, CONSUMERS_WAIT};
+use super::slots::{IdleSummary, Key, Reply, Request, deletes_itself, needs_running_dispatcher};
+use crate::limits::CLAIM_WAIT;
 
 /// How often a dispatcher looks for silent members and trims its log. A dispatcher without members ends after two such periods.
 const TICK: Duration = Duration::from_secs(5);
@@ -58,6 +59,8 @@ struct Dispatcher {
     epoch: LeaderEpoch,
     /// Earlier leaders have appended the records below this offset.
     inherited_end: Offset,
+    /// Earlier dispatchers may have had pending dead letters below this offset. It is the first high watermark that this one knows.
+    earlier_letters_end: Offset,
     /// The epochs of earlier leaders, each with its end offset. They are cached because an idle log is closed, and cannot be asked.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
     /// The state of each priority, the lowest first. A stream queue has none.
@@ -224,6 +227,7 @@ impl Dispatcher {
             trimmed_to: partition.log_start(),
             stall: None,
             has_more_to_stream: false,
+            earlier_letters_end: Offset::MAX,
             routing,
             queue,
             partition,
@@ -274,6 +278,8 @@ impl Dispatcher {
             let now = self.routing.now();
             let is_open = self.is_open(now);
             if is_open {
+                self.earlier_letters_end =
+                    self.earlier_letters_end.min(self.partition.high_watermark());
                 self.limit_kept_letters(now);
             }
             if self.queue.rules.has_single_consumer {
@@ -309,7 +315,9 @@ impl Dispatcher {
                 }
             }
 
-            if let Some((letters, is_last)) = self.letters.begin(stall.is_some()) {
+            let may_have_more =
+                self.letters.is_asked() && (stall.is_some() || self.may_have_ready_letters());
+            if let Some((letters, is_last)) = self.letters.begin(may_have_more) {
                 storing = Some(self.attempt_dead_letters(letters, is_last));
             }
 
@@ -351,12 +359,6 @@ impl Dispatcher {
     fn is_open(&self, now: Duration) -> bool {
         now >= self.opens_at
             && (self.partition.at_rest().is_some() || self.partition.knows_high_watermark())
-    }
-
-    /// Decides whether the queue is being deleted. That begins only after a complete pass, or when its last consumer leaves.
-    fn update_ending(&mut self, now: Duration, is_complete: bool) {
-        let may_end = is_complete || self.is_ending || !self.deferred.is_empty();
-        self.is_ending = now >= self.ends_at() && may_end;
     }
 
     /// Puts the messages that wait to be dead-lettered back into the queue, because nothing else has them.
@@ -428,15 +430,13 @@ impl Dispatcher {
     /// Whether pending dead letters return to the queue, because a policy has just removed the dead-letter exchange. `before` are the
     /// queue's earlier settings.
     ///
-    /// At-least-once dead letters stay pending in a queue that deletes itself, because ready messages would not keep it. The other dead
-    /// letters of such a queue return after their next attempt.
+    /// At-least-once dead letters stay pending in a queue that deletes itself, so that a new policy stores them and lets the queue go.
+    /// The other dead letters of such a queue return after their next attempt.
     fn has_orphaned_letters(&self, before: &QueueArguments) -> bool {
-        let deletes_itself =
-            self.queue.rules.expires_ms.is_some() || self.queue.declared.is_auto_delete;
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
-            && !(deletes_itself && self.kept_letters_end() > self.start())
+            && !(deletes_itself(&self.queue) && self.kept_letters_end() > self.start())
     }
 
     /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.
@@ -477,90 +477,6 @@ impl Dispatcher {
             self.ticks_at.min(self.ends_at())
         };
         due.saturating_sub(now).min(until_expiry).min(Duration::from_secs(3_600))
-    }
-
-    /// When the queue is deleted because of `x-expires` or auto-delete, unless it is used before. `Duration::MAX` means never. Only the
-    /// dispatcher of partition 0 decides that.
-    fn ends_at(&self) -> Duration {
-        if self.partition.id().index > 0
-            || self.letters.keeps_queue()
-            || self.members.consumers().next().is_some()
-        {
-            return Duration::MAX;
-        }
-
-        let expires_at = match self.queue.rules.expires_ms {
-            Some(ms) => {
-                (self.used_at + Duration::from_millis(ms.unsigned_abs())).max(self.opens_at)
-            }
-            None => Duration::MAX,
-        };
-
-        let was_consumed = self.queue.was_consumed && !self.is_revived;
-        if !was_consumed && !self.is_abandoned() {
-            return expires_at;
-        }
-        let abandoned_at =
-            if self.members.had_consumer { self.used_at } else { self.began_at + CONSUMERS_WAIT };
-        expires_at.min(abandoned_at)
-    }
-
-    /// Asks all partitions to store their dead letters, until none keeps the queue. This dispatcher is asked too, so it has to go on
-    /// serving meanwhile.
-    ///
-    /// Each such request lets dead letters exceed the limits of their target queues. So it is repeated only after the partitions that
-    /// keep the queue have finished their dead letters.
-    fn store_dead_letters(&self) -> BoxFuture<'static, Result<()>> {
-        let routing = self.routing.clone();
-        let queue = self.queue.clone();
-        async move {
-            loop {
-                let keeping = routing.store_dead_letters(&queue).await?;
-                if keeping.is_empty() {
-                    return Ok(());
-                }
-
-                sleep(TICK).await;
-                for partition in keeping {
-                    while !routing.is_settled(&queue, partition).await {
-                        sleep(TICK).await;
-                    }
-                }
-            }
-        }
-        .boxed()
-    }
-
-    /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending for two ticks. Until then, the
-    /// declaration waits for the deletion.
-    fn revive_if_declared(&mut self) {
-        let is_declared = || {
-            self.postponed
-                .iter()
-                .any(|(ask, _)| matches!(ask, QueueRequest::Count { is_use: true }))
-        };
-        if self.ending_ticks >= 2 && is_declared() {
-            self.is_revived = true;
-            self.members.had_consumer = false;
-        }
-    }
-
-    /// Sends the answers that were waiting for the deletion of the queue. That happens if the queue stays after all, or if storing its
-    /// dead letters takes long.
-    fn answer_deferred(&mut self) {
-        for (reply, answer) in std::mem::take(&mut self.deferred) {
-            let waits_until_stored = true;
-            self.reply(reply, answer, waits_until_stored);
-        }
-    }
-
-    /// Deletes the queue, and answers its last consumers. Always fails, because the dispatcher ends.
-    async fn delete(&mut self) -> Result<()> {
-        let outcome = self.routing.delete(&self.queue).await;
-        for (reply, answer) in self.deferred.drain(..) {
-            drop(reply.send(answer));
-        }
-        outcome.and(Err(unavailable("the queue was deleted")))
     }
 
     /// Does the periodic work: drops lost members and cached reads, retries dead letters, and trims the log.

@@ -20,6 +20,7 @@ use crate::agent::AmqpAgent;
 use crate::driver::clients::{Client, Greeting};
 use crate::driver::routing::Routing;
 use crate::driver::rpc::{Depth, QueueRequest};
+use crate::driver::slots::deletes_itself;
 use crate::driver::traffic::HostTraffic;
 use crate::message::{SELECTOR, check_selector};
 use crate::naming::{exchange_resource, topic_of};
@@ -380,7 +381,13 @@ impl HostConnection {
         let request = self.routing().request_for(declared, id, may_adopt)?;
         self.change_as_of(&image, "DeclareQueue", &name, request).await?;
         let queue = self.queue(&name, Action::Create)?;
-        Ok((queue.clone(), queue.id == id))
+        let is_new = queue.id == id;
+
+        // A dispatcher takes each message that is older than itself for a possible dead letter, which would keep the queue.
+        if is_new && queue.rules.is_at_least_once() && deletes_itself(&queue) {
+            drop(Box::pin(self.routing().open(&queue)).await);
+        }
+        Ok((queue, is_new))
     }
 
     /// Checks that the client may send dead letters to an exchange, with this routing key or with their own.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use broker::NodeId;
 use broker::topology::Queue;
 use env::clock::sleep;
-use env::sim::Sim;
+use env::sim::{CrashLoss, Sim};
 use gateway::transactions::Transactor;
 use metadata::Operation;
 use records::{BatchBuilder, Codec, Timestamp};
@@ -190,28 +190,110 @@ fn a_queue_expires_only_after_a_new_leader_has_found_its_dead_letters() {
     });
 }
 
+#[test]
+fn a_rejected_message_that_a_restart_has_made_ready_keeps_its_queue() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let queue = declare_jobs(&bench.connection, None).await;
+        append_and_reject(&mut bench, &queue, "dead").await;
+    });
+
+    sim.disk.crash(CrashLoss::Everything);
+    live(&sim, async |bench| assert_stays_until_purged(&sim, &bench).await);
+}
+
+#[test]
+fn a_message_of_a_deleted_policy_keeps_its_queue_after_a_restart() {
+    let sim = Sim::new(1);
+    live(&sim, async |bench| {
+        let queue = declare_jobs(&bench.connection, None).await;
+        append(&bench.connection, &queue, 1, "dead").await;
+        bench.connection.agent().delete_policy("/", "letters").await.unwrap();
+    });
+
+    sim.disk.crash(CrashLoss::Everything);
+    live(&sim, async |bench| assert_stays_until_purged(&sim, &bench).await);
+}
+
+#[test]
+fn a_dead_letter_that_has_returned_keeps_its_queue_once_the_policy_is_back() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let policy = json!({ "dead-letter-exchange": "", "dead-letter-strategy": "at-least-once", "expires": 200 });
+        set_policy(&connection, policy.clone()).await;
+        let queue = declare_quorum_queue(&connection, fields::TableBuilder::default()).await;
+        append_and_reject(&mut bench, &queue, "dead").await;
+
+        connection.agent().delete_policy("/", "letters").await.unwrap();
+        while connection.count(&queue).await.unwrap().ready == 0 {
+            sleep(PAUSE).await;
+        }
+
+        set_policy(&connection, policy).await;
+        assert_stays_until_purged(&sim, &bench).await;
+    });
+}
+
+#[test]
+fn a_queue_expires_with_messages_that_were_never_dead_letters() {
+    let sim = Sim::new(1);
+    live(&sim, async |bench| {
+        let queue = declare_jobs(&bench.connection, None).await;
+        append(&bench.connection, &queue, 0, "dead").await;
+
+        until_expired(&sim, &bench).await;
+    });
+}
+
+/// The queue `jobs` has to outlast its expiry with one ready message, and to expire after a purge.
+async fn assert_stays_until_purged(sim: &Sim, bench: &Bench) {
+    for _ in 0..10 {
+        sim.clock.advance(Duration::from_millis(300));
+        sleep(40 * PAUSE).await;
+    }
+    assert!(bench.connection.has_queue("jobs"), "the queue has expired with its dead letter");
+
+    assert_eq!(bench.connection.purge("jobs").await.unwrap(), 1);
+    until_expired(sim, bench).await;
+}
+
+async fn until_expired(sim: &Sim, bench: &Bench) {
+    while bench.connection.has_queue("jobs") {
+        sim.clock.advance(Duration::from_millis(300));
+        sleep(PAUSE).await;
+    }
+}
+
 /// Declares the queue `jobs` with two partitions. It dead-letters each message to the queue that its key names, and expires after 200 ms.
 async fn declare_jobs(connection: &HostConnection, ttl_ms: Option<i64>) -> Arc<Queue> {
     dead_letter_jobs(connection).await;
 
     let mut arguments = fields::TableBuilder::default();
-    arguments
-        .put("x-queue-type", fields::Value::text("quorum"))
-        .put("x-expires", fields::Value::long(200));
+    arguments.put("x-expires", fields::Value::long(200));
     if let Some(ms) = ttl_ms {
         arguments.put("x-message-ttl", fields::Value::long(ms));
     }
+    let queue = declare_quorum_queue(connection, arguments).await;
+
+    let topic = connection.agent().gateway().current(queue.topic).unwrap();
+    connection.agent().grow_topic(&topic, 2).await.unwrap();
+    queue
+}
+
+/// Declares the quorum queue `jobs` with these further arguments.
+async fn declare_quorum_queue(
+    connection: &HostConnection,
+    mut arguments: fields::TableBuilder,
+) -> Arc<Queue> {
+    arguments.put("x-queue-type", fields::Value::text("quorum"));
     let jobs = NewQueue {
         name: "jobs",
         is_durable: true,
         arguments: arguments.table(),
         ..NewQueue::default()
     };
-    let (queue, _) = connection.declare_queue(jobs).await.unwrap();
-
-    let topic = connection.agent().gateway().current(queue.topic).unwrap();
-    connection.agent().grow_topic(&topic, 2).await.unwrap();
-    queue
+    connection.declare_queue(jobs).await.unwrap().0
 }
 
 /// Sets the policy `letters`, which dead-letters the messages of `jobs` at least once.

@@ -70,11 +70,16 @@ impl PendingDeadLetters {
         self.asking.push(reply);
     }
 
+    /// Whether a request to store all dead letters waits for its answer.
+    pub(super) fn is_asked(&self) -> bool {
+        !self.asking.is_empty() || !self.answering.is_empty()
+    }
+
     /// Starts an attempt. Returns its dead letters, and whether it is their last attempt. `None` if an attempt is in progress, or nothing
     /// waits.
     ///
-    /// A dispatcher that `is_stalled` waits for records, which may be more expired messages. So it keeps its queue.
-    pub(super) fn begin(&mut self, is_stalled: bool) -> Option<(Vec<DeadLetter>, bool)> {
+    /// A dispatcher that `may_have_more` dead letters among its unread or ready messages keeps its queue.
+    pub(super) fn begin(&mut self, may_have_more: bool) -> Option<(Vec<DeadLetter>, bool)> {
         if self.under_way > 0 {
             return None;
         }
@@ -85,7 +90,7 @@ impl PendingDeadLetters {
 
         let is_last = !self.last.is_empty();
         if !is_last {
-            let keeps_queue = is_stalled || self.keeps_queue();
+            let keeps_queue = may_have_more || self.keeps_queue();
             for reply in self.answering.drain(..) {
                 drop(reply.send(if keeps_queue { QueueReply::InUse } else { QueueReply::Stored }));
             }

@@ -179,6 +179,11 @@ impl Dispatcher {
 
     /// Drops all ready messages. Pending dead letters go too, if some are protected or the queue has no dead-letter exchange.
     fn purge_ready(&mut self) {
+        // An overdue queue would otherwise expire before the purge is answered.
+        if self.letters.keeps_queue() || self.may_have_ready_letters() {
+            self.used_at = self.routing.now();
+        }
+
         if self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none() {
             for DeadLetter { level, offset, .. } in self.letters.purge() {
                 self.levels[level].progress.with(|it| it.finish(offset..offset.next()));

@@ -1,0 +1,123 @@
+//! Decides when a queue deletes itself because of `x-expires` or auto-delete, and deletes it once its dead letters are safe.
+
+use std::time::Duration;
+
+use env::clock::sleep;
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use gateway::{Result, unavailable};
+
+use super::{Dispatcher, TICK};
+use crate::driver::rpc::QueueRequest;
+use crate::limits::CONSUMERS_WAIT;
+
+impl Dispatcher {
+    /// Decides whether the queue is being deleted. That begins only after a complete pass, or when its last consumer leaves.
+    pub(super) fn update_ending(&mut self, now: Duration, is_complete: bool) {
+        let may_end = is_complete || self.is_ending || !self.deferred.is_empty();
+        self.is_ending = now >= self.ends_at() && may_end;
+    }
+
+    /// When the queue is deleted because of `x-expires` or auto-delete, unless it is used before. `Duration::MAX` means never. Only the
+    /// dispatcher of partition 0 decides that.
+    pub(super) fn ends_at(&self) -> Duration {
+        let unused_at = self.unused_at();
+        let stays = unused_at == Duration::MAX
+            || self.letters.keeps_queue()
+            || self.may_have_ready_letters();
+        if stays { Duration::MAX } else { unused_at }
+    }
+
+    /// [`Dispatcher::ends_at`] without regard to dead letters.
+    fn unused_at(&self) -> Duration {
+        if self.partition.id().index > 0 || self.members.consumers().next().is_some() {
+            return Duration::MAX;
+        }
+
+        let expires_at = match self.queue.rules.expires_ms {
+            Some(ms) => {
+                (self.used_at + Duration::from_millis(ms.unsigned_abs())).max(self.opens_at)
+            }
+            None => Duration::MAX,
+        };
+
+        let was_consumed = self.queue.was_consumed && !self.is_revived;
+        if !was_consumed && !self.is_abandoned() {
+            return expires_at;
+        }
+        let abandoned_at =
+            if self.members.had_consumer { self.used_at } else { self.began_at + CONSUMERS_WAIT };
+        expires_at.min(abandoned_at)
+    }
+
+    /// Whether the partition has an unfinished message that may have been an at-least-once dead letter. Such a message keeps the queue.
+    ///
+    /// Nothing stores that a dead letter waits. So it is a ready message again for the next dispatcher, or after its policy has ended.
+    pub(super) fn may_have_ready_letters(&self) -> bool {
+        let mut end = self.kept_letters_end();
+        if self.queue.rules.is_at_least_once() {
+            end = end.max(self.earlier_letters_end);
+        }
+
+        let log_end = self.partition.high_watermark().max(self.inherited_end);
+        !self.queue.rules.is_stream() && self.start() < end.min(log_end)
+    }
+
+    /// Asks all partitions to store their dead letters, until none keeps the queue. This dispatcher is asked too, so it has to go on
+    /// serving meanwhile.
+    ///
+    /// Each such request lets dead letters exceed the limits of their target queues. So it is repeated only after the partitions that
+    /// keep the queue have finished their dead letters.
+    pub(super) fn store_dead_letters(&self) -> BoxFuture<'static, Result<()>> {
+        let routing = self.routing.clone();
+        let queue = self.queue.clone();
+        async move {
+            loop {
+                let keeping = routing.store_dead_letters(&queue).await?;
+                if keeping.is_empty() {
+                    return Ok(());
+                }
+
+                sleep(TICK).await;
+                for partition in keeping {
+                    while !routing.is_settled(&queue, partition).await {
+                        sleep(TICK).await;
+                    }
+                }
+            }
+        }
+        .boxed()
+    }
+
+    /// Cancels the deletion of a queue that a client is declaring, if the deletion has been pending for two ticks. Until then, the
+    /// declaration waits for the deletion.
+    pub(super) fn revive_if_declared(&mut self) {
+        let is_declared = || {
+            self.postponed
+                .iter()
+                .any(|(ask, _)| matches!(ask, QueueRequest::Count { is_use: true }))
+        };
+        if self.ending_ticks >= 2 && is_declared() {
+            self.is_revived = true;
+            self.members.had_consumer = false;
+        }
+    }
+
+    /// Sends the answers that were waiting for the deletion of the queue. That happens if the queue stays after all, or if storing its
+    /// dead letters takes long.
+    pub(super) fn answer_deferred(&mut self) {
+        for (reply, answer) in std::mem::take(&mut self.deferred) {
+            let waits_until_stored = true;
+            self.reply(reply, answer, waits_until_stored);
+        }
+    }
+
+    /// Deletes the queue, and answers its last consumers. Always fails, because the dispatcher ends.
+    pub(super) async fn delete(&mut self) -> Result<()> {
+        let outcome = self.routing.delete(&self.queue).await;
+        for (reply, answer) in self.deferred.drain(..) {
+            drop(reply.send(answer));
+        }
+        outcome.and(Err(unavailable("the queue was deleted")))
+    }
+}
