@@ -38,7 +38,7 @@ use self::members::Members;
 use super::dead_letters::{self, Attempt, DeadLetter};
 use super::routing::Routing;
 use super::rpc::{QueueReply, QueueRequest};
-use super::slots::{IdleSummary, Key, Reply, Request, deletes_itself, needs_running_dispatcher};
+use super::slots::{IdleSummary, Key, Reply, Request, needs_running_dispatcher};
 use crate::limits::CLAIM_WAIT;
 
 /// How often a dispatcher looks for silent members and trims its log. A dispatcher without members ends after two such periods.
@@ -316,7 +316,7 @@ impl Dispatcher {
             }
 
             let may_have_more =
-                self.letters.is_asked() && (stall.is_some() || self.may_have_ready_letters());
+                self.letters.is_asked() && (stall.is_some() || self.may_have_guaranteed_letters());
             if let Some((letters, is_last)) = self.letters.begin(may_have_more) {
                 storing = Some(self.attempt_dead_letters(letters, is_last));
             }
@@ -433,10 +433,12 @@ impl Dispatcher {
     /// At-least-once dead letters stay pending in a queue that deletes itself, so that a new policy stores them and lets the queue go.
     /// The other dead letters of such a queue return after their next attempt.
     fn has_orphaned_letters(&self, before: &QueueArguments) -> bool {
+        let deletes_itself =
+            self.queue.rules.expires_ms.is_some() || self.queue.declared.is_auto_delete;
         self.queue.rules.dead_letter_exchange.is_none()
             && before.dead_letter_exchange.is_some()
             && self.letters.len() > 0
-            && !(deletes_itself(&self.queue) && self.kept_letters_end() > self.start())
+            && !(deletes_itself && self.kept_letters_end() > self.start())
     }
 
     /// Resets the counts and the expiry times, which may be wrong after a policy has changed the queue's settings from `before`.

@@ -323,14 +323,10 @@ impl Routing {
             && (queue.rules.dead_letter_exchange.is_some() || retains_letters)
     }
 
-    /// Whether a partition reports no message that could keep the queue. Asking is no use of the queue.
+    /// Whether a partition reports no unacknowledged message, and so no pending dead letter. Asking is no use of the queue.
     pub(crate) async fn is_settled(&self, queue: &Queue, partition: i32) -> bool {
         let counting = Box::pin(self.ask(queue, partition, QueueRequest::Count { is_use: false }));
-        let Ok(QueueReply::Counted(depth)) = counting.await else { return false };
-
-        let kept_end = self.node().image().topology().kept_letters_end(queue.topic, partition);
-        let has_guarantee = queue.rules.is_at_least_once() || kept_end > 0;
-        depth.unacknowledged == 0 && (depth.ready == 0 || !has_guarantee)
+        matches!(counting.await, Ok(QueueReply::Counted(Depth { unacknowledged: 0, .. })))
     }
 
     /// Returns the local replica of a partition that this node is expected to lead. Fails while the node is cut off from its cluster.

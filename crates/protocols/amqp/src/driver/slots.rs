@@ -81,8 +81,3 @@ pub(crate) fn needs_running_dispatcher(queue: &Queue) -> bool {
         || rules.dead_letter_exchange.is_some()
         || queue.was_consumed
 }
-
-/// Whether the queue expires or is an auto-delete queue.
-pub(crate) fn deletes_itself(queue: &Queue) -> bool {
-    queue.rules.expires_ms.is_some() || queue.declared.is_auto_delete
-}

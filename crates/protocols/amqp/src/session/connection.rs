@@ -20,13 +20,14 @@ use crate::agent::AmqpAgent;
 use crate::driver::clients::{Client, Greeting};
 use crate::driver::routing::Routing;
 use crate::driver::rpc::{Depth, QueueRequest};
-use crate::driver::slots::deletes_itself;
 use crate::driver::traffic::HostTraffic;
 use crate::message::{SELECTOR, check_selector};
 use crate::naming::{exchange_resource, topic_of};
 
 /// The names that the broker chooses begin with this.
 pub(crate) const GENERATED: &str = "amq.gen-";
+/// How long a declaration waits for the dispatchers of a new queue.
+const OPEN_WAIT: Duration = Duration::from_secs(2);
 
 /// A connection of a client. Clones share it.
 #[derive(Clone)]
@@ -383,9 +384,9 @@ impl HostConnection {
         let queue = self.queue(&name, Action::Create)?;
         let is_new = queue.id == id;
 
-        // A dispatcher takes each message that is older than itself for a possible dead letter, which would keep the queue.
-        if is_new && queue.rules.is_at_least_once() && deletes_itself(&queue) {
-            drop(Box::pin(self.routing().open(&queue)).await);
+        // A dispatcher takes each message that is older than itself for a possible dead letter, which keeps the queue from expiring.
+        if is_new && queue.rules.is_at_least_once() {
+            env::clock::timeout(OPEN_WAIT, Box::pin(self.routing().open(&queue))).await;
         }
         Ok((queue, is_new))
     }

@@ -14,7 +14,7 @@ use serde_json::json;
 use walser_amqp::Outcome;
 use walser_amqp::session::connection::{HostConnection, NewQueue};
 
-use crate::{Bench, PAUSE, live, recover};
+use crate::{Bench, PAUSE, live, recover, recover_after};
 
 #[test]
 fn a_queue_expires_only_after_its_at_least_once_dead_letter_is_stored() {
@@ -242,6 +242,42 @@ fn a_queue_expires_with_messages_that_were_never_dead_letters() {
         let queue = declare_jobs(&bench.connection, None).await;
         append(&bench.connection, &queue, 0, "dead").await;
 
+        until_expired(&sim, &bench).await;
+    });
+}
+
+#[test]
+fn a_dead_letter_that_arises_during_the_last_attempt_keeps_its_queue() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        declare_full(&connection).await;
+        let jobs = declare_jobs(&connection, Some(1)).await;
+
+        let outage = async {
+            append(&connection, &jobs, 0, "orders").await;
+            sim.clock.advance(Duration::from_millis(300));
+            sleep(Duration::from_secs(1)).await;
+
+            // The first attempt runs out of time, and the last one begins.
+            sim.clock.advance(Duration::from_secs(31));
+            sleep(Duration::from_secs(2)).await;
+            append(&connection, &jobs, 0, "full").await;
+            sim.clock.advance(Duration::from_millis(100));
+            sleep(Duration::from_secs(1)).await;
+        };
+        recover_after(&bench.broker, "orders", 0, outage).await;
+        while bench.receiver.get("orders", false).await.unwrap().is_none() {
+            sleep(PAUSE).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+
+        for _ in 0..2 {
+            while bench.receiver.get("full", false).await.unwrap().is_none() {
+                sleep(PAUSE).await;
+            }
+        }
         until_expired(&sim, &bench).await;
     });
 }

@@ -161,6 +161,11 @@ fn a_power_cut_at_any_step_leaves_a_commit_whole_or_absent() {
 
 /// Takes the leader from a partition, and elects it again as `walser topic recover` does.
 async fn recover(broker: &Broker, name: &str, index: i32) {
+    recover_after(broker, name, index, async {}).await;
+}
+
+/// Like [`recover`], and runs `outage` while the partition has no leader.
+async fn recover_after(broker: &Broker, name: &str, index: i32, outage: impl Future<Output = ()>) {
     let node = broker.node();
     let broker_epoch = broker.image().broker(node).unwrap().epoch;
     let topic = broker.image().topic(name).unwrap().id;
@@ -170,6 +175,8 @@ async fn recover(broker: &Broker, name: &str, index: i32) {
 
     let dispute = Operation::Dispute { node, broker_epoch, partitions: vec![led()] };
     broker.member().submit(dispute).await.unwrap();
+    outage.await;
+
     let choice =
         ForcedLeader { of: led(), leader: Some(node), last_epoch: 0, log_end: 0, extends: None };
     broker.member().submit(Operation::ForceLeaders(vec![choice])).await.unwrap();

@@ -6,6 +6,7 @@ use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use gateway::{Result, unavailable};
+use records::Offset;
 
 use super::{Dispatcher, TICK};
 use crate::driver::rpc::QueueRequest;
@@ -60,7 +61,13 @@ impl Dispatcher {
         }
 
         let log_end = self.partition.high_watermark().max(self.inherited_end);
-        !self.queue.rules.is_stream() && self.start() < end.min(log_end)
+        end > Offset::ZERO && !self.queue.rules.is_stream() && self.start() < end.min(log_end)
+    }
+
+    /// Whether the deletion of the queue could lose an at-least-once dead letter, pending or ready.
+    pub(super) fn may_have_guaranteed_letters(&self) -> bool {
+        let has_pending = self.queue.rules.is_at_least_once() && self.letters.len() > 0;
+        has_pending || self.may_have_ready_letters()
     }
 
     /// Asks all partitions to store their dead letters, until none keeps the queue. This dispatcher is asked too, so it has to go on
