@@ -59,7 +59,8 @@ struct Dispatcher {
     epoch: LeaderEpoch,
     /// Earlier leaders have appended the records below this offset.
     inherited_end: Offset,
-    /// Earlier dispatchers may have had pending dead letters below this offset. It is the first high watermark that this one knows.
+    /// Earlier dispatchers may have had pending dead letters below this offset. It is the first high watermark that this one knows, and
+    /// `Offset::MAX` until then.
     earlier_letters_end: Offset,
     /// The epochs of earlier leaders, each with its end offset. They are cached because an idle log is closed, and cannot be asked.
     earlier_epochs: Vec<(Option<LeaderEpoch>, Offset)>,
@@ -265,6 +266,10 @@ impl Dispatcher {
             let seen = [(self.partition.clone(), self.partition.high_watermark())];
             let before = self.queue.clone();
             self.check_lead()?;
+            if ending.is_some() && before.rules != self.queue.rules {
+                // The rules decide which partitions are asked.
+                ending = None;
+            }
             if self.has_orphaned_letters(&before.rules) {
                 storing = None;
                 self.requeue_dead_letters();

@@ -30,7 +30,7 @@ impl Dispatcher {
     }
 
     /// [`Dispatcher::ends_at`] without regard to dead letters.
-    fn unused_at(&self) -> Duration {
+    pub(super) fn unused_at(&self) -> Duration {
         if self.partition.id().index > 0 || self.members.consumers().next().is_some() {
             return Duration::MAX;
         }
@@ -73,23 +73,26 @@ impl Dispatcher {
     /// Asks all partitions to store their dead letters, until none keeps the queue. This dispatcher is asked too, so it has to go on
     /// serving meanwhile.
     ///
-    /// Each such request lets dead letters exceed the limits of their target queues. So it is repeated only after the partitions that
-    /// keep the queue have finished their dead letters.
+    /// Each such request lets dead letters exceed the limits of their target queues. So a partition that keeps the queue is asked again
+    /// only when it has no pending dead letter, and the others only when none keeps it.
     pub(super) fn store_dead_letters(&self) -> BoxFuture<'static, Result<()>> {
         let routing = self.routing.clone();
         let queue = self.queue.clone();
         async move {
             loop {
-                let keeping = routing.store_dead_letters(&queue).await?;
+                let mut keeping = routing.store_dead_letters(&queue).await?;
                 if keeping.is_empty() {
                     return Ok(());
                 }
 
-                sleep(TICK).await;
-                for partition in keeping {
-                    while !routing.is_settled(&queue, partition).await {
-                        sleep(TICK).await;
+                while !keeping.is_empty() {
+                    sleep(TICK).await;
+                    for &partition in &keeping {
+                        while !routing.is_settled(&queue, partition).await {
+                            sleep(TICK).await;
+                        }
                     }
+                    keeping = routing.store_dead_letters_of(&queue, keeping).await?;
                 }
             }
         }

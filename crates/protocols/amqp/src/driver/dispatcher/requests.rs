@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::ops::Range;
+use std::time::Duration;
 
 use broker::queues::Holder;
 use futures_util::future::join_all;
@@ -180,8 +181,9 @@ impl Dispatcher {
     /// Drops all ready messages. Pending dead letters go too, if some are protected or the queue has no dead-letter exchange.
     fn purge_ready(&mut self) {
         // An overdue queue would otherwise expire before the purge is answered.
-        if self.letters.keeps_queue() || self.may_have_ready_letters() {
-            self.used_at = self.routing.now();
+        let now = self.routing.now();
+        if self.unused_at() <= now && self.ends_at() == Duration::MAX {
+            self.used_at = now;
         }
 
         if self.letters.has_protected() || self.queue.rules.dead_letter_exchange.is_none() {
