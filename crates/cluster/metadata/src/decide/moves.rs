@@ -89,7 +89,7 @@ pub(super) fn redirect(
 /// Ends a move, if that is safe: reduces the partition's replicas to the move's target. Returns whether it did.
 ///
 /// All new replicas must be in sync. As far as the target has room for them, as many copies must stay in sync
-/// as the origin has now, and two if there are two.
+/// as the origin has now, and two if there are two. Two copies must also stay complete if an eligible replica is the second.
 pub(super) fn finish(image: &Image, partition: &mut PartitionImage, moving: &Reassignment) -> bool {
     let Reassignment { origin, target } = moving;
     if partition.awaits_comparison() {
@@ -102,6 +102,13 @@ pub(super) fn finish(image: &Image, partition: &mut PartitionImage, moving: &Rea
     let of_origin = origin.iter().copied().filter(is_in_sync).count();
     let needed = of_origin.max(2).min(partition.isr.len()).min(target.len()).max(1);
     if kept.len() < needed || !target.iter().all(|node| origin.contains(node) || is_in_sync(node)) {
+        return false;
+    }
+
+    // A node that was removed from the cluster stays eligible, but its copy is gone.
+    let complete = Vec::from_iter(partition.complete().filter(|it| image.broker(*it).is_some()));
+    let stay_complete = complete.iter().filter(|node| target.contains(node)).count();
+    if stay_complete < complete.len().min(target.len()).min(2) {
         return false;
     }
 

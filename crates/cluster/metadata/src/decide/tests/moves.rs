@@ -43,6 +43,37 @@ fn old_replicas_stay_until_the_new_ones_are_in_sync() {
     assert_eq!(cluster.reassign(None), Err(Refusal::NotMoving));
 }
 
+/// A move from 2 to 4, while only 4 is in sync and 2 is eligible.
+fn moving_from_an_eligible_replica() -> Cluster {
+    let mut cluster = Cluster::with_replicas(&[2, 1, 3]);
+    cluster.reassign(Some(&[4, 1, 3])).unwrap();
+
+    let id = cluster.topic("t").id;
+    let before = cluster.topic("t").partition(0).unwrap().clone();
+    let mut next = before.clone();
+    next.leader = Some(NodeId(4));
+    next.isr = [NodeId(4)].into();
+    next.safety.eligible = [NodeId(2)].into();
+    let mut records = Vec::from_iter(next.safety.records(&before.safety, id, 0));
+    records.insert(0, MetadataRecord::partition_change(id, 0, next));
+    cluster.image = cluster.image.apply(&records).0;
+    cluster
+}
+
+#[test]
+fn a_move_does_not_wait_for_an_eligible_replica_that_was_removed() {
+    let mut cluster = moving_from_an_eligible_replica();
+    cluster.run(&Operation::UnregisterBroker { node: NodeId(2) });
+    assert_eq!(cluster.tend_with(&[4]), (4, vec![4, 1, 3]));
+}
+
+#[test]
+fn a_move_keeps_an_eligible_replica_until_a_second_one_is_in_sync() {
+    let mut cluster = moving_from_an_eligible_replica();
+    assert_eq!(cluster.tend_with(&[4]), (4, vec![2, 1, 3, 4]));
+    assert_eq!(cluster.tend_with(&[4, 1]), (4, vec![4, 1, 3]));
+}
+
 #[test]
 fn a_cancel_returns_to_the_first_replicas_if_they_have_the_records() {
     let mut cluster = Cluster::with_replicas(&[2, 1]);
