@@ -231,8 +231,13 @@ impl RaftLogStorage<Types> for LogStore {
     async fn purge(&mut self, upto: LogId) -> Result<(), StorageError> {
         let beyond_the_end = {
             let mut state = self.state.lock();
-            let beyond = state.last().is_none_or(|last| last.index < upto.index);
-            let gone = state.before(upto.index.saturating_add(1));
+            // After a crash while a snapshot was installed, entries of an earlier term can reach past it. They go too.
+            let beyond = state.last().is_none_or(|last| last.index < upto.index || last < upto);
+            let gone = if beyond {
+                state.entries.len()
+            } else {
+                state.before(upto.index.saturating_add(1))
+            };
             state.entries.drain(..gone);
             if state.purged.is_some_and(|purged| purged.index >= upto.index) {
                 return Ok(());

@@ -2,6 +2,8 @@
 
 use std::io::Cursor;
 
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+
 use super::answer::check_history;
 use super::error::QuorumError;
 use super::messages::{WireLogId, WireVote};
@@ -49,6 +51,21 @@ impl IncomingSnapshot {
 
         let meta = snapshot::meta(&content).map_err(refuse)?;
         check_history(node, vote, meta.last_log_id.map(WireLogId::from).into_iter())?;
+
+        // A heartbeat stores the leader's vote. After a crash, a snapshot of a later term than the vote would count as damage.
+        let heartbeat = AppendEntriesRequest {
+            vote: Vote::from(vote),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        node.contact.appended();
+        let answer = node.raft.append_entries(heartbeat).await;
+        let answer = answer.map_err(|error| refuse(error.to_string()))?;
+        if let AppendEntriesResponse::HigherVote(own) = answer {
+            return Ok(WireVote::from(&own));
+        }
+
         // openraft drops the log while it still installs the snapshot, so the file has to be there first. On a full
         // disk, the leader sends it again.
         let content = node

@@ -118,6 +118,28 @@ async fn truncated_entries_stay_truncated() {
     opened.writer.run(|done| Job::Stop { done }).await.unwrap();
 }
 
+/// openraft purges up to a snapshot at its start, if the crash came before it had truncated the log.
+#[tokio::test]
+async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
+    use openraft::storage::{RaftLogStorage, RaftLogStorageExt};
+    let test_dir = TestDir::new("stale-tail");
+    let blank = |term, index| types::Entry {
+        log_id: types::log_id(term, NODE, index),
+        payload: openraft::EntryPayload::Blank,
+    };
+    let mut opened =
+        OpenedFiles::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
+    opened.log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
+
+    opened.log.purge(types::log_id(2, NODE, 5)).await.unwrap();
+    opened.log.blocking_append([blank(2, 6)]).await.unwrap();
+
+    let recovered = recovery::recover(&*test_dir.env.disk, &test_dir.dir).unwrap();
+    let ids = Vec::from_iter(recovered.entries.iter().map(|entry| entry.log_id));
+    assert_eq!(ids, [types::log_id(2, NODE, 6)]);
+    opened.writer.run(|done| Job::Stop { done }).await.unwrap();
+}
+
 #[tokio::test]
 async fn nothing_is_acknowledged_after_a_failed_sync() {
     let mut test_dir = TestDir::new("failing");
