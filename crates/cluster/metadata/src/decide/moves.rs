@@ -4,7 +4,8 @@
 //! they are in sync, [`super::tend`] drops the old ones. To cancel is to end the move at its origin.
 //!
 //! Invariant: the end of a move leaves a member of the ISR, and elects only such a member. So it loses no
-//! committed record, even if the topic allows unclean elections.
+//! committed record, even if the topic allows unclean elections. If two replicas have all committed records and the target has
+//! room for two, two keep them.
 
 use super::changes::{View, lead};
 use super::checks::find;

@@ -78,7 +78,7 @@ impl PendingDeadLetters {
     /// Starts an attempt. Returns its dead letters, and whether it is their last attempt. `None` if an attempt is in progress, or nothing
     /// waits.
     ///
-    /// A dispatcher that `may_have_more` dead letters than those of the last attempt keeps its queue.
+    /// With `may_have_more`, the dispatcher may have dead letters that the last attempt does not cover, so it keeps its queue.
     pub(super) fn begin(&mut self, may_have_more: bool) -> Option<(Vec<DeadLetter>, bool)> {
         if self.under_way > 0 {
             return None;
