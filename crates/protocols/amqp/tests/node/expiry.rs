@@ -282,6 +282,36 @@ fn a_dead_letter_that_arises_during_the_last_attempt_keeps_its_queue() {
     });
 }
 
+#[test]
+fn a_policy_that_returns_during_the_deletion_protects_all_partitions() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let jobs = declare_jobs(&connection, Some(1)).await;
+        let topic = connection.agent().gateway().current(jobs.topic).unwrap();
+        connection.agent().grow_topic(&topic, 3).await.unwrap();
+
+        // The deletion begins without a policy, and waits only for partition 1.
+        append(&connection, &jobs, 1, "orders-later").await;
+        connection.agent().delete_policy("/", "letters").await.unwrap();
+        sim.clock.advance(Duration::from_millis(400));
+        sleep(200 * PAUSE).await;
+
+        dead_letter_jobs(&connection).await;
+        append(&connection, &jobs, 2, "dead").await;
+        let later = NewQueue { name: "orders-later", is_durable: true, ..NewQueue::default() };
+        connection.declare_queue(later).await.unwrap();
+        sim.clock.advance(Duration::from_secs(6));
+        while bench.receiver.get("orders-later", false).await.unwrap().is_none() {
+            sleep(PAUSE).await;
+        }
+
+        sleep(Duration::from_secs(11)).await;
+        assert!(connection.has_queue("jobs"), "partition 2 has lost its dead letter");
+        assert_dead_letter_arrives(&mut bench).await;
+    });
+}
+
 /// The queue `jobs` has to outlast its expiry with one ready message, and to expire after a purge.
 async fn assert_stays_until_purged(sim: &Sim, bench: &Bench) {
     for _ in 0..10 {
@@ -377,6 +407,17 @@ async fn assert_dead_letter_arrives(bench: &mut Bench) {
 
 /// Appends a record with this key to one partition of a queue.
 async fn append(connection: &HostConnection, queue: &Queue, partition: i32, key: &str) {
+    append_with_age(connection, queue, partition, key, 0).await;
+}
+
+/// Like [`append`], with a timestamp that is `age_ms` in the past.
+async fn append_with_age(
+    connection: &HostConnection,
+    queue: &Queue,
+    partition: i32,
+    key: &str,
+    age_ms: i64,
+) {
     let agent = connection.agent().clone();
     let gateway = agent.gateway();
     let topic = gateway.current(queue.topic).unwrap();
@@ -386,7 +427,8 @@ async fn append(connection: &HostConnection, queue: &Queue, partition: i32, key:
     let open = transactor.begin(&flow, places, Duration::from_secs(50)).await.unwrap();
 
     let mut batch = BatchBuilder::new(Codec::None);
-    batch.push(Timestamp(gateway.env().clock.wall_ms()), Some(key.as_bytes()), Some(b"job"), &[]);
+    let timestamp = Timestamp(gateway.env().clock.wall_ms() - age_ms);
+    batch.push(timestamp, Some(key.as_bytes()), Some(b"job"), &[]);
     open.append((&topic, partition), (batch.build().unwrap(), false), 0).await.unwrap();
     open.commit().await.unwrap();
     open.close().await;
@@ -445,5 +487,29 @@ fn an_expired_queue_that_stays_respects_the_limit_of_its_dead_letter_queue() {
             }
         }
         assert_dead_letter_arrives(&mut bench).await;
+    });
+}
+
+#[test]
+fn a_partition_that_keeps_the_queue_lets_no_other_exceed_the_limit_of_a_dead_letter_queue() {
+    const TTL_MS: i64 = 600_000;
+
+    let sim = Sim::new(1);
+    live(&sim, async |bench| {
+        let connection = bench.connection.clone();
+        let full = declare_full(&connection).await;
+        let jobs = declare_jobs(&connection, Some(TTL_MS)).await;
+
+        // The new leader of partition 1 keeps the queue for a ready message.
+        append(&connection, &jobs, 1, "dead").await;
+        recover(&bench.broker, "jobs", 1).await;
+        sim.clock.advance(Duration::from_millis(300));
+        sleep(Duration::from_secs(1)).await;
+
+        // A dead letter of partition 0 waits for room, also beyond the dispatcher's tick of five seconds.
+        append_with_age(&connection, &jobs, 0, "full", TTL_MS).await;
+        sleep(Duration::from_secs(7)).await;
+        assert_eq!(connection.count(&full).await.unwrap().ready, 1);
+        assert_eq!(connection.count(&jobs).await.unwrap().unacknowledged, 1);
     });
 }
