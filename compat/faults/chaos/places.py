@@ -10,6 +10,8 @@ PLACES = [(CHAOS, partition) for partition in range(6)] + [(GROWN, partition) fo
 NUMBERS = {place: number for number, place in enumerate(PLACES)}
 TOPICS = {topic: sum(name == topic for name, _ in PLACES) for topic in (CHAOS, GROWN)}
 LEDGER, TABLE = "ledger", "table"
+# Its leader writes a checkpoint, and trims the log before it.
+SHARE_STATE = "__share_group_state"
 PARTITIONS = {**TOPICS, LEDGER: 3, TABLE: 2}
 TRANSACTIONAL = [(topic, partition) for topic in (LEDGER, TABLE) for partition in range(PARTITIONS[topic])]
 # Tombstones and markers expire sooner than most faults end.
@@ -20,8 +22,8 @@ GROUPS = {"confluent": "chaos.confluent", "aiokafka": "chaos.aiokafka"}
 
 
 def is_compacted(topic: str) -> bool:
-    """Whether the cleaner works on a topic, as it does on the internal ones."""
-    return topic == TABLE or topic.startswith("__")
+    """Whether the cleaner works on a topic, as it does on the internal ones except that of share groups."""
+    return topic == TABLE or (topic.startswith("__") and topic != SHARE_STATE)
 
 
 def name(place: int) -> str:

@@ -2,6 +2,7 @@
 
 The end of a file is no matter: replicas may begin new segments at different offsets. Replicas of a compacted partition
 are compared by the tables that they give. Those of an AMQP queue are compared from the first offset that all still have.
+Those of the share groups' state are compared from their log start, because a segment can still hold records below it.
 """
 
 import mmap
@@ -113,7 +114,7 @@ def compare(nodes: dict[int, Path], ends: dict[tuple[str, int], int],
             continue
         name = f"{topic}-{partition}"
         folders = {node: nodes[node] / name for node in sorted(assignment[topic, partition])}
-        start = max(map(_first_offset, folders.values())) if topic.startswith(QUEUES) else 0
+        start = _start(topic, list(folders.values()))
         copies = {node: batches(folder, end, start) for node, folder in folders.items()}
         if not places.is_compacted(topic):
             found += _different_batch(name, places.NUMBERS.get((topic, partition), NO_PLACE), start, end, copies)
@@ -126,6 +127,15 @@ def compare(nodes: dict[int, Path], ends: dict[tuple[str, int], int],
                 found.append(Fault("replica", f"in the replica of {name} on node {node}, {error}", NO_PLACE))
         found += _different_key(name, compacted[name])
     return found, compacted
+
+
+def _start(topic: str, folders: list[Path]) -> int:
+    """The offset from which all replicas must be equal."""
+    if topic == places.SHARE_STATE:
+        # A replica has such a file if its log starts within a segment.
+        log_starts = [int(path.stem) for folder in folders for path in folder.glob("*.start")]
+        return max(log_starts or map(_first_offset, folders))
+    return max(map(_first_offset, folders)) if topic.startswith(QUEUES) else 0
 
 
 def _first_offset(directory: Path) -> int:

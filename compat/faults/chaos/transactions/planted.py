@@ -7,7 +7,7 @@ import struct
 import tempfile
 from pathlib import Path
 
-from faults.chaos import replicas, tables
+from faults.chaos import places, replicas, tables
 from faults.chaos.transactions import atomicity
 from faults.chaos.transactions import history as histories
 from harness.history import Trial, plant, prove_rules
@@ -96,7 +96,7 @@ def _kinds(text: str, copies: atomicity.Replicas) -> set[str]:
     return {fault.kind for fault in atomicity.faults(histories.History().add_all(text.strip().splitlines()), copies)}
 
 
-def _replica_kinds(topic: str, lacking: set[int], end: int = len(LOG)) -> set[str]:
+def _replica_kinds(topic: str, lacking: set[int], end: int = len(LOG), log_start: int = 0) -> set[str]:
     """The faults of two replicas, of which the second lacks some offsets."""
     with tempfile.TemporaryDirectory() as directory:
         disks = {node: Path(directory, str(node)) for node in (1, 2)}
@@ -104,6 +104,8 @@ def _replica_kinds(topic: str, lacking: set[int], end: int = len(LOG)) -> set[st
             (disk / f"{topic}-0").mkdir(parents=True)
             kept = [batch for offset, batch in enumerate(LOG) if node == 1 or offset not in lacking]
             (disk / f"{topic}-0" / "0.log").write_bytes(b"".join(kept))
+            if log_start:
+                (disk / f"{topic}-0" / f"{log_start}.start").touch()
         found, copies = replicas.compare(disks, {(topic, 0): end}, {(topic, 0): (1, 2)})
     return _kinds(HEALTHY, copies) | {fault.kind for fault in found}
 
@@ -111,9 +113,11 @@ def _replica_kinds(topic: str, lacking: set[int], end: int = len(LOG)) -> set[st
 def self_test() -> int:
     """Fails unless the rules find every planted fault, and none in what is healthy; returns their number."""
     false_alarms = _replica_kinds("table", COMPACTED) | _replica_kinds("__consumer_offsets", COMPACTED) | _replica_kinds("ledger", set())
+    false_alarms |= _replica_kinds(places.SHARE_STATE, {0, 1, 2, 3}, log_start=4)
 
     trials = {what: Trial(kind, _replica_kinds(topic, lacking)) for what, (kind, topic, lacking) in PLANTED_REPLICAS.items()}
     trials["all replicas end too early"] = Trial("replica", _replica_kinds("ledger", set(), len(LOG) + 1))
+    trials["a replica lacks the record at its log start"] = Trial("replica", _replica_kinds(places.SHARE_STATE, {0, 1, 2, 3, 4}, log_start=4))
     for what, (kind, old, new) in PLANTED.items():
         trials[what] = Trial(kind, _kinds(plant(HEALTHY, old, new.replace("&", old)), {}))
     return prove_rules(false_alarms, trials)
