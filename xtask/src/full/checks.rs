@@ -260,10 +260,40 @@ const STEPS: &[&Step] = &[
         run: || pytest::full("clients/test_nats.py clients/test_nats_examples.py"),
     },
     &Step {
-        name: "peers",
-        about: "random client programs beside RabbitMQ, Mosquitto, nats-server and RocketMQ",
+        name: "peers-nats",
+        about: "random client programs beside nats-server",
         needs: &[&PYTHON],
-        run: || pytest::full("peers/test_random_programs.py"),
+        run: || pytest::full("peers/test_random_programs.py::test_random_programs[nats]"),
+    },
+    &Step {
+        name: "peers-mqtt",
+        about: "random client programs beside Mosquitto",
+        needs: &[&PYTHON],
+        run: || pytest::full("peers/test_random_programs.py::test_random_programs[mqtt]"),
+    },
+    &Step {
+        name: "peers-amqp",
+        about: "random programs with exchanges and queues beside RabbitMQ",
+        needs: &[&PYTHON],
+        run: || pytest::full("peers/test_random_programs.py::test_random_programs[amqp]"),
+    },
+    &Step {
+        name: "peers-channels",
+        about: "random programs with channels and consumers beside RabbitMQ",
+        needs: &[&PYTHON],
+        run: || pytest::full("peers/test_random_programs.py::test_random_programs[amqp-channels]"),
+    },
+    &Step {
+        name: "peers-remoting",
+        about: "random programs of a classic client beside Apache RocketMQ",
+        needs: &[&PYTHON],
+        run: || pytest::full("peers/test_random_programs.py::test_random_programs[remoting]"),
+    },
+    &Step {
+        name: "peers-grpc",
+        about: "random programs of a gRPC client beside Apache RocketMQ",
+        needs: &[&PYTHON],
+        run: || pytest::full("peers/test_random_programs.py::test_random_programs[grpc]"),
     },
     &Step {
         name: "notify",
