@@ -431,14 +431,36 @@ mod tests {
         assert_eq!(plots(&results, &scenarios).len(), 1);
     }
 
-    #[test]
-    fn committed_pages_have_every_headline_of_the_raw_results() {
-        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/benchmarks");
-        for (page, scenarios) in [
+    fn pages() -> [(Page, Vec<Scenario>); 3] {
+        [
             (SINGLE, crate::scenarios::all()),
             (CLUSTER, crate::scenarios::cluster()),
             (COORDINATORS, crate::scenarios::coordinators()),
-        ] {
+        ]
+    }
+
+    #[test]
+    fn every_headline_is_a_figure_of_a_scenario() {
+        for (page, scenarios) in pages() {
+            for (_, name, figures) in page.headlines {
+                let scenario = scenarios.iter().find(|it| it.name == *name).expect(name);
+                for figure in *figures {
+                    let is_shown = scenario.shown.iter().any(|it| it.figure == *figure);
+                    assert!(is_shown, "{name} does not show {figure}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn committed_pages_have_every_headline_of_the_raw_results() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/benchmarks");
+        // A page exists only while it has current figures.
+        let committed = pages().into_iter().filter(|(page, _)| dir.join(page.file).exists());
+        let committed = Vec::from_iter(committed);
+        assert!(!committed.is_empty(), "{} has no generated page", dir.display());
+
+        for (page, scenarios) in committed {
             let committed = std::fs::read_to_string(dir.join(page.file)).unwrap();
             let raw =
                 committed.split(['(', ')']).find(|it| it.contains(".json") && !it.contains(' '));
@@ -449,7 +471,9 @@ mod tests {
             let text = page.text(&results, &scenarios, raw, &names);
             assert_eq!(text, committed, "run `{} --render`", page.command);
 
-            let rows: usize = page.headlines.iter().map(|(_, _, figures)| figures.len()).sum();
+            let measured =
+                page.headlines.iter().filter(|(_, name, _)| results.scenarios.contains_key(*name));
+            let rows: usize = measured.map(|(_, _, figures)| figures.len()).sum();
             assert_eq!(text.matches("\n| ").count(), 1 + rows, "{}", page.file);
         }
     }

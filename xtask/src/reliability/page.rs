@@ -92,7 +92,7 @@ elections. The schedules must catch eight planted bugs.
 
 `cargo xtask chaos` killed, froze, cut off, stopped and filled up {/chaos/nodes} nodes for {/chaos/minutes} minutes. None of {/chaos/records}
 acknowledged records was lost, duplicated or reordered. Measured on {/chaos/date}, commit {/chaos/commit}, {/chaos/machine}.
-Builds shared the machine, at a load average of 12 to 24. [An idle machine](benchmarks/cluster.md) has shorter pauses after a kill.
+Builds shared the machine, at a load average of 12 to 24.
 
 | no writes in some partition after | times | median, ms | p99 | longest |
 |---|---|---|---|---|
