@@ -469,9 +469,33 @@ const STEPS: &[&Step] = &[
     },
     &Step {
         name: "chaos",
-        about: "clusters of real processes under faults (root, Linux)",
+        about: "three nodes of real processes under faults, for 20 minutes (root, Linux)",
         needs: &[&PYTHON, &IP],
-        run: || pytest::full("faults/test_chaos.py"),
+        run: || pytest::full("faults/test_chaos.py::test_chaos[plain-nodes3]"),
+    },
+    &Step {
+        name: "chaos-tiered",
+        about: "the same with tiered storage (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: || pytest::full("faults/test_chaos.py::test_chaos[tiered-nodes3]"),
+    },
+    &Step {
+        name: "chaos-tls",
+        about: "five nodes with TLS under faults, for 30 minutes (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: || pytest::full("faults/test_chaos.py::test_chaos[tls-nodes5]"),
+    },
+    &Step {
+        name: "chaos-growing",
+        about: "a cluster that grows to six nodes and shrinks under faults (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: || pytest::full("faults/test_chaos.py::test_chaos[growing-nodes6]"),
+    },
+    &Step {
+        name: "chaos-planted",
+        about: "the checks of those clusters find each planted fault (root, Linux)",
+        needs: &[&PYTHON, &IP],
+        run: || pytest::full("faults/test_chaos.py::test_a_planted_fault_is_found"),
     },
     &Step {
         name: "fuzz",

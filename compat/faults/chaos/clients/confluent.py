@@ -2,7 +2,6 @@
 
 import os
 import random
-import sys
 import threading
 import time
 from typing import Any
@@ -11,6 +10,7 @@ import confluent_kafka
 from confluent_kafka import KafkaError, TopicPartition
 
 from faults.chaos import payload, places
+from faults.chaos.clients.deadlocks import Watchdog
 from faults.chaos.clients.worker import Worker
 from faults.chaos.history import AGAIN, MEMBER, TAIL, Runs
 
@@ -21,11 +21,6 @@ DELIVERY_MS_MAX = 300_000
 # A producer is replaced now and then, because clients come and go.
 PRODUCER_SECONDS = (20.0, 60.0)
 GROUP = places.GROUPS["confluent"]
-STATISTICS_SECONDS = 5
-# librdkafka's main thread writes statistics whatever the brokers do. After this long without any, it is deadlocked.
-SILENCE_SECONDS_MAX = 20
-# The known race is rare, so more deadlocks in one run have another cause.
-DEADLOCKS_MAX = 2
 # By default librdkafka asks every five minutes who leads, and waits a minute for an answer of a frozen broker. Then most
 # of a run would test its patience.
 PATIENCE = {
@@ -48,8 +43,6 @@ class Clients:
         self.worker = Worker("confluent")
         self.common = {**settings(self.worker), "error_cb": self._callback(self._error)}
         self.delivered = 0
-        # Closing or freeing a deadlocked consumer would never return.
-        self.deadlocked: list[Any] = []
 
     def run(self) -> None:
         """Runs everything until the driver has heard enough."""
@@ -151,36 +144,20 @@ class Clients:
         return place, message.offset() + 1
 
     def _read(self, reader: str) -> None:
-        """Reads everything, and replaces a consumer that has deadlocked.
-
-        librdkafka 2.16.0 can deadlock if it drops a broker while it validates an offset there (its issue 5476).
-        """
+        """Reads everything, and replaces a consumer that has deadlocked."""
         reads = Runs(self.worker.history, "read", reader)
         position = dict.fromkeys(range(len(places.PLACES)), 0)
         while not self._read_from(reader, reads, position):
-            self.worker.history.text("client", "deadlock", reader)
-            if len(self.deadlocked) > DEADLOCKS_MAX:
-                self.worker.problem(f"librdkafka has deadlocked {len(self.deadlocked)} times")
-                return
-            print(f"librdkafka has deadlocked in {reader}; a new consumer continues", file=sys.stderr, flush=True)
+            pass
 
     def _read_from(self, reader: str, reads: Runs, position: dict[int, int]) -> bool:
         """Reads from `position` on with one consumer; returns False if that deadlocks."""
-        # If this reader stalls, its last statistics show the state of each connection and partition.
-        statistics = self.worker.options.history.parent / f"{reader}.json"
-        heard = time.monotonic()
-
-        def keep(text: str) -> None:
-            nonlocal heard
-            heard = time.monotonic()
-            statistics.write_text(text)
-
+        watchdog = Watchdog(self.worker, reader)
         # For a tail, an offset that is gone is a fault and not a reason to start over. The final read takes what there is.
         consumer = confluent_kafka.Consumer({
             **self.common, "group.id": "unused", "enable.auto.commit": False, "check.crcs": True,
             "auto.offset.reset": "earliest" if reader.startswith(AGAIN) else "error",
-            "fetch.wait.max.ms": 100, "fetch.error.backoff.ms": 50,
-            "statistics.interval.ms": STATISTICS_SECONDS * 1000, "stats_cb": self._callback(keep),
+            "fetch.wait.max.ms": 100, "fetch.error.backoff.ms": 50, **watchdog.settings,
         })
         consumer.assign([TopicPartition(*places.PLACES[place], offset) for place, offset in position.items()])
         while not self.worker.has_read(position) and not self.worker.finishing.is_set():
@@ -193,8 +170,7 @@ class Clients:
                     self.worker.problem(f"{reader}: {error.str()}")
                     return True
             reads.flush()
-            if time.monotonic() - heard > SILENCE_SECONDS_MAX:
-                self.deadlocked.append(consumer)
+            if watchdog.gives_up(consumer):
                 return False
         consumer.close()
         return True

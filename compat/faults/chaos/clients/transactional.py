@@ -18,6 +18,7 @@ from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from faults.chaos import places
 from faults.chaos.clients.confluent import DELIVERY_MS_MAX, settings
+from faults.chaos.clients.deadlocks import Watchdog
 from faults.chaos.clients.worker import Worker
 from faults.chaos.transactions.history import ABORTED, AGAIN, COMMITTED, DELETE, PUT, TAIL, TOMBSTONE
 
@@ -172,14 +173,21 @@ class Clients:
 
     # Reading.
     def _read(self, reader: str) -> None:
+        """Reads everything, and replaces a consumer that has deadlocked."""
+        position = dict.fromkeys(range(len(places.TRANSACTIONAL)), 0)
+        while not self._read_from(reader, position):
+            pass
+
+    def _read_from(self, reader: str, position: dict[int, int]) -> bool:
+        """Reads from `position` on with one consumer; returns False if that deadlocks."""
+        watchdog = Watchdog(self.worker, reader)
         consumer = confluent_kafka.Consumer({
             **self.common, "group.id": "unused", "enable.auto.commit": False, "check.crcs": True,
             "isolation.level": "read_committed", "enable.partition.eof": True,
             "auto.offset.reset": "earliest" if reader == AGAIN else "error", "fetch.wait.max.ms": 200,
-            "fetch.min.bytes": 10_000, "fetch.error.backoff.ms": 50,
+            "fetch.min.bytes": 10_000, "fetch.error.backoff.ms": 50, **watchdog.settings,
         })
-        consumer.assign([TopicPartition(topic, partition, 0) for topic, partition in places.TRANSACTIONAL])
-        position: dict[int, int] = {}
+        consumer.assign([TopicPartition(*places.TRANSACTIONAL[place], offset) for place, offset in position.items()])
         while not self.worker.has_read(position) and not self.worker.finishing.is_set():
             for message in consumer.consume(1000, 0.2):
                 error: Any = message.error()
@@ -194,8 +202,11 @@ class Clients:
                     position[places.TRANSACTIONAL.index(name)] = offset
                 elif error.code() == KafkaError._AUTO_OFFSET_RESET or (error.code() >= 0 and not error.retriable()):
                     self.worker.problem(f"{reader}: {error.str()}")
-                    return
+                    return True
+            if watchdog.gives_up(consumer):
+                return False
         consumer.close()
+        return True
 
 
 if __name__ == "__main__":
