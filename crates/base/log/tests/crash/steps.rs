@@ -408,6 +408,7 @@ impl Trial {
         let part = &mut self.parts[n];
         part.cutting = None;
         part.model.truncate(end);
+        part.high_watermark = part.high_watermark.min(end);
         self.promise(n, log.durable_end());
         self.work.count("truncations", 1);
         check::matches(&log, &self.parts[n].model, 1).map_err(Stop::Wrong)
@@ -475,6 +476,7 @@ impl Trial {
         let part = &mut self.parts[n];
         let high_watermark = part.model.end_before(picked).max(before);
         part.high_watermark = high_watermark;
+        self.note(|| format!("{n}: high watermark {high_watermark}"));
 
         let from = self.pick(start, high_watermark);
         let part = &self.parts[n];

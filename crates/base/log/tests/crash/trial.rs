@@ -112,6 +112,7 @@ impl Part {
     /// Updates the expected state after the log was restarted at another offset.
     pub fn moved_to(&mut self, start: Offset) {
         self.model.restart(start);
+        self.high_watermark = start;
         self.marked = self.marked.min(start);
         self.proven = self.proven.min(start);
     }
