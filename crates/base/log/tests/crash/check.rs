@@ -253,7 +253,13 @@ pub fn transactions(
     };
     let expected: Vec<_> = aborted.filter(is_here).collect();
 
-    if found != expected {
+    // A reader needs no list for a range without a transactional batch, so the log does not rebuild one for it.
+    let needs_list = model
+        .history
+        .iter()
+        .any(|batch| batch.kind != Kind::Plain && batch.next() > from && batch.base < stable);
+    let is_needless_part = !needs_list && found.iter().all(|it| expected.contains(it));
+    if found != expected && !is_needless_part {
         return Err(format!(
             "the aborted transactions in {from}..{stable} are {found:?}, expected {expected:?}"
         ));
