@@ -68,7 +68,7 @@ impl Opening<'_> {
         let is_examined = false;
         let read = match self.read_segment(found, next_base, is_examined) {
             Err(LogError::Damaged { path, .. }) if path == found.path => {
-                self.examine(found, next_base)?;
+                self.examine(found, next_base, self.durable)?;
                 let is_examined = true;
                 self.read_segment(found, next_base, is_examined)?
             }
@@ -151,20 +151,26 @@ impl Opening<'_> {
         if is_unknown { Offset::MAX } else { self.durable }
     }
 
-    /// Checks every batch of a segment, and quarantines the damage that begins below the durable end.
-    fn examine(&mut self, found: &SegmentFile, next_base: Option<Offset>) -> Result<(), LogError> {
+    /// Checks every batch of a segment, and quarantines the damage that begins below `kept_end`. The records before that offset
+    /// stay in the log. Damage that passes it takes the rest of the file with it.
+    fn examine(
+        &mut self,
+        found: &SegmentFile,
+        next_base: Option<Offset>,
+        kept_end: Offset,
+    ) -> Result<(), LogError> {
         let failed = |error| LogError::io(&found.path, "read", error);
         let file = self.disk().open(&found.path, OpenMode::Read).map_err(failed)?;
-        // The contents after the durable end are unknown.
+        // The contents after `kept_end` are unknown.
         let exact = next_base.or(self.clean.then(|| self.known_end()));
-        let exact = exact.filter(|end| *end <= self.durable);
+        let exact = exact.filter(|end| *end <= kept_end);
         let to_check = SegmentToCheck {
             file: &*file,
             base: found.base,
             size: found.size,
             end: exact.or(next_base).unwrap_or(Offset::MAX),
             is_exact: exact.is_some(),
-            contiguous_from: if self.clean { Offset::MAX } else { self.durable },
+            contiguous_from: if self.clean { Offset::MAX } else { kept_end },
             epoch_of: &|_| None,
         };
 
@@ -175,18 +181,18 @@ impl Opening<'_> {
         };
 
         for mut flaw in flaws {
-            if flaw.first >= self.durable {
+            if flaw.first >= kept_end {
                 break;
             }
 
-            let passes_durable_end = flaw.end > self.durable;
-            if passes_durable_end {
-                flaw.end = self.durable;
+            let passes_end = flaw.end > kept_end;
+            if passes_end {
+                flaw.end = kept_end;
                 flaw.end_position = found.size;
             }
 
             self.add_flaw(found.base, flaw);
-            if passes_durable_end {
+            if passes_end {
                 break;
             }
         }
@@ -205,9 +211,11 @@ impl Opening<'_> {
         let extent = segment.extent();
 
         self.found.clear();
+        // The segment is loaded, so its valid batches after the durable end stay too.
         self.examine(
             &SegmentFile { base: segment.base, path: path.to_owned(), size: extent.size },
             Some(extent.next),
+            self.durable.max(extent.next),
         )?;
         segment.set_holes(self.quarantine.holes(segment.base));
         Ok(!self.found.is_empty())

@@ -12,8 +12,9 @@ use env::disk::{DirEntry, OpenMode};
 use records::Offset;
 
 use super::opening::Opening;
-use crate::catalogue::CleanClose;
+use crate::catalogue::{CleanClose, Marks};
 use crate::error::LogError;
+use crate::files;
 use crate::log::unsynced::Pending;
 use crate::names;
 use crate::segment::{Extent, Segment};
@@ -55,6 +56,22 @@ impl Opening<'_> {
         Ok(found)
     }
 
+    /// Syncs the producer snapshot of a segment that begins at the recovery point. It is trusted, although a killed process may have
+    /// written it after its last sync. Once the earlier segments are deleted, nothing else has the state of their producers.
+    pub(super) fn sync_newest_snapshot(&self, found: &[SegmentFile]) -> Result<(), LogError> {
+        let base = self.recovery_point;
+        let is_after_another = found.iter().skip(1).any(|segment| segment.base == base);
+        let path = self.dir.join(names::segment_file(base, names::SNAPSHOT));
+        if self.clean || !is_after_another || !self.disk().exists(&path) {
+            return Ok(());
+        }
+
+        let file = self.disk().open(&path, OpenMode::Write);
+        let file = file.map_err(|error| LogError::io(&path, "open", error))?;
+        file.sync_data().map_err(|error| LogError::io(&path, "sync", error))?;
+        files::sync_dir(self.disk(), self.dir)
+    }
+
     /// Removes the segments before the log start.
     pub(super) fn drop_deleted(
         &mut self,
@@ -75,6 +92,12 @@ impl Opening<'_> {
             && !self.is_fenced()
             && let (Some(joined), Some(first)) = (self.journal, found.get(keep))
         {
+            // The recovery point of a log that came to rest may be only in memory. A recovery needs it to trust the snapshot.
+            joined.mark(Marks {
+                log_start,
+                recovery_point: first.base,
+                durable_end: first.base,
+            })?;
             joined.forget(first.base)?;
         }
 

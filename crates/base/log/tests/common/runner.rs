@@ -63,7 +63,7 @@ pub fn check_noticed(
 }
 
 /// Runs one trial. Turns a panic into an error, so that the seed is reported.
-fn one(trial: impl FnOnce() -> Result<Work, String>) -> Result<Work, String> {
+pub fn one(trial: impl FnOnce() -> Result<Work, String>) -> Result<Work, String> {
     errors::listen();
     errors::take();
     std::panic::catch_unwind(AssertUnwindSafe(trial)).unwrap_or_else(|panic| {

@@ -208,8 +208,9 @@ fn check_log(log: &Log, part: &Part, silent: bool) -> Result<bool, String> {
     let name = format!("{}-{}", part.topic, part.number);
     log.scrub(&FullSpeed).map_err(|error| format!("{name} cannot be examined: {error}"))?;
 
-    let found = check::undamaged(log).map_err(|error| format!("{name}: {error}"))?;
     let damages = log.damages();
+    let found = check::undamaged(log)
+        .map_err(|error| format!("{name}: {error}, with the damage {damages:?}"))?;
     if !damages.is_empty() && !errors::any() {
         return Err(format!("{name} is damaged, and nobody was told: {damages:?}"));
     }
