@@ -156,8 +156,8 @@ impl Log {
         }
         let unsynced_metadata = opening.check_metadata(topic_id)?;
         opening.remove_leftovers(&names)?;
-        opening.sync_newest_snapshot(&found)?;
         opening.drop_deleted(&mut found, log_start)?;
+        opening.sync_snapshot_later(&found)?;
         let (segments, writer_file) = opening.load_segments(found, log_start)?;
         let (Some(first), Some(active)) = (segments.first(), segments.last()) else {
             return Err(LogError::Closed);

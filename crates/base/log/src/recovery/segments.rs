@@ -15,6 +15,7 @@ use super::opening::Opening;
 use crate::catalogue::{CleanClose, Marks};
 use crate::error::LogError;
 use crate::files;
+use crate::journal::joined::JournalHandle;
 use crate::log::unsynced::Pending;
 use crate::names;
 use crate::segment::{Extent, Segment};
@@ -56,20 +57,40 @@ impl Opening<'_> {
         Ok(found)
     }
 
-    /// Syncs the producer snapshot of a segment that begins at the recovery point. It is trusted, although a killed process may have
-    /// written it after its last sync. Once the earlier segments are deleted, nothing else has the state of their producers.
-    pub(super) fn sync_newest_snapshot(&self, found: &[SegmentFile]) -> Result<(), LogError> {
+    /// Has the next sync include the producer snapshot of a segment that begins at the recovery point. It is trusted, although a killed
+    /// process may have written it after its last sync. Once the earlier segments are deleted, nothing else has their producers' state.
+    pub(super) fn sync_snapshot_later(&mut self, found: &[SegmentFile]) -> Result<(), LogError> {
         let base = self.recovery_point;
         let is_after_another = found.iter().skip(1).any(|segment| segment.base == base);
         let path = self.dir.join(names::segment_file(base, names::SNAPSHOT));
-        if self.clean || !is_after_another || !self.disk().exists(&path) {
-            return Ok(());
+        if !self.clean && is_after_another && self.disk().exists(&path) {
+            let file = self.disk().open(&path, OpenMode::Write);
+            self.small.push(file.map_err(|error| LogError::io(&path, "open", error))?);
+        }
+        Ok(())
+    }
+
+    /// Makes sure that a recovery finds and trusts the snapshot at `base`, because the segments before it are about to be removed.
+    fn secure_snapshot(
+        &self,
+        joined: &JournalHandle,
+        base: Offset,
+        log_start: Offset,
+    ) -> Result<(), LogError> {
+        if !self.clean {
+            let path = self.dir.join(names::segment_file(base, names::SNAPSHOT));
+            let file = self.disk().open(&path, OpenMode::Write);
+            let file = file.map_err(|error| LogError::io(&path, "open", error))?;
+
+            let synced = file.sync_data().map_err(|error| LogError::io(&path, "sync", error));
+            match synced.and_then(|()| files::sync_dir(self.disk(), self.dir)) {
+                Err(error) if error.is_passing() => return Err(error),
+                synced => joined.journal.fencing(synced)?,
+            }
         }
 
-        let file = self.disk().open(&path, OpenMode::Write);
-        let file = file.map_err(|error| LogError::io(&path, "open", error))?;
-        file.sync_data().map_err(|error| LogError::io(&path, "sync", error))?;
-        files::sync_dir(self.disk(), self.dir)
+        // The recovery point of a log that came to rest may be only in memory.
+        joined.mark(Marks { log_start, recovery_point: base, durable_end: base })
     }
 
     /// Removes the segments before the log start.
@@ -92,12 +113,7 @@ impl Opening<'_> {
             && !self.is_fenced()
             && let (Some(joined), Some(first)) = (self.journal, found.get(keep))
         {
-            // The recovery point of a log that came to rest may be only in memory. A recovery needs it to trust the snapshot.
-            joined.mark(Marks {
-                log_start,
-                recovery_point: first.base,
-                durable_end: first.base,
-            })?;
+            self.secure_snapshot(joined, first.base, log_start)?;
             joined.forget(first.base)?;
         }
 
