@@ -1,7 +1,7 @@
 """Measures one Walser node beside Apache RocketMQ 5.5, with the classic Java client 5.5.0.
 
 Apache runs with its defaults, and with SYNC_FLUSH. Walser always syncs. A complete run on an idle machine writes
-docs/benchmarks/rocketmq-remoting.md. It needs root: Apache listens on every address, so the run has a network of its own.
+docs/benchmarks/rocketmq-remoting.json. It needs root: Apache listens on every address, so the run has a network of its own.
 """
 
 import argparse

@@ -108,5 +108,6 @@ def publish(name: str, tables: list[Table], measured: str, broken: Sequence[str]
     (PAGES / f"{name}.json").write_text(results.as_json(document), encoding="utf-8")
     page = PAGES / f"{name}.md"
     if not page.exists():
-        sys.exit(f"The rows are saved. Write {page.name} with the heads and the first column of its tables.")
+        print(results.as_json(document), f"To publish these rows, write {page.name} with the heads and the first column of its tables.", sep="\n")
+        return
     page.write_text(refreshed(page.read_text(encoding="utf-8"), document), encoding="utf-8")

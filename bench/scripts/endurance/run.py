@@ -1,4 +1,4 @@
-"""Measures long runs beside Apache Kafka, and writes a page in docs/benchmarks for each; `cargo xtask bench --endurance` runs it."""
+"""Measures long runs beside Apache Kafka, and saves the rows of each in docs/benchmarks; `cargo xtask bench --endurance` runs it."""
 
 import argparse
 import json
