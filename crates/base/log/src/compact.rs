@@ -215,7 +215,7 @@ impl Log {
         let mut filter = Filter {
             map: &map,
             transactions: Transactions::from(&aborted, Offset::ZERO),
-            last_of: self.writer.lock().producers.last_of_each(),
+            last_of: self.writer.lock().producers.last_of_each(limit),
             now,
             horizon: now.plus_ms(retention),
             marks_kept_from: &self.compaction.marks_kept_from,

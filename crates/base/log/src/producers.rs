@@ -281,9 +281,17 @@ impl Producers {
             .flat_map(|producer| producer.batches.iter().copied())
     }
 
-    /// The epoch of every producer, and the last offset of its last data batch if there is one.
-    pub(crate) fn last_of_each(&self) -> BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)> {
-        let last = |producer: &Producer| producer.batches.back().map(|batch| batch.last_offset);
+    /// The epoch of every producer, and the last offset of its last data batch if there is one. A batch from `committed_end` on may
+    /// still be truncated, so it counts only if no earlier one is remembered.
+    pub(crate) fn last_of_each(
+        &self,
+        committed_end: Offset,
+    ) -> BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)> {
+        let last = |producer: &Producer| {
+            let committed =
+                producer.batches.iter().rfind(|batch| batch.last_offset < committed_end);
+            committed.or(producer.batches.back()).map(|batch| batch.last_offset)
+        };
         self.table.iter().map(|(id, producer)| (*id, (producer.epoch, last(producer)))).collect()
     }
 
