@@ -11,8 +11,7 @@ use std::process::ExitCode;
 
 use anyhow::{Result, bail};
 
-use crate::ci::words;
-use crate::{pytest, python, tidy};
+use crate::{python, tidy};
 
 const HELP: &str = "cargo xtask crash [WAY] [ARGUMENTS]; WAY --help tells more
 
@@ -23,17 +22,6 @@ const HELP: &str = "cargo xtask crash [WAY] [ARGUMENTS]; WAY --help tells more
   damage    truncation and flipped bits in every kind of file
   power     power cut: the disk under the log directory is cloned while the broker writes (root, Linux)
 ";
-
-/// The ways, in the order in which the full runs come.
-pub(crate) const WAYS: [&str; 6] = ["trials", "kills", "damage", "power", "calls", "log-dirs"];
-
-/// Runs one way in its full size.
-pub(crate) fn full(way: &str) -> Result<ExitCode> {
-    if way == "trials" {
-        return trials::run(&words("--trials 200000"));
-    }
-    pytest::full(&format!("faults/test_crash.py::test_{}", way.replace('-', "_")))
-}
 
 /// The directory of the figures.
 pub(crate) fn reports() -> Result<PathBuf> {

@@ -109,6 +109,11 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// The commit of a check's last run. Fails unless that run has passed on a clean commit.
+pub(crate) fn passed_commit(root: &Path, name: &str) -> Result<String> {
+    record::passed_commit(&record::read(root)?, name)
+}
+
 /// The seconds of the outcome leave out the build of the broker, which only the first check pays for.
 /// A check that could not begin keeps its earlier record.
 fn run_and_record(root: &Path, step: &Step) -> Result<Outcome> {

@@ -135,7 +135,7 @@ const VERBS: &[Verb] = &[
     },
     Verb {
         name: "reliability",
-        about: "all crash tests in full size; writes docs/reliability.md",
+        about: "writes docs/reliability.md from the last checks with crashes and faults",
         run: reliability::run,
     },
     Verb {

@@ -1,5 +1,4 @@
-//! `cargo xtask reliability`: runs every way of `cargo xtask crash` and writes `docs/reliability.md` from
-//! their figures.
+//! `cargo xtask reliability`: writes `docs/reliability.md` from the figures that the checks with crashes and faults have left.
 //!
 //! All figures on the page come from a run. `docs/reliability.json` has the raw ones, and a missing figure
 //! is an error.
@@ -12,20 +11,36 @@ use std::process::{Command, ExitCode};
 use anyhow::{Context, Result, bail};
 use serde_json::{Map, Value, json};
 
-use crate::{crash, tidy};
+use crate::{crash, full, tidy};
 
-const HELP: &str = "cargo xtask reliability [--collect | --chaos | --mistakes | --render]
+const HELP: &str = "cargo xtask reliability [--render]
 
-Runs the crash tests in their full size and writes docs/reliability.md and docs/reliability.json. The figures of the
-cluster stay as they are.
-  --collect  runs nothing, and writes both from the last figures of each way
-  --chaos    runs nothing, and takes over the figures of the last `cargo xtask chaos`, which needs an idle machine
-  --mistakes runs nothing, and takes over the counts of its last runs with three and five nodes
-  --render   runs nothing, and writes the page from docs/reliability.json
+Writes docs/reliability.md and docs/reliability.json from the figures of the last runs in this checkout. Run it right after
+
+  cargo xtask full trials schedules kills power damage calls log-dirs chaos chaos-tiered chaos-tls chaos-growing
+
+Each of these checks must have passed on a clean commit, which the page names.
+
+  --render   only writes the page from docs/reliability.json
 ";
 
-/// The files of figures that the runs write.
-const REPORTS: [&str; 12] = [
+/// The checks of `cargo xtask full` that the page reports on.
+const CHECKS: [&str; 11] = [
+    "trials",
+    "schedules",
+    "kills",
+    "power",
+    "damage",
+    "calls",
+    "log-dirs",
+    "chaos",
+    "chaos-tiered",
+    "chaos-tls",
+    "chaos-growing",
+];
+
+/// The files of figures that those checks write.
+const REPORTS: [&str; 16] = [
     "trials",
     "kills",
     "kills-plant",
@@ -38,44 +53,24 @@ const REPORTS: [&str; 12] = [
     "power",
     "power-no-syncs",
     "power-no-journal-syncs",
+    "chaos",
+    "chaos-tiered",
+    "chaos-5-nodes",
+    "chaos-growth",
 ];
 
 pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let root = tidy::root()?;
     let page = root.join("docs/reliability.md");
     let kept = root.join("docs/reliability.json");
-    let before: Value = serde_json::from_str(&read(&kept)?)?;
-    let keep = |mut figures: Value| {
-        for name in ["chaos", "mistakes"] {
-            if figures[name].is_null() {
-                figures[name] = before[name].clone();
-            }
-        }
-        write(&page, &page::render(&figures)?)?;
-        write(&kept, &format!("{}\n", serde_json::to_string_pretty(&figures)?))
-    };
-
-    let replace = |name: &str, value: Value| {
-        let mut figures = before.clone();
-        figures[name] = value;
-        keep(figures)
-    };
 
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => keep(measure()?)?,
-        ["--collect"] => {
-            keep(collect("separate runs of each check, possibly of earlier commits")?)?;
+        [] => {
+            let figures = collect(&root)?;
+            write(&page, &page::render(&figures)?)?;
+            write(&kept, &format!("{}\n", serde_json::to_string_pretty(&figures)?))?;
         }
-        // A cluster needs an hour and a machine of its own, so it is run by itself.
-        ["--chaos"] => replace("chaos", chaos_run("chaos.json")?.into())?,
-        ["--mistakes"] => {
-            let mut runs = [chaos_run("chaos.json")?, chaos_run("chaos-5-nodes.json")?];
-            for run in &mut runs {
-                run.remove("pauses");
-            }
-            replace("mistakes", json!(runs))?;
-        }
-        ["--render"] => write(&page, &page::render(&before)?)?,
+        ["--render"] => write(&page, &page_of(&read(&kept)?)?)?,
         ["--help" | "-h"] => print!("{HELP}"),
         _ => bail!("{HELP}"),
     }
@@ -87,48 +82,24 @@ pub(crate) fn page_of(figures: &str) -> Result<String> {
     page::render(&serde_json::from_str(figures)?)
 }
 
-/// Runs everything.
-fn measure() -> Result<Value> {
-    let directory = crash::reports()?;
-    for name in REPORTS {
-        // The page must not have figures of an earlier run.
-        remove(&directory.join(format!("{name}.json")))?;
+/// Reads the figures of all runs, and adds when, of what and where they were measured.
+fn collect(root: &Path) -> Result<Value> {
+    let mut commits = Map::new();
+    for name in CHECKS {
+        commits.insert(name.to_owned(), json!(full::passed_commit(root, name)?));
     }
 
-    for way in crash::WAYS {
-        if crash::full(way)? != ExitCode::SUCCESS {
-            bail!("cargo xtask crash {way} failed");
-        }
-    }
-    collect("one run of `cargo xtask reliability`")
-}
+    let mut figures = Map::new();
+    figures.insert("date".to_owned(), json!(said(&["date", "-u", "+%Y-%m-%d"])?));
+    figures.insert("commits".to_owned(), Value::Object(commits));
+    figures.insert("machine".to_owned(), json!(machine()?));
 
-/// Reads the figures of all runs.
-fn collect(how: &str) -> Result<Value> {
     let directory = crash::reports()?;
-    let mut figures = circumstances()?;
-    figures.insert("how".to_owned(), json!(how));
     for name in REPORTS {
         let text = read(&directory.join(format!("{name}.json")))?;
         figures.insert(name.to_owned(), serde_json::from_str(&text)?);
     }
     Ok(Value::Object(figures))
-}
-
-/// The figures of a run of `cargo xtask chaos`.
-fn chaos_run(name: &str) -> Result<Map<String, Value>> {
-    let mut run: Map<String, Value> = serde_json::from_str(&read(&crash::reports()?.join(name))?)?;
-    run.extend(circumstances()?);
-    Ok(run)
-}
-
-/// When, of what and where figures were measured.
-fn circumstances() -> Result<Map<String, Value>> {
-    let mut figures = Map::new();
-    figures.insert("date".to_owned(), json!(said(&["date", "-u", "+%Y-%m-%d"])?));
-    figures.insert("commit".to_owned(), json!(said(&["git", "rev-parse", "--short", "HEAD"])?));
-    figures.insert("machine".to_owned(), json!(machine()?));
-    Ok(figures)
 }
 
 fn machine() -> Result<String> {
@@ -153,14 +124,4 @@ fn write(path: &Path, text: &str) -> Result<()> {
 
 fn read(path: &Path) -> Result<String> {
     std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))
-}
-
-#[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
-fn remove(path: &Path) -> Result<()> {
-    match std::fs::remove_file(path) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-            Err(error).with_context(|| format!("cannot remove {}", path.display()))
-        }
-        _ => Ok(()),
-    }
 }

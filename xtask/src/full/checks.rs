@@ -417,7 +417,7 @@ const STEPS: &[&Step] = &[
         name: "trials",
         about: "crashes and faults of simulated disks",
         needs: &[],
-        run: || crash::full("trials"),
+        run: || crash::run(&words("trials --trials 200000")),
     },
     &Step {
         name: "schedules",

@@ -8,7 +8,7 @@ use std::fs::OpenOptions;
 use std::io::ErrorKind;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 pub(super) const PAGE: &str = "docs/checks.md";
 
@@ -58,6 +58,13 @@ pub(super) fn add(root: &Path, checks: &[&str], name: &str, run: Run) -> Result<
     let mut runs = read(root)?;
     runs.insert(name.to_owned(), run);
     std::fs::write(&path, render(checks, &runs)).context(PAGE)
+}
+
+pub(super) fn passed_commit(runs: &Runs, name: &str) -> Result<String> {
+    let run = runs.get(name).filter(|run| run.passed);
+    let run = run.with_context(|| format!("{name} has not passed"))?;
+    ensure!(!run.commit.ends_with('+'), "{name} did not run on a clean commit");
+    Ok(run.commit.clone())
 }
 
 fn parse(text: &str) -> Result<Runs> {

@@ -32,8 +32,8 @@ pub(super) fn render(figures: &Value) -> Result<String> {
         ensure!(figure(figures, &format!("/{place}/noticed"))? == "true", "not noticed: {place}");
     }
 
-    for place in ["/chaos/problems", "/mistakes/0/problems", "/mistakes/1/problems"] {
-        ensure!(figure(figures, place)? == "0", "a run of the cluster found problems: {place}");
+    for run in CLEAN {
+        ensure!(figure(figures, &format!("/{run}/problems"))? == "0", "problems in the run {run}");
     }
 
     let mut page = String::new();
@@ -59,27 +59,41 @@ const PLANTED: [&str; 6] = [
     "damage-plant",
 ];
 
+/// The runs of which the page says that they lost nothing.
+const CLEAN: [&str; 9] = [
+    "kills",
+    "power",
+    "calls",
+    "log-dirs",
+    "damage",
+    "chaos",
+    "chaos-tiered",
+    "chaos-5-nodes",
+    "chaos-growth",
+];
+
 const TEMPLATE: &str = "# Reliability, checked
 
-The figures for one node come from {/how}, on {/date}, commit {/commit}, {/machine}.
+All figures come from `cargo xtask full`, on {/date}, with {/machine}.
+The checks share the machine with each other, so this page gives counts and no times.
 [reliability.json](reliability.json) has all counts and seeds, and the planted bugs that the checks caught.
 For every change, CI runs 1,400 trials on simulated disks, 30 kills, and [the contract's](contract.md) quick events.
 
 ## One node
 
-| `cargo xtask crash …` | done | acknowledged records lost |
-|---|---|---|
-| `trials` | {/trials/log/crashes} crashes of the log, {/trials/compaction/crashes} with compaction, {/trials/metadata/crashes} of the metadata log | 0 |
-| `kills` | {/kills/kills} kills, {/kills/records} records | 0 |
-| `power` | {/power/cuts} power cuts | 0 |
-| `calls` | {/calls/faults} failed system calls | 0 |
-| `log-dirs` | {/log-dirs/faults} failed calls on one of two log directories | 0 |
-| `damage` | {/damage/copies} damaged copies of a log directory | {/damage/known} without a report |
+| `cargo xtask crash …` | done | acknowledged records lost | commit |
+|---|---|---|---|
+| `trials` | {/trials/log/crashes} crashes of the log, {/trials/compaction/crashes} with compaction, {/trials/metadata/crashes} of the metadata log | 0 | {/commits/trials} |
+| `kills` | {/kills/kills} kills, {/kills/records} records | 0 | {/commits/kills} |
+| `power` | {/power/cuts} power cuts | 0 | {/commits/power} |
+| `calls` | {/calls/faults} failed system calls | 0 | {/commits/calls} |
+| `log-dirs` | {/log-dirs/faults} failed calls on one of two log directories | 0 | {/commits/log-dirs} |
+| `damage` | {/damage/copies} damaged copies of a log directory | {/damage/known} without a report | {/commits/damage} |
 
 - `trials` uses a simulated disk that loses, tears or reorders whatever was not synced. After random operations, faults
   and a crash, the log must match a model of what was promised. `--seed SEED` replays one trial.
 - `kills` uses `kill -9` under load. Every record must be there once, at its acknowledged offset, and committed offsets must
-  not go back. The first answer after a restart took {/kills/restart_ms_median} ms in the median, and at most {/kills/restart_ms_max} ms.
+  not go back.
 - `power` clones the file system while the broker writes, and starts a second broker on the clone. It needs root.
 - `calls` and `log-dirs` make each system call on a log directory fail in turn.
 - `damage` truncates a file or flips one bit. The broker must serve everything, report the damage, or refuse to start
@@ -88,27 +102,21 @@ For every change, CI runs 1,400 trials on simulated disks, 30 kills, and [the co
 ## A cluster under faults
 
 `cargo xtask full schedules` runs the rules of replication through a million seeded schedules of lost messages, crashes and
-elections. The schedules must catch eight planted bugs.
+elections. It passed at commit {/commits/schedules}. The tests of that simulation must also catch eight planted bugs.
 
-`cargo xtask chaos` killed, froze, cut off, stopped and filled up {/chaos/nodes} nodes for {/chaos/minutes} minutes. None of {/chaos/records}
-acknowledged records was lost, duplicated or reordered. Measured on {/chaos/date}, commit {/chaos/commit}, {/chaos/machine}.
-Builds shared the machine, at a load average of 12 to 24.
+`cargo xtask chaos` kills, freezes, cuts off, stops and fills up the nodes of real clusters. It also makes an operator's mistakes:
+wiped nodes, old copies and snapshots, and replaced or removed nodes. No acknowledged record was lost or reordered, and each transaction
+was whole or absent. A run also fails if a kill, a freeze, an isolation or an orderly stop pauses a partition's writes for more than 15 seconds.
 
-| no writes in some partition after | times | median, ms | p99 | longest |
-|---|---|---|---|---|
-| a kill | {/chaos/pauses/kill/count} | {/chaos/pauses/kill/median_ms} | {/chaos/pauses/kill/p99_ms} | {/chaos/pauses/kill/max_ms} |
-| a freeze | {/chaos/pauses/freeze/count} | {/chaos/pauses/freeze/median_ms} | {/chaos/pauses/freeze/p99_ms} | {/chaos/pauses/freeze/max_ms} |
-| an isolation | {/chaos/pauses/isolation/count} | {/chaos/pauses/isolation/median_ms} | {/chaos/pauses/isolation/p99_ms} | {/chaos/pauses/isolation/max_ms} |
-| an orderly stop | {/chaos/pauses/stop/count} | {/chaos/pauses/stop/median_ms} | {/chaos/pauses/stop/p99_ms} | {/chaos/pauses/stop/max_ms} |
+| cluster | minutes | steps with a fault | acknowledged records | committed transactions | records that the client wrote twice | commit |
+|---|--:|--:|--:|--:|--:|---|
+| three nodes | {/chaos/minutes} | {/chaos/steps} | {/chaos/records} | {/chaos/transactions/committed} | {/chaos/copies} | {/commits/chaos} |
+| three nodes with tiered storage | {/chaos-tiered/minutes} | {/chaos-tiered/steps} | {/chaos-tiered/records} | {/chaos-tiered/transactions/committed} | {/chaos-tiered/copies} | {/commits/chaos-tiered} |
+| five nodes with TLS | {/chaos-5-nodes/minutes} | {/chaos-5-nodes/steps} | {/chaos-5-nodes/records} | {/chaos-5-nodes/transactions/committed} | {/chaos-5-nodes/copies} | {/commits/chaos-tls} |
+| three nodes that grow to six | {/chaos-growth/minutes} | {/chaos-growth/steps} | {/chaos-growth/records} | {/chaos-growth/transactions/committed} | {/chaos-growth/copies} | {/commits/chaos-growing} |
 
-Two further runs added an operator's mistakes: wiped nodes, old copies and snapshots, and replaced or removed nodes.
-They lost nothing either, and each transaction was whole or absent. All these clusters had their disks in memory, so no
-fault lost unsynced writes.
-
-| nodes | minutes | acknowledged records | transactions | commit |
-|---|---|---|---|---|
-| {/mistakes/0/nodes} | {/mistakes/0/minutes} | {/mistakes/0/records} | {/mistakes/0/transactions/committed} | {/mistakes/0/commit} |
-| {/mistakes/1/nodes} | {/mistakes/1/minutes} | {/mistakes/1/records} | {/mistakes/1/transactions/committed} | {/mistakes/1/commit} |
+- librdkafka can write a record again after it takes a new producer epoch. The table counts these copies. Any other duplicate fails the run.
+- These clusters have their disks in memory, so no fault loses unsynced writes. [The simulation](design/simulation.md) covers that.
 
 ## Known limits
 

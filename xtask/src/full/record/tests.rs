@@ -17,6 +17,22 @@ fn a_page_is_read_back_also_with_other_line_ends() {
 }
 
 #[test]
+fn only_a_clean_pass_has_a_commit() {
+    let on = |commit: &str, passed| Run { commit: commit.to_owned(), ..run(passed) };
+    let runs = Runs::from([
+        ("clean".to_owned(), on("aaaa", true)),
+        ("changed".to_owned(), on("aaaa+", true)),
+        ("failed".to_owned(), on("aaaa", false)),
+    ]);
+
+    assert_eq!(passed_commit(&runs, "clean").unwrap(), "aaaa");
+    for name in ["changed", "failed", "missing"] {
+        let error = passed_commit(&runs, name).unwrap_err().to_string();
+        assert!(error.starts_with(name), "{error}");
+    }
+}
+
+#[test]
 fn a_wrong_row_is_named() {
     for row in ["<<<<<<< HEAD", "| a | fine | 1 | 2 | 3 |", "| a | passed | 1 | 2 | long |"] {
         let error = parse(&format!("{HEAD}{row}\n")).unwrap_err().to_string();
