@@ -21,7 +21,7 @@ use super::transactions::Transactions;
 use crate::config::Compression;
 use crate::section::Section;
 
-/// For each producer, its epoch and the last offset of its latest data batch, if the log knows one.
+/// For each producer, its epoch and the last offset of the data batch whose header has to stay, if the log knows one.
 pub(crate) type LastBatchByProducer = BTreeMap<ProducerId, (ProducerEpoch, Option<Offset>)>;
 
 /// What happens to a batch.

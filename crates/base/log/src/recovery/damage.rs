@@ -152,7 +152,7 @@ impl Opening<'_> {
     }
 
     /// Checks every batch of a segment, and quarantines the damage that begins below `kept_end`. The records before that offset
-    /// stay in the log. Damage that passes it takes the rest of the file with it.
+    /// stay in the log. If damage extends past it, the quarantine covers the rest of the file.
     fn examine(
         &mut self,
         found: &SegmentFile,

@@ -57,8 +57,10 @@ impl Opening<'_> {
         Ok(found)
     }
 
-    /// Has the next sync include the producer snapshot of a segment that begins at the recovery point. It is trusted, although a killed
-    /// process may have written it after its last sync. Once the earlier segments are deleted, nothing else has their producers' state.
+    /// Adds the producer snapshot at the recovery point to the next sync, if a segment begins there.
+    ///
+    /// Recovery trusts this snapshot, although a killed process may not have synced it. After retention deletes the earlier segments,
+    /// only the snapshot holds the state of their producers.
     pub(super) fn sync_snapshot_later(&mut self, found: &[SegmentFile]) -> Result<(), LogError> {
         let base = self.recovery_point;
         let is_after_another = found.iter().skip(1).any(|segment| segment.base == base);
@@ -70,7 +72,7 @@ impl Opening<'_> {
         Ok(())
     }
 
-    /// Makes sure that a recovery finds and trusts the snapshot at `base`, because the segments before it are about to be removed.
+    /// Makes sure that a recovery finds and trusts the snapshot at `base`, because the caller removes the segments before it.
     fn secure_snapshot(
         &self,
         joined: &JournalHandle,
