@@ -442,11 +442,15 @@ impl<'a> Progress<'a> {
     /// Accepts the batch as valid, which ends the damage before it.
     fn accept(&mut self, batch: ValidBatch) {
         if let Some(open) = self.open.take() {
+            // If the damage is known to end at `contiguous_from`, a gap after it is not part of it.
+            let limit = self.segment.contiguous_from;
+            let ends_at_limit =
+                open.due == Some(limit) && open.disputed.is_none() && !batch.is_searched;
             self.flaws.push(DamagedPart {
                 position: open.position,
                 end_position: batch.position,
                 first: open.first,
-                end: batch.base,
+                end: if ends_at_limit { batch.base.min(limit) } else { batch.base },
                 what: open.what,
             });
         }

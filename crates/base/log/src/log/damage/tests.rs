@@ -7,10 +7,11 @@ use env::sim::{CrashLoss, Sim};
 use records::batches;
 
 use super::*;
+use crate::catalogue::Marks;
 use crate::names;
 use crate::pace::FullSpeed;
 use crate::testing::{Bench, TOPIC};
-use crate::{CompactionConfig, LogConfig, LogDir};
+use crate::{Cleanup, CompactionConfig, LogConfig, LogDir};
 use crate::{Repair, RepairOutcome};
 
 const PARTITION_DIR: &str = "/data/t-0";
@@ -503,4 +504,30 @@ fn an_earlier_batch_of_the_same_size_repairs_nothing() {
     bench.log.quarantine.store(Some(std::sync::Arc::new(quarantine)));
     let repaired = bench.log.repair(&mut Repair::of(damage), &bench.copied(5, 0, &["5"]));
     assert_eq!(repaired.unwrap(), RepairOutcome::Misfit);
+}
+
+#[test]
+fn damage_at_the_durable_end_spares_the_batches_after_a_gap() {
+    let cleanup = Cleanup { delete: false, compact: true };
+    let config = || LogConfig { cleanup, ..config() };
+    let bench = Bench::new(config());
+    bench.copy(0, 0, &["0"]).unwrap();
+    bench.dir.checkpoint().unwrap();
+
+    // Three more batches reach the segment without the journal. Only the first one is marked as durable.
+    let later = [1, 5, 6].map(|base| bench.copied(base, 0, &[&base.to_string()])).concat();
+    let marks = Marks { log_start: Offset(0), recovery_point: Offset(1), durable_end: Offset(2) };
+    bench.log.journal.as_ref().unwrap().mark(marks).unwrap();
+    let sim = bench.sim.clone();
+    drop(bench);
+    sim.disk.crash(CrashLoss::Nothing);
+    let disk = &*sim.disk as &dyn env::Disk;
+    let file = disk.open(&path(0), OpenMode::Write).unwrap();
+    file.write_all_at(&[std::io::IoSlice::new(&later)], BATCH).unwrap();
+    file.sync_data().unwrap();
+
+    flip(&sim, 1, 66);
+    let bench = Bench::on(sim, config());
+    assert_eq!(damaged(&bench.log), [(1, 2)]);
+    assert_eq!(readable(&bench.log), [0, 5, 6]);
 }
