@@ -60,10 +60,11 @@ pub(crate) fn decide(
             return Ok(Some(MetadataRecord::RemoveTopic { id }));
         }
         TopologyRequest::DeleteQueue(topic, _) => Change::RemoveQueue(topic),
-        TopologyRequest::NoteConsumer(topic, _) => match topology.queue_of(topic) {
-            Some(queue) => Change::SetQueue(Queue { was_consumed: true, ..(**queue).clone() }),
-            None => return Ok(None),
-        },
+        TopologyRequest::NoteConsumer(topic, _) | TopologyRequest::ForgetConsumer(topic, _) => {
+            let Some(queue) = topology.queue_of(topic) else { return Ok(None) };
+            let was_consumed = matches!(request, TopologyRequest::NoteConsumer(..));
+            Change::SetQueue(Queue { was_consumed, ..(**queue).clone() })
+        }
         TopologyRequest::KeepLetters { topic, partition, end, .. } => {
             Change::KeepLetters(topic, partition, end)
         }

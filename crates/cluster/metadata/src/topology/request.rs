@@ -77,6 +77,8 @@ pub enum TopologyRequest {
     DeleteOperatorPolicy(Name),
     /// Set or remove a parameter.
     SetParameter(Parameter),
+    /// Undo [`TopologyRequest::NoteConsumer`], because a client has declared the queue while it had no consumer.
+    ForgetConsumer(TopicId, u64),
 }
 
 impl TopologyRequest {
@@ -97,7 +99,8 @@ impl TopologyRequest {
             }
             TopologyRequest::SetOperatorPolicy(_)
             | TopologyRequest::DeleteOperatorPolicy(_)
-            | TopologyRequest::SetParameter(_) => Level::STREAMS,
+            | TopologyRequest::SetParameter(_)
+            | TopologyRequest::ForgetConsumer(..) => Level::STREAMS,
             _ => Level::IDENTITY,
         }
     }
@@ -198,6 +201,9 @@ impl Topology {
             TopologyRequest::DeleteQueue(topic, id) => Ok(queue(topic, id).is_some()),
             TopologyRequest::NoteConsumer(topic, id) => {
                 Ok(queue(topic, id).is_some_and(|it| !it.was_consumed))
+            }
+            TopologyRequest::ForgetConsumer(topic, id) => {
+                Ok(queue(topic, id).is_some_and(|it| it.was_consumed))
             }
             TopologyRequest::SetPolicy(policy) => {
                 let known = self.policies.get(&policy.name);

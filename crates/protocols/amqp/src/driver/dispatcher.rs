@@ -394,6 +394,11 @@ impl Dispatcher {
         if !Arc::ptr_eq(&before, &self.queue) && before.rules != self.queue.rules {
             self.follow_policy(&before.rules);
         }
+        if before.was_consumed && !self.queue.was_consumed {
+            // A client has declared the queue again, so it waits for its next consumer.
+            let has_consumer = self.members.consumers().next().is_some();
+            self.members.had_consumer = has_consumer;
+        }
 
         let leads = self.partition.leader_epoch() == self.epoch
             && self.levels.iter().all(|it| it.progress.is_current());
@@ -493,6 +498,7 @@ impl Dispatcher {
         self.ticks_at = now + TICK;
         self.drop_lost_members();
         self.widen();
+        self.note_consumer();
         self.letters.retry_refused();
         self.ending_ticks = self.ending_ticks.saturating_add(self.is_ending.into());
         self.answer_deferred();

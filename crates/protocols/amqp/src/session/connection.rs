@@ -337,13 +337,10 @@ impl HostConnection {
 
         self.require_on_queue(Action::Create, &name)?;
         let found = gateway.image().topology().queue(self.host(), &name).cloned();
-        // An auto-delete queue with dead letters may be about to be deleted. Counting it waits for that deletion.
-        if let Some(queue) =
-            found.filter(|it| it.declared.is_auto_delete && it.rules.dead_letter_exchange.is_some())
-        {
-            let counted = Box::pin(self.count(&queue)).await.map(drop);
-            counted.or_else(|it| if it.is(Kind::NotFound) { Ok(()) } else { Err(it) })?;
-        }
+        let is_abandoned = match found.filter(|it| it.declared.is_auto_delete) {
+            Some(queue) => Box::pin(self.finds_abandoned(&queue)).await?,
+            None => false,
+        };
 
         // An existing queue needs fewer permissions. With a later image, the request could create it after a deletion.
         let image = gateway.image();
@@ -384,11 +381,32 @@ impl HostConnection {
         let queue = self.queue(&name, Action::Create)?;
         let is_new = queue.id == id;
 
+        // Like a new queue, it waits for its next consumer. Otherwise it would go with the messages that this client sends now.
+        let revival = TopologyRequest::ForgetConsumer(queue.topic, queue.id);
+        if is_abandoned && image.knows(revival.level()) {
+            Box::pin(self.routing().change_topology(revival)).await?;
+        }
+
         // A dispatcher takes each message that is older than itself for a possible dead letter, which keeps the queue from expiring.
         if is_new && queue.rules.is_at_least_once() {
             env::clock::timeout(OPEN_WAIT, Box::pin(self.routing().open(&queue))).await;
         }
         Ok((queue, is_new))
+    }
+
+    /// Whether a client's declaration finds an auto-delete queue that has outlasted its last consumer. If the queue is being deleted,
+    /// this waits for the deletion.
+    async fn finds_abandoned(&self, queue: &Queue) -> Result<bool> {
+        let may_be_abandoned = queue.was_consumed && !self.0.is_operator;
+        if !may_be_abandoned && queue.rules.dead_letter_exchange.is_none() {
+            return Ok(false);
+        }
+
+        match self.count(queue).await {
+            Ok(depth) => Ok(may_be_abandoned && depth.consumers.is_empty()),
+            Err(error) if error.is(Kind::NotFound) => Ok(false),
+            Err(error) => Err(error),
+        }
     }
 
     /// Checks that the client may send dead letters to an exchange, with this routing key or with their own.

@@ -11,8 +11,9 @@ use gateway::transactions::Transactor;
 use metadata::Operation;
 use records::{BatchBuilder, Codec, Timestamp};
 use serde_json::json;
-use walser_amqp::Outcome;
 use walser_amqp::session::connection::{HostConnection, NewQueue};
+use walser_amqp::session::receiver::Allowance;
+use walser_amqp::{Outcome, SubscriptionOptions};
 
 use crate::{Bench, PAUSE, live, recover, recover_after};
 
@@ -512,4 +513,55 @@ fn a_partition_that_keeps_the_queue_lets_no_other_exceed_the_limit_of_a_dead_let
         assert_eq!(connection.count(&full).await.unwrap().ready, 1);
         assert_eq!(connection.count(&jobs).await.unwrap().unacknowledged, 1);
     });
+}
+
+#[test]
+fn a_declaration_revives_an_auto_delete_queue_that_a_dead_letter_has_kept() {
+    let sim = Sim::new(1);
+    live(&sim, async |mut bench| {
+        let connection = bench.connection.clone();
+        let mut arguments = fields::TableBuilder::default();
+        arguments
+            .put("x-dead-letter-exchange", fields::Value::text(""))
+            .put("x-dead-letter-strategy", fields::Value::text("at-least-once"));
+        let jobs = || NewQueue {
+            name: "jobs",
+            is_durable: true,
+            is_auto_delete: true,
+            arguments: arguments.table(),
+            ..NewQueue::default()
+        };
+        let (queue, _) = connection.declare_queue(jobs()).await.unwrap();
+        append_and_reject(&mut bench, &queue, "dead").await;
+        sleep(Duration::from_secs(1)).await;
+        consume_and_leave(&mut bench).await;
+        sleep(Duration::from_secs(1)).await;
+
+        let (_, is_new) = connection.declare_queue(jobs()).await.unwrap();
+        assert!(!is_new, "the dead letter keeps the queue");
+        append(&connection, &queue, 0, "new").await;
+
+        let dead = NewQueue { name: "dead", is_durable: true, ..NewQueue::default() };
+        connection.declare_queue(dead).await.unwrap();
+        sim.clock.advance(Duration::from_secs(6));
+        while bench.receiver.get("dead", false).await.unwrap().is_none() {
+            sleep(PAUSE).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+        assert!(connection.has_queue("jobs"), "the queue has gone with a confirmed message");
+
+        // The next leader reads this from the metadata.
+        let image = bench.broker.image();
+        assert!(!image.topology().queue_of(queue.topic).unwrap().was_consumed);
+
+        consume_and_leave(&mut bench).await;
+        until_expired(&sim, &bench).await;
+    });
+}
+
+/// Gives `jobs` a consumer that takes nothing, and cancels it.
+async fn consume_and_leave(bench: &mut Bench) {
+    let options = SubscriptionOptions::default();
+    let id = bench.receiver.subscribe("jobs", options, Allowance::Credit(0)).await.unwrap();
+    bench.receiver.cancel(id).await.unwrap();
 }

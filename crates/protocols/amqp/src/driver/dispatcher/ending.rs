@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use broker::topology::TopologyRequest;
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
@@ -110,6 +111,18 @@ impl Dispatcher {
         if self.ending_ticks >= 2 && is_declared() {
             self.is_revived = true;
             self.members.had_consumer = false;
+        }
+    }
+
+    /// Records in the metadata that an auto-delete queue has a consumer. A declaration clears that mark if it comes before a consumer has
+    /// attached to a new leader.
+    pub(super) fn note_consumer(&self) {
+        let queue = &self.queue;
+        let needs_mark = queue.declared.is_auto_delete && queue.declared.owner.is_none();
+        if needs_mark && !queue.was_consumed && self.members.consumers().next().is_some() {
+            let request = TopologyRequest::NoteConsumer(queue.topic, queue.id);
+            let routing = self.routing.clone();
+            self.routing.remote.spawn(async move { _ = routing.change_topology(request).await });
         }
     }
 
