@@ -331,8 +331,20 @@ fn change_policy(
         }
         _ => None,
     };
-    let changes = birth.into_iter().chain([change.clone()]);
+    let changes = birth.into_iter().chain([change.clone()]).chain(renewer_removals(image, change));
     Ok((changes.map(|it| MetadataRecord::Policy(Box::new(it))).collect(), ()))
+}
+
+/// Removes the tokens that a user may renew, if `change` ends its logins. Whoever had the password could read their secrets.
+///
+/// These are records of their own, because earlier releases keep such tokens when they apply `change`.
+fn renewer_removals(image: &Image, change: &access::Change) -> Vec<access::Change> {
+    let access::Change::EndLogins(user, _) = change else { return Vec::new() };
+    let principal = access::principal_of(user);
+    let renewed = image.policy.tokens().values().filter(|it| it.renewers.contains(&principal));
+    renewed
+        .map(|it| access::Change::SetTokenExpiry { id: it.id.clone(), expires_ms: None })
+        .collect()
 }
 
 /// Allocates the next `count` producer ids to `node`.

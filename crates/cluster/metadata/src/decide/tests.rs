@@ -659,3 +659,27 @@ fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
     });
     assert_eq!(are_set, [true, false, true]);
 }
+
+#[test]
+fn a_disconnected_user_loses_the_tokens_that_it_may_renew() {
+    use access::{Change, Token};
+
+    let token = |renewer: &str| {
+        Change::AddToken(Token {
+            id: renewer.to_owned(),
+            owner: "User:job".to_owned(),
+            requester: "User:job".to_owned(),
+            renewers: vec![access::principal_of(renewer)],
+            issued_ms: 1,
+            expires_ms: 2,
+            expires_ms_max: 3,
+        })
+    };
+    let mut cluster = Cluster::new(1);
+    cluster.run(&Operation::ChangePolicy(Change::password("app", "secret", b"salt")));
+    cluster.run(&Operation::ChangePolicy(vec![token("app"), token("other")]));
+    assert_eq!(cluster.image.policy().tokens().len(), 2);
+
+    cluster.run(&Operation::ChangePolicy(vec![Change::EndLogins("app".to_owned(), 1)]));
+    assert_eq!(Vec::from_iter(cluster.image.policy().tokens().keys()), ["other"]);
+}
