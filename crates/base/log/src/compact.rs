@@ -110,7 +110,7 @@ impl Log {
     }
 
     /// Keeps tombstones and transaction markers from `offset` on, even past their delete horizon, because another
-    /// replica may still need them. Also holds for a run that is under way.
+    /// replica may still need them. The headers next to a change of the leader epoch stay too. Also holds for a run that is under way.
     pub fn keep_marks_from(&self, offset: Offset) {
         self.compaction.marks_kept_from.store(offset.0, Ordering::Release);
     }
@@ -212,10 +212,12 @@ impl Log {
         let retention = i64::try_from(settings.delete_retention_ms).unwrap_or(i64::MAX);
         let keep_all_marks = AtomicI64::new(0);
         let mut has_skipped = had_holes || (self.has_skipped_damage() && first_dirty > log_start);
+        let epoch_changes = self.epochs.read().changes().collect();
         let mut filter = Filter {
             map: &map,
             transactions: Transactions::from(&aborted, Offset::ZERO),
             last_of: self.writer.lock().producers.last_of_each(limit),
+            epoch_changes,
             now,
             horizon: now.plus_ms(retention),
             marks_kept_from: &self.compaction.marks_kept_from,

@@ -63,6 +63,17 @@ impl Epochs {
         &self.entries
     }
 
+    /// The offsets at which one epoch follows another.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = Offset> {
+        self.entries.iter().skip(1).map(|(_, start)| *start)
+    }
+
+    /// The oldest epoch.
+    #[must_use]
+    pub fn oldest(&self) -> Option<LeaderEpoch> {
+        self.entries.first().map(|(epoch, _)| *epoch)
+    }
+
     /// The newest epoch.
     #[must_use]
     pub fn latest(&self) -> Option<LeaderEpoch> {

@@ -301,6 +301,12 @@ impl Log {
         self.writer.lock().producers.expire(now, after);
     }
 
+    /// The oldest leader epoch that the log knows.
+    #[must_use]
+    pub fn oldest_epoch(&self) -> Option<LeaderEpoch> {
+        self.epochs.read().oldest()
+    }
+
     /// The newest leader epoch.
     #[must_use]
     pub fn latest_epoch(&self) -> Option<LeaderEpoch> {

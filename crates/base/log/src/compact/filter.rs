@@ -4,8 +4,12 @@
 //! same key. Tombstones, and markers whose transaction has no records left, are kept until their
 //! delete horizon, which the first pass that meets them writes into the batch header. A batch
 //! always keeps its offsets, sequence and epoch. A batch without records is kept as a bare header
-//! if it is the last one of its producer, because that preserves the sequence number, or the last
-//! one of its segment, because that preserves the segment's end.
+//! in three cases:
+//! - It is the last one of its producer, and preserves the sequence number.
+//! - It is the last one of its segment, and preserves the segment's end.
+//! - It is next to the start of a leader epoch that a replica may not have reached. A new replica
+//!   learns the epochs from the batches, and needs them to compare logs once it leads. Kafka does
+//!   not have this rule.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -40,6 +44,8 @@ pub(crate) struct Filter<'a> {
     pub map: &'a KeyMap,
     pub transactions: Transactions,
     pub last_of: LastBatchByProducer,
+    /// The offsets at which one leader epoch follows another, in order.
+    pub epoch_changes: Vec<Offset>,
     pub now: Timestamp,
     /// The delete horizon for tombstones and markers that do not have one yet.
     pub horizon: Timestamp,
@@ -114,12 +120,13 @@ impl Filter<'_> {
         }
         let delete_horizon =
             header.attributes.has_delete_horizon().then_some(header.base_timestamp);
-        let is_needed_by_replica =
-            header.last_offset().0 >= self.marks_kept_from.load(Ordering::Acquire);
+        let kept_from = Offset(self.marks_kept_from.load(Ordering::Acquire));
+        let borders_epoch = self.borders_epoch(header, kept_from);
+        let is_needed_by_replica = borders_epoch || header.last_offset() >= kept_from;
         let is_past_horizon =
             !is_needed_by_replica && delete_horizon.is_some_and(|horizon| horizon <= self.now);
         let discard = nothing_left && (!is_control || is_past_horizon);
-        let keeps_header = is_last || self.is_last_of_producer(header);
+        let keeps_header = is_last || borders_epoch || self.is_last_of_producer(header);
         if discard || header.record_count == 0 {
             return Ok(match (keeps_header, header.record_count) {
                 (false, _) => Outcome::Dropped,
@@ -148,6 +155,12 @@ impl Filter<'_> {
             return Ok(Outcome::Verbatim);
         }
         Ok(Outcome::Rewritten(self.with_kept_records(header, &section)?))
+    }
+
+    /// Whether this batch begins or ends where the leader epoch changes, at `from` or later.
+    fn borders_epoch(&self, header: &BatchHeader, from: Offset) -> bool {
+        let is_change = |at: &Offset| *at >= from && self.epoch_changes.binary_search(at).is_ok();
+        [header.base_offset, header.next_offset()].iter().any(is_change)
     }
 
     /// Whether this batch carries its producer's latest state, so that its header must stay even without records.

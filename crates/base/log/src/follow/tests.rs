@@ -233,3 +233,32 @@ fn a_torn_base_offset_cannot_hide_in_a_gap() {
         assert_eq!(is_confusable(at, Offset(end), Offset(base)), expected, "{at} {end} {base}");
     }
 }
+
+/// A copy learns the epochs from the batches. If it leads, it compares the logs of other replicas with them.
+#[test]
+fn a_copy_of_a_compacted_log_knows_where_each_epoch_ends() {
+    let leader = Bench::new(config());
+    for epoch in [0, 0, 1, 1, 3, 3, 3, 4, 4] {
+        let batch = leader.builder(&["replaces the previous record"]).build().unwrap();
+        produce(&leader.log, &batch, LeaderEpoch(epoch)).unwrap();
+    }
+    let ends = |bench: &Bench| [0, 1, 3, 4].map(|epoch| bench.log.end_of_epoch(LeaderEpoch(epoch)));
+    let expected = ends(&leader);
+
+    let mut source = leader;
+    for generation in 1..=2 {
+        source.log.keep_marks_from(Offset(2));
+        compact(&source, source.log.log_end());
+        assert_eq!(source.values().len(), 1);
+
+        let copy = Bench::new(config());
+        follow(&source, &copy, usize::MAX);
+        assert_eq!(ends(&copy), expected, "copy {generation}");
+        source = copy;
+    }
+
+    // Once all replicas have passed the changes of the epoch, their headers go.
+    source.log.keep_marks_from(source.log.log_end());
+    compact(&source, source.log.log_end());
+    assert_eq!(batches(&source.bytes()).count(), 1);
+}

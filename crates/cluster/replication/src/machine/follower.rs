@@ -105,6 +105,12 @@ impl Follower {
             return Step::Ignore;
         }
 
+        // A log that ends below the settled offset may have missed tombstones or transaction markers, which compaction has
+        // removed since. It is an old copy, or it began with another leader.
+        let is_outdated = log.log_start() < log.log_end()
+            && log.log_end() < self.settled
+            && !is_planted(Mutant::UnsettledLogIsKept);
+
         if let Some((epoch, end)) = leader.diverging {
             if is_planted(Mutant::NoTruncation) {
                 return Step::Append;
@@ -119,20 +125,17 @@ impl Follower {
             return match to {
                 // The high watermark is always a little behind, so any of the records may have been acknowledged.
                 to if is_forced || (is_committed && may_lose_committed) => Step::GiveUp(to),
+                // The leader's log may be a copy from which compaction had removed whole epochs.
+                _ if is_committed && is_outdated && leader.high_watermark >= log.log_end() => {
+                    Step::Restart(leader.log_start)
+                }
                 to if is_committed => Step::KeepCommitted(to),
                 to if to < log.log_start() => Step::Restart(to),
                 to => Step::Truncate(to),
             };
         }
 
-        if leader.log_start > log.log_end() {
-            return Step::Restart(leader.log_start);
-        }
-
-        // A log that ends below the settled offset may have missed tombstones or transaction markers, which compaction has
-        // removed since. It is an old copy, or it began with another leader.
-        let has_records = log.log_start() < log.log_end();
-        if has_records && log.log_end() < self.settled && !is_planted(Mutant::UnsettledLogIsKept) {
+        if leader.log_start > log.log_end() || is_outdated {
             return Step::Restart(leader.log_start);
         }
 

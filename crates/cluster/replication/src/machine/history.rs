@@ -14,6 +14,8 @@ pub trait History {
     fn log_start(&self) -> Offset;
     /// The offset after the last record.
     fn log_end(&self) -> Offset;
+    /// The oldest known epoch. It begins after the log start if compaction had removed the first batches before they were copied.
+    fn oldest_epoch(&self) -> Option<LeaderEpoch>;
     /// The epoch of the last record; [`LeaderEpoch::NONE`] if the log is empty.
     fn last_epoch(&self) -> LeaderEpoch;
     /// The greatest epoch that is not above `epoch`, and its end. `None` if `epoch` is newer than all
@@ -28,6 +30,10 @@ impl History for log::Log {
 
     fn log_end(&self) -> Offset {
         self.log_end()
+    }
+
+    fn oldest_epoch(&self) -> Option<LeaderEpoch> {
+        self.oldest_epoch()
     }
 
     fn last_epoch(&self) -> LeaderEpoch {
@@ -79,8 +85,13 @@ pub fn stand(
         };
     }
 
+    // Deleting records forgets their epochs, so the leader cannot vouch for the follower's last record.
+    let is_forgotten = log.oldest_epoch().is_some_and(|oldest| last_epoch < oldest);
+    if is_forgotten && log.log_start() > Offset::ZERO && last_epoch < own_epoch {
+        return LogComparison::Diverges(last_epoch, log.log_start());
+    }
+
     match log.end_of_epoch(last_epoch) {
-        // Deleting records forgets their epochs, so the leader cannot vouch for the follower's last record.
         Some((epoch, end)) if last_epoch < own_epoch && end <= log.log_start() => {
             LogComparison::Diverges(epoch, end)
         }

@@ -198,6 +198,10 @@ impl History for Log {
         Offset(self.end)
     }
 
+    fn oldest_epoch(&self) -> Option<LeaderEpoch> {
+        Some(LeaderEpoch::ZERO)
+    }
+
     fn last_epoch(&self) -> LeaderEpoch {
         LeaderEpoch(self.last_epoch)
     }
@@ -238,4 +242,61 @@ fn a_follower_truncates_but_not_what_is_committed() {
     assert_eq!(answered(5, &follower, false), Step::Ignore, "the log has changed since");
     // Nobody but the leader of epoch 2 writes records of epoch 2.
     assert_eq!(stand(&leader, epoch, Offset(9), epoch), LogComparison::Ahead);
+}
+
+#[test]
+fn an_outdated_follower_does_not_depose_a_leader_that_lacks_its_epoch() {
+    let follower = Log { end: 9, last_epoch: 1 };
+    let answered = |settled, leader_high_watermark| {
+        let mut image = image(1, 2, 0, &[1]);
+        image.safety = image.safety.settled_at(Offset(settled));
+        let mut replica = Replica::new(NodeId(2), Offset(9));
+        replica.assign(&image, None);
+
+        let asked = FetchPosition { log_end: Offset(9), last_epoch: LeaderEpoch(1) };
+        let leader = LeaderState {
+            high_watermark: Offset(leader_high_watermark),
+            log_start: Offset::ZERO,
+            diverging: Some((LeaderEpoch(0), Offset(12))),
+        };
+        replica.answered(&follower, asked, &leader, false).0
+    };
+
+    assert_eq!(answered(10, 20), Step::Restart(Offset::ZERO));
+    assert_eq!(answered(9, 20), Step::KeepCommitted(Offset(5)), "compaction has kept that epoch");
+    assert_eq!(answered(10, 8), Step::KeepCommitted(Offset(5)), "the leader has lost records");
+}
+
+/// A copy that begins at offset 100. Compaction had removed everything before its first batch, which is at 150 and has epoch 2.
+struct CompactedCopy;
+
+impl History for CompactedCopy {
+    fn log_start(&self) -> Offset {
+        Offset(100)
+    }
+
+    fn log_end(&self) -> Offset {
+        Offset(200)
+    }
+
+    fn oldest_epoch(&self) -> Option<LeaderEpoch> {
+        Some(LeaderEpoch(2))
+    }
+
+    fn last_epoch(&self) -> LeaderEpoch {
+        LeaderEpoch(2)
+    }
+
+    fn end_of_epoch(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)> {
+        let mut epochs = log::Epochs::default();
+        epochs.assign(LeaderEpoch(2), Offset(150));
+        epochs.end_of(epoch, self.log_end())
+    }
+}
+
+#[test]
+fn a_leader_does_not_vouch_for_an_epoch_that_is_older_than_all_its_own() {
+    let standing = |epoch| stand(&CompactedCopy, LeaderEpoch(2), Offset(120), LeaderEpoch(epoch));
+    assert_eq!(standing(1), LogComparison::Diverges(LeaderEpoch(1), Offset(100)));
+    assert_eq!(standing(2), LogComparison::Matches);
 }

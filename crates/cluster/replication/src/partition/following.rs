@@ -454,6 +454,10 @@ impl History for Tail {
         self.log_end
     }
 
+    fn oldest_epoch(&self) -> Option<LeaderEpoch> {
+        None
+    }
+
     fn last_epoch(&self) -> LeaderEpoch {
         self.last_epoch
     }

@@ -104,6 +104,10 @@ impl History for ModelLog {
         Offset(self.end())
     }
 
+    fn oldest_epoch(&self) -> Option<LeaderEpoch> {
+        self.epochs.oldest()
+    }
+
     fn last_epoch(&self) -> LeaderEpoch {
         self.entries.last().map_or(LeaderEpoch::NONE, |entry| entry.epoch)
     }
