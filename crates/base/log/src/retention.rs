@@ -37,6 +37,17 @@ pub struct RetentionReport {
     pub log_start: Offset,
 }
 
+/// The records at the front of a log that retention may delete.
+///
+/// Appends go on during retention, so the active segment may have grown past `end` by the time it is deleted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Deletable {
+    /// The end of the last deletable segment, when it was checked.
+    end: Offset,
+    /// The size of the deletable segments.
+    bytes: u64,
+}
+
 impl Log {
     /// Applies retention to everything that is durable, or to the whole log if it is relaxed. A
     /// replicated partition passes its high watermark to [`Log::apply_retention_up_to`] instead.
@@ -91,10 +102,8 @@ impl Log {
             }
         }
 
-        let segments = self.segments.load_full();
-        let doomed = self.deletable(&segments, &config, limit)?;
-        if doomed > 0 {
-            self.delete_first(&segments, doomed, &config, &mut report)?;
+        if let Some(deletable) = self.deletable(&config, limit)? {
+            self.delete_segments(deletable.end, &config, &mut report)?;
         }
 
         report.log_start = self.log_start();
@@ -103,12 +112,8 @@ impl Log {
 
     /// What [`Log::apply_retention_up_to`] would delete: the offset where that ends, and its size in bytes.
     pub fn expired(&self, limit: Offset) -> Result<(Offset, u64), LogError> {
-        let segments = self.segments.load_full();
-        let count = self.deletable(&segments, &self.config.load(), limit)?;
-        let extents = segments.iter().take(count).map(|segment| segment.extent());
-        Ok(extents.fold((self.log_start(), 0), |(_, sum), extent| {
-            (extent.next, sum + u64::from(extent.size))
-        }))
+        let deletable = self.deletable(&self.config.load(), limit)?;
+        Ok(deletable.map_or((self.log_start(), 0), |it| (it.end, it.bytes)))
     }
 
     /// The offset up to which retention would delete if the log were not tiered. The bucket holds the older records, whose newest
@@ -123,16 +128,13 @@ impl Log {
             u64::try_from(self.env.clock.wall_ms().saturating_sub(newest_uploaded.0)).unwrap_or(0);
         config.retention_ms.take_if(|retention| age <= *retention);
 
-        let segments = self.segments.load_full();
-        let mut expired = segments.iter().take(self.deletable(&segments, &config, limit)?);
-        Ok(expired.next_back().map_or(self.log_start(), |it| it.extent().next))
+        Ok(self.deletable(&config, limit)?.map_or(self.log_start(), |it| it.end))
     }
 
     /// Whether retention would delete anything. True if that cannot be determined.
     pub(crate) fn has_deletable(&self) -> bool {
-        let deletable =
-            self.deletable(&self.segments.load(), &self.config.load(), self.durable_end());
-        !matches!(deletable, Ok(0)) || self.is_active_segment_mostly_trimmed()
+        let deletable = self.deletable(&self.config.load(), self.durable_end());
+        !matches!(deletable, Ok(None)) || self.is_active_segment_mostly_trimmed()
     }
 
     /// Whether the active segment is large enough to matter, and more than half of its offsets are below the log start. Such a segment
@@ -147,24 +149,20 @@ impl Log {
             })
     }
 
-    /// The number of segments at the front that can be deleted.
-    fn deletable(
-        &self,
-        segments: &[Arc<Segment>],
-        config: &LogConfig,
-        limit: Offset,
-    ) -> Result<usize, LogError> {
+    /// The segments at the front that can be deleted, if any.
+    fn deletable(&self, config: &LogConfig, limit: Offset) -> Result<Option<Deletable>, LogError> {
+        let segments = self.segments.load_full();
         let now = self.env.clock.wall_ms();
         let log_start = self.log_start();
         let mut remaining_bytes: u64 =
             segments.iter().map(|segment| u64::from(segment.extent().size)).sum();
-        let mut count = 0;
+        let mut deletable = None::<Deletable>;
         let (retention_ms, retention_bytes) = config.local_retention();
 
         // Do not use `self.warm`. The log would then keep a file and indexes open that nobody
         // reads.
         let temporary_cache = Mutex::default();
-        for segment in segments {
+        for segment in segments.iter() {
             let extent = segment.extent();
             if extent.next > limit || extent.size == 0 {
                 break;
@@ -186,9 +184,10 @@ impl Log {
             }
 
             remaining_bytes -= size;
-            count += 1;
+            let bytes = deletable.map_or(0, |it| it.bytes) + size;
+            deletable = Some(Deletable { end: extent.next, bytes });
         }
-        Ok(count)
+        Ok(deletable)
     }
 
     /// The time from which a segment's age counts: normally its newest timestamp. If that is in the future and the log is tiered, the
@@ -206,22 +205,17 @@ impl Log {
         Ok(newest)
     }
 
-    /// Deletes the first `count` segments: raises the log start durably, removes them from the log, and queues their files for delayed
-    /// removal. If that would be all segments, rolls the active one first.
-    fn delete_first(
+    /// Deletes the segments that end at or before `end`: raises the log start durably, removes them from the log, and queues their
+    /// files for delayed removal. If that would be all segments, rolls the active one first.
+    fn delete_segments(
         &self,
-        segments: &[Arc<Segment>],
-        count: usize,
+        end: Offset,
         config: &LogConfig,
         report: &mut RetentionReport,
     ) -> Result<(), LogError> {
-        if count == segments.len() {
+        {
             let mut writer = self.writer.lock();
-            let end = self.log_end();
-            // Records may have been appended since the segments were checked.
-            if segments.last().is_none_or(|last| last.extent().next == writer.active.base) {
-                // The segment was rolled in the meantime, and the new one stays.
-            } else if segments.last().is_some_and(|last| last.extent().next == end) {
+            if self.log_end() == end && writer.active.extent().size > 0 {
                 self.roll(&mut writer, end)?;
                 report.rolled = true;
             }
@@ -231,6 +225,7 @@ impl Log {
         // the segment that stays is durable before those in front of it are gone.
         self.sync_locked()?;
         let current = self.segments.load_full();
+        let count = current.partition_point(|segment| segment.extent().next <= end);
         let count = count.min(current.len().saturating_sub(1));
         let Some((gone, stay)) = current.split_at_checked(count) else { return Ok(()) };
         let Some(start) = stay.first().map(|segment| segment.base) else { return Ok(()) };

@@ -6,6 +6,7 @@ use std::time::Duration;
 use env::sim::{CrashLoss, Sim};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 
+use super::RetentionReport;
 use crate::config::Cleanup;
 use crate::testing::{Bench, TOPIC};
 use crate::{Log, LogConfig, Origin};
@@ -157,4 +158,23 @@ fn the_newest_record_does_not_keep_a_trimmed_segment_for_ever() {
         bench.log.apply_retention().unwrap();
     }
     assert!(bench.log.size_bytes() < 1_000, "{} bytes", bench.log.size_bytes());
+}
+
+#[test]
+fn a_record_that_arrives_during_retention_stays() {
+    for is_rolled_meanwhile in [false, true] {
+        let bench = Bench::new(config());
+        let log = &bench.log;
+        bench.append(&["consumed"]);
+        log.advance_log_start(log.log_end()).unwrap();
+        let deletable = log.deletable(&config(), log.log_end()).unwrap().unwrap();
+
+        bench.append(&["new"]);
+        if is_rolled_meanwhile {
+            log.roll(&mut log.writer.lock(), log.log_end()).unwrap();
+        }
+
+        log.delete_segments(deletable.end, &config(), &mut RetentionReport::default()).unwrap();
+        assert_eq!(bench.values(), ["new"], "rolled: {is_rolled_meanwhile}");
+    }
 }
