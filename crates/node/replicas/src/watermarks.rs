@@ -50,7 +50,8 @@ impl WatermarkTasks {
             // The runtime is stopping if there is an error.
             let _ = env::blocking(save).await;
             let took = self.node.env.clock.monotonic().saturating_sub(begun);
-            env::clock::sleep(SAVE_EVERY.max(took * PAUSE_PER_SAVE)).await;
+            // Records are committed during a long pause too. Unless the node's incarnation rises, a rollback of them goes unnoticed.
+            pause_in_steps(took * PAUSE_PER_SAVE, || self.node.quorum.note_progress()).await;
         }
     }
 
@@ -145,5 +146,31 @@ impl WatermarkTasks {
             (is_led && offset > known.safety.settled()).then_some((led, offset.0))
         });
         unsettled.collect()
+    }
+}
+
+/// Sleeps for at least `length`, in one or more steps of [`SAVE_EVERY`]. Calls `between` before each step but the first.
+async fn pause_in_steps(length: Duration, mut between: impl FnMut()) {
+    env::clock::sleep(SAVE_EVERY).await;
+
+    let mut slept = SAVE_EVERY;
+    while slept < length {
+        between();
+        env::clock::sleep(SAVE_EVERY).await;
+        slept += SAVE_EVERY;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn progress_is_noted_every_second_after_a_slow_save() {
+        for (millis, expected) in [(0, 0), (1000, 0), (4000, 3)] {
+            let mut notes = 0;
+            pause_in_steps(Duration::from_millis(millis), || notes += 1).await;
+            assert_eq!(notes, expected, "in a pause of {millis} ms");
+        }
     }
 }
