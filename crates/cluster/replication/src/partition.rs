@@ -538,9 +538,7 @@ impl Partition {
         for follower in &mut state.attached {
             follower.note_offsets(is_urgent);
         }
-        if self.replica_count() > 1 {
-            self.context.note_committed();
-        }
+        self.context.note_committed(self.replica_count() > 1);
         self.waiters.take_reached(high_watermark)
     }
 

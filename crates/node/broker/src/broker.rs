@@ -208,6 +208,7 @@ impl Broker {
         tasks.spawn(replicas.clone().report_in_sync());
         tasks.spawn(self.marks.clone().report_disputes());
         tasks.spawn(self.marks.clone().keep_high_watermarks());
+        tasks.spawn(self.marks.clone().report_progress());
         tasks.spawn(self.marks.clone().settle_compacted());
         tasks.spawn(self.cluster.clone().elect_when_allowed());
         tasks.spawn(crate::balancer::run(self.cluster.clone()));

@@ -18,6 +18,9 @@ const SAVE_EVERY: Duration = Duration::from_secs(1);
 /// With very many partitions, the pause is this many times what the save took.
 const PAUSE_PER_SAVE: u32 = 20;
 
+/// The shortest pause between two reports of progress to the quorum.
+const REPORT_PROGRESS_EVERY: Duration = Duration::from_millis(200);
+
 /// How long to wait before the controller is told again.
 const TELL_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
@@ -37,7 +40,6 @@ impl WatermarkTasks {
     pub async fn keep_high_watermarks(self: Arc<WatermarkTasks>) {
         loop {
             let cut = self.replicas.replicator.context.until_committed().await;
-            self.node.quorum.note_progress();
             let marks = self.clone();
             let begun = self.node.env.clock.monotonic();
             let save = move || {
@@ -50,8 +52,17 @@ impl WatermarkTasks {
             // The runtime is stopping if there is an error.
             let _ = env::blocking(save).await;
             let took = self.node.env.clock.monotonic().saturating_sub(begun);
-            // Records are committed during a long pause too. Unless the node's incarnation rises, a rollback of them goes unnoticed.
-            pause_in_steps(took * PAUSE_PER_SAVE, || self.node.quorum.note_progress()).await;
+            env::clock::sleep(SAVE_EVERY.max(took * PAUSE_PER_SAVE)).await;
+        }
+    }
+
+    /// Raises the node's incarnation while it commits records, so that the cluster notices a rollback of them. This does not wait
+    /// for the saves of the high watermarks, which can be slow and leave out partitions with one replica.
+    pub async fn report_progress(self: Arc<WatermarkTasks>) {
+        loop {
+            self.replicas.replicator.context.until_progressed().await;
+            self.node.quorum.note_progress();
+            env::clock::sleep(REPORT_PROGRESS_EVERY).await;
         }
     }
 
@@ -146,31 +157,5 @@ impl WatermarkTasks {
             (is_led && offset > known.safety.settled()).then_some((led, offset.0))
         });
         unsettled.collect()
-    }
-}
-
-/// Sleeps for at least `length`, in one or more steps of [`SAVE_EVERY`]. Calls `between` before each step but the first.
-async fn pause_in_steps(length: Duration, mut between: impl FnMut()) {
-    env::clock::sleep(SAVE_EVERY).await;
-
-    let mut slept = SAVE_EVERY;
-    while slept < length {
-        between();
-        env::clock::sleep(SAVE_EVERY).await;
-        slept += SAVE_EVERY;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn progress_is_noted_every_second_after_a_slow_save() {
-        for (millis, expected) in [(0, 0), (1000, 0), (4000, 3)] {
-            let mut notes = 0;
-            pause_in_steps(Duration::from_millis(millis), || notes += 1).await;
-            assert_eq!(notes, expected, "in a pause of {millis} ms");
-        }
     }
 }

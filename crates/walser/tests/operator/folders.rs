@@ -74,6 +74,38 @@ fn a_snapshot_of_a_running_node_counts_as_old() {
 }
 
 #[test]
+fn a_snapshot_counts_as_old_if_only_a_partition_with_one_replica_was_written() {
+    let mut fleet = Fleet::of(3, &[]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 1");
+    fleet.write(1, "t", 0..10);
+    let leader = i32::try_from(fleet.partition(1, "t")["leader"].as_i64().unwrap()).unwrap();
+    let witness = leader % 3 + 1;
+
+    // The changes of the metadata raise the incarnation too.
+    env::thread::rest(Duration::from_secs(3));
+    fleet.freeze(leader, |fleet| fleet.back_up(leader));
+    for number in 10..13 {
+        fleet.write(leader, "t", number..number + 1);
+        env::thread::rest(Duration::from_secs(1));
+    }
+
+    fleet.kill(&[leader]);
+    fleet.restore(leader, true);
+    fleet.start(&[leader]);
+    until("all nodes are alive", || {
+        let nodes = fleet.status(leader)["nodes"].take();
+        nodes.as_array().is_some_and(|all| all.iter().all(|it| it["state"] == "alive"))
+    });
+    let led_by = fleet.partition(leader, "t")["leader"].take();
+    assert_ne!(led_by, leader, "the partition has gone on without its last records");
+
+    until("the operator recovers the partition", || {
+        fleet.run(witness, "topic recover --yes").out.contains("nothing to recover")
+    });
+    fleet.until_holds(witness, "t", 0..10);
+}
+
+#[test]
 fn a_copy_makes_no_majority_with_a_node_that_is_behind() {
     let mut fleet = three("");
     fleet.stop(3);

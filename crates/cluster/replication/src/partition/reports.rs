@@ -15,8 +15,8 @@ use crate::partition::{Partition, PartitionId};
 
 #[derive(Debug, Default)]
 pub(super) struct Reports {
-    has_committed: AtomicBool,
-    committed: Notify,
+    committed: Signal,
+    progressed: Signal,
     cut: Mutex<Vec<PartitionId>>,
     disputes: Mutex<Vec<PartitionAtEpoch>>,
     disputed: Notify,
@@ -25,6 +25,26 @@ pub(super) struct Reports {
     damaged: Mutex<BTreeMap<PartitionId, Weak<Partition>>>,
     got_damaged: Notify,
     is_folder_doubted: AtomicBool,
+}
+
+/// Wakes one task. Raising it costs one atomic load, except for the first time after the task has woken.
+#[derive(Debug, Default)]
+struct Signal {
+    is_raised: AtomicBool,
+    raised: Notify,
+}
+
+impl Signal {
+    fn raise(&self) {
+        if !self.is_raised.load(Ordering::Relaxed) && !self.is_raised.swap(true, Ordering::AcqRel) {
+            self.raised.notify_one();
+        }
+    }
+
+    async fn until_raised(&self) {
+        self.raised.notified().await;
+        self.is_raised.store(false, Ordering::SeqCst);
+    }
 }
 
 impl Context {
@@ -37,26 +57,30 @@ impl Context {
         self.reports.is_folder_doubted.load(Ordering::Acquire)
     }
 
-    /// Notes that the high watermark of a replicated partition has moved. Costs one atomic load, except for the first call after
-    /// a save.
-    pub(crate) fn note_committed(&self) {
-        let Reports { has_committed, committed, .. } = &self.reports;
-        if !has_committed.load(Ordering::Relaxed) && !has_committed.swap(true, Ordering::AcqRel) {
-            committed.notify_one();
+    /// Notes that a high watermark has moved. Only that of a replicated partition has to be saved.
+    pub(crate) fn note_committed(&self, is_replicated: bool) {
+        self.reports.progressed.raise();
+        if is_replicated {
+            self.reports.committed.raise();
         }
     }
 
     /// Notes that a follower has removed committed records.
     pub(crate) fn note_cut(&self, partition: &PartitionId) {
         self.reports.cut.lock().push(partition.clone());
-        self.note_committed();
+        self.reports.committed.raise();
+        self.reports.progressed.raise();
     }
 
-    /// Waits until a high watermark has moved since the last call. Returns the partitions whose committed records were
-    /// removed meanwhile.
+    /// Waits until the high watermark of any partition has moved since the last call.
+    pub async fn until_progressed(&self) {
+        self.reports.progressed.until_raised().await;
+    }
+
+    /// Waits until the high watermark of a replicated partition has moved since the last call. Returns the partitions whose
+    /// committed records were removed meanwhile.
     pub async fn until_committed(&self) -> Vec<PartitionId> {
-        self.reports.committed.notified().await;
-        self.reports.has_committed.store(false, Ordering::SeqCst);
+        self.reports.committed.until_raised().await;
         std::mem::take(&mut self.reports.cut.lock())
     }
 
