@@ -54,12 +54,12 @@ pub(crate) fn decide(
                 operator_policy: None,
             })
         }
-        TopologyRequest::DeleteQueue(id, _)
-            if topology.queue_of(id).is_some_and(|it| it.owns_topic) =>
-        {
-            return Ok(Some(MetadataRecord::RemoveTopic { id }));
+        TopologyRequest::DeleteQueue(topic, _) => return Ok(Some(remove_queue(image, topic))),
+        TopologyRequest::DeleteUnusedQueue(topic, _, epoch) => {
+            let first = image.topic_by_id(topic).and_then(|it| it.partition(0));
+            let is_current = first.is_some_and(|it| it.leader_epoch.0 == epoch);
+            return Ok(is_current.then(|| remove_queue(image, topic)));
         }
-        TopologyRequest::DeleteQueue(topic, _) => Change::RemoveQueue(topic),
         TopologyRequest::NoteConsumer(topic, _) | TopologyRequest::ForgetConsumer(topic, _) => {
             let Some(queue) = topology.queue_of(topic) else { return Ok(None) };
             let was_consumed = matches!(request, TopologyRequest::NoteConsumer(..));
@@ -80,6 +80,15 @@ pub(crate) fn decide(
         TopologyRequest::SetParameter(parameter) => Change::SetParameter(parameter),
     };
     Ok(Some(MetadataRecord::Topology(Box::new(change))))
+}
+
+/// The record that removes the queue on a topic, and the topic too if the queue owns it.
+fn remove_queue(image: &Image, topic: TopicId) -> MetadataRecord {
+    if image.topology().queue_of(topic).is_some_and(|it| it.owns_topic) {
+        MetadataRecord::RemoveTopic { id: topic }
+    } else {
+        MetadataRecord::Topology(Box::new(Change::RemoveQueue(topic)))
+    }
 }
 
 /// The record that names the author of a granted route. Repeating a declaration keeps the author, unless a super user repeats it.

@@ -79,6 +79,9 @@ pub enum TopologyRequest {
     SetParameter(Parameter),
     /// Undo [`TopologyRequest::NoteConsumer`], because a client has declared the queue while it had no consumer.
     ForgetConsumer(TopicId, u64),
+    /// [`TopologyRequest::DeleteQueue`] for a queue that the leader of its partition 0 has found unused in this leader epoch. It
+    /// changes nothing in a later epoch, because clients may have used the queue at the next leader.
+    DeleteUnusedQueue(TopicId, u64, i32),
 }
 
 impl TopologyRequest {
@@ -100,7 +103,8 @@ impl TopologyRequest {
             TopologyRequest::SetOperatorPolicy(_)
             | TopologyRequest::DeleteOperatorPolicy(_)
             | TopologyRequest::SetParameter(_)
-            | TopologyRequest::ForgetConsumer(..) => Level::STREAMS,
+            | TopologyRequest::ForgetConsumer(..)
+            | TopologyRequest::DeleteUnusedQueue(..) => Level::STREAMS,
             _ => Level::IDENTITY,
         }
     }
@@ -198,7 +202,8 @@ impl Topology {
                     check_room("queues", self.queues.len(), QUEUES_MAX)
                 }
             },
-            TopologyRequest::DeleteQueue(topic, id) => Ok(queue(topic, id).is_some()),
+            TopologyRequest::DeleteQueue(topic, id)
+            | TopologyRequest::DeleteUnusedQueue(topic, id, _) => Ok(queue(topic, id).is_some()),
             TopologyRequest::NoteConsumer(topic, id) => {
                 Ok(queue(topic, id).is_some_and(|it| !it.was_consumed))
             }

@@ -204,14 +204,15 @@ impl Routing {
         }
 
         let adopted = match &request {
-            TopologyRequest::DeleteQueue(topic, _) => {
+            TopologyRequest::DeleteQueue(topic, _)
+            | TopologyRequest::DeleteUnusedQueue(topic, ..) => {
                 node.image().topology().queue_of(*topic).filter(|it| !it.owns_topic).cloned()
             }
             _ => None,
         };
         self.remote.replicas.change_topology(request, author).await??;
         self.remote.spread_metadata().await;
-        if let Some(queue) = adopted {
+        if let Some(queue) = adopted.filter(|it| !node.image().topology().has_queue(it)) {
             Box::pin(self.forget_progress(&queue)).await;
         }
         Ok(is_changed)

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::NodeId;
-use broker::topology::Queue;
+use broker::access::Action;
+use broker::topology::{Queue, TopologyRequest};
 use env::clock::sleep;
 use env::sim::{CrashLoss, Sim};
+use futures_util::FutureExt;
 use gateway::transactions::Transactor;
 use metadata::Operation;
 use records::{BatchBuilder, Codec, Timestamp};
@@ -556,6 +558,45 @@ fn a_declaration_revives_an_auto_delete_queue_that_a_dead_letter_has_kept() {
 
         consume_and_leave(&mut bench).await;
         until_expired(&sim, &bench).await;
+    });
+}
+
+#[test]
+fn only_the_current_leader_deletes_an_unused_queue() {
+    live(&Sim::new(1), async |bench| {
+        let queue = bench.connection.queue("orders", Action::Describe).unwrap();
+        let epoch =
+            || bench.broker.image().topic("orders").unwrap().partition(0).unwrap().leader_epoch.0;
+        let delete = async |epoch| {
+            let request = TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, epoch);
+            let operation = Operation::ChangeTopology { request, directories: None };
+            bench.broker.member().submit(operation).await.unwrap();
+        };
+
+        let earlier = epoch();
+        recover(&bench.broker, "orders", 0).await;
+        delete(earlier).await;
+        assert!(bench.connection.has_queue("orders"), "an earlier leader has deleted the queue");
+
+        delete(epoch()).await;
+        assert!(!bench.connection.has_queue("orders"));
+    });
+}
+
+#[test]
+fn a_purge_for_which_no_client_waits_drops_nothing() {
+    live(&Sim::new(1), async |bench| {
+        let connection = &bench.connection;
+        let queue = connection.queue("orders", Action::Describe).unwrap();
+        append(connection, &queue, 0, "kept").await;
+        while connection.count(&queue).await.unwrap().ready == 0 {
+            sleep(PAUSE).await;
+        }
+
+        // The first poll hands the request to the dispatcher.
+        assert!(connection.purge("orders").now_or_never().is_none());
+        sleep(20 * PAUSE).await;
+        assert_eq!(connection.count(&queue).await.unwrap().ready, 1);
     });
 }
 

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use broker::topology::TopologyRequest;
+use broker::topology::{Queue, TopologyRequest};
 use env::clock::sleep;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use gateway::{Result, unavailable};
+use gateway::{Kind, Result, unavailable};
 use records::Offset;
 
-use super::{Dispatcher, TICK};
+use super::{Dispatcher, RETRY_PAUSE, TICK};
 use crate::driver::rpc::QueueRequest;
 use crate::limits::CONSUMERS_WAIT;
 
@@ -136,10 +136,26 @@ impl Dispatcher {
     }
 
     /// Deletes the queue, and answers its last consumers. Always fails, because the dispatcher ends.
+    ///
+    /// A request that has failed may still be committed. So this repeats it while the leader epoch lasts. Otherwise the next dispatcher
+    /// could answer a declaration first, and the queue would go with that client's messages.
     pub(super) async fn delete(&mut self) -> Result<()> {
-        let outcome = self.routing.delete(&self.queue).await;
+        let Queue { topic, id, .. } = *self.queue;
+        let fenced = TopologyRequest::DeleteUnusedQueue(topic, id, self.epoch.0);
+        let is_fenced = self.routing.node().image().knows(fenced.level());
+        let request = if is_fenced { fenced } else { TopologyRequest::DeleteQueue(topic, id) };
+
+        let mut outcome = self.routing.change_topology(request.clone()).await;
         for (reply, answer) in self.deferred.drain(..) {
             drop(reply.send(answer));
+        }
+
+        while is_fenced && outcome.as_ref().is_err_and(|it| it.is(Kind::Unavailable)) {
+            sleep(RETRY_PAUSE).await;
+            if self.partition.leader_epoch() != self.epoch || self.partition.is_retired() {
+                break;
+            }
+            outcome = self.routing.change_topology(request.clone()).await;
         }
         outcome.and(Err(unavailable("the queue was deleted")))
     }

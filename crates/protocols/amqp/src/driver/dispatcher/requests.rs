@@ -137,6 +137,11 @@ impl Dispatcher {
                 continue;
             }
 
+            // A purge that has failed for its client must not drop the messages that were sent since.
+            if matches!(ask, QueueRequest::Purge) && reply.is_closed() {
+                continue;
+            }
+
             if matches!(ask, QueueRequest::StoreDeadLetters) {
                 self.letters.store_all(reply);
                 continue;
