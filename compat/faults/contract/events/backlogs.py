@@ -34,13 +34,22 @@ class Reader(NamedTuple):
 
     owed: Callable[[], int]
     received: Callable[[], int]
+    # So many of those it may have got before it left: all parts but the last of the message that it was reading.
+    maybe_earlier: int = 0
+
+    def fits(self, count: Count) -> bool:
+        """Whether the count was right for what the reader has received."""
+        received = self.received()
+        return any(count.fits(received - earlier) for earlier in range(self.maybe_earlier + 1))
 
 
 def of_lane(worker: Clients) -> Reader:
     """The reader of a waiting lane, which is away now. Each stored copy of a message counts once."""
     lane, now = worker.waiting, time.monotonic()
+    begun = [it for it in guarantees.owed(lane, history.NEVER)[:1] if it.sent < lane.said.get(history.AWAY, 0)]
     return Reader(lambda: sum(it.parts for it in guarantees.owed(lane, history.NEVER)),
-                  lambda: sum(it.parts * len({got.copy for got in it.deliveries if got.at > now}) for it in lane.since(0)))
+                  lambda: sum(it.parts * len({got.copy for got in it.deliveries if got.at > now}) for it in lane.since(0)),
+                  sum(it.parts - 1 for it in begun))
 
 
 def of_called(called: outside.Reminders | outside.Notices) -> Reader:
@@ -83,7 +92,7 @@ def compare(stage: Stage, node: Machine, meanwhile: Callable[[], None] = lambda:
     for way in ways:
         if received := readers[way.name].received():
             stage.tried.add((way.name, guarantees.AGREES))
-        if not before[way.name].fits(received):
+        if not readers[way.name].fits(before[way.name]):
             stage.blame(guarantees.AGREES, f"the backlog was {before[way.name]}, and the reader has received {received}", [way])
         if after[way.name].messages != 0:
             stage.blame(guarantees.AGREES, f"the backlog is {after[way.name]} after the reader has settled everything", [way])
