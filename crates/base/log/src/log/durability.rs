@@ -400,14 +400,7 @@ impl Log {
             return Ok(false);
         }
 
-        self.check_fence()?;
-        if self.log_end() > Offset::ZERO
-            && writer.settled != Some(self.log_end())
-            && !self.is_cheap_to_scan(&writer)
-        {
-            writer.schedule_files(self.log_end());
-        }
-
+        self.schedule_closing_files(&mut writer)?;
         if std::mem::take(&mut writer.reserved) > 0 {
             // Frees reserved blocks that were not used.
             let size = u64::from(writer.active.extent().size);
@@ -419,6 +412,36 @@ impl Log {
 
         self.closed.store(true, Ordering::Release);
         Ok(true)
+    }
+
+    /// Syncs all that a close would, while the log stays open. The close then has nothing to wait for.
+    pub(crate) fn sync_for_close(&self) -> Result<(), LogError> {
+        let _one_at_a_time = self.syncing.lock();
+        if self.prepare_close()? {
+            self.sync_locked()?;
+        }
+        Ok(())
+    }
+
+    /// Like [`Log::begin_close`], but appends continue.
+    pub(crate) fn prepare_close(&self) -> Result<bool, LogError> {
+        let mut writer = self.writer.lock();
+        if self.closed.load(Ordering::Acquire) {
+            return Ok(false);
+        }
+        self.schedule_closing_files(&mut writer).map(|()| true)
+    }
+
+    /// Schedules the files that the next open relies on, unless they are up to date or not worth writing.
+    fn schedule_closing_files(&self, writer: &mut Writer) -> Result<(), LogError> {
+        self.check_fence()?;
+        if self.log_end() > Offset::ZERO
+            && writer.settled != Some(self.log_end())
+            && !self.is_cheap_to_scan(writer)
+        {
+            writer.schedule_files(self.log_end());
+        }
+        Ok(())
     }
 
     /// Whether the part of the active segment without index files is so short that the next open

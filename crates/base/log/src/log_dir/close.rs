@@ -32,8 +32,8 @@ pub(crate) const WRITTEN_BACK_BYTES_MIN: u64 = 32 << 10;
 pub(crate) const WRITTEN_BACK_LOGS_MAX: usize = 256;
 
 /// How many idle logs are closed at once: `RESTED_AT_ONCE` or one in `RESTED_PART` of the open
-/// logs, whichever is more. Anyone who needs one of them has to wait for the sync of the whole
-/// batch, which speaks for small batches. But every batch syncs the whole file system, which speaks
+/// logs, whichever is more. Anyone who needs one of them has to wait until the whole batch is
+/// closed, which speaks for small batches. But every batch syncs the whole file system, which speaks
 /// for few.
 const RESTED_AT_ONCE: usize = 256;
 const RESTED_PART: usize = 128;
@@ -111,7 +111,8 @@ impl LogDir {
     }
 
     /// Closes the logs that nobody has used since the last call. Works in batches, because anyone
-    /// who needs a log that is being closed has to wait for its whole batch.
+    /// who needs a log that is being closed has to wait for its whole batch. A batch is synced while
+    /// it is still open, so that this wait does not include a sync, which a hung disk never ends.
     pub fn rest_unused(&self) {
         let open = self.open_by_key();
         let at_once = RESTED_AT_ONCE.max(open.len() / RESTED_PART);
@@ -119,11 +120,28 @@ impl LogDir {
         // before each batch, because a log may be used again while others are being closed.
         let mut unused = open.into_iter().filter(|(_, log)| !log.is_in_use());
         loop {
-            let chosen: Vec<_> = unused.by_ref().take(at_once).collect();
+            let mut chosen: Vec<_> = unused.by_ref().take(at_once).collect();
             if chosen.is_empty() || self.fence.get().is_some() {
                 return;
             }
+
+            let logs = Vec::from_iter(chosen.iter().map(|(_, log)| log.clone()));
+            if let Some(error) = self.sync_for_close(&logs) {
+                // The close tries again, and reports a failure.
+                tracing::debug!(%error, "idle logs were not synced ahead of their close");
+            }
+
+            chosen.retain(|(_, log)| !log.is_in_use());
             self.rest(chosen);
+        }
+    }
+
+    /// Syncs what [`LogDir::close_together`] would, but leaves the logs open. They must be in the order of their keys.
+    fn sync_for_close(&self, logs: &[Arc<Log>]) -> Option<LogError> {
+        if logs.len() > SYNCED_ONE_BY_ONE {
+            self.sync_together(logs, |log| log.prepare_close(), |_| {})
+        } else {
+            logs.iter().find_map(|log| log.sync_for_close().err())
         }
     }
 

@@ -87,8 +87,47 @@ fn the_locks_of_many_logs_are_taken_in_the_order_of_their_keys() {
     assert!(order.is_sorted(), "{order:?}");
 }
 
-/// Anyone who needs a log that is being closed waits for the sync of its whole batch, so batches
-/// are limited.
+/// A thread that waits for an idle log serves nobody else. If the disk hangs, the node would go silent.
+#[test]
+fn an_idle_log_takes_appends_until_it_is_synced() {
+    for count in [1, SYNCED_ONE_BY_ONE + 1] {
+        for nth in 1.. {
+            let (sim, dir) = journaled(count);
+            dir.rest_unused();
+
+            let other = dir.clone();
+            let idle = dir.open_logs().remove(0);
+            let was_blocked = Arc::new(Mutex::new(None));
+            let noted = was_blocked.clone();
+            sim.disk.stall_sync(
+                nth,
+                Box::new(move |_| {
+                    let is_blocked = idle.is_closed() || !other.logs.lock().busy.is_empty();
+                    *noted.lock() = Some(is_blocked);
+                    if !is_blocked {
+                        append(&Sim::new(1), &log(&other, 0));
+                    }
+                }),
+            );
+            dir.rest_unused();
+
+            let ends = Vec::from_iter(dir.open_logs().iter().map(|log| log.log_end()));
+            let Some(was_blocked) = *was_blocked.lock() else {
+                assert!(nth > 1 && ends.is_empty(), "{count} logs, {} syncs: {ends:?}", nth - 1);
+                break;
+            };
+            assert!(!was_blocked, "sync {nth} of {count} logs would hold up an append");
+            assert_eq!(ends, [Offset(2)], "only the log that was used stays open");
+
+            dir.commit().unwrap();
+            drop(dir);
+            sim.disk.crash(CrashLoss::Everything);
+            check_whole(&sim, 1, Offset(2), &format!("after an append in sync {nth}"));
+        }
+    }
+}
+
+/// A log that is used while an earlier batch is being closed is not idle any more.
 #[test]
 fn logs_can_be_opened_while_others_are_being_closed() {
     let sim = Sim::new(1);
@@ -101,20 +140,8 @@ fn logs_can_be_opened_while_others_are_being_closed() {
 
     // While the first batch is being closed, use a log of a later batch.
     let other = dir.clone();
-    let seen = Arc::new(Mutex::new(None));
-    let noted = seen.clone();
-    sim.disk.stall_sync(
-        1,
-        Box::new(move |_| {
-            let busy = other.logs.lock().busy.len();
-            *noted.lock() = Some(busy);
-            if busy == RESTED_AT_ONCE {
-                append(&Sim::new(1), &log(&other, count - 1));
-            }
-        }),
-    );
+    sim.disk.stall_sync(1, Box::new(move |_| append(&Sim::new(1), &log(&other, count - 1))));
     dir.rest_unused();
-    assert_eq!(*seen.lock(), Some(RESTED_AT_ONCE));
     let left = dir.open_logs();
     assert_eq!(left.len(), 1, "the log that was used in the meantime stays open");
     assert_eq!(left[0].log_end(), Offset(2));
@@ -146,15 +173,25 @@ fn a_checkpoint_during_a_close_does_not_release_the_journal() {
     assert_eq!((log.log_end(), log.damages().len()), (Offset(1), 0));
 }
 
+type Close = fn(&LogDir);
+
+/// Few logs and many, closed because they are idle, and without the sync ahead that idle logs get.
+const CLOSES: [(usize, Close); 4] = [
+    (1, LogDir::rest_unused),
+    (SYNCED_ONE_BY_ONE + 1, LogDir::rest_unused),
+    (1, |dir| dir.rest(dir.open_by_key())),
+    (SYNCED_ONE_BY_ONE + 1, |dir| dir.rest(dir.open_by_key())),
+];
+
 /// The journal is also needed if a log could not be closed.
 #[test]
 fn a_log_that_cannot_be_closed_is_synced_by_the_next_checkpoint() {
-    for count in [1, SYNCED_ONE_BY_ONE + 1] {
+    for (count, close) in CLOSES {
         let (sim, dir) = journaled(count);
         dir.rest_unused();
         // There is no space for index files.
         sim.disk.limit_space(0);
-        dir.rest_unused();
+        close(&dir);
         sim.disk.limit_space(1 << 30);
         dir.checkpoint().unwrap();
         drop(dir);
@@ -167,11 +204,11 @@ fn a_log_that_cannot_be_closed_is_synced_by_the_next_checkpoint() {
 /// After a failed sync, the page cache looks fine, but only the journal has the records.
 #[test]
 fn a_close_that_fences_the_directory_keeps_the_journal() {
-    for count in [1, SYNCED_ONE_BY_ONE + 1] {
+    for (count, close) in CLOSES {
         let (sim, dir) = journaled(count);
         dir.rest_unused();
         sim.disk.fail_sync(1);
-        dir.rest_unused();
+        close(&dir);
         assert!(dir.fenced().is_some());
         // Periodic work continues. It may fail, but must not lose anything.
         let _ = dir.checkpoint();
@@ -332,10 +369,8 @@ fn logs_closed_before_a_failure_can_still_be_read() {
     let mut read = 0;
     for nth in 1..30 {
         let (sim, dir) = journaled(2);
-        // From here on, nobody uses the logs.
-        dir.rest_unused();
         sim.disk.fail_write(nth);
-        dir.rest_unused();
+        dir.rest(dir.open_by_key());
         if dir.fenced().is_none() {
             break;
         }
