@@ -226,8 +226,12 @@ impl RegistryAgent {
         self.ensure_registry().await?;
         let mut checked = None;
         for _ in 0..CHECKS_MAX {
-            let request =
-                Request::Register { subject: subject.clone(), draft: draft.clone(), checked };
+            let request = Request::Register {
+                subject: subject.clone(),
+                draft: draft.clone(),
+                checked,
+                is_repeated: false,
+            };
             let earlier = match self.ask(&request).await? {
                 Reply::Earlier(earlier) => earlier,
                 registered => return Ok(registered),

@@ -83,6 +83,14 @@ impl Registry {
         self.version(subject, (number, entry)).map(Reply::Version)
     }
 
+    /// Whether registering `draft` would bring back a soft-deleted version. An import that names its version never does.
+    pub(crate) fn would_revive(&self, subject: &str, draft: &Draft) -> bool {
+        let is_numbered_import =
+            self.mode_in_force(Some(subject)) == Mode::Import && draft.version.is_some();
+        let has = |shown| self.with_digest(subject, &draft.digest, shown).is_some();
+        !is_numbered_import && has(Shown::Deleted) && !has(Shown::Live)
+    }
+
     pub(crate) fn reserve(&mut self, id: i32) -> Result<Reply, Refusal> {
         if id > self.id_max {
             self.require_writable(None)?;

@@ -74,6 +74,9 @@ pub enum Request {
         subject: String,
         draft: Box<Draft>,
         checked: Option<Stamp>,
+        /// An earlier attempt may have taken effect.
+        #[serde(default)]
+        is_repeated: bool,
     },
     LookUp {
         subject: String,
@@ -176,6 +179,18 @@ impl Request {
                 | Request::SetMode { .. }
                 | Request::DeleteMode { .. }
         )
+    }
+
+    /// The request to send in its place after an attempt with an unknown outcome, if that is another one.
+    #[must_use]
+    pub fn repeated(&self) -> Option<Request> {
+        let Request::Register { subject, draft, checked, .. } = self else { return None };
+        Some(Request::Register {
+            subject: subject.clone(),
+            draft: draft.clone(),
+            checked: checked.clone(),
+            is_repeated: true,
+        })
     }
 }
 

@@ -111,7 +111,7 @@ impl Router {
     }
 
     /// Runs `first` at the leader of a partition, and sends `retry` in its place on every retry.
-    pub(crate) async fn at_leader_then<R: Rpc>(
+    pub async fn at_leader_then<R: Rpc>(
         &self,
         place: &TopicAndPartition,
         first: &R,

@@ -39,6 +39,13 @@ struct Ask {
 #[derive(Clone, Serialize, Deserialize)]
 struct Json(String);
 
+impl Ask {
+    fn of(request: &Request) -> Result<Ask, Refusal> {
+        let json = serde_json::to_string(request).map_err(|it| Code::FAILED.because(it))?;
+        Ok(Ask { json, may_write: request.may_write() })
+    }
+}
+
 impl Rpc for Ask {
     const ID: &'static [u8] = &[23];
     type Reply = Json;
@@ -108,12 +115,13 @@ pub(crate) async fn ask(
         return reply;
     }
 
-    let json = serde_json::to_string(request).map_err(|it| Code::FAILED.because(it))?;
-    let task = Ask { json, may_write: request.may_write() };
+    let first = Ask::of(request)?;
+    let retry = request.repeated().as_ref().map(Ask::of).transpose()?;
     let router = &client.remote.router;
     let place = (SCHEMAS_TOPIC.into(), 0);
-    let done =
-        Box::pin(router.at_leader(&place, &task, router.within(within))).await.map_err(refusal)?;
+    let retry = retry.as_ref().unwrap_or(&first);
+    let asking = router.at_leader_then(&place, &first, retry, router.within(within));
+    let done = Box::pin(asking).await.map_err(refusal)?;
     serde_json::from_str(&done.0).map_err(|it| Code::FAILED.because(it))?
 }
 
