@@ -92,17 +92,28 @@ impl Groups {
         }
     }
 
-    /// All groups that match the filter.
-    #[env::boxed]
+    /// All groups that match the filter. Fails if a shard cannot answer.
     pub async fn list(&self, filter: &ListFilter) -> Result<Vec<ListedGroup>, GroupError> {
+        let (groups, failure) = self.list_available(filter).await;
+        failure.map_or(Ok(groups), Err)
+    }
+
+    /// The matching groups of the shards that can answer, and the error of the first one that cannot.
+    #[env::boxed]
+    pub async fn list_available(
+        &self,
+        filter: &ListFilter,
+    ) -> (Vec<ListedGroup>, Option<GroupError>) {
         let mut all = Vec::new();
+        let mut failure = None;
         for shard in self.coordinator.shards() {
             match self.coordinator.ask(&shard, GroupRequest::List(filter.clone()), None).await {
-                GroupReply::List(groups) => all.extend(groups?),
+                GroupReply::List(Ok(groups)) => all.extend(groups),
+                GroupReply::List(Err(error)) => failure = failure.or(Some(error)),
                 other => unreachable!("a list was answered with {other:?}"),
             }
         }
-        Ok(all)
+        (all, failure)
     }
 
     /// A group's partition of the offsets topic; `None` if the topic does not exist yet.

@@ -174,16 +174,13 @@ fn disk(dir: &LogDir) -> Disk {
 pub async fn groups(node: &Node, drivers: &Drivers, has_interests: bool) -> (Vec<Group>, bool) {
     let image = node.image();
     let until = Deadline::after(GROUPS_WAIT);
-    let listed = timeout(
-        GROUPS_WAIT,
-        drivers.groups.list(&ListFilter { has_interests, ..ListFilter::default() }),
-    )
-    .await
-    .and_then(Result::ok);
+    let filter = ListFilter { has_interests, ..ListFilter::default() };
+    let answer = timeout(GROUPS_WAIT, drivers.groups.list_available(&filter)).await;
+    let mut lacks_some = answer.as_ref().is_none_or(|(_, failure)| failure.is_some());
+    let (listed, _) = answer.unwrap_or_default();
 
     let mut groups = Vec::new();
-    let mut lacks_some = listed.is_none();
-    for group in listed.unwrap_or_default() {
+    for group in listed {
         let wait = if until.has_passed() { Duration::ZERO } else { GROUP_WAIT };
         let topics = timeout(wait, positions(drivers, &image, &group)).await.flatten();
         lacks_some |= topics.is_none();

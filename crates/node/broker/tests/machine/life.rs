@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::append::{Acks, Unacknowledged, acknowledged, append};
-use broker::groups::{FetchOffsets, GroupReply, GroupRequest, OFFSETS_TOPIC};
+use broker::groups::{
+    FetchOffsets, GroupError, GroupReply, GroupRequest, ListFilter, OFFSETS_TOPIC,
+};
 use broker::{AlterRequest, Broker, ConfigResource, RequestedChange, RequestedEdit, TopicRef};
 use env::Disk as _;
 use env::sim::{CrashLoss, Sim};
@@ -253,6 +255,39 @@ async fn groups_recover_after_their_log_refused_a_record() {
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     ask(&broker, commit("orders", 2)).await;
     assert_eq!(committed(&broker).await, Some(2), "the group was not loaded again");
+    broker.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shard_that_is_loading_does_not_hide_the_groups_of_another() {
+    let sim = Sim::new(7);
+    let broker = start(&sim).await;
+    let groups = broker.groups();
+    create(&broker, OFFSETS_TOPIC, 2, &[("max.message.bytes", "200")]).await;
+    let is_elsewhere = |name: &String| groups.partition_of(name) != groups.partition_of("readers");
+    let other = (0..).map(|n| n.to_string()).find(is_elsewhere).expect("one of the other shard");
+    let commit_of_other = |topic: &str| {
+        let GroupRequest::CommitOffsets(offsets) = commit(topic, 1) else { unreachable!() };
+        GroupRequest::CommitOffsets(broker::groups::CommitOffsets {
+            group_id: other.clone(),
+            ..offsets
+        })
+    };
+    ask(&broker, commit("orders", 1)).await;
+    ask(&broker, commit_of_other("orders")).await;
+
+    // The log refuses a large record, so its shard is loaded again.
+    sim.disk.forget_pages();
+    sim.disk.stall_reads(true);
+    groups.request(commit_of_other(&"x".repeat(200))).await;
+    let filter = ListFilter::default();
+    let (listed, failure) = groups.list_available(&filter).await;
+    let for_kafka = groups.list(&filter).await;
+    sim.disk.stall_reads(false);
+
+    assert_eq!(Vec::from_iter(listed.iter().map(|it| &*it.group_id)), ["readers"]);
+    assert_eq!(failure, Some(GroupError::CoordinatorLoadInProgress));
+    assert_eq!(for_kafka.err(), failure);
     broker.stop().await;
 }
 
