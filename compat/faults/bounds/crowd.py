@@ -3,6 +3,7 @@
 import resource
 import select
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any
@@ -30,9 +31,13 @@ def follow(more: str, topic: str = TOPIC) -> bytes:
     return f"GET /api/v1/topics/{topic}/follow?from=start HTTP/1.1\r\nhost: localhost\r\n{more}\r\n".encode()
 
 
-def _receive(name: str, topic: str) -> bytes:
+def _receive_call(number: int, name: str, topic: str) -> bytes:
     request = field(1, field(2, name)) + field(2, field(1, field(2, topic))) + field(4, 32) + field(5, field(1, 600))
-    return frames.GRPC_OPEN + b"".join(frames.grpc(2 * it + 1, "ReceiveMessage", name, request) for it in range(AHEAD))
+    return frames.grpc(2 * number + 1, "ReceiveMessage", name, request)
+
+
+def _receive(name: str, topic: str) -> bytes:
+    return frames.GRPC_OPEN + b"".join(_receive_call(it, name, topic) for it in range(AHEAD))
 
 
 def _pull(name: str, topic: str) -> bytes:
@@ -105,6 +110,22 @@ class Crowd:
             return False
 
         return set(self.sockets.values()) - {kind for client, kind in self.sockets.items() if has_message(client)}
+
+    def serve_in_turn(self, seconds: float) -> set[str]:
+        """Closes the consumers of each kind that has a message, which frees memory for the others. Returns the kinds that get none."""
+        ends = time.monotonic() + seconds
+        calls = AHEAD
+        while (unserved := self.unserved()) and time.monotonic() < ends:
+            for client in [it for it, kind in self.sockets.items() if kind not in unserved]:
+                client.close()
+                del self.sockets[client]
+
+            # A long poll of RocketMQ ends after 20 seconds in line, and a real client then asks again.
+            if poller := next((it for it, kind in self.sockets.items() if kind == "rocketmq"), None):
+                poller.sendall(_receive_call(calls, "rocketmq-0", TOPIC))
+                calls += 1
+            time.sleep(1)
+        return unserved
 
     def read(self) -> None:
         """Reads until nothing has come for a second."""

@@ -43,8 +43,10 @@ def read_nothing(stage: Stage, node: Machine) -> None:
             crowd.send(node.web, 30)
             stage.go_on("beside clients that read nothing")
         stage.named(UNREAD, node)
-        if len(unserved := neighbours.unserved()) > 2:
-            stage.blame(guarantees.BOUNDED, f"no message has reached {unserved}")
+        # The budget holds far fewer messages than there are consumers. All others wait in line, and may be all of one kind.
+        stage.note(f"these kinds still wait: {sorted(neighbours.unserved())}")
+        if unserved := neighbours.serve_in_turn(stage.patience):
+            stage.blame(guarantees.BOUNDED, f"no message has reached {unserved}, although the other neighbours have left")
 
 
 def settle_nothing(stage: Stage, node: Machine) -> None:
