@@ -47,6 +47,8 @@ class Client:
         self.in_transaction = False
         self.uncommitted: list[Delivery] = []
         self.has_published = False
+        # The queue of the last message.
+        self.published_to = ""
 
     def line(self) -> Wire:
         """The connection, with its channel open."""

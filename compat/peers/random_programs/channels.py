@@ -240,6 +240,7 @@ class Player:
             accept("amqp-quorum-priority")
             priority = min(priority, 4)
         client.has_published = client.in_transaction
+        client.published_to = queue
 
         part, excess = size or ("", 0)
         payload_max = client.frame_max - FRAME_OVERHEAD
@@ -433,6 +434,8 @@ class Player:
         if not client.in_transaction:
             return
         self.narrow()
+        if client.has_published and self.queues[client.published_to].is_gone and is_accepted("amqp-commit-routing"):
+            commits = False
         if not commits and client.uncommitted:
             client.held += client.uncommitted
             client.last_settled = None
@@ -458,6 +461,10 @@ class Player:
 
             for tag in own:
                 self.cancel_tag(client, tag)
+            if own and "x-single-active-consumer" in queue.given:
+                # Otherwise the first deliveries of the next consumer would race with the message that comes back.
+                time.sleep(SURE_SECONDS)
+                self.look()
             kept = 0 if self.return_differs(name) else 1
             self.acknowledge(client, sorted(unsettled)[kept:])
         self.returned.update({it.number: it.queue for it in client.held + client.uncommitted})
