@@ -1,5 +1,7 @@
 //! Three nodes of the built binary as one cluster.
 
+mod handover;
+
 use std::io::IoSlice;
 use std::process::{Command, Stdio};
 use std::time::Duration;

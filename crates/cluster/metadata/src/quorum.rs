@@ -10,6 +10,7 @@
 //! | `tasks`, `lead`, `follow` | what a node does by itself |
 //! | `sessions`, `contact`, `members` | who is there, and who votes |
 //! | `monitor`, `readings`, `outliers`, `demote`, `slow_nodes` | which nodes are slow, and what the leader does about them |
+//! | `announce` | how a node takes over from one that is not fenced |
 //! | `clocks` | the time that the majority has |
 //! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
 //! | `folder`, `recover` | whether a data directory is old or foreign, and what an operator can do without a majority |
@@ -29,6 +30,7 @@
 //! files is held during work on them, and that on the newest snapshot's metadata may be taken under
 //! it. The observers' lock is held while a change is passed to them.
 
+mod announce;
 mod answer;
 mod begin;
 mod clocks;
@@ -325,6 +327,7 @@ impl Quorum {
             published,
             peers,
             sessions: sessions::Sessions::default(),
+            announcements: announce::Announcements::default(),
             readings: readings::Readings::default(),
             alone: opened.alone,
             has_company: tokio::sync::Notify::new(),

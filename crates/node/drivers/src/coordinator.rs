@@ -6,8 +6,8 @@
 //! what a crash could undo. The lock is held for the machine and the page-cache write, and never while
 //! waiting.
 //!
-//! When this broker begins to lead a partition, it replays the shard from it. Meanwhile requests are
-//! refused with [`Unavailable::Loading`].
+//! When this broker begins to lead a partition, it makes sure that the old coordinator no longer answers, and
+//! replays the shard. Meanwhile requests are refused with [`Unavailable::Loading`].
 
 mod batches;
 mod load;
@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use env::Env;
 use log::{Marker, Origin, Verification};
-use metadata::Quorum;
+use metadata::{Image, Quorum};
 use parking_lot::{Mutex, RwLock};
 use records::{BatchBuilder, Codec, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Timestamp};
 use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
@@ -198,10 +198,23 @@ impl<M: Machine> Coordinator<M> {
         // Set last: clients now find their coordinator and send requests.
         *self.partition_count.write() = Some(partition_count);
         ended.iter().for_each(|shard| shard.resign());
-        for shard in begun {
-            self.load(shard);
-        }
+        self.take_over(begun);
         self.led.notify_one();
+    }
+
+    /// Loads shards once their old coordinators have heard of the change. Those could answer with outdated state otherwise.
+    fn take_over(self: &Arc<Self>, shards: Vec<Arc<Shard<M>>>) {
+        if shards.is_empty() {
+            return;
+        }
+
+        let coordinator = self.clone();
+        self.env.supervisor.spawn(async move {
+            coordinator.quorum.announce_version().await;
+            for shard in shards.into_iter().filter(|it| !it.state.lock().resigned) {
+                coordinator.load(shard);
+            }
+        });
     }
 
     /// Stops leading all partitions, because the topic was deleted.
@@ -271,6 +284,11 @@ impl<M: Machine> Coordinator<M> {
             return M::refuse(&request, Unavailable::NotAvailable);
         }
 
+        // Built now, because the machine consumes the request.
+        let refusal_if_replaced =
+            (!self.is_current(shard)).then(|| M::refuse(&request, Unavailable::NotCoordinator));
+
+        let has_records;
         let waiting = {
             let mut state = shard.state.lock();
             // Checked under the lock, because the machine cannot take back what the log refuses.
@@ -290,9 +308,11 @@ impl<M: Machine> Coordinator<M> {
 
             let (now, wall) = self.now_for(machine);
             let step = machine.take(now, wall, token, request);
+            has_records = !step.records.is_empty();
             self.carry_out(shard, &mut state, step, Some(token), verification)
         };
 
+        let is_write = has_records && waiting.is_ok();
         let answered = match waiting {
             Ok(answer) => Ok(answer),
             Err(parked) => parked.await,
@@ -302,10 +322,32 @@ impl<M: Machine> Coordinator<M> {
             return std::future::pending().await;
         };
 
+        // A write needs no such check, because a coordinator that was replaced cannot commit it.
+        if let Some(refusal) = refusal_if_replaced
+            && !is_write
+            && !self.confirm(shard).await
+        {
+            return refusal;
+        }
+
         match self.committed(shard, visible_at).await {
             Ok(()) => reply,
             Err(why) => M::replace(reply, why),
         }
+    }
+
+    /// Whether no other node has taken over the shard. Waits if this node has heard of metadata that it lacks. A node that is cut off
+    /// hears of nothing, so the caller has to check that too.
+    pub async fn confirm(&self, shard: &Shard<M>) -> bool {
+        self.is_current(shard)
+            || env::clock::timeout(self.commit_timeout, self.quorum.announced_image())
+                .await
+                .is_some_and(|image| !shard.has_ended_in(&image))
+    }
+
+    /// Like [`Coordinator::confirm`], but false where that would wait.
+    fn is_current(&self, shard: &Shard<M>) -> bool {
+        self.quorum.current_image().is_some_and(|image| !shard.has_ended_in(&image))
     }
 
     /// Waits until all records of the shard below an offset are acknowledged.
@@ -557,6 +599,13 @@ impl<M: Machine> Shard<M> {
         self.partition.is_leader()
             && self.partition.leader_epoch() == self.epoch
             && !matches!(self.partition.log(), Err(log::LogError::Closed))
+    }
+
+    /// Whether the partition has a later leader epoch in the metadata. The replica may not have its new role yet.
+    fn has_ended_in(&self, image: &Image) -> bool {
+        let id = self.partition.id();
+        let partition = image.topic_by_id(id.topic_id).and_then(|topic| topic.partition(id.index));
+        partition.is_none_or(|partition| partition.leader_epoch > self.epoch)
     }
 
     /// Drops the machine, and answers its parked requests with `NotCoordinator`, so that clients look for the new coordinator.

@@ -157,6 +157,10 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
             }
             Reply::Latencies(node.readings.own(now))
         }
+        Message::Announce { version } => {
+            node.note_version(*version);
+            Reply::Noted
+        }
         Message::Canvass { last } => Reply::WouldElect(would_elect(node, from, *last)),
         Message::Vote { vote, last } => {
             let request = VoteRequest::new(Vote::from(*vote), last.map(LogId::from));
@@ -260,6 +264,9 @@ async fn pong(
         if let Some(timing) = timing {
             node.clock.follow(node.id, timing);
         }
+
+        // Also before the contact is extended: another node may act on this version already.
+        node.note_version(ping.version);
 
         // The echo returns this node's clock reading from the last pong that the leader has seen. The contact counts from then, so a
         // ping that was delayed extends nothing.

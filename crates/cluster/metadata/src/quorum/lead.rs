@@ -47,7 +47,10 @@ pub(super) async fn lead(node: Arc<Node>, leadership: Leadership, old_leader: Op
     let mut changing = false;
     let mut searching = false;
     let mut tended = Tended { at: begun, version: 0, is_running: false };
+    let inherited = node.last_entry().map_or(0, |last| last.index);
     loop {
+        // No ping tells the leader what it has yet to replay.
+        node.note_version(inherited);
         if node.is_only_voter() && !changing {
             node.contact.needs_nobody();
         } else {

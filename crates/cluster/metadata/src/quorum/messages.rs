@@ -69,6 +69,8 @@ pub(super) enum Message {
     Probe,
     /// The sender's latencies, for a voter. From [`Level::LATENCIES`] on.
     Latencies(Latencies),
+    /// The sender has this version of the metadata, and is about to act on it. From [`Level::STREAMS`] on.
+    Announce { version: u64 },
 }
 
 impl Message {
@@ -88,7 +90,7 @@ pub(super) enum Reply {
     Admitted { cluster_id: String, node: NodeId },
     /// To `Admit` and `Hello`: the leader is another node, if there is one.
     Leader(Option<(NodeId, String)>),
-    /// To `Hello` and `Leaving`.
+    /// To `Hello`, `Leaving` and `Announce`.
     Noted,
     /// To `Ping`.
     Pong(Pong),

@@ -10,6 +10,7 @@ use openraft::error::Fatal;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
+use super::announce::Announcements;
 use super::contact::{Contact, LEADER_SILENCE};
 use super::error::QuorumError;
 use super::folder::DataDirectory;
@@ -43,6 +44,7 @@ pub(super) struct Node {
     pub(super) peers: Arc<Peers>,
     pub(super) contact: Contact,
     pub(super) clock: Arc<crate::quorum::clocks::ClusterClock>,
+    pub(super) announcements: Announcements,
     /// The leader's view of the other nodes; unused on others.
     pub(super) sessions: Sessions,
     pub(super) readings: Readings,
@@ -228,6 +230,13 @@ impl Node {
             | Operation::Steer(crate::steering::Steer::Dismiss(node)) => Some(node),
             _ => None,
         };
+        let _own_fence = match operation {
+            Operation::FenceBroker { node, .. } if node == self.id => {
+                Some(self.announcements.own_fence.write().await)
+            }
+            _ => None,
+        };
+
         let is_forwarded = false;
         let outcome = self.enqueue(operation, is_forwarded).await?;
         let outcome = outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0;

@@ -169,8 +169,10 @@ impl Actors {
         mut effects: Vec<Effect>,
     ) -> (i32, Vec<Effect>) {
         while let Some(shard) = self.shard_of(number, epoch) {
+            // A call that changes nothing has no record, which could show that another node has taken over.
             // The records stay in the log while too few replicas have them.
-            if acknowledged(shard.partition(), after, epoch).await.is_ok()
+            if self.coordinator.confirm(&shard).await
+                && acknowledged(shard.partition(), after, epoch).await.is_ok()
                 && !self.node.is_cut_off()
             {
                 if self.shard_of(number, epoch).is_none() {

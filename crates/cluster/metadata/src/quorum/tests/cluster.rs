@@ -140,6 +140,57 @@ async fn two_nodes_elect_a_leader_if_one_has_the_longer_log_and_one_the_later_te
     stop_all(nodes).await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn after_an_announcement_no_node_acts_on_older_metadata() {
+    let cluster = TestCluster::new("announce", 3);
+    let mut nodes = three(&cluster).await;
+    let leader = agreed_leader(&nodes).await;
+    nodes.sort_by_key(|node| node.id != leader);
+    let [_, new, old] = &nodes[..] else { unreachable!() };
+    until("the level", || new.quorum.image().knows(crate::Level::STREAMS)).await;
+
+    cluster.late.lock().insert(old.id);
+    create_topic(&new.quorum, "late").await;
+    new.quorum.announce_version().await;
+    assert!(!old.is_acting(), "it acts without the change");
+    cluster.late.lock().clear();
+    until("the change", || old.quorum.image().topic("late").is_some()).await;
+    assert!(old.quorum.announced_image().await.topic("late").is_some());
+
+    // Pings would hide an announcement that is always refused.
+    let message = Message::Announce { version: 0 };
+    let reply = new.quorum.inner.node.peers.ask(old.id, Lane::Pulse, message, START_WAIT).await;
+    assert!(matches!(reply, Ok(messages::Reply::Noted)), "{reply:?}");
+
+    cluster.cut.lock().insert(old.id);
+    create_topic(&new.quorum, "missed").await;
+    new.quorum.announce_version().await;
+    assert!(!old.is_acting(), "it has missed the announcement, and still acts");
+    cluster.cut.lock().clear();
+    stop_all(nodes).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_has_itself_fenced_does_not_act_until_it_knows_the_outcome() {
+    let cluster = TestCluster::new("own-fence", 3);
+    let nodes = three(&cluster).await;
+    let leader = agreed_leader(&nodes).await;
+    let leaving = nodes.iter().find(|node| node.id != leader).unwrap();
+    let epoch = leaving.quorum.image().broker(leaving.id).unwrap().epoch;
+
+    {
+        let fence = Operation::FenceBroker { node: leaving.id, epoch };
+        let mut fencing = std::pin::pin!(leaving.quorum.submit(fence));
+        cluster.late.lock().insert(leaving.id);
+        assert!(env::clock::timeout(Duration::ZERO, &mut fencing).await.is_none());
+        assert!(!leaving.is_acting(), "other nodes may have taken over");
+        cluster.late.lock().clear();
+        fencing.await.unwrap();
+    }
+    until("a current image", || leaving.quorum.current_image().is_some()).await;
+    stop_all(nodes).await;
+}
+
 async fn stop_all(nodes: impl IntoIterator<Item = TestNode>) {
     for node in nodes {
         node.stop().await;

@@ -19,6 +19,9 @@ use crate::{Endpoint, Security};
 /// Nodes whose messages get lost, in both directions.
 pub(super) type Cut = Arc<Mutex<BTreeSet<NodeId>>>;
 
+/// Nodes whose entries wait before they are stored, as on a slow disk.
+pub(super) type Late = Arc<Mutex<BTreeSet<NodeId>>>;
+
 pub(super) struct TestNode {
     pub(super) id: NodeId,
     pub(super) address: String,
@@ -30,6 +33,7 @@ pub(super) struct TestNode {
 pub(super) struct TestCluster {
     pub(super) dirs: Vec<TestDir>,
     pub(super) cut: Cut,
+    pub(super) late: Late,
     pub(super) config: QuorumConfig,
 }
 
@@ -38,6 +42,7 @@ impl TestCluster {
         TestCluster {
             dirs: (1..=nodes).map(|node| TestDir::new(&format!("{name}-{node}"))).collect(),
             cut: Cut::default(),
+            late: Late::default(),
             config: QuorumConfig::default(),
         }
     }
@@ -55,6 +60,7 @@ impl TestCluster {
         let config = self.config.clone();
         let join = join.to_vec();
         let cut = self.cut.clone();
+        let late = self.late.clone();
         let id = NodeId(id);
         let opening = runtime.spawn(async move {
             let mut listener = env.net.listen(([127, 0, 0, 1], 0).into()).await.unwrap();
@@ -71,7 +77,7 @@ impl TestCluster {
             let _ = serving.set(quorum.clone());
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
-                    tokio::spawn(serve(stream, serving.clone(), id, cut.clone()));
+                    tokio::spawn(serve(stream, serving.clone(), id, cut.clone(), late.clone()));
                 }
             });
             (address, quorum)
@@ -124,6 +130,11 @@ impl TestNode {
         self.quorum.confirm_folder().await.unwrap();
     }
 
+    /// Whether its coordinators would answer from their own state.
+    pub(super) fn is_acting(&self) -> bool {
+        self.quorum.current_image().is_some() && !self.quorum.is_cut_off()
+    }
+
     /// How often the node's worker thread went to sleep.
     pub(super) fn wakes(&self) -> u64 {
         self.runtime.metrics().worker_park_count(0)
@@ -171,7 +182,13 @@ pub(super) async fn agreed_leader(nodes: &[TestNode]) -> NodeId {
     agreed().unwrap_or(NodeId(-1))
 }
 
-async fn serve(mut stream: Stream, quorum: Arc<OnceLock<Quorum>>, id: NodeId, cut: Cut) {
+async fn serve(
+    mut stream: Stream,
+    quorum: Arc<OnceLock<Quorum>>,
+    id: NodeId,
+    cut: Cut,
+    late: Late,
+) {
     let mut buffer = BytesMut::new();
     loop {
         while let Some(mut body) = frame::take_frame(&mut buffer, 1 << 30).unwrap() {
@@ -181,10 +198,15 @@ async fn serve(mut stream: Stream, quorum: Arc<OnceLock<Quorum>>, id: NodeId, cu
                 ApiKey::Envelope => {
                     let version = header.api_version;
                     let request = envelope::EnvelopeRequest::decode_exact(body, version).unwrap();
-                    let from = Envelope::decode(&request.request_data).unwrap().0.from;
+                    let Envelope { from, message, .. } =
+                        Envelope::decode(&request.request_data).unwrap().0;
                     let is_cut = |node: &NodeId| cut.lock().contains(node);
                     if is_cut(&id) || from.as_ref().is_some_and(is_cut) {
                         std::future::pending::<()>().await;
+                    }
+
+                    while matches!(message, Message::Append { .. }) && late.lock().contains(&id) {
+                        env::clock::sleep(Duration::from_millis(5)).await;
                     }
 
                     let answered = quorum.get().unwrap().handle(request.request_data).await;
