@@ -10,7 +10,7 @@
 //! | `tasks`, `lead`, `follow` | what a node does by itself |
 //! | `sessions`, `contact`, `members` | who is there, and who votes |
 //! | `monitor`, `readings`, `outliers`, `demote`, `slow_nodes` | which nodes are slow, and what the leader does about them |
-//! | `announce` | how a node takes over from one that is not fenced |
+//! | `announce`, `announcements` | how a node takes over from one that is not fenced |
 //! | `clocks` | the time that the majority has |
 //! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
 //! | `folder`, `recover` | whether a data directory is old or foreign, and what an operator can do without a majority |
@@ -31,6 +31,7 @@
 //! it. The observers' lock is held while a change is passed to them.
 
 mod announce;
+mod announcements;
 mod answer;
 mod begin;
 mod clocks;
@@ -327,7 +328,7 @@ impl Quorum {
             published,
             peers,
             sessions: sessions::Sessions::default(),
-            announcements: announce::Announcements::default(),
+            announcements: announcements::Announcements::default(),
             readings: readings::Readings::default(),
             alone: opened.alone,
             has_company: tokio::sync::Notify::new(),

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use env::JoinSet;
 use env::clock::{sleep, timeout};
-use parking_lot::Mutex;
 
 use super::contact::SESSION_SILENCE;
 use super::messages::Message;
@@ -25,41 +24,6 @@ use crate::level::Level;
 
 /// The pause before an announcement that failed is sent again.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-
-/// The changes that this node knows to be on their way to it.
-#[derive(Debug, Default)]
-pub(super) struct Announcements {
-    /// The versions that it has lately heard of, and did not have then. They expire, because a ping can name an entry that a
-    /// later leader discards. A version that still matters is in the next ping.
-    versions: Mutex<Vec<Announced>>,
-    /// Locked for writing while the node has itself fenced. No announcement goes to a fenced node, although this one has contact.
-    pub(super) own_fence: tokio::sync::RwLock<()>,
-}
-
-#[derive(Debug)]
-struct Announced {
-    version: u64,
-    expires: Duration,
-}
-
-impl Node {
-    /// Notes that another node has this version of the metadata.
-    pub(super) fn note_version(&self, version: u64) {
-        let now = self.contact.now();
-        let own = self.published.image().version();
-        let mut announced = self.announcements.versions.lock();
-        announced.retain(|it| it.version > own && it.expires > now);
-        if version > own {
-            announced.push(Announced { version, expires: now + SESSION_SILENCE });
-        }
-    }
-
-    /// The newest version that this node has lately heard of, if it did not have it then.
-    fn announced_version(&self) -> Option<u64> {
-        let announced = self.announcements.versions.lock();
-        announced.iter().filter(|it| it.expires > self.contact.now()).map(|it| it.version).max()
-    }
-}
 
 impl Quorum {
     /// Returns when each other node has heard of this node's version of the metadata, or is cut off. That takes a round trip, or
@@ -87,7 +51,7 @@ impl Quorum {
     pub fn current_image(&self) -> Option<Arc<Image>> {
         let node = &self.inner.node;
         drop(node.announcements.own_fence.try_read().ok()?);
-        let announced = node.announced_version().unwrap_or(0);
+        let announced = node.announcements.newest(node.contact.now());
         Some(self.image()).filter(|image| image.version() >= announced)
     }
 
@@ -95,9 +59,7 @@ impl Quorum {
     pub async fn announced_image(&self) -> Arc<Image> {
         let node = &self.inner.node;
         drop(node.announcements.own_fence.read().await);
-        if let Some(version) = node.announced_version() {
-            node.published.replayed(version).await;
-        }
+        node.published.replayed(node.announcements.newest(node.contact.now())).await;
         self.image()
     }
 }

@@ -10,7 +10,7 @@ use openraft::error::Fatal;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
 
-use super::announce::Announcements;
+use super::announcements::Announcements;
 use super::contact::{Contact, LEADER_SILENCE};
 use super::error::QuorumError;
 use super::folder::DataDirectory;
@@ -154,6 +154,11 @@ impl Node {
         others.extend(self.published.image().brokers().map(|broker| broker.id));
         others.remove(&self.id);
         others
+    }
+
+    /// Notes that another node may act on this version of the metadata.
+    pub(super) fn note_version(&self, version: u64) {
+        self.announcements.note(version, self.published.image().version(), self.contact.now());
     }
 
     /// The last entry of this node's log.
