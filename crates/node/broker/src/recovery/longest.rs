@@ -290,7 +290,12 @@ impl Cluster {
                     cluster.holdings(node, partitions.clone()).await
                 } else {
                     let question = Question::Holdings { node, partitions: partitions.clone() };
-                    ask(&cluster.node.quorum, node, &question, ANSWER_WITHIN).await
+                    tokio::select! {
+                        biased;
+                        states = ask(&cluster.node.quorum, node, &question, ANSWER_WITHIN) => states,
+                        // The next survey counts it as down.
+                        () = cluster.until_fenced(node) => Err(format!("node {node} is down")),
+                    }
                 };
                 partitions.into_iter().map(move |key| (node, key)).zip(states.unwrap_or_default())
             });
@@ -311,6 +316,13 @@ impl Cluster {
             }
         }
         plans
+    }
+
+    /// Returns when a node no longer counts as alive.
+    async fn until_fenced(&self, node: NodeId) {
+        let mut applied = self.node.applied.subscribe();
+        // The sender lives as long as `self`.
+        let _ = applied.wait_for(|_| !self.node.image().is_alive(node)).await;
     }
 
     /// Submits the elections, and logs a warning for each unclean one. The results are in the order of `elections`.
