@@ -284,7 +284,7 @@ impl<M: Machine> Coordinator<M> {
             return M::refuse(&request, Unavailable::NotAvailable);
         }
 
-        // Built now, because the machine consumes the request.
+        // The machine consumes the request, so this builds the refusal in advance.
         let refusal_if_replaced =
             (!self.is_current(shard)).then(|| M::refuse(&request, Unavailable::NotCoordinator));
 
@@ -345,7 +345,7 @@ impl<M: Machine> Coordinator<M> {
                 .is_some_and(|image| !shard.has_ended_in(&image))
     }
 
-    /// Like [`Coordinator::confirm`], but false where that would wait.
+    /// Whether the node has all metadata that it has heard of, and that metadata leaves the shard here.
     fn is_current(&self, shard: &Shard<M>) -> bool {
         self.quorum.current_image().is_some_and(|image| !shard.has_ended_in(&image))
     }

@@ -1,8 +1,7 @@
-//! Lets a node take over a role from a node that is not fenced, so that the two never answer at the same time.
+//! A new coordinator announces its version of the metadata, so that the old coordinator stops answering first.
 //!
-//! The old owner may store the change much later than the new one, if its disk is slow or full. So the new owner first *announces*
-//! its version of the metadata to the other nodes, which only note that in memory. A node that has heard of a version waits for it
-//! before it answers from its own state.
+//! The old coordinator's node may store the change of leader late, if its disk is slow or full. So each node notes an announced
+//! version in memory, and its coordinators answer no read until it has that version.
 //!
 //! Pings carry a version too. So after [`SESSION_SILENCE`], a node that missed the announcement has either heard of the version, or
 //! has lost its [contact](super::contact).
@@ -22,7 +21,7 @@ use crate::ids::NodeId;
 use crate::image::Image;
 use crate::level::Level;
 
-/// The pause before an announcement that failed is sent again.
+/// How long a node waits before it repeats a failed announcement.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 impl Quorum {

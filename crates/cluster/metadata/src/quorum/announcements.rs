@@ -1,4 +1,4 @@
-//! The changes of the metadata that this node knows to be on their way to it. [`super::announce`] says why.
+//! A node remembers which changes of the metadata it has heard of and still lacks. [`super::announce`] says why.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ pub(super) struct Announcements {
     /// The versions that this node has lately heard of, and did not have then. They expire, because a ping can name an entry that
     /// a later leader discards. A version that still matters is in the next ping.
     versions: Mutex<Vec<Announced>>,
-    /// Locked for writing while the node has itself fenced. No announcement goes to a fenced node, although this one has contact.
+    /// The node holds the write lock while it asks to be fenced for a stop. It keeps its contact then, but gets no announcement.
     pub(super) own_fence: tokio::sync::RwLock<()>,
 }
 

@@ -169,7 +169,7 @@ impl Actors {
         mut effects: Vec<Effect>,
     ) -> (i32, Vec<Effect>) {
         while let Some(shard) = self.shard_of(number, epoch) {
-            // A call that changes nothing has no record, which could show that another node has taken over.
+            // A call that changes nothing writes no record, so only `confirm` notices that another node has taken over.
             // The records stay in the log while too few replicas have them.
             if self.coordinator.confirm(&shard).await
                 && acknowledged(shard.partition(), after, epoch).await.is_ok()
