@@ -113,7 +113,7 @@ impl Group {
     async fn fetch(&self, node: &Connection) -> Option<i64> {
         let group_id = self.name.as_str().into();
         let request = OffsetFetchRequest { group_id, topics: None, ..Default::default() };
-        let response = node.send_version(&request, VERSION, START_WAIT).await.ok()?;
+        let response = node.send_version(&request, VERSION, START_WAIT).await.unwrap();
         (response.error_code == 0).then(|| response.topics[0].partitions[0].committed_offset)
     }
 }
