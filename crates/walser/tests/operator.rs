@@ -16,6 +16,7 @@ mod letters;
 mod members;
 mod mounts;
 mod outdated;
+mod permissions;
 mod publishers;
 mod recovery;
 mod retention;

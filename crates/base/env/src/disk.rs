@@ -67,6 +67,15 @@ pub trait Disk: Send + Sync + Debug {
     fn create_secret_dir(&self, path: &Path) -> io::Result<()> {
         self.create_dir_all(path)
     }
+    /// Like [`Disk::create_dir_all`], for a private directory: only its owner and its group have permissions on it. An existing
+    /// directory keeps its own.
+    fn create_private_dir(&self, path: &Path) -> io::Result<()> {
+        self.create_dir_all(path)
+    }
+    /// Removes the permissions of users other than the owner and the group.
+    fn make_private(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
     /// Makes created, renamed and deleted names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     /// Makes all earlier changes in the directory `path` and below it durable.

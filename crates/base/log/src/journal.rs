@@ -192,7 +192,7 @@ impl Journal {
         let disk = &*env.disk;
         let journal_dir = dir.join(DIR_NAME);
         if !disk.exists(&journal_dir) {
-            disk.create_dir_all(&journal_dir)
+            disk.create_private_dir(&journal_dir)
                 .map_err(|error| LogError::io(&journal_dir, "create", error))?;
             files::sync_dir(disk, dir)?;
         }

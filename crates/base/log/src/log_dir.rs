@@ -23,6 +23,7 @@ mod deleted;
 pub(crate) mod identity;
 mod in_use;
 mod open;
+mod permissions;
 mod rebuild;
 pub(crate) mod resting;
 pub(crate) mod transfer;

@@ -134,7 +134,8 @@ impl Log {
         let created = !disk.exists(dir);
         if created {
             opening.check_fence()?;
-            disk.create_dir_all(dir).map_err(|error| LogError::of_write(dir, "create", error))?;
+            disk.create_private_dir(dir)
+                .map_err(|error| LogError::of_write(dir, "create", error))?;
         }
         let mut names = opening.names()?;
         let log_start = match opening.finish_restart(&names)? {

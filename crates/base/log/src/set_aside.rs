@@ -30,7 +30,7 @@ impl Log {
         let unique = names::id_text(Uuid::from_bytes(self.env.random.id()));
         let aside = self.dir.with_file_name(names::moved_dir(&name, &unique, names::STRAY_DIR));
         let copy = || {
-            disk.create_dir_all(&aside)?;
+            disk.create_private_dir(&aside)?;
             for segment in self.segments.load().iter().filter(|it| it.extent().next > from) {
                 let source = disk.open(&segment.path(), OpenMode::Read)?;
                 let extent = segment.extent();

@@ -21,6 +21,12 @@ const OWNER_ONLY: u32 = 0o600;
 /// The mode of a directory with secrets.
 const OWNER_ONLY_DIR: u32 = 0o700;
 
+/// The mode of a private directory, before the umask applies.
+const PRIVATE_DIR: u32 = 0o770;
+
+/// The bits of a mode that apply to users other than the owner and the group.
+const OTHERS: u32 = 0o007;
+
 /// Our own limit on open files if the system sets none.
 const HANDLES_MAX: usize = 200_000;
 
@@ -105,6 +111,18 @@ impl Disk for SystemDisk {
         }
         // With `recursive`, an existing directory is no error.
         std::fs::DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIR).create(path)
+    }
+
+    fn create_private_dir(&self, path: &Path) -> io::Result<()> {
+        std::fs::DirBuilder::new().recursive(true).mode(PRIVATE_DIR).create(path)
+    }
+
+    fn make_private(&self, path: &Path) -> io::Result<()> {
+        let mode = std::fs::metadata(path)?.permissions().mode();
+        if mode & OTHERS == 0 {
+            return Ok(());
+        }
+        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode & !OTHERS))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {

@@ -351,7 +351,7 @@ impl PartitionReplay {
         self.state = match owner(disk, &self.path) {
             Some(owner) => DirState::of(owner, self.key),
             None => {
-                disk.create_dir_all(&self.path)
+                disk.create_private_dir(&self.path)
                     .map_err(|error| LogError::of_write(&self.path, "create", error))?;
                 let metadata = self.path.join(names::PARTITION_METADATA);
                 files::write(disk, &metadata, metadata_text(self.key.0).as_bytes())?;

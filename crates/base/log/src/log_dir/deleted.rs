@@ -5,12 +5,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use env::Disk;
 use env::disk::DirEntry;
 use parking_lot::Mutex;
 
-use super::identity::LogDirError;
-use crate::error::LogError;
 use crate::log::Log;
 use crate::names;
 
@@ -31,17 +28,10 @@ impl DeletedPartitions {
         self.waiting.lock().push_back((dir, None));
     }
 
-    /// Finds the deletions that were interrupted. No log of these partitions is open.
-    pub fn find_interrupted(
-        disk: &dyn Disk,
-        path: &Path,
-    ) -> Result<DeletedPartitions, LogDirError> {
-        let entries = disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))?;
+    /// Finds the interrupted deletions among the entries of the log directory `path`. No log of these partitions is open.
+    pub fn find_interrupted(path: &Path, entries: Vec<DirEntry>) -> DeletedPartitions {
         let doomed = |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
         let left = entries.into_iter().filter(doomed).map(|entry| (path.join(entry.name), None));
-        Ok(DeletedPartitions {
-            waiting: Mutex::new(left.collect()),
-            ..DeletedPartitions::default()
-        })
+        DeletedPartitions { waiting: Mutex::new(left.collect()), ..DeletedPartitions::default() }
     }
 }

@@ -14,7 +14,7 @@ use parking_lot::{Condvar, Mutex};
 use super::deleted::DeletedPartitions;
 use super::identity::{Claim, LogDirError};
 use super::watermarks::Watermarks;
-use super::{LogDir, Logs, Unwritten, checksum, in_use, rebuild};
+use super::{LogDir, Logs, Unwritten, checksum, in_use, permissions, rebuild};
 use crate::catalogue::Catalogue;
 use crate::error::LogError;
 use crate::files;
@@ -82,7 +82,10 @@ impl LogDir {
         // relying on it.
         files::sync_dir(disk, path)?;
 
-        let deleted = DeletedPartitions::find_interrupted(disk, path)?;
+        let entries = disk.read_dir(path).map_err(|error| LogError::io(path, "list", error))?;
+        permissions::restrict(disk, path, &entries);
+        let deleted = DeletedPartitions::find_interrupted(path, entries);
+
         let fence = Arc::new(OnceLock::new());
         // A new directory gets a catalogue below, so only earlier releases leave one without.
         let is_missing = written.is_none();

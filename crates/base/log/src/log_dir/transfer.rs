@@ -66,7 +66,7 @@ impl<'a> Transfer<'a> {
         let name =
             names::moved_dir(&names::partition_dir(topic, partition), &unique, names::DELETED_DIR);
         let staging = target.path.join(name);
-        let created = target.env.disk.create_dir_all(&staging);
+        let created = target.env.disk.create_private_dir(&staging);
         created.map_err(|error| LogError::of_write(&staging, "create", error))?;
         Ok(Transfer { target, topic, key: (topic_id, partition), staging, copied: BTreeMap::new() })
     }

@@ -33,7 +33,7 @@ pub(super) async fn write(
     for partition in plan.topics.iter().flat_map(|topic| &topic.partitions) {
         let Some(name) = partition.dir.file_name() else { continue };
         let dir = building.join(name);
-        disk.create_dir_all(&dir)?;
+        disk.create_private_dir(&dir)?;
         for file in &partition.files {
             disk.copy(&partition.dir.join(file), &dir.join(file))?;
         }
