@@ -9,6 +9,7 @@ import threading
 import time
 from functools import partial
 
+from harness import brokers
 from tools.admin.tools import Fault, command, expect
 from tools.security.shell import Shell, same
 
@@ -74,6 +75,24 @@ def tools(shell: Shell) -> None:
     expect(worker("TopicCommand --list", 1), "Authentication failed")
     admin("AclCommand --remove --force --topic ord --resource-pattern-type prefixed")
     same("the rules", shell.json("acl list"), [])
+    deleted_renewer(shell)
+
+
+def deleted_renewer(shell: Shell) -> None:
+    """A deleted user cannot go on with a token of `admin`, whose secret it could read as the token's renewer."""
+    admin = partial(tool, shell, login("PLAIN", 'username="admin" password="root"'))
+    printed = admin("DelegationTokenCommand --create --max-life-time-period -1 --renewer-principal User:app")
+    if not (found := re.search(r"(\w{32}) +(\S+==) +User:admin", printed)):
+        raise Fault(f"no token in:\n{printed}")
+    token, secret = found.groups()
+    worker = partial(tool, shell, login("SCRAM-SHA-512", f'username="{token}" password="{secret}" tokenauth="true"'))
+
+    preview = shell.run("sh", "-c", '"$0" user delete app --dry-run 2>&1', str(brokers.Broker.binary))
+    expect(preview, f"{token}, which logs in as User:admin")
+    expect(worker("TopicCommand --list"), "orders")
+
+    shell.walser("user delete app")
+    expect(worker("TopicCommand --list", 1), "Authentication failed")
 
 
 def oauth(shell: Shell) -> None:

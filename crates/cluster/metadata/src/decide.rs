@@ -335,11 +335,24 @@ fn change_policy(
     Ok((changes.map(|it| MetadataRecord::Policy(Box::new(it))).collect(), ()))
 }
 
-/// Removes the tokens that a user may renew, if `change` ends its logins. Whoever had the password could read their secrets.
+/// Removes the tokens that a user may renew, if `change` deletes the user or ends its logins. Whoever had the password could read
+/// their secrets.
 ///
 /// These are records of their own, because earlier releases keep such tokens when they apply `change`.
 fn renewer_removals(image: &Image, change: &access::Change) -> Vec<access::Change> {
-    let access::Change::EndLogins(user, _) = change else { return Vec::new() };
+    let is_last_credential = |user: &str, hash: &access::Hash| {
+        image.policy.users().get(user).is_some_and(|credentials| credentials.keys().eq([hash]))
+    };
+    let user = match change {
+        access::Change::EndLogins(user, _) => user,
+        access::Change::SetCredential { user, hash, credential: None }
+            if is_last_credential(user, hash) =>
+        {
+            user
+        }
+        _ => return Vec::new(),
+    };
+
     let principal = access::principal_of(user);
     let renewed = image.policy.tokens().values().filter(|it| it.renewers.contains(&principal));
     renewed

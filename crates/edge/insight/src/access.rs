@@ -21,6 +21,9 @@ pub struct UserRemains {
     pub effects: Vec<String>,
     /// The user's sessions that have waiting messages. They are deleted with the user.
     pub sessions: Vec<Backlog>,
+    /// The delegation tokens that the user owns, has requested or may renew. They are revoked with the user.
+    #[serde(default)]
+    pub tokens: Vec<String>,
 }
 
 /// Lists the ACLs that name a user, and its entry in `super.users`, one line each.
@@ -35,7 +38,7 @@ pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
     Ok(all.into_iter().chain(acls).collect())
 }
 
-/// Lists what stays in force after a user is deleted, and the sessions that end with it.
+/// Lists what stays in force after a user is deleted, and the sessions and tokens that end with it.
 #[env::boxed]
 pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
     let rights = rights_of(agent, user)?;
@@ -53,7 +56,20 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
         Route::Policy(name) => format!("the policy {name}"),
     }));
     effects.extend(scheduled(agent, &principal).await?);
-    Ok(UserRemains { rights, effects, sessions: sessions(agent, principal).await })
+
+    let tokens = tokens(agent, &principal);
+    Ok(UserRemains { rights, effects, sessions: sessions(agent, principal).await, tokens })
+}
+
+/// Describes the tokens that belong to `principal`. Only a caller that may revoke tokens sees them.
+fn tokens(agent: &Agent, principal: &str) -> Vec<String> {
+    if !agent.may(Action::Alter, Resource::CLUSTER) {
+        return Vec::new();
+    }
+
+    let policy = agent.gateway().guard().policy();
+    let tokens = policy.tokens().values().filter(|token| token.belongs_to(principal));
+    tokens.map(|token| format!("{}, which logs in as {}", token.id, token.owner)).collect()
 }
 
 /// The backlogs of the sessions that belong to `principal`, as far as the caller may see them.

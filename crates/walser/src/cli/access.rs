@@ -28,7 +28,7 @@ pub(crate) enum UserVerb {
     },
     /// List the users.
     List(Remote),
-    /// Delete a user and its tokens, and close its connections. Its ACLs and quotas are kept.
+    /// Delete a user and the tokens that it owns, has requested or may renew, and close its connections. Its ACLs and quotas are kept.
     Delete(super::preview::WithDryRun<UserArgs>),
     /// Revoke the delegation tokens that a user owns, has requested or may renew, and close their connections. This also works for a user
     /// that logs in with a certificate or with OAuth.

@@ -116,7 +116,7 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
     Ok(rows.print(remote.output)?)
 }
 
-/// Deletes a user's credentials, after warnings about the sessions that this drops and the permissions that remain.
+/// Deletes a user's credentials, after warnings about the sessions and tokens that this ends and the permissions that remain.
 async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(), Failure> {
     let admin = Admin::new(&connect(remote).await?);
     let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
@@ -125,6 +125,7 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
     waiting::Backlogs(remains.sessions).warn("this drops the messages of");
+    waiting::warn("this revokes these delegation tokens", remains.tokens);
     waiting::warn(
         "these permissions stay for a new user with this name; 'walser acl remove' removes ACLs",
         remains.rights,

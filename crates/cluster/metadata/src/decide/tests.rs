@@ -660,8 +660,8 @@ fn the_groups_of_one_rule_leave_room_for_the_settings_of_others() {
     assert_eq!(are_set, [true, false, true]);
 }
 
-#[test]
-fn a_disconnected_user_loses_the_tokens_that_it_may_renew() {
+/// A cluster with the user `app`, and with two tokens of another user. Each token's id is the name of its renewer: `app` or `other`.
+fn cluster_with_renewers() -> Cluster {
     use access::{Change, Token};
 
     let token = |renewer: &str| {
@@ -679,7 +679,30 @@ fn a_disconnected_user_loses_the_tokens_that_it_may_renew() {
     cluster.run(&Operation::ChangePolicy(Change::password("app", "secret", b"salt")));
     cluster.run(&Operation::ChangePolicy(vec![token("app"), token("other")]));
     assert_eq!(cluster.image.policy().tokens().len(), 2);
+    cluster
+}
 
-    cluster.run(&Operation::ChangePolicy(vec![Change::EndLogins("app".to_owned(), 1)]));
+#[test]
+fn a_disconnected_user_loses_the_tokens_that_it_may_renew() {
+    let mut cluster = cluster_with_renewers();
+    cluster.run(&Operation::ChangePolicy(vec![access::Change::EndLogins("app".to_owned(), 1)]));
+    assert_eq!(Vec::from_iter(cluster.image.policy().tokens().keys()), ["other"]);
+}
+
+#[test]
+fn a_deleted_user_loses_the_tokens_that_it_may_renew() {
+    let removal =
+        |hash| access::Change::SetCredential { user: "app".to_owned(), hash, credential: None };
+    let removals = access::Hash::ALL.map(removal);
+
+    let mut cluster = cluster_with_renewers();
+    cluster.run(&Operation::ChangePolicy(removals.to_vec()));
+    assert_eq!(Vec::from_iter(cluster.image.policy().tokens().keys()), ["other"]);
+
+    let [first, last] = removals;
+    let mut cluster = cluster_with_renewers();
+    cluster.run(&Operation::ChangePolicy(vec![first]));
+    assert_eq!(cluster.image.policy().tokens().len(), 2, "the user can still log in");
+    cluster.run(&Operation::ChangePolicy(vec![last]));
     assert_eq!(Vec::from_iter(cluster.image.policy().tokens().keys()), ["other"]);
 }

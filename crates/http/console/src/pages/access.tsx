@@ -72,6 +72,7 @@ function Remains({ user }: { user: string }) {
   return (
     <>
       <Lines title="These sessions and their messages are deleted:" lines={data?.sessions.map(backlogLine) ?? []} />
+      <Lines title="These delegation tokens are revoked:" lines={data?.tokens ?? []} />
       <Lines title="A new user with this name inherits these permissions:" lines={data?.rights ?? []} />
       <Lines title="These still act for the user:" lines={data?.effects ?? []} />
     </>
