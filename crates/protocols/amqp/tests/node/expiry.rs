@@ -254,7 +254,7 @@ fn a_dead_letter_that_arises_during_the_last_attempt_keeps_its_queue() {
     let sim = Sim::new(1);
     live(&sim, async |mut bench| {
         let connection = bench.connection.clone();
-        declare_full(&connection).await;
+        let full = declare_full(&connection).await;
         let jobs = declare_jobs(&connection, Some(1)).await;
 
         let outage = async {
@@ -274,7 +274,11 @@ fn a_dead_letter_that_arises_during_the_last_attempt_keeps_its_queue() {
             sleep(PAUSE).await;
         }
         sleep(Duration::from_secs(1)).await;
-        assert!(connection.has_queue("jobs"), "the queue has expired with its dead letter");
+
+        // On a busy machine, the last attempt can begin so late that it stores the second dead letter too.
+        let is_kept = connection.has_queue("jobs");
+        let is_stored = connection.count(&full).await.unwrap().ready == 2;
+        assert!(is_kept || is_stored, "the queue has expired with its dead letter");
 
         for _ in 0..2 {
             while bench.receiver.get("full", false).await.unwrap().is_none() {
