@@ -19,7 +19,7 @@ fn start(disks: &[&Mounted]) -> Broker {
     command.args(["start", "--set", "listeners=PLAINTEXT://127.0.0.1:0"]);
     command.args(["--set", "group.initial.rebalance.delay.ms=0"]);
     command.args(["--data-dir", &dirs.join(",")]);
-    Broker::spawn(command)
+    Broker::launch(command).for_long_test().ready()
 }
 
 fn count(broker: &Broker, topic: &str) -> usize {
