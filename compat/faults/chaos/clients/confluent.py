@@ -4,6 +4,7 @@ import os
 import random
 import threading
 import time
+from concurrent import futures
 from typing import Any
 
 import confluent_kafka
@@ -18,6 +19,8 @@ UNSENT_MAX = 5000
 BURST_MAX = 20
 # Longer than any fault, so that a client gives up on a record only if the broker refuses it.
 DELIVERY_MS_MAX = 300_000
+# librdkafka's own timeouts end a commit long before this.
+COMMIT_SECONDS_MAX = 90
 # A producer is replaced now and then, because clients come and go.
 PRODUCER_SECONDS = (20.0, 60.0)
 GROUP = places.GROUPS["confluent"]
@@ -176,11 +179,20 @@ class Clients:
         return True
 
     def _join(self, number: int) -> None:
-        reader = f"{MEMBER}{GROUP}.{number}"
+        """Is a member of the group, and replaces a consumer that has deadlocked."""
+        while not self._join_as(f"{MEMBER}{GROUP}.{number}"):
+            pass
+
+    def _join_as(self, reader: str) -> bool:
+        """Reads and commits with one consumer; returns False if that deadlocks."""
+        watchdog = Watchdog(self.worker, reader)
+        # A commit never returns in a deadlock, so it needs a thread of its own.
+        committer = futures.ThreadPoolExecutor(1)
         consumer = confluent_kafka.Consumer({
             **self.common, "group.id": GROUP, "enable.auto.commit": False, "auto.offset.reset": "earliest",
             "session.timeout.ms": 6000, "heartbeat.interval.ms": 500, "fetch.wait.max.ms": 100,
             "fetch.min.bytes": 10_000, "fetch.error.backoff.ms": 50, "partition.assignment.strategy": "range",
+            **watchdog.settings,
         })
 
         def assigned(_: Any, given: Any) -> None:
@@ -193,22 +205,32 @@ class Clients:
             due = dict(self._note(reads, reader, message) for message in consumer.consume(500, 0.2)
                        if message.error() is None)
             reads.flush()
-            if due:
-                self._commit(consumer, due)
-        consumer.close()
+            if watchdog.gives_up(consumer):
+                return False
 
-    def _commit(self, consumer: Any, due: dict[int, int]) -> None:
+            if due and not self._commit(committer, consumer, due):
+                if watchdog.explains_a_hung_call(consumer):
+                    return False
+                self.worker.problem(f"{reader}: a commit has not returned within {COMMIT_SECONDS_MAX} s")
+                break
+        consumer.close()
+        return True
+
+    def _commit(self, committer: futures.Executor, consumer: Any, due: dict[int, int]) -> bool:
+        """Commits and notes the outcome; returns False if the call hangs."""
         for place, offset in due.items():
             self.worker.history.note("commit", GROUP, place, offset)
         offsets = [TopicPartition(*places.PLACES[place], offset) for place, offset in due.items()]
+        call = committer.submit(consumer.commit, offsets=offsets, asynchronous=False)
         try:
-            done = consumer.commit(offsets=offsets, asynchronous=False)
-        except confluent_kafka.KafkaException as error:
+            done = call.result(COMMIT_SECONDS_MAX)
+        except (confluent_kafka.KafkaException, futures.TimeoutError) as error:
             self.worker.history.text("client", "commit", error)
             done = []
         good = {places.NUMBERS[place.topic, place.partition] for place in done if place.error is None}
         for place, offset in due.items():
             self.worker.history.note("committed" if place in good else "uncertain", GROUP, place, offset)
+        return call.done()
 
 
 if __name__ == "__main__":

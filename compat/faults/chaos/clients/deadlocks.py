@@ -43,3 +43,12 @@ class Watchdog:
         if len(_deadlocked) > DEADLOCKS_MAX:
             self._worker.problem(f"librdkafka has deadlocked {len(_deadlocked)} times")
         return True
+
+    def explains_a_hung_call(self, consumer: Any) -> bool:
+        """Whether a consumer whose call never returned has deadlocked. Its records are dropped, so it is of no use afterwards."""
+        ends = time.monotonic() + 2 * SILENCE_SECONDS_MAX
+        while time.monotonic() < ends:
+            consumer.consume(1000, 0.2)
+            if self.gives_up(consumer):
+                return True
+        return False
