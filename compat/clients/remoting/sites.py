@@ -169,7 +169,8 @@ class Apache(Site):
         self.admin = ("admin", "admin-secret") if is_secured else NOBODY
         self.server.start()
         # The first such request loads so many classes that `mqadmin clusterList` can time out.
-        self.ask(self.RUNTIME_INFO, {})
+        # Apache fails it until it has taken the first sample for its statistics.
+        until("Apache's statistics", lambda: frames.ask(self.brokers[0], self.RUNTIME_INFO, {}, keys=self.admin).code == OK)
 
     def create(self, topic: str, queues: int) -> None:
         self.ask(frames.UPDATE_TOPIC, frames.topic_fields(topic, queues))
