@@ -1,6 +1,7 @@
 """`pip install` of packaging/python: from a clone, from a git URL and from an sdist, and the inbox without the binary.
 
 The clone's test shares the checkout's release build; MATURIN_PEP517_ARGS can choose another profile.
+maturin moves the release binary away for a moment, so run no other check beside that test.
 A git URL installs the last commit.
 """
 
