@@ -30,12 +30,17 @@ class Store:
         command = [str(from_conda(PIN) / "bin" / "weed"), "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1",
                    "-master.telemetry=false", "-s3", "-s3.port.iceberg=0", "-s3.config=s3.json", "-master.volumeSizeLimitMB=1024",
                    "-volume.max=100", *(f"-{name}={port}" for name, port in ports.items())]
-        with open(work / "log", "wb") as log:
+        self._log = work / "log"
+        with open(self._log, "wb") as log:
             self.process = subprocess.Popen(command, cwd=work, stdout=log, stderr=log)
 
     def wait(self) -> None:
-        """Returns once it stores objects."""
-        until("SeaweedFS", lambda: brokers.listening(self.port) and self.ask("PUT", "ready", b"ready")[0] < 300)
+        """Returns once it stores objects. A failure shows the end of the log, which is removed with the folder."""
+        try:
+            until("SeaweedFS", lambda: brokers.listening(self.port) and self.ask("PUT", "ready", b"ready")[0] < 300)
+        except RuntimeError as error:
+            error.add_note(self._log.read_text(errors="replace")[-4000:])
+            raise
 
     def ask(self, method: str, name: str, body: bytes | None = None) -> tuple[int, bytes]:
         """The status and the body of the filer's answer."""
