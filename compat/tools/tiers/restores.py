@@ -105,6 +105,8 @@ def during_move(site: Site) -> None:
     site.walser("topic", "create", "orders", "--partitions=1", "--replication-factor=1")
     site.write("orders", range(1_000))
     site.walser("config", "set", "balance.bytes.per.second=10000")
+    # By default, a disk that is 85 % full gets no replica.
+    site.walser("config", "set", "balance.disk.max.percent=100")
     site.walser("cluster", "remove", str(site.nodes.index(site.leader("orders")) + 1), "--no-wait")
     until("the start of the move", lambda: replicas("orders") == 2)
     done(site, "create")
