@@ -38,7 +38,7 @@ class Store:
         """Returns once it stores objects. A failure shows the end of the log, which is removed with the folder."""
         try:
             until("SeaweedFS", lambda: brokers.listening(self.port) and self.ask("PUT", "ready", b"ready")[0] < 300)
-        except RuntimeError as error:
+        except (RuntimeError, OSError) as error:
             error.add_note(self._log.read_text(errors="replace")[-4000:])
             raise
 
