@@ -171,6 +171,8 @@ class Apache(Site):
         # The first such request loads so many classes that `mqadmin clusterList` can time out.
         # Apache fails it until it has taken the first sample for its statistics.
         until("Apache's statistics", lambda: frames.ask(self.brokers[0], self.RUNTIME_INFO, {}, keys=self.admin).code == OK)
+        # The broker has a topic with the cluster's name. Its route shows that the name server knows the broker.
+        self.await_route(self.cluster)
 
     def create(self, topic: str, queues: int) -> None:
         self.ask(frames.UPDATE_TOPIC, frames.topic_fields(topic, queues))
