@@ -36,7 +36,7 @@ pub struct Policy {
 
 /// Distinguishes a user from earlier users with the same name, and its current logins from revoked ones. Both numbers are 0 for a user
 /// of an earlier release.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {
     /// A random number, chosen when the user is created.
     pub birth: u64,
@@ -171,6 +171,12 @@ impl Change {
                 credential: Some(credential.clone()),
             });
         [Change::RecordAdminPassword(value.clone())].into_iter().chain(credentials).collect()
+    }
+
+    /// Whether it revokes a certificate's key or removes a token.
+    #[must_use]
+    pub fn is_revocation(&self) -> bool {
+        matches!(self, Change::RevokeKey { .. } | Change::SetTokenExpiry { expires_ms: None, .. })
     }
 }
 

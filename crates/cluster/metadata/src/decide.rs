@@ -159,6 +159,13 @@ pub fn decide(
         Operation::ChangePolicy(changes) => Outcome::PolicyChanged(
             draft.each(changes, |image, it| change_policy(image, it, random)),
         ),
+        Operation::ChangePolicyAs { login, changes } => {
+            let checked = login.check(&image.policy);
+            Outcome::PolicyChanged(draft.each(changes, |image, it| {
+                checked.clone()?;
+                change_policy(image, it, random)
+            }))
+        }
         Operation::Tend => {
             draft.write(tend::tend(view));
             Outcome::Tended

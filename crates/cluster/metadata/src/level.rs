@@ -30,6 +30,7 @@ impl Level {
     /// Leaders stream records to their followers, and name the partitions that commit nothing. The metadata has the time of the last backup,
     /// stream queues, operator policies, the parameters of virtual hosts, revoked keys, and the values of `admin.password`.
     /// Leaders ask their followers whether they have the cluster's bucket. A new coordinator announces its version of the metadata.
+    /// A change of the policy names its author's login.
     pub const STREAMS: Level = Level(9);
     /// The highest level that this release knows.
     pub const NEWEST: Level = Level::STREAMS;

@@ -212,6 +212,13 @@ pub enum Operation {
         /// The user who asks.
         author: crate::topology::model::Author,
     },
+    /// [`Operation::ChangePolicy`], unless the author's login has ended. From [`Level::STREAMS`] on.
+    ChangePolicyAs {
+        /// How the author has logged in.
+        login: access::Login,
+        /// The changes. They may end that login themselves.
+        changes: Vec<access::Change>,
+    },
 }
 
 /// What a node's data directory may have lost since the node last ran.
@@ -408,7 +415,7 @@ pub enum Outcome {
     Reassigned(Vec<Result<(), Refusal>>),
     /// The result of `ChangeDirectory`.
     DirectoryChanged(Result<(), Refusal>),
-    /// The result of `ChangePolicy`.
+    /// The result of `ChangePolicy` and `ChangePolicyAs`.
     PolicyChanged(Vec<Result<(), access::Invalid>>),
     /// The result of `Upgrade`, `ReportLoss`, `Dispute`, `Settle`, `Steer`, `Declare`, `Announce`, `Tier`, `Restore` and `Mirror`.
     Noted(Result<(), Refusal>),
@@ -487,6 +494,7 @@ impl Operation {
             | Operation::Reassign { .. }
             | Operation::ChangeDirectory(_)
             | Operation::ChangePolicy(_)
+            | Operation::ChangePolicyAs { .. }
             | Operation::Upgrade(_)
             | Operation::Announce(..)
             | Operation::Tier(_)

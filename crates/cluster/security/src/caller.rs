@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use access::{Hash, Incarnation, principal_of};
+use access::{Hash, Incarnation, Login, principal_of};
 
 /// A client or another node, as far as it has proved who it is. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -94,6 +94,20 @@ impl Caller {
     pub fn key_id(&self) -> Option<&str> {
         let Proof::Certificate(key_id) = &self.proof else { return None };
         Some(&**key_id)
+    }
+
+    /// Its login, if a change of the policy can end it.
+    #[must_use]
+    pub fn login(&self) -> Option<Login> {
+        match &self.proof {
+            Proof::None | Proof::Node | Proof::External | Proof::Bearer(_) => None,
+            Proof::Certificate(key_id) => Some(Login::Certificate(key_id.to_string())),
+            Proof::Token(id) => Some(Login::Token(id.to_string())),
+            Proof::Password(password) => Some(Login::Password {
+                user: self.name().to_owned(),
+                incarnation: password.incarnation,
+            }),
+        }
     }
 
     /// Whether it has logged in as a user.

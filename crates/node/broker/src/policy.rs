@@ -58,13 +58,14 @@ impl Accounts {
             return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
 
+        let operation = self.operation_for(caller, changes.clone());
         let quorum = self.node.quorum.clone();
         let guard = self.guard.clone();
         let caller = caller.clone();
 
         // In a task of its own, so that a client cannot escape the audit log by leaving.
         let audited = env::spawn(async move {
-            let outcome = match quorum.submit(Operation::ChangePolicy(changes.clone())).await {
+            let outcome = match quorum.submit(operation).await {
                 Ok(Outcome::PolicyChanged(results)) => Ok(results),
                 Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
                 Err(error) => Err(QuorumUnavailable(error.to_string())),
@@ -82,6 +83,18 @@ impl Accounts {
         let results = audited.await.map_err(|error| QuorumUnavailable(error.to_string()))??;
         self.node.catch_up().await;
         Ok(results)
+    }
+
+    /// The operation that makes `changes`, unless the caller's login has ended before they reach the controller.
+    ///
+    /// Revocations are exempt. They take several operations, and an early one may end the caller's own login.
+    fn operation_for(&self, caller: &Caller, changes: Vec<Change>) -> Operation {
+        let is_checked = self.node.image().knows(metadata::Level::STREAMS)
+            && !changes.iter().all(Change::is_revocation);
+        match caller.login() {
+            Some(login) if is_checked => Operation::ChangePolicyAs { login, changes },
+            _ => Operation::ChangePolicy(changes),
+        }
     }
 
     /// The policy with every change that the cluster has made so far.

@@ -706,3 +706,33 @@ fn a_deleted_user_loses_the_tokens_that_it_may_renew() {
     cluster.run(&Operation::ChangePolicy(vec![last]));
     assert_eq!(Vec::from_iter(cluster.image.policy().tokens().keys()), ["other"]);
 }
+
+#[test]
+fn a_change_needs_a_login_that_has_not_ended() {
+    use access::{Change, Login};
+
+    let key_id = "0".repeat(32);
+    let revocation = Change::RevokeKey { id: key_id.clone(), subject: String::new() };
+    let removal = Change::SetTokenExpiry { id: "other".to_owned(), expires_ms: None };
+    let disconnection = Change::EndLogins("app".to_owned(), 1);
+
+    for ending in [revocation, removal, disconnection] {
+        let mut cluster = cluster_with_renewers();
+        let login = match &ending {
+            Change::RevokeKey { .. } => Login::Certificate(key_id.clone()),
+            Change::SetTokenExpiry { .. } => Login::Token("other".to_owned()),
+            _ => Login::Password {
+                user: "app".to_owned(),
+                incarnation: cluster.image.policy().incarnation("app").unwrap(),
+            },
+        };
+
+        let changes = [vec![ending], Change::password("early", "secret", b"salt")].concat();
+        cluster.run(&Operation::ChangePolicyAs { login: login.clone(), changes });
+        let changes = Change::password("late", "secret", b"salt");
+        cluster.run(&Operation::ChangePolicyAs { login: login.clone(), changes });
+
+        let users = Vec::from_iter(cluster.image.policy().users().keys());
+        assert_eq!(users, ["app", "early"], "{login:?}");
+    }
+}

@@ -175,6 +175,35 @@ async fn a_token_logs_in_as_its_owner_until_it_is_ended() {
     );
 }
 
+/// A request can pass its permission check, and reach the controller after the end of its login.
+#[tokio::test]
+async fn a_request_that_is_overtaken_by_the_end_of_its_login_changes_nothing() {
+    let removal = |hash| Change::SetCredential { user: "app".to_owned(), hash, credential: None };
+    let deletion = Hash::ALL.map(removal).to_vec();
+    let recreation = [deletion.clone(), Change::password("app", PASSWORD, b"salt")].concat();
+    let disconnection = vec![Change::EndLogins("app".to_owned(), 1)];
+
+    for ending in [deletion, recreation, disconnection] {
+        let node = Node::secured(&[]).await;
+        let guard = node.broker.guard();
+        let accounts = node.broker.accounts();
+        let entrance = Entrance::new(FrontEnd::Mqtt, [127, 0, 0, 1].into());
+        let app = guard.log_in("app", PASSWORD, entrance).await.unwrap();
+        let (token, _) =
+            accounts.create_token(&app, "User:app".to_owned(), Vec::new(), None).await.unwrap();
+
+        let ended = accounts.change_policy(&guard.own_node(), ending.clone()).await.unwrap();
+        assert!(ended.iter().all(Result::is_ok), "{ended:?}");
+        let before = guard.policy();
+
+        let late = [vec![Change::AddToken(token)], Change::password("app", "mine", b"salt")];
+        let results = accounts.change_policy(&app, late.concat()).await.unwrap();
+        assert!(results.iter().all(Result::is_err), "{results:?} after {ending:?}");
+        assert_eq!(guard.policy(), before);
+        assert!(node.audit_log().contains("login has ended"), "{}", node.audit_log());
+    }
+}
+
 #[tokio::test]
 async fn plain_needs_tls_and_a_well_formed_message() {
     let plain = SaslHandshakeRequest { mechanism: "PLAIN".into() };
@@ -282,6 +311,23 @@ async fn a_revocation_ends_the_tokens_whose_secrets_the_key_could_know() {
     let removed_at = log.find(&format!("remove token {}", of_job.id)).unwrap();
     let revoked_at = log.find(&format!("revoke the key {}", "0".repeat(32))).unwrap();
     assert!(removed_at < revoked_at, "{log}");
+}
+
+#[tokio::test]
+async fn a_revocation_goes_on_after_it_has_ended_the_callers_own_login() {
+    let node = Node::secured(&[]).await;
+    let guard = node.broker.guard();
+    let accounts = node.broker.accounts();
+    let entrance = Entrance::new(FrontEnd::Mqtt, [127, 0, 0, 1].into());
+    let app = guard.log_in("app", PASSWORD, entrance).await.unwrap();
+    let mut admin = node.connect_as("admin").await;
+    assert_eq!(admin.call(2, &CreateDelegationTokenRequest::default()).await.error_code, 0);
+
+    let disconnection = vec![Change::EndLogins("app".to_owned(), 1)];
+    assert_eq!(accounts.change_policy(&app, disconnection).await.unwrap(), [Ok(())]);
+
+    accounts.revoke_key(&app, "0".repeat(32), String::new()).await.unwrap().unwrap();
+    assert_eq!(accounts.revoke_tokens(&app, None).await.unwrap(), 1);
 }
 
 #[tokio::test]
