@@ -90,6 +90,20 @@ pub fn walser() -> Command {
     command
 }
 
+/// The same command under the umask 000, which takes no permission away from new files.
+pub fn without_umask(command: &Command) -> Command {
+    let mut shell = Command::new("sh");
+    shell.args(["-c", r#"umask 000 && exec "$0" "$@""#]);
+    shell.arg(command.get_program()).args(command.get_args());
+    for (name, value) in command.get_envs() {
+        match value {
+            Some(value) => shell.env(name, value),
+            None => shell.env_remove(name),
+        };
+    }
+    shell
+}
+
 /// How a command ended.
 #[derive(Debug)]
 pub struct Refusal {

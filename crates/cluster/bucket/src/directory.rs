@@ -1,6 +1,8 @@
 //! A directory as a bucket. An object is a file, which is synced under another name and then renamed.
 //!
 //! A crash can leave such a file. Its name begins with that of the object, so it is deleted at the same time.
+//!
+//! The folders below the root are private, so that other local users cannot read the records.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
@@ -75,7 +77,13 @@ impl Store for Directory {
     fn put<'a>(&'a self, name: &'a str, content: Bytes, is_new: bool) -> Request<'a, ()> {
         let random = self.env.random.next_u64();
         let private_root = self.is_private.then(|| self.root.clone());
+        let top_folder = name.split_once('/').map(|(first, _)| self.root.join(first));
         self.run(name, move |disk, path| {
+            if let Some(folder) = top_folder {
+                // Earlier releases left its permissions to the umask. It may be missing, or belong to another node's user.
+                let _ = disk.make_private(&folder);
+            }
+
             if is_new && disk.exists(path) {
                 return Ok(());
             }
@@ -131,7 +139,7 @@ fn write(
     if let Some(root) = private_root.filter(|it| !disk.exists(it)) {
         disk.create_secret_dir(root)?;
     }
-    disk.create_dir_all(folder)?;
+    disk.create_private_dir(folder)?;
     let file = disk.open(unfinished, OpenMode::CreateNew)?;
     file.write_all_at(&[IoSlice::new(content)], 0)?;
     file.sync_data()?;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use crate::support::{Broker, Launched, Refusal, Sandbox, disk, finished, walser};
+use crate::support::{Broker, Launched, Refusal, Sandbox, disk, finished, walser, without_umask};
 
 const PORT: u16 = 19_092;
 const HTTP_PORT: u16 = 19_644;
@@ -43,6 +43,8 @@ pub struct Fleet {
     pub has_metadata_apart: bool,
     /// Whether the nodes start with `--removal-marker`.
     pub marks_removals: bool,
+    /// Whether the nodes run under the umask 000.
+    pub lacks_umask: bool,
     sandbox: Sandbox,
 }
 
@@ -63,6 +65,7 @@ impl Fleet {
             settings: Vec::new(),
             has_metadata_apart: false,
             marks_removals: false,
+            lacks_umask: false,
             sandbox: Sandbox::new("fleet"),
         }
     }
@@ -119,7 +122,7 @@ impl Fleet {
         {
             command.args(["--set", setting]);
         }
-        command
+        if self.lacks_umask { without_umask(&command) } else { command }
     }
 
     /// Starts nodes without waiting for them.

@@ -1,10 +1,10 @@
-//! Checks which files of a node the other users of its machine can read.
+//! Checks which files of a node the other users of its machine can read or change.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use crate::operator::fleet::Fleet;
+use crate::operator::fleet::{Fleet, until};
 use crate::support::disk;
 
 const RECORD: &str = "a-confidential-record";
@@ -15,6 +15,15 @@ fn mode(path: &Path) -> u32 {
 
 fn entries(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
+}
+
+/// Everything below `dir`.
+fn tree(dir: &Path) -> Vec<PathBuf> {
+    let mut found = entries(dir);
+    for path in entries(dir).iter().filter(|path| path.is_dir()) {
+        found.extend(tree(path));
+    }
+    found
 }
 
 /// The files below `dir` that contain [`RECORD`], and that any user can read.
@@ -76,4 +85,57 @@ fn a_start_hides_the_records_of_an_earlier_release_from_other_users() {
     }
     assert_eq!(mode(&folder), 0o755, "clients must reach the CA's certificate");
     assert_eq!(mode(&unrelated), 0o755, "this directory is the operator's");
+}
+
+#[test]
+fn other_users_can_change_nothing_under_the_umask_000() {
+    let mut fleet = Fleet::joining(&[1]);
+    fleet.lacks_umask = true;
+    fleet.start(&[1]);
+    fleet.out(1, "topic create t --partitions 1");
+    fleet.write(1, "t", 0..1);
+    fleet.stop(1);
+
+    let mut writable = tree(&fleet.folder(1));
+    writable.push(fleet.folder(1));
+    writable.retain(|path| mode(path) & 0o002 != 0);
+    assert_eq!(writable, Vec::<PathBuf>::new());
+}
+
+/// Writes [`RECORD`] to the topic `t`, and stops the node once `bucket` has `count` segments.
+fn upload_and_stop(fleet: &mut Fleet, bucket: &Path, count: usize) {
+    let done = fleet.run_with(1, "topic produce t", RECORD);
+    assert_eq!(done.code, 0, "{}", done.err);
+
+    let is_segment = |path: &&PathBuf| path.extension().is_some_and(|it| it == "batches");
+    until("the upload", || tree(bucket).iter().filter(is_segment).count() >= count);
+    fleet.stop(1);
+}
+
+#[test]
+fn other_users_cannot_read_tiered_records_in_a_directory() {
+    let mut fleet = Fleet::joining(&[1]);
+    let bucket = fleet.folder(1).with_file_name("bucket");
+    disk().create_dir_all(&bucket).unwrap();
+    expose(&bucket);
+    fleet.settings = vec![
+        format!("remote.storage.url=file://{}", bucket.display()).leak(),
+        "remote.log.manager.task.interval.ms=100",
+        "log.retention.check.interval.ms=100",
+    ];
+
+    fleet.start(&[1]);
+    fleet.out(
+        1,
+        "topic create t --partitions 1 --config remote.storage.enable=true --config local.retention.ms=100",
+    );
+    upload_and_stop(&mut fleet, &bucket, 1);
+    assert_eq!(exposed(&bucket), Vec::<PathBuf>::new());
+
+    expose(&bucket);
+    assert!(!exposed(&bucket).is_empty(), "the test does not find the record");
+    fleet.start(&[1]);
+    upload_and_stop(&mut fleet, &bucket, 2);
+    assert_eq!(exposed(&bucket), Vec::<PathBuf>::new(), "an upload corrects an earlier release");
+    assert_eq!(mode(&bucket), 0o755, "this directory is the operator's");
 }

@@ -15,6 +15,12 @@ use rustix::io::Errno;
 use super::{DirEntry, Disk, File, Lock, OpenMode, PAGE_BYTES, Space};
 use crate::os;
 
+/// The mode of an ordinary file, before the umask applies. No umask lets other users change it.
+const FILE: u32 = 0o664;
+
+/// The mode of an ordinary directory, before the umask applies.
+const DIR: u32 = 0o775;
+
 /// The mode of a file with secrets.
 const OWNER_ONLY: u32 = 0o600;
 
@@ -67,7 +73,7 @@ impl SystemFile {
 impl Disk for SystemDisk {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
         let mut options = std::fs::OpenOptions::new();
-        options.read(true);
+        options.read(true).mode(FILE);
         match mode {
             OpenMode::Read => &mut options,
             OpenMode::Write => options.write(true),
@@ -102,12 +108,12 @@ impl Disk for SystemDisk {
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        std::fs::create_dir_all(path)
+        std::fs::DirBuilder::new().recursive(true).mode(DIR).create(path)
     }
 
     fn create_secret_dir(&self, path: &Path) -> io::Result<()> {
         if let Some(parent) = path.parent() {
-            std::fs::create_dir_all(parent)?;
+            self.create_dir_all(parent)?;
         }
         // With `recursive`, an existing directory is no error.
         std::fs::DirBuilder::new().recursive(true).mode(OWNER_ONLY_DIR).create(path)
@@ -185,6 +191,7 @@ impl Disk for SystemDisk {
             .write(true)
             .create(true)
             .truncate(false)
+            .mode(FILE)
             .open(path)?;
         match file.try_lock() {
             Ok(()) => Ok(Box::new(file)),
