@@ -329,7 +329,8 @@ async fn find_authority(
             if token.as_ref().is_some_and(|token| !authority.knows_issuer_of(token)) {
                 tracing::warn!(
                     "the join token is ignored, because this data directory has another CA. If the node has formed a \
-                     cluster of its own by mistake, stop it and start it with an empty directory. Otherwise remove the token"
+                     cluster of its own by mistake, stop it, move its data directory away, and start it again with the token. \
+                     Keep the moved directory, because it may have acknowledged records. Otherwise remove the token"
                 );
             }
             Ok(authority)

@@ -239,7 +239,7 @@ impl MirrorAdmin {
         let mirror = self.find(name)?;
         Kind::Conflict.unless(
             mirror.stage == Stage::Promoted && !mirror.is_restore(),
-            "Only a promoted mirror of a cluster has records that its source lacks.",
+            "Only a promoted mirror can be copied back. This one is not promoted, or is a restore from a backup.",
         )?;
 
         let image = self.mirrors.node().image();

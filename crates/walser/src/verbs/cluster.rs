@@ -46,7 +46,7 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     let is_json = args.remote.output == OutputFormat::Json;
     let mut report = match &condition {
         Some(condition) if condition.is_waiting => json!({ "waiting": true }),
-        _ => describe(args, condition.as_ref()).await?,
+        _ => describe(args, node.as_ref().ok(), condition.as_ref()).await?,
     };
 
     let Some(condition) = condition else {
@@ -92,6 +92,7 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
 /// Collects the state of the nodes and partitions, and returns it as JSON. Also prints it as tables, unless the output format is JSON.
 async fn describe(
     args: &ClusterStatusArgs,
+    node: Option<&recover::Node>,
     condition: Option<&Condition>,
 ) -> Result<Value, Failure> {
     let cluster = connect(&args.remote).await?;
@@ -130,7 +131,10 @@ async fn describe(
             None if under_replicated.is_empty() && partitions.any(|it| it.leader.is_none()) => {
                 String::new()
             }
-            None => under_replicated::text(&under_replicated),
+            None => {
+                let silent = silent_nodes(&nodes, &log_dirs);
+                under_replicated::text(&under_replicated, &silent, node).await
+            }
         };
         output::print(&format!("{text}{}\n{partitions}", rows.table()))?;
         warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
@@ -144,6 +148,17 @@ async fn describe(
         "under_replicated_partitions": under_replicated.json(),
         "warnings": warnings,
     }))
+}
+
+/// The nodes that count as alive, but have not described their log directories. Empty if no node has, because the caller may lack the
+/// permission.
+fn silent_nodes(nodes: &ClusterNodes, log_dirs: &[LogDir]) -> Vec<i32> {
+    if log_dirs.is_empty() {
+        return Vec::new();
+    }
+
+    let alive = nodes.brokers.iter().filter(|(_, is_alive)| *is_alive).map(|(broker, _)| broker.id);
+    alive.filter(|id| log_dirs.iter().all(|dir| dir.broker != *id)).collect()
 }
 
 /// The value of the setting `name` on each node that appears in `log_dirs`. The other nodes have just failed to answer, so asking them
@@ -211,6 +226,7 @@ fn node_rows(
     for (broker, is_alive) in &nodes.brokers {
         let id = broker.id;
         let dirs = || log_dirs.iter().filter(move |dir| dir.broker == id);
+        let has_answered = dirs().next().is_some();
         let used: i64 = dirs().flat_map(|dir| &dir.replicas).map(|replica| replica.bytes).sum();
         let free = dirs().filter_map(|dir| dir.usable_bytes).reduce(i64::saturating_add);
         let role = match id {
@@ -236,7 +252,7 @@ fn node_rows(
             json!(role),
             count(&leaders, id),
             count(&replicas, id),
-            json!((*is_alive && cut_off.is_none()).then_some(used)),
+            json!((*is_alive && has_answered).then_some(used)),
             json!(free),
         ]);
     }

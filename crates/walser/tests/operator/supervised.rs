@@ -64,6 +64,47 @@ fn a_check_waits_for_replicas_on_new_nodes_and_notices_a_crash_at_once() {
     assert_eq!(fleet.run(1, "cluster check --in-sync").code, 1);
 }
 
+/// The balancer can move a partition's only replica to any node, until the partition has grown.
+#[test]
+fn no_node_can_stop_until_all_partitions_have_grown() {
+    let mut fleet = Fleet::joining(&[1]);
+    fleet.start(&[1]);
+    fleet.out(1, "topic create t --partitions 50");
+    fleet.start(&[2, 3]);
+
+    let count_small = || {
+        let topic: serde_json::Value =
+            serde_json::from_str(&fleet.out(1, "topic describe t -o json")).unwrap();
+        let partitions = topic[0]["partitions"].as_array().unwrap().iter();
+        partitions.filter(|it| it["replicas"].as_array().unwrap().len() < 2).count()
+    };
+    until("all partitions have grown", || {
+        let can_stop = fleet.run(1, "cluster check --can-stop 1").code == 0;
+        let is_in_sync = fleet.out(1, "cluster status").contains("all its replicas in sync");
+        let small = count_small();
+        assert!(
+            small == 0 || !can_stop,
+            "node 1 can stop while {small} partitions have one replica"
+        );
+        assert!(small == 0 || !is_in_sync, "the status hides {small} partitions with one replica");
+        can_stop && is_in_sync
+    });
+}
+
+#[test]
+fn the_status_does_not_call_the_replicas_of_a_frozen_node_in_sync() {
+    let fleet = Fleet::of(3, &["broker.session.timeout.ms=60000"]);
+    fleet.out(1, "topic create t --partitions 1 --replication-factor 3");
+    fleet.out(1, "cluster check --in-sync --wait 40");
+
+    let controller = fleet.status(1)["controller"].as_i64().unwrap();
+    let frozen = if controller == 3 { 2 } else { 3 };
+    fleet.freeze(frozen, |fleet| {
+        let status = fleet.out(1, "cluster status");
+        assert!(!status.contains("all its replicas in sync"), "{status}");
+    });
+}
+
 #[test]
 fn a_check_warns_of_a_missing_bucket() {
     let sandbox = Sandbox::new("bucket");

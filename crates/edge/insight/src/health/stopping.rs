@@ -97,8 +97,20 @@ pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     true
 }
 
-/// Explains why `node`, by default this one, should not stop now: the quorum would lose its majority, or partitions would have too few
-/// in-sync replicas. Returns the node's id and the reasons. With `Counted::Temporary`, it leaves out those that waiting cannot remove.
+/// Counts the partitions that are about to get another replica. A partition without a leader has nothing to copy from.
+fn count_growing(gateway: &Gateway) -> usize {
+    let image = gateway.image();
+    let mut count = 0;
+    for topic in image.topics() {
+        let led = topic.partitions.iter().filter(|partition| partition.leader.is_some());
+        count += led.filter(|partition| image.will_add_replica(topic, partition)).count();
+    }
+    count
+}
+
+/// Explains why `node`, by default this one, should not stop now: the quorum would lose its majority, partitions would have too few
+/// in-sync replicas, or partitions are still growing. Returns the node's id and the reasons. With `Counted::Temporary`, it leaves out
+/// those that waiting cannot remove.
 #[env::boxed]
 async fn reasons_against_stop(
     agent: &Agent,
@@ -148,6 +160,13 @@ async fn reasons_against_stop(
     }
     if others > 0 {
         reasons.push(format!("Other partitions that would lack replicas: {others}."));
+    }
+
+    // The balancer can move the only replica of such a partition to `node` at any time.
+    let growing = count_growing(gateway);
+    if growing > 0 {
+        reasons
+            .push(format!("Partitions that the cluster is still adding replicas to: {growing}."));
     }
 
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));

@@ -75,7 +75,7 @@ fn never_follows(choice: &Choice) -> Check {
     let schemas = if choice.schemas { "" } else { "schemas, " };
     let text = format!(
         "these are not copied: users, {acls}, {schemas}quotas, the settings of groups and transactional ids; \
-         from Walser also MQTT's sessions and retained messages, AMQP's exchanges and queues, actors and notices"
+         from Walser also MQTT's sessions and retained messages, AMQP's exchanges and queues, actors and notifications"
     );
     Check::note("never_follows", text)
 }
