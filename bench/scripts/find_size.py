@@ -148,7 +148,8 @@ def search_time(scale: float) -> list[Table]:
         topic.lab.start()
         rows.append(timed("HTTP API, the first search after a restart", topic.by_http, [dice.randrange(count)], count))
         log, index = topic.log_bytes(), topic.index_bytes()
-        return [rows, [["records", "log in MiB", "index in MiB", "share in %", "files", "seconds to load", "further seconds to index"],
+        return [rows, [["records", "log in MiB", "index in MiB", "index to log in %", "files",
+                        "seconds to load", "further seconds to index"],
                        [f"{count:,} small", f"{log / 2**20:,.0f}", f"{index / 2**20:,.0f}", f"{100 * index / log:.0f}",
                         str(len(topic.files(".keys"))), f"{load_seconds:.0f}", f"{lag_seconds:.1f}"]]]
 
@@ -165,7 +166,7 @@ def disk_share(scale: float) -> list[Table]:
         topic.wait_for_index(count)
         expect("the record with an id", topic.lab.walser("message", "find", "t", "--id", "0" * 20 + key_of(7))["value"][0], "v")
         log, index = topic.log_bytes(), topic.index_bytes()
-    return [[["records", "log in MiB", "index in MiB", "share in %"],
+    return [[["records", "log in MiB", "index in MiB", "index to log in %"],
              [f"{count:,} large", f"{log / 2**20:,.0f}", f"{index / 2**20:.1f}", f"{100 * index / log:.2f}"]]]
 
 

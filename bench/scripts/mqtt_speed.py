@@ -31,8 +31,8 @@ LOADS = {
 SIZES = {
     "idle connections, each with a subscription": "-shape idle -count 14000",
     "connected sessions, which return after a kill": "-shape return -count 14000",
-    "retained names": "-shape retained -count 1000000",
-    "sessions that are away, each with a message": "-shape sessions -count 100000",
+    "retained messages": "-shape retained -count 1000000",
+    "offline sessions, each with a message": "-shape sessions -count 100000",
 }
 # A server's port, and a function that starts it and returns its process. Only Walser can be killed and started again.
 Server = tuple[int, Callable[[], int]]

@@ -45,6 +45,7 @@ COMPATIBILITY = """# Compatibility
 These unmodified clients were tested against Walser. `41/41` means that 41 checks ran and all passed. The column *peer* shows the same checks
 against the protocol's usual broker. Not every client runs every check: each JSON file lists the checks, and the limits of each client.
 On three nodes, the suites also kill nodes while clients send. [compat/README.md](../compat/README.md) explains how to run them.
+[What has been checked](checks.md) has the date and the commit of each suite's last run.
 """
 SECTIONS = {
     "kafka": Section("Kafka", """\

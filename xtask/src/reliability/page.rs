@@ -120,9 +120,9 @@ was whole or absent. A run also fails if a kill, a freeze, an isolation or an or
 
 ## Known limits
 
-- Damage to the last entry of the journal looks like an entry that a power cut has torn, until another entry follows:
-  with the next commit, or one to two seconds after the last one. So does a journal file that lost its end together
-  with that entry. Records that were only in these entries are lost without an ERROR.
+- A node cannot tell damage to its journal's last entry from a write that a power cut has torn. It discards that entry
+  without an ERROR, even if its records were acknowledged. The same holds if the file has lost its end together with that
+  entry. The risk ends with the next entry, which follows with the next commit or after one to two seconds.
 - Damage to the last entry of the metadata log looks the same only if `durable-end` is damaged too, or out of date.
   That file is written without a sync of its own, so a power cut may take its last half minute.
 - Appends that are too large for the journal are synced in their segment. The journal records how far they are synced
