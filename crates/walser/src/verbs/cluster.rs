@@ -120,6 +120,7 @@ async fn describe(
 
     let rows = node_rows(&nodes, condition, &quorum, &topics, &log_dirs, &versions);
     let under_replicated = under_replicated::rows(&topics);
+    let silent = silent_nodes(&nodes, &log_dirs);
     if args.remote.output == OutputFormat::Table {
         let controller = quorum.leader.map_or("none".to_owned(), |id| format!("node {id}"));
         let text = format!("cluster     {}\ncontroller  {controller}\n\n", nodes.cluster_id);
@@ -131,10 +132,7 @@ async fn describe(
             None if under_replicated.is_empty() && partitions.any(|it| it.leader.is_none()) => {
                 String::new()
             }
-            None => {
-                let silent = silent_nodes(&nodes, &log_dirs);
-                under_replicated::text(&under_replicated, &silent, node).await
-            }
+            None => under_replicated::text(&under_replicated, &silent, node).await,
         };
         output::print(&format!("{text}{}\n{partitions}", rows.table()))?;
         warnings.iter().try_for_each(|it| output::print(&format!("warning: {it}\n")))?;
@@ -146,6 +144,7 @@ async fn describe(
         "voters": quorum.voters,
         "nodes": rows.json(),
         "under_replicated_partitions": under_replicated.json(),
+        "silent_nodes": silent,
         "warnings": warnings,
     }))
 }

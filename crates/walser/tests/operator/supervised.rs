@@ -66,7 +66,7 @@ fn a_check_waits_for_replicas_on_new_nodes_and_notices_a_crash_at_once() {
 
 /// The balancer can move a partition's only replica to any node, until the partition has grown.
 #[test]
-fn no_node_can_stop_until_all_partitions_have_grown() {
+fn the_first_node_cannot_stop_until_all_partitions_have_grown() {
     let mut fleet = Fleet::joining(&[1]);
     fleet.start(&[1]);
     fleet.out(1, "topic create t --partitions 50");
@@ -89,6 +89,34 @@ fn no_node_can_stop_until_all_partitions_have_grown() {
         assert!(small == 0 || !is_in_sync, "the status hides {small} partitions with one replica");
         can_stop && is_in_sync
     });
+}
+
+#[test]
+fn a_new_node_cannot_stop_while_single_replicas_move_to_it() {
+    let mut fleet = Fleet::joining(&[1]);
+    fleet.start(&[1]);
+    fleet.out(1, "topic create t --partitions 30 --replication-factor 1");
+    fleet.start(&[2, 3]);
+
+    until("node 3 has the only replica of a partition", || {
+        let check = fleet.run(1, "cluster check --can-stop 3");
+        assert_eq!(check.code, 1, "{check:?}");
+        check.out.contains("of 't' would have 0 replicas in sync")
+    });
+}
+
+#[test]
+fn a_node_can_stop_while_a_partition_cannot_grow() {
+    let mut fleet = Fleet::joining(&[1]);
+    fleet.start(&[1]);
+    fleet.start(&[2]);
+    fleet.out(1, "topic create t --partitions 1 --config min.insync.replicas=2");
+    fleet.out(1, "cluster check --in-sync --wait 40");
+    fleet.stop(2);
+    fleet.start(&[3, 4]);
+
+    fleet.out(1, "cluster check --can-stop 4 --wait 40");
+    fleet.out(1, "cluster check --can-stop 2 --wait 40");
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! What a rolling restart asks: whether a node can stop without blocking writes, and whether all replicas are in sync again.
 
 use broker::access::{Action, Resource};
-use broker::{Level, NodeId};
+use broker::{Level, NodeId, Service};
 use gateway::{Agent, Gateway, Result, no_such};
 
 use crate::nodes::{NodeRequest, ask_all};
@@ -97,19 +97,35 @@ pub fn is_in_sync(gateway: &Gateway, node: NodeId) -> bool {
     true
 }
 
-/// Counts the partitions that are about to get another replica. A partition without a leader has nothing to copy from.
-fn count_growing(gateway: &Gateway) -> usize {
+/// Counts the partitions that need all their replicas, and that may move to `node` before it stops. With `Counted::Temporary`, it leaves
+/// out topics with a chosen replication factor, which will never have a replica to spare.
+fn count_arriving(gateway: &Gateway, node: NodeId, counted: Counted) -> usize {
     let image = gateway.image();
+    if !image.is_alive(node) || image.service(node) == Service::Leaving {
+        return 0;
+    }
+
+    let balancing = image.balancing();
+    let is_planning = balancing.round.is_some() && !balancing.is_paused;
     let mut count = 0;
-    for topic in image.topics() {
-        let led = topic.partitions.iter().filter(|partition| partition.leader.is_some());
-        count += led.filter(|partition| image.will_add_replica(topic, partition)).count();
+    for topic in image.topics().filter(|it| counted == Counted::All || !it.fixed_factor) {
+        let config = gateway.topic_config(topic.id);
+        for (number, partition) in (0..).zip(&topic.partitions) {
+            let moving = topic.reassignments.get(&number);
+            let factor = moving.map_or(partition.replicas.len(), |it| it.target.len());
+            let needed = config.as_ref().map_or(1, |it| it.min_in_sync(factor)).max(1);
+            let may_arrive = match moving {
+                Some(moving) => is_planning || moving.target.contains(&node),
+                None => is_planning && partition.is_whole(),
+            };
+            count += usize::from(may_arrive && factor <= needed && !partition.isr.contains(&node));
+        }
     }
     count
 }
 
 /// Explains why `node`, by default this one, should not stop now: the quorum would lose its majority, partitions would have too few
-/// in-sync replicas, or partitions are still growing. Returns the node's id and the reasons. With `Counted::Temporary`, it leaves out
+/// in-sync replicas, or such partitions may move to the node. Returns the node's id and the reasons. With `Counted::Temporary`, it leaves out
 /// those that waiting cannot remove.
 #[env::boxed]
 async fn reasons_against_stop(
@@ -162,11 +178,11 @@ async fn reasons_against_stop(
         reasons.push(format!("Other partitions that would lack replicas: {others}."));
     }
 
-    // The balancer can move the only replica of such a partition to `node` at any time.
-    let growing = count_growing(gateway);
-    if growing > 0 {
-        reasons
-            .push(format!("Partitions that the cluster is still adding replicas to: {growing}."));
+    let arriving = count_arriving(gateway, node, counted);
+    if arriving > 0 {
+        reasons.push(format!(
+            "Partitions that need all their replicas, and that the cluster may still move to node {node}: {arriving}."
+        ));
     }
 
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));
