@@ -174,6 +174,9 @@ impl AdminRequest for CertificateRequest {
             }
             CertificateRequest::ListRevoked => json(&agent.revoked_keys()),
             CertificateRequest::RevokeTokens { user } => json(&agent.revoke_tokens(user).await),
+            CertificateRequest::DeleteUser { user } => {
+                json(&agent.delete_user(&user, Vec::new()).await)
+            }
         }
     }
 }

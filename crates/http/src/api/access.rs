@@ -177,13 +177,7 @@ pub(crate) async fn user_remains(call: Call, (): ()) -> Result<Json<insight::acc
 
 /// Deletes a user by removing its credentials for every mechanism.
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
-    let user = call.name("user");
-    let policy = call.gateway().guard().policy();
-    let hashes = policy.users().get(user).ok_or_else(|| no_such("user", user))?.keys();
-    let changes = hashes
-        .map(|&hash| Change::SetCredential { user: user.to_owned(), hash, credential: None })
-        .collect();
-    apply(&call, changes).await
+    Ok(call.agent.delete_user(call.name("user"), Vec::new()).await?)
 }
 
 /// Lists all ACLs.

@@ -73,6 +73,12 @@ impl Accounts {
             for (at, change) in changes.iter().enumerate() {
                 let result = match outcome.as_ref().map(|results| results.get(at)) {
                     Ok(Some(Ok(()))) => "done".to_owned(),
+                    // The deletion of a user also removes the kinds of credential that the user does not have.
+                    Ok(Some(Err(Invalid::NotFound)))
+                        if matches!(change, Change::SetCredential { .. }) =>
+                    {
+                        continue;
+                    }
                     Ok(Some(Err(invalid))) => invalid.to_string(),
                     Ok(None) | Err(_) => "unknown".to_owned(),
                 };

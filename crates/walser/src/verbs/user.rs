@@ -135,8 +135,13 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
         return Ok(());
     }
 
-    for hash in hashes {
-        admin.set_password(name, hash, None).await?;
+    let request = CertificateRequest::DeleteUser { user: name.clone() };
+    let deleted: Option<()> = Node::reach(remote).await?.administer_if_known(request).await?;
+    if deleted.is_none() {
+        // Kafka and earlier releases remove one credential at a time.
+        for hash in hashes {
+            admin.set_password(name, hash, None).await?;
+        }
     }
     report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
 }

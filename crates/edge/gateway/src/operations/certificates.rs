@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::agent::Agent;
 use crate::error::{Kind, Result};
 
-/// A request of `walser cert` or `walser user revoke-tokens`.
+/// A request of `walser cert` or `walser user` that withdraws access.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificateRequest {
@@ -25,6 +25,11 @@ pub enum CertificateRequest {
     RevokeTokens {
         /// The user's name. `None` stands for all users.
         user: Option<String>,
+    },
+    /// [`Agent::delete_user`]
+    DeleteUser {
+        /// The user's name.
+        user: String,
     },
 }
 

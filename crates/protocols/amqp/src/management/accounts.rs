@@ -142,7 +142,7 @@ impl Request {
     async fn delete_user(&self, name: &str) -> Result<Response> {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.agent.gateway().guard().policy();
-        let hashes = policy.users().get(name).ok_or_else(|| no_such("user", name))?.keys();
+        policy.users().get(name).ok_or_else(|| no_such("user", name))?;
         let principal = principal_of(name);
         let rules = self
             .agent
@@ -151,14 +151,7 @@ impl Request {
             .chain(policy.acls().amqp_of(&principal).cloned());
         let rules =
             std::collections::BTreeSet::from_iter(rules.filter(|it| policy.acls().contains(it)));
-        let credentials = hashes.map(|&hash| Change::SetCredential {
-            user: name.to_owned(),
-            hash,
-            credential: None,
-        });
-        self.agent
-            .change_policy(rules.into_iter().map(Change::RemoveAcl).chain(credentials).collect())
-            .await?;
+        self.agent.delete_user(name, rules.into_iter().collect()).await?;
         self.remove_parameters_of(name).await?;
         Ok(done(false))
     }

@@ -1,0 +1,47 @@
+//! The deletion of a user, on a node with a simulated machine.
+
+#![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
+
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+
+use broker::access::Change;
+use broker::config::{BrokerConfig, Settings};
+use broker::{Broker, Endpoint, Security};
+use env::sim::Sim;
+use walser_gateway::{Agent, Gateway};
+
+async fn start(sim: &Sim) -> Agent {
+    let mut settings = Settings::new();
+    settings.set_flag("log.dirs=/data").unwrap();
+    let config = BrokerConfig::from_settings(settings).unwrap();
+    let name = "PLAINTEXT".to_owned();
+    let host = "127.0.0.1".to_owned();
+    let endpoint = Endpoint { name, host, port: 1, security: Security::Plaintext };
+    let starting = Broker::open(sim.env(), config, vec![endpoint]).await.unwrap();
+    let broker = starting.finish().await.unwrap();
+
+    // A change of users asks no Kafka front end.
+    let pipes = client::Pipes(Arc::new(|| env::net::Stream::Simulated(tokio::io::duplex(1).0)));
+    let gateway = Gateway::start(broker, pipes);
+    let caller = gateway.guard().anonymous(Ipv4Addr::LOCALHOST.into());
+    Agent::new(gateway, caller, "test".into())
+}
+
+#[tokio::test]
+async fn a_deletion_removes_a_credential_that_the_node_has_not_seen_yet() {
+    let sim = Sim::new(7);
+    let agent = start(&sim).await;
+    let mut credentials = Change::password("ops", "secret", b"salt");
+    let late = credentials.split_off(1);
+    agent.change_policy(credentials).await.unwrap();
+
+    let (set, deleted) =
+        tokio::join!(biased; agent.change_policy(late), agent.delete_user("ops", Vec::new()));
+    set.unwrap();
+    deleted.unwrap();
+    assert!(agent.gateway().guard().policy().users().is_empty());
+
+    let again = agent.delete_user("ops", Vec::new()).await.unwrap_err();
+    assert_eq!(again.message, "There is no user 'ops'.");
+}
