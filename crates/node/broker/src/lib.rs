@@ -46,8 +46,8 @@ pub use log::{
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
     BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, Level, MemberStatus,
-    MetadataRecord, NewReplicas, NodeId, PartitionImage, QuorumStatus, Reason, Refusal, Security,
-    Service, TopicId, TopicImage, check_topic_name,
+    MetadataRecord, NewReplicas, NodeId, PartitionImage, Placing, QuorumStatus, Reason, Refusal,
+    Security, Service, TopicId, TopicImage, check_topic_name,
 };
 pub use metadata::{internal, mirrors, topology};
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};

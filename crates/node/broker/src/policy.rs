@@ -70,12 +70,13 @@ impl Accounts {
                 Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
                 Err(error) => Err(QuorumUnavailable(error.to_string())),
             };
+            let has_changed = outcome.as_ref().is_ok_and(|all| all.iter().any(Result::is_ok));
             for (at, change) in changes.iter().enumerate() {
                 let result = match outcome.as_ref().map(|results| results.get(at)) {
                     Ok(Some(Ok(()))) => "done".to_owned(),
                     // The deletion of a user also removes the kinds of credential that the user does not have.
                     Ok(Some(Err(Invalid::NotFound)))
-                        if matches!(change, Change::SetCredential { .. }) =>
+                        if has_changed && matches!(change, Change::SetCredential { .. }) =>
                     {
                         continue;
                     }

@@ -135,15 +135,33 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
         return Ok(());
     }
 
-    let request = CertificateRequest::DeleteUser { user: name.clone() };
-    let deleted: Option<()> = Node::reach(remote).await?.administer_if_known(request).await?;
-    if deleted.is_none() {
-        // Kafka and earlier releases remove one credential at a time.
-        for hash in hashes {
-            admin.set_password(name, hash, None).await?;
+    remove_credentials(&admin, name, hashes, remote).await?;
+    report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
+}
+
+/// Removes all credentials of a user in one step. Kafka and earlier releases can only remove `hashes` one by one, and the user can set
+/// another credential in between.
+async fn remove_credentials(
+    admin: &Admin,
+    name: &str,
+    hashes: Vec<Hash>,
+    remote: &Remote,
+) -> Result<(), Failure> {
+    // The broker would close the connection of a user that deletes itself in one step, before it has answered.
+    let (_, login) = credentials::resolve(&remote.credentials, credentials::password())?;
+    let is_own = login.is_some_and(|it| it.user == name);
+    if !is_own {
+        let request = CertificateRequest::DeleteUser { user: name.to_owned() };
+        let deleted: Option<()> = Node::reach(remote).await?.administer_if_known(request).await?;
+        if deleted.is_some() {
+            return Ok(());
         }
     }
-    report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
+
+    for hash in hashes {
+        admin.set_password(name, hash, None).await?;
+    }
+    Ok(())
 }
 
 /// Revokes the delegation tokens of a user, or of all users for `None`.

@@ -80,11 +80,16 @@ fn the_first_node_cannot_stop_until_all_partitions_have_grown() {
     };
     until("all partitions have grown", || {
         let can_stop = fleet.run(1, "cluster check --can-stop 1").code == 0;
+        let may_restart = fleet.run(1, "cluster check --can-stop 1 --stop-hook").code == 0;
         let is_in_sync = fleet.out(1, "cluster status").contains("all its replicas in sync");
         let small = count_small();
         assert!(
             small == 0 || !can_stop,
             "node 1 can stop while {small} partitions have one replica"
+        );
+        assert!(
+            small == 0 || !may_restart,
+            "the hook ends while {small} partitions have one replica"
         );
         assert!(small == 0 || !is_in_sync, "the status hides {small} partitions with one replica");
         can_stop && is_in_sync

@@ -31,10 +31,12 @@ impl Agent {
     #[env::boxed]
     pub async fn delete_user(&self, name: &str, acls: Vec<Acl>) -> Result<()> {
         self.require_for_cluster(Action::Alter)?;
-        let removals = [Hash::Imported, Hash::Sha256, Hash::Sha512]
-            .map(|hash| Change::SetCredential { user: name.to_owned(), hash, credential: None });
-        let count = removals.len();
-        let changes = removals.into_iter().chain(acls.into_iter().map(Change::RemoveAcl)).collect();
+        let imported = self.gateway.image().knows(broker::Level::FRAMES).then_some(Hash::Imported);
+        let removal =
+            |hash| Change::SetCredential { user: name.to_owned(), hash, credential: None };
+        let mut changes = Vec::from_iter(imported.into_iter().chain(Hash::ALL).map(removal));
+        let count = changes.len();
+        changes.extend(acls.into_iter().map(Change::RemoveAcl));
 
         let outcomes = self.gateway.broker.accounts().change_policy(self.caller(), changes).await?;
         if outcomes.iter().take(count).any(|it| it.is_ok()) {

@@ -1,7 +1,7 @@
 //! What a rolling restart asks: whether a node can stop without blocking writes, and whether all replicas are in sync again.
 
 use broker::access::{Action, Resource};
-use broker::{Level, NodeId, Service};
+use broker::{Level, NodeId, Placing, Service};
 use gateway::{Agent, Gateway, Result, no_such};
 
 use crate::nodes::{NodeRequest, ask_all};
@@ -110,13 +110,14 @@ fn count_arriving(gateway: &Gateway, node: NodeId, counted: Counted) -> usize {
     let mut count = 0;
     for topic in image.topics().filter(|it| counted == Counted::All || !it.fixed_factor) {
         let config = gateway.topic_config(topic.id);
+        let is_planned = is_planning && topic.placing != Placing::Pinned;
         for (number, partition) in (0..).zip(&topic.partitions) {
             let moving = topic.reassignments.get(&number);
             let factor = moving.map_or(partition.replicas.len(), |it| it.target.len());
             let needed = config.as_ref().map_or(1, |it| it.min_in_sync(factor)).max(1);
             let may_arrive = match moving {
-                Some(moving) => is_planning || moving.target.contains(&node),
-                None => is_planning && partition.is_whole(),
+                Some(moving) => is_planned || moving.target.contains(&node),
+                None => is_planned && partition.is_whole(),
             };
             count += usize::from(may_arrive && factor <= needed && !partition.isr.contains(&node));
         }
@@ -160,9 +161,17 @@ async fn reasons_against_stop(
         {
             let needed =
                 config.as_ref().map_or(1, |it| it.min_in_sync(topic.factor(number))).max(1);
-            let left = partition.isr.iter().filter(|it| stays(**it)).count();
-            let has_all_others = left + 1 >= partition.replicas.len();
-            if left >= needed || (counted == Counted::Temporary && has_all_others) {
+            let mut left = partition.isr.iter().filter(|it| stays(**it)).count();
+            if let Some(moving) = topic.reassignments.get(&number)
+                && moving.target.contains(&node)
+            {
+                // The move can end at any time, and drop the other replicas.
+                left = left.min(moving.target.len() - 1);
+            }
+
+            let is_final =
+                left + 1 >= partition.replicas.len() && !image.will_add_replica(topic, partition);
+            if left >= needed || (counted == Counted::Temporary && is_final) {
                 continue;
             }
             if reasons.len() < NAMED_MAX
@@ -181,7 +190,8 @@ async fn reasons_against_stop(
     let arriving = count_arriving(gateway, node, counted);
     if arriving > 0 {
         reasons.push(format!(
-            "Partitions that need all their replicas, and that the cluster may still move to node {node}: {arriving}."
+            "Partitions that need all their replicas, and that the cluster may still move to node {node}: {arriving}. \
+             'walser cluster rebalance --pause' keeps it from beginning further moves."
         ));
     }
 
