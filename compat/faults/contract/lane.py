@@ -65,6 +65,8 @@ class Lane:
         # The writer hurries until so many more messages are acknowledged.
         self.wanted = 0
         self.is_away = self.is_resting = self.is_idle = False
+        # The reader has to end its connection, and make a new one.
+        self.must_reconnect = False
         # The kinds of messages to send at once, also during a rest.
         self.urgent: list[str] = []
         # The writer begins after the reader, so that a subscription exists.
@@ -139,12 +141,13 @@ class Inbox:
     def opened(self) -> None:
         """The reader has a new connection. What the last one settled without a confirmation may be lost."""
         self._unconfirmed = []
+        self.lane.must_reconnect = False
         self.lane.has_reader.set()
         self.lane.note(history.READING)
 
     def stays(self, host: str | None = None) -> bool:
         """Whether the reader goes on at this node."""
-        return not self.lane.is_away and host in (None, self.route.host)
+        return not self.lane.is_away and not self.lane.must_reconnect and host in (None, self.route.host)
 
     def pause(self) -> None:
         """Waits between two looks of a reader that has to poll. It does not look while the cluster has to be idle."""

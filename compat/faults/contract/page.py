@@ -11,23 +11,23 @@ from faults.contract.ways.table import WAYS
 from harness import install, publishing, results
 
 
-def _origin(binary: Path) -> str:
-    """The day of the run, and its commit. A `+` marks other code than the commit's, as in docs/checks.md."""
+def commit_of(binary: Path) -> str:
+    """The commit that is checked out. A `+` marks other code than the commit's, as in docs/checks.md."""
     commit = publishing.git("rev-parse", "--short=8", "HEAD")
     changes = publishing.git("status", "--porcelain", "--", ".", ":(exclude)docs")
     is_own_build = binary.resolve() == (install.ROOT / "target" / "release" / "walser").resolve()
     mark = "" if is_own_build and not changes else "+"
-    return f"The run ended on {time.strftime('%Y-%m-%d')}, at commit {commit}{mark}."
+    return commit + mark
 
 
-def write(cells: list[Cell], binary: Path) -> None:
+def write(cells: list[Cell], commit: str) -> None:
     """Counts the cells by event and rule. Wrong ones keep the names of their ways."""
     def ways(event: str, verdict: str) -> list[list[str]]:
         return [[it.way for it in cells if (it.event, it.rule, it.verdict) == (event, rule, verdict)] for rule in guarantees.RULES]
 
     bugs = {it.rule: it.event.play.__doc__ or "" for it in PLANTS.values()}
     results.save("contract", {
-        "run": _origin(binary),
+        "run": f"The run ended on {time.strftime('%Y-%m-%d')}, at commit {commit}.",
         "quick": list(QUICK),
         "rules": [{"rule": rule, "says": text, "planted": bugs.get(rule, "–"),
                    "exemptions": sorted({it.why for it in cells if (it.rule, it.verdict) == (rule, EXEMPT)})}

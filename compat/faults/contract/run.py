@@ -74,6 +74,8 @@ class Run:
 
     def __init__(self, chosen: argparse.Namespace, work: Path) -> None:
         self.chosen, self.work = chosen, work
+        # Other commits can follow during a long run.
+        self.commit = page.commit_of(chosen.binary)
         self.net, self.dice = network.Network(MACHINES), random.Random(chosen.seed)
         self.clusters, self.delivered = 0, Counter[str]()
         # The events that had a wrong cell.
@@ -196,7 +198,7 @@ class Run:
         files = [self.work / f"{name}.json" for name in EVENTS]
         if all(it.exists() for it in files):
             found = [Cell(*cell) for it in files for cell in json.loads(it.read_text(encoding="utf-8"))]
-            page.write(found, self.chosen.binary)
+            page.write(found, self.commit)
             print("wrote docs/results/contract.json and docs/contract.md", flush=True)
 
 

@@ -4,6 +4,7 @@
 |---|---|
 | `via HOSTS HOSTS` | the nodes for writers and for readers, each with commas, the first one preferred |
 | `away`, `back` | the reader of the waiting lane leaves, or returns |
+| `reconnect` | the reader of the live lane starts a new client |
 | `rest`, `idle`, `work` | the writers pause, the readers that poll pause too, or all go on |
 | `hurry N` | the writers hardly pause until so many messages are acknowledged |
 | `send KIND N` | the waiting lane sends so many messages at once |
@@ -73,7 +74,7 @@ def main() -> None:
     way = (table.WAYS | {it.name: it for it in (table.BULK, table.LINES)})[sys.argv[1]]
     module, _, name = way.adapter.partition(".")
     new_adapter = getattr(importlib.import_module(f"faults.contract.ways.{module}"), name)
-    _, waiting = lanes = [Lane(it, way, sys.argv[2:]) for it in table.LANES]
+    live, waiting = lanes = [Lane(it, way, sys.argv[2:]) for it in table.LANES]
     for adapter in map(new_adapter, lanes):
         users = [logins.BYSTANDER] * 3 if adapter.lane is waiting else [logins.WRITER, logins.READER, logins.BYSTANDER]
         if logins.key_file(Path.home(), logins.STRANGER).exists():
@@ -85,6 +86,8 @@ def main() -> None:
         order, *words = line.split()
         if order in ("away", "back"):
             waiting.is_away = order == "away"
+        elif order == "reconnect":
+            live.must_reconnect = True
         elif order == "send":
             waiting.urgent += [words[0]] * int(words[1])
         for lane in lanes:

@@ -56,6 +56,7 @@ def lose_backlog(stage: Stage) -> dict[Way, int]:
 def make_again(stage: Stage, node: Machine) -> None:
     """The new topics grow past the ends of the old ones before the waiting readers return."""
     dropped, before = lose_backlog(stage), stage.drops()
+    handed_over = {it.topic for it in node.metadata().partitions if it.epoch > 0}
     node.output("topic", "delete", *topics_of(stage))
     stage.give_up(Span(0, time.monotonic()), [it for it in stage.ways if it.topics() and it.name != "retained"])
 
@@ -68,6 +69,11 @@ def make_again(stage: Stage, node: Machine) -> None:
     stage.cluster.wait(still_known, stage.patience)
     clients.provide(node, stage.ways)
     stage.whole()
+
+    # librdkafka can keep the leader epoch of a deleted topic, and then ignores the new topic's lower one (its issue 4898).
+    for worker in stage.clients:
+        if worker.way.client == "librdkafka" and handed_over.intersection(worker.way.topics((table.LIVE,))):
+            worker.tell("reconnect")
     stage.tell("work")
     outgrow(stage, 0)
     stage.catch_up()
