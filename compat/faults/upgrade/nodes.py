@@ -47,6 +47,14 @@ class UpgradableNode(cluster.Node):
         self.settings["node.id"] = str(self.number)
         self.join = member.bootstrap
 
+    def output(self, *words: str, stdin: str = "") -> str:
+        """What a command of the node's own binary prints. A command that fails ends the run."""
+        command = [str(self.binary), *words, "-b", self.bootstrap]
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=STUCK_SECONDS, check=False)
+        if done.returncode:
+            raise Stuck(f"`walser {' '.join(words)}` fails on {self.title}: {done.stderr}")
+        return done.stdout
+
     def status(self, binary: Path | None = None) -> dict[str, Any]:
         """The state of the cluster as this node tells it to a binary, by default its own; empty without an answer."""
         command = [str(binary or self.binary), "cluster", "status", "-b", self.bootstrap, "-o", "json"]

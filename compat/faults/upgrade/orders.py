@@ -23,6 +23,7 @@ from harness import brokers
 STEPS = 10
 # A cluster with an old node gets this long to claim wrongly that it is upgraded.
 MIXED_SECONDS = 3
+DELETED_USER = "departed"
 
 
 class Upgrade:
@@ -58,6 +59,20 @@ class Upgrade:
         self.say("a topic is created")
         self.load.add(Writer(MIXED, self.cluster.bootstrap))
         self._work()
+
+    def delete_user(self) -> None:
+        """Creates and deletes a user through a new node, which may send only the changes that old nodes know."""
+        self.say("a user is created and deleted")
+        new = next(node for node in self.cluster.nodes if node.is_new)
+
+        def listing() -> list[UpgradableNode]:
+            return [node for node in self.cluster.nodes if DELETED_USER in node.output("user", "list")]
+
+        new.output("user", "create", DELETED_USER, "--password-stdin", stdin="a-long-password")
+        self.cluster.wait(lambda: "" if listing() == self.cluster.nodes else "a node does not list the new user")
+
+        new.output("user", "delete", DELETED_USER)
+        self.cluster.wait(lambda: "a node still lists the deleted user" if listing() else "")
 
     def wipe(self, node: UpgradableNode) -> None:
         """Replaces the disk of a node. Release 4ae1dc5 cannot do that."""
@@ -179,6 +194,7 @@ def leader_first(upgrade: Upgrade) -> None:
     """The metadata leader goes first, and the second node is killed. Then the founder of the cluster loses its disk."""
     upgrade.switch(upgrade.cluster.controller())
     upgrade.create_topic()
+    upgrade.delete_user()
     upgrade.switch(upgrade.old_follower(), kill=True)
     upgrade.switch(upgrade.old_follower())
     upgrade.wipe(upgrade.cluster.nodes[0])
@@ -189,6 +205,7 @@ def leader_last(upgrade: Upgrade) -> None:
     upgrade.switch(upgrade.old_follower())
     upgrade.switch(upgrade.old_follower())
     upgrade.create_topic()
+    upgrade.delete_user()
     upgrade.switch(upgrade.old_follower(), kill=True)
     upgrade.wipe(upgrade.cluster.controller())
 
