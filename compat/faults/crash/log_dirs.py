@@ -202,10 +202,11 @@ def run(chosen, base, began):
         print(f"✗ problems without any fault ({total} calls): {problems}", flush=True)
         return 1
     if chosen.plant:
-        problems, _, _ = one(base / "plant", prepared, total // 2, DEAD, plant=True)
+        # This life counts the calls on both directories. The fault has to follow those of the start, or the broker only refuses to start.
+        problems, _, _ = one(base / "plant", prepared, total, DEAD, plant=True)
         seen = [words for words in problems if "healthy directory" in words]
         lab.report("log-dirs-plant", noticed=bool(seen))
-        print(f"the failure of both directories was {'caught' if seen else '✗ not caught'}: {seen[:1]}", flush=True)
+        print(f"the failure of both directories was {'caught' if seen else '✗ not caught'}: {(seen or problems)[:1]}", flush=True)
         return 0 if seen else 1
     plan = lives.cases(chosen, total, (ONCE, DEAD))
     print(f"{total} calls on the second directory in a life; {len(plan)} lives with a fault", flush=True)
