@@ -65,14 +65,14 @@ class Upgrade:
         self.say("a user is created and deleted")
         new = next(node for node in self.cluster.nodes if node.is_new)
 
-        def listing() -> list[UpgradableNode]:
+        def nodes_with_user() -> list[UpgradableNode]:
             return [node for node in self.cluster.nodes if DELETED_USER in node.output("user", "list")]
 
         new.output("user", "create", DELETED_USER, "--password-stdin", stdin="a-long-password")
-        self.cluster.wait(lambda: "" if listing() == self.cluster.nodes else "a node does not list the new user")
+        self.cluster.wait(lambda: "" if nodes_with_user() == self.cluster.nodes else "a node does not list the new user")
 
         new.output("user", "delete", DELETED_USER)
-        self.cluster.wait(lambda: "a node still lists the deleted user" if listing() else "")
+        self.cluster.wait(lambda: "a node still lists the deleted user" if nodes_with_user() else "")
 
     def wipe(self, node: UpgradableNode) -> None:
         """Replaces the disk of a node. Release 4ae1dc5 cannot do that."""
