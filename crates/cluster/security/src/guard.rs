@@ -156,7 +156,7 @@ impl Guard {
 
     /// Fails if this node would serve a secured cluster without logins, unless the operator has asked for that.
     ///
-    /// Releases before 0.5.0 left no mark in the policy. Their folders have an audit log, or a certificate beside users.
+    /// Releases before 1.0.0 left no mark in the policy. Their folders have an audit log, or a certificate beside users.
     pub fn check_logins_kept(&self, policy: &Policy) -> Result<(), SetupError> {
         if self.drops_logins(policy) && !self.config.may_drop_logins {
             let reason = "this cluster is secured, but this start has no authentication, so every client could read and change \
