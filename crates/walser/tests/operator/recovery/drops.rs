@@ -67,7 +67,7 @@ fn waiting_messages_that_are_dropped_are_counted() {
 }
 
 #[test]
-fn compaction_and_a_deleted_topic_count_what_they_take() {
+fn compaction_counts_what_it_takes() {
     let fleet = cluster(1, &[QUICK, "log.cleaner.backoff.ms=100"]);
     let compacted =
         "cleanup.policy=compact --config segment.ms=50 --config min.cleanable.dirty.ratio=0";
@@ -81,7 +81,12 @@ fn compaction_and_a_deleted_topic_count_what_they_take() {
     until("the group reads", || sharer.acquire().contains(&2));
     assert!(sharer.accept(2..3));
     until_counted(&fleet, "group", "compaction", 2);
+}
 
+#[test]
+fn a_deleted_topic_counts_its_delayed_records() {
+    // The count is exact only while the log is open, and `QUICK` would close it after 400 ms without use.
+    let fleet = cluster(1, &[]);
     fleet.out(1, "topic create later --partitions 1 --config delivery.delay=true");
     assert_eq!(
         fleet.run_with(1, "topic produce later -H walser-deliver-after=3600000", "a\nb\nc\n").code,
