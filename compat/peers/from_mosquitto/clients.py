@@ -18,6 +18,9 @@ from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
 # A message that has not come after so long will not come.
 QUIET_SECONDS = 1.5
+# How long a change of users or ACLs may take to reach all nodes, and the commands that make one.
+SPREAD_SECONDS = 1
+POLICY_COMMANDS = {("user", "create"), ("acl", "allow"), ("mqtt", "import")}
 V3, V5 = paho.MQTTv311, paho.MQTTv5
 
 
@@ -117,6 +120,13 @@ class Lab(lab.Lab):
         for node in self.nodes:
             node.settings["allow.insecure.listeners"] = "true"
         self.start_secured()
+
+    def run(self, *arguments: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
+        """Runs a command, and lets a change of users or ACLs reach the nodes that did not answer it."""
+        done = super().run(*arguments, stdin=stdin)
+        if len(self.nodes) > 1 and arguments[:2] in POLICY_COMMANDS:
+            time.sleep(SPREAD_SECONDS)
+        return done
 
     def admit(self, user: str, *rules: str) -> None:
         """Creates a user. Each rule is the options of `walser acl allow`."""
