@@ -21,6 +21,8 @@ from harness.cache import Tool
 T = TypeVar("T")
 L = TypeVar("L", bound="Lab")
 PATIENCE_SECONDS = float(os.environ.get("PATIENCE_SECONDS", "40"))
+# How long a change may take to reach all nodes, and a closed connection to leave the counts.
+SPREAD_SECONDS = 1
 # Stands for the peer among the numbers of nodes.
 PEER = 0
 PASSWORD = "a password for tests"

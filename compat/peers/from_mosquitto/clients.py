@@ -14,12 +14,11 @@ from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
 
 from harness import lab
-from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
+from harness.lab import PASSWORD, PATIENCE_SECONDS, SPREAD_SECONDS, expect, until
 
 # A message that has not come after so long will not come.
 QUIET_SECONDS = 1.5
-# How long a change of users or ACLs may take to reach all nodes, and the commands that make one.
-SPREAD_SECONDS = 1
+# The commands of these checks that change users or ACLs.
 POLICY_COMMANDS = {("user", "create"), ("acl", "allow"), ("mqtt", "import")}
 V3, V5 = paho.MQTTv311, paho.MQTTv5
 

@@ -15,7 +15,7 @@ from typing import Any
 from pika.exceptions import AMQPConnectionError, ChannelClosedByBroker, ConnectionClosedByBroker
 
 from harness import brokers
-from harness.lab import PASSWORD, until
+from harness.lab import PASSWORD, SPREAD_SECONDS, until
 from peers.from_rabbitmq.api import PERMISSION, POLICY, Step, field
 from peers.from_rabbitmq.comparing import Table, answers, catch_up, side_by_side
 from peers.from_rabbitmq.servers import Lab, Login, Server, close, compare, drain, send
@@ -29,8 +29,6 @@ VHOST = "name description tags metadata.description metadata.tags"
 TOPIC_PERMISSION = "user vhost exchange write read"
 OWN_TOPICS = {"exchange": "amq.topic", "write": r"^{username}\.|^{vhost}\.|open", "read": r"^news\."}
 CAP = {"pattern": "^capped", "apply-to": "queues", "priority": 1, "definition": {"max-length": 3, "message-ttl": 900_000}}
-# How long a change may take to reach all nodes, and a closed connection to leave the counts.
-SPREAD_SECONDS = 1
 
 
 def reads(fields: str, *paths: str) -> list[Step]:
