@@ -40,7 +40,6 @@ Played = dict[pytest.Item, Future[None] | None]
 def pytest_addoption(parser: pytest.Parser) -> None:
     group = parser.getgroup("walser")
     group.addoption("--binary", type=Path, default=install.WALSER, help="the broker; the default is XTASK_BINARY or the release build")
-    group.addoption("--old", type=Path, help="the released broker of find's test_mixed_versions; by default it is built from the history")
     group.addoption("--seed", type=int, default=1, help="chooses notify's random requests and kills, and the pairs of Avro schemas")
     group.addoption("--pairs", type=int, default=100_000, help="of Avro schemas to compare")
     group.addoption("--examples", type=int, default=10, help="requests that schemathesis makes up for each route")

@@ -1,1 +1,1 @@
-"""The broker keeps its promises under kills, splits, full disks, upgrades and mistakes."""
+"""The broker keeps its promises under kills, splits, full disks and mistakes."""

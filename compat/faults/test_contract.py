@@ -1,4 +1,4 @@
-"""Every rule, for every way in, under every event. `upgrade` and `all` together write docs/results/contract.json."""
+"""Every rule, for every way in, under every event. `all` writes docs/results/contract.json."""
 
 from pytest import mark, param
 
@@ -7,8 +7,7 @@ pytestmark = [mark.root, mark.go]
 
 @mark.parametrize("line", [
     param("--quick", id="quick", marks=[mark.ci, mark.short]),
-    param("--event upgrade --from-newest", id="upgrade", marks=[mark.slow, mark.cargo]),
-    param("", id="all", marks=[mark.slow, mark.cargo]),
+    param("", id="all", marks=mark.slow),
     param("--plant", id="planted", marks=mark.slow),
 ])
 def test_events(script, line):

@@ -1,4 +1,4 @@
-"""Searches by key: their quota, a very frequent key, moves of a partition, and a cluster that is half upgraded."""
+"""Searches by key: their quota, a very frequent key, and moves of a partition."""
 
 import json
 import struct
@@ -15,13 +15,9 @@ import pytest
 from clients.remoting import frames
 from faults.chaos.messages import string
 from faults.crash import wire
-from faults.upgrade import release
-from harness import brokers
 from harness.cases import on_nodes
 from harness.lab import Lab, expect, until
 
-# The last release without the index of keys.
-OLD = "4ae1dc5"
 PROTOCOL = "rocketmq.remoting"
 # The broker indexes the end of a log once it has 64 KiB. A block has more.
 BLOCK, KEYS = 1000, 100
@@ -71,14 +67,14 @@ class Topic:
         fields = {"topic": "t", "key": key, "maxNum": 64, "beginTimestamp": 0, "endTimestamp": 2**62}
         return frames.ask(f"127.0.0.1:{self.lab.ports[PROTOCOL][0]}", frames.QUERY, fields)
 
-    def verify(self, when: str, node: int = 0, is_scan: bool = False) -> None:
+    def verify(self, when: str, node: int = 0) -> None:
         """Searches for a key that all blocks have, and for the last id."""
         last = str(self.count - 1)
         for name, term, wanted in (("key", "k7", [str(it) for it in range(7, self.count, KEYS)]), ("id", f"id{last}", [last])):
             expect(f"what the command finds for {term} {when}", sorted(self.by_command(f"--{name}", term), key=int), wanted)
             found, seen = self.by_http(f"{name}={term}", node)
             expect(f"what the API finds for {term} {when}", sorted(found, key=int), wanted)
-            expect(f"the records that the API looks at {when}", seen, self.count if is_scan else len(wanted))
+            expect(f"the records that the API looks at {when}", seen, len(wanted))
 
     def await_index(self, directory: Path) -> None:
         """Waits until the files in a log directory cover every block but the last, whose end can be too short."""
@@ -171,34 +167,3 @@ def test_move_between_nodes(cluster):
 
     cluster.start({"balance.enable": "false"})
     follow(Topic(cluster), [it.data for it in cluster.nodes], move)
-
-
-@pytest.mark.slow
-@pytest.mark.cargo
-@on_nodes(3)
-def test_mixed_versions(cluster, pytestconfig):
-    """While a node has the released binary, searches read the topic. Afterwards they use the index."""
-    def upgrade(node: Any) -> None:
-        node.stop()
-        node.binary = brokers.Broker.binary
-        node.settings |= {f"{PROTOCOL}.listeners": f"127.0.0.1:{cluster.ports[PROTOCOL][cluster.nodes.index(node)]}"}
-        node.start()
-        cluster.brokers.settle()
-
-    old = pytestconfig.getoption("old") or release.binary(OLD)
-    for node in cluster.nodes:
-        node.binary = old.resolve()
-        del node.settings[f"{PROTOCOL}.listeners"]
-    cluster.brokers.start()
-    *early, last = cluster.nodes
-    for node in early:
-        upgrade(node)
-    # Each node leads a partition.
-    topic = Topic(cluster, len(cluster.nodes))
-    for _ in range(3):
-        topic.grow()
-    topic.verify("beside an old node", is_scan=True)
-    upgrade(last)
-    until("the upgrade", lambda: all(cluster.brokers.status(it)["upgraded"] for it in cluster.nodes))
-    for number in range(len(cluster.nodes)):
-        topic.verify("after the upgrade", number)

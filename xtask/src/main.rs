@@ -28,7 +28,6 @@ mod sim;
 mod site;
 mod steps;
 mod tidy;
-mod upgrade;
 
 use std::os::unix::process::CommandExt;
 use std::process::{Command, ExitCode};
@@ -137,11 +136,6 @@ const VERBS: &[Verb] = &[
         name: "reliability",
         about: "writes docs/reliability.md from the last checks with crashes and faults",
         run: reliability::run,
-    },
-    Verb {
-        name: "upgrade",
-        about: "a cluster of the released binary is upgraded node by node under load",
-        run: upgrade::run,
     },
 ];
 

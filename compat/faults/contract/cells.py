@@ -11,7 +11,6 @@ RIGHT, WRONG, EXEMPT = "right", "wrong", "does not apply"
 NO_RIGHTS = "The event denies nothing."
 NO_LIFETIME = "The way gives a waiting message no lifetime, and the event drops none that it has to count."
 NOT_QUIET = "The event has no quiet moment with a backlog."
-UNRELEASED = "The event begins with a release that does not serve the way."
 NO_BACKLOG = {
     "amqp-stream": "A consumer of a stream queue keeps its own position, so the broker has no backlog for it.",
     "http": "An HTTP reader keeps its own position, so the broker has no backlog for it.",
@@ -56,11 +55,6 @@ def of(stage: Stage, event: Event, failure: str) -> list[Cell]:
         return Cell(event.name, way.name, rule, WRONG, failure or "the way had nothing to try the rule on")
 
     return [cell(way, rule) for way in stage.ways for rule in guarantees.RULES]
-
-
-def of_unreleased(event: Event) -> list[Cell]:
-    """The cells of the ways that an event cannot try."""
-    return [Cell(event.name, way, rule, EXEMPT, UNRELEASED) for way in event.unreleased_ways for rule in guarantees.RULES]
 
 
 def complaints(cells: list[Cell]) -> list[str]:

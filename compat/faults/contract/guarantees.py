@@ -72,7 +72,7 @@ def owed(lane: History, until: float) -> list[Message]:
     return found[::-1]
 
 
-def breaches(way: Way, lane: History, until: float, troubles: list[Span], ids_since: float = 0) -> Iterator[Breach]:
+def breaches(way: Way, lane: History, until: float, troubles: list[Span]) -> Iterator[Breach]:
     """All that is wrong in a lane whose reader had the time to get what was acknowledged before `until`."""
     for message in owed(lane, until):
         yield lost(message)
@@ -81,7 +81,7 @@ def breaches(way: Way, lane: History, until: float, troubles: list[Span], ids_si
     for span in lane.forgotten:
         if not _within(lane.lost_messages, *span):
             yield Breach(DELIVERED, "needed a consent that was acknowledged and forgotten", f"{span.end:.1f}")
-    yield from _wrong_ids(lane, ids_since)
+    yield from _wrong_ids(lane)
     given_up, latest = lane.lost_messages + lane.lost_progress, 0.0
     for message in reversed(lane.since(0)):
         if not message.deliveries:
@@ -105,9 +105,9 @@ def breaches(way: Way, lane: History, until: float, troubles: list[Span], ids_si
             latest = first
 
 
-def _wrong_ids(lane: History, since: float) -> Iterator[Breach]:
+def _wrong_ids(lane: History) -> Iterator[Breach]:
     owners: dict[str, int] = {}
-    for message in reversed(lane.since(since)):
+    for message in reversed(lane.since(0)):
         name, ids = f"#{message.number}", set(message.ids)
         # A delayed message gets its place, and with that its id, when it is due.
         stored = max([message.answered, *(it.at for it in message.deliveries[:1])])

@@ -26,7 +26,6 @@ from faults.contract.events.table import EVENTS, KINDS, QUICK
 from faults.contract.machine import FEW_PARTITIONS, Machine
 from faults.contract.stage import Stage
 from faults.contract.ways.table import BULK, LINES, WAYS, Way
-from faults.upgrade import release
 from harness import brokers, cache, install
 
 NODES = 3
@@ -46,8 +45,6 @@ def options() -> argparse.Namespace:
         epilog="\n".join(f"{kind}:\n" + "".join(f"  {it.name:<27} {it.about}\n" for it in events) for kind, events in KINDS.items())
                + "\nways: " + " ".join(WAYS))
     parser.add_argument("--binary", type=Path, default=brokers.Broker.binary, help="the broker, instead of the release build")
-    parser.add_argument("--old", type=Path, help="the binary that `upgrade` begins with, instead of the last older cluster version")
-    parser.add_argument("--from-newest", action="store_true", help="`upgrade` begins with the newest release, whatever its version")
     parser.add_argument("--example", type=Path, metavar="PROGRAM", help="run the nodes with `walser-lines`, and add its way")
     parser.add_argument("--quick", action="store_true", help=f"for CI: only {', '.join(QUICK)}")
     parser.add_argument("--event", nargs="+", choices=[*EVENTS, *KINDS], metavar="EVENT", help="only these events or kinds")
@@ -64,8 +61,6 @@ def options() -> argparse.Namespace:
     chosen.binary = chosen.binary.resolve()
     if chosen.example:
         Machine.example = chosen.example.resolve()
-        # No release has that protocol.
-        chosen.events = [it for it in chosen.events if it.name != "upgrade"]
     return chosen
 
 
@@ -100,7 +95,7 @@ class Run:
         cluster = NamespacedCluster(list(machines), DISK_MEBIBYTES, NODES, self.net)
         network.mount(disks / "backups", DISK_MEBIBYTES)
         self.stage = Stage(cluster, ways, home / "clients", disks / "backups", self.chosen.patience)
-        self.stage.released, self.first, self.is_evidence = self.chosen.old, event, False
+        self.first, self.is_evidence = event, False
         return self.stage
 
     def close(self) -> None:
@@ -151,8 +146,7 @@ class Run:
         began = time.monotonic()
         more = [BULK] * bool(self.chosen.rate) + [LINES] * bool(self.chosen.example)
         ways = [WAYS[it] for it in self.chosen.way if event in KINDS["rights"] or not WAYS[it].needs_logins]
-        ways = [it for it in ways if it.name not in event.unreleased_ways]
-        found = self.play(event, ways + more, self.chosen.patience) + cells.of_unreleased(event)
+        found = self.play(event, ways + more, self.chosen.patience)
         right, wrong = (sum(it.verdict == verdict for it in found) for verdict in (cells.RIGHT, cells.WRONG))
         logs = f"; see {self.work.relative_to(install.ROOT)}/cluster-{self.clusters}" if wrong else ""
         seconds = time.monotonic() - began
@@ -224,9 +218,6 @@ def main() -> int:
         if not os.environ.get(network.INSIDE):
             print(f"the rules find all {planted.self_test()} bugs that are planted in histories", flush=True)
             clients.install_all()
-        if EVENTS["upgrade"] in chosen.events:
-            old = list(release.RELEASES)[-1] if chosen.from_newest else release.BEFORE_THIS_VERSION
-            chosen.old = (chosen.old or release.binary(old)).resolve()
         network.enter()
         name = cache.digest([chosen.binary])[:8]
         with install.alone(f"contract-{name}"):

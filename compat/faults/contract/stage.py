@@ -42,10 +42,6 @@ class Stage:
 
     def __init__(self, cluster: NamespacedCluster, ways: list[Way], home: Path, backups: Path, patience: float) -> None:
         self.cluster, self.ways, self.home, self.backups, self.patience = cluster, ways, home, backups, patience
-        # The binary of the last release.
-        self.released = Path()
-        # That release gives some messages no id, so rule 9 holds only for those that are sent from this time on.
-        self.ids_since = 0.0
         self.machines = [it for it in cluster.machines if isinstance(it, Machine)]
         self.clients: list[clients.Clients] = []
         self.troubles: list[Span] = []
@@ -321,7 +317,7 @@ class Stage:
         """Applies rules 1, 2 and 9 to the histories. Each breach is reported once."""
         for worker, lane in self._lanes(table.LANES):
             found: dict[tuple[int, str], list[str]] = defaultdict(list)
-            for breach in guarantees.breaches(worker.way, lane, self._caught_up, self.troubles, self.ids_since):
+            for breach in guarantees.breaches(worker.way, lane, self._caught_up, self.troubles):
                 if (lane.name, breach) not in self._reported:
                     self._reported.add((lane.name, breach))
                     found[breach.rule, breach.what].append(breach.message)

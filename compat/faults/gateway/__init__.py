@@ -1,1 +1,1 @@
-"""RocketMQ and HTTP writers and readers, which the chaos and upgrade checks run beside their Kafka clients."""
+"""RocketMQ and HTTP writers and readers, which the chaos check runs beside its Kafka clients."""

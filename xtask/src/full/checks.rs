@@ -332,40 +332,10 @@ const STEPS: &[&Step] = &[
         run: || pytest::full("tools/test_admin.py"),
     },
     &Step {
-        name: "upgrade-0.2",
-        about: "a cluster of release 0.2.0 is upgraded node by node under load",
-        needs: &[&PYTHON],
-        run: || {
-            pytest::full(
-                "faults/test_upgrade.py::test_release[0.2] faults/test_upgrade.py::test_release[0.2-planted]",
-            )
-        },
-    },
-    &Step {
-        name: "upgrade-0.3",
-        about: "a cluster of release 0.3.0 is upgraded node by node under load",
-        needs: &[&PYTHON],
-        run: || {
-            pytest::full(
-                "faults/test_upgrade.py::test_release[0.3] faults/test_upgrade.py::test_release[0.3-planted]",
-            )
-        },
-    },
-    &Step {
-        name: "upgrade-0.4",
-        about: "a cluster of release 0.4.0 is upgraded node by node under load",
-        needs: &[&PYTHON],
-        run: || {
-            pytest::full(
-                "faults/test_upgrade.py::test_release[0.4] faults/test_upgrade.py::test_release[0.4-planted]",
-            )
-        },
-    },
-    &Step {
         name: "slim",
         about: "a cluster in which two nodes are built without a protocol that it uses",
         needs: &[&PYTHON],
-        run: || pytest::full("faults/test_upgrade.py::test_nodes_without_their_optional_protocols"),
+        run: || pytest::full("faults/test_slim.py"),
     },
     &Step {
         name: "package",

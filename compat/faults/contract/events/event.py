@@ -27,8 +27,6 @@ class Event(NamedTuple):
     prepare: Callable[[Stage], None] | None = None
     # Whether rule 8 applies.
     counts_backlogs: bool = False
-    # The ways that no release serves, for an event that begins with a release. Its cluster lacks them, so it needs `leaves_whole=False`.
-    unreleased_ways: tuple[str, ...] = ()
 
     @property
     def needs_own_cluster(self) -> bool:

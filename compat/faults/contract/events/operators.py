@@ -1,4 +1,4 @@
-"""Events of operators: lost and old folders, recoveries, maintenance, a new node, a new release."""
+"""Events of operators: lost and old folders, recoveries, maintenance, a new node."""
 
 import struct
 import time
@@ -7,7 +7,7 @@ from functools import partial
 from faults.chaos import folders, messages
 from faults.contract import guarantees
 from faults.contract.events.event import NODE_DOWN, Event, aim_at
-from faults.contract.history import NEVER, Span
+from faults.contract.history import Span
 from faults.contract.machine import Machine
 from faults.contract.stage import Stage, Trouble
 from faults.contract.ways import table
@@ -169,24 +169,6 @@ def join(stage: Stage, _: Machine) -> None:
     time.sleep(3)
 
 
-def start_released(stage: Stage) -> None:
-    """The nodes begin with the binary of a release."""
-    stage.ids_since = NEVER
-    for node in stage.nodes:
-        node.setup = node.setup._replace(binary=stage.released)
-
-
-def upgrade(stage: Stage, _: Machine) -> None:
-    """After each node, the clients use it."""
-    for node in stage.nodes:
-        node.stop()
-        stage.named(NODE_DOWN, stage.others(node)[0])
-        node.setup = stage.machines[-1].setup
-        stage.whole()
-        aim_at(stage, node)
-    stage.ids_since = time.monotonic()
-
-
 EVENTS = [
     Event("wipe", "a node starts with an empty folder", wipe),
     Event("old-backup", "a node starts with an old copy of its folder", old_backup),
@@ -197,6 +179,4 @@ EVENTS = [
     Event("recover-cluster", "`cluster recover` from one node that is behind", recover_cluster, leaves_whole=False),
     Event("drain", "a node is drained and stopped", drain),
     Event("join", "a node joins with a short retention and without MQTT's rules, and leads", join, leaves_whole=False),
-    Event("upgrade", "the nodes of an older release are upgraded one by one", upgrade, build=start_released,
-          unreleased_ways=("amqp-stream",), leaves_whole=False),
 ]

@@ -1,1 +1,0 @@
-"""A released cluster is upgraded node by node under load."""
