@@ -24,7 +24,7 @@ pub const TENDED_PARTITIONS_MAX: usize = 2_000;
 /// Kafka: 32,767 bytes.
 pub const CONFIG_VALUE_BYTES_MAX: usize = 32_767;
 
-/// Groups that have their own settings. The settings remain after the group is deleted, and every node keeps them in memory.
+/// Groups that have their own settings. Every node keeps them in memory.
 /// Kafka: none found.
 pub const CONFIGURED_GROUPS_MAX: usize = 20_000;
 

@@ -1,9 +1,14 @@
 //! Group operations that need more than the group coordinator.
 
+use std::collections::BTreeMap;
+
+use access::RETRY_PREFIX;
 use coordinators::limits::TOPIC_CREATION_INTERVAL;
 use coordinators::managed::{Heartbeat, HeartbeatReply, InternalTopic, Refused, Status, Topology};
 use coordinators::{GroupError, GroupReply, GroupRequest};
-use metadata::{Refusal, check_topic_name};
+use metadata::{
+    ConfigAlteration, ConfigChange, ConfigResource, Operation, Refusal, check_topic_name,
+};
 
 use crate::drivers::Drivers;
 use replicas::topics::{CreateTopic, TopicRefusal, is_internal};
@@ -54,14 +59,49 @@ impl Drivers {
         })
     }
 
-    /// Deletes a group without members, with its offsets.
+    /// Deletes a group without members, with its offsets, its retries and its settings.
+    ///
+    /// The coordinator goes first, because only it can refuse. The rest is deleted even if the
+    /// coordinator has no such group, so that a repeated request finishes an interrupted one.
     #[env::boxed]
     pub async fn delete_group(&self, group_id: String) -> Result<(), GroupError> {
         self.queues.delete_all_queues(&group_id).await?;
-        match self.groups.request(GroupRequest::Delete { group_id }).await {
+        let request = GroupRequest::Delete { group_id: group_id.clone() };
+        let outcome = match self.groups.request(request).await {
             GroupReply::Delete(outcome) => outcome,
             other => unreachable!("a deletion was answered with {other:?}"),
+        };
+        if !matches!(outcome, Ok(()) | Err(GroupError::GroupIdNotFound)) {
+            return outcome;
         }
+
+        let operations = self.deletions_in_metadata(&group_id);
+        if operations.is_empty() {
+            return outcome;
+        }
+        for operation in operations {
+            let submitted = self.replicas.node.submit(operation).await;
+            submitted.map_err(|_| GroupError::CoordinatorNotAvailable)?;
+        }
+        Ok(())
+    }
+
+    /// The operations that delete a group's retry topic and its settings, as far as it has them.
+    /// The retry topic is a part of the group, so `delete.topic.enable` does not protect it.
+    fn deletions_in_metadata(&self, group_id: &str) -> Vec<Operation> {
+        let image = self.replicas.node.image();
+        let mut operations = Vec::new();
+        if let Some(retries) = image.topic(&[RETRY_PREFIX, group_id].concat()) {
+            operations.push(Operation::DeleteTopics { ids: vec![retries.id] });
+        }
+
+        let resource = ConfigResource::Group(group_id.to_owned());
+        if image.config(&resource).is_some() {
+            let change = ConfigChange::Replace(BTreeMap::new());
+            let alterations = vec![ConfigAlteration { resource, change }];
+            operations.push(Operation::AlterConfigs { alterations, validate_only: false });
+        }
+        operations
     }
 }
 

@@ -1,5 +1,7 @@
 //! DeleteGroups (42), versions 0 to 3: deletes groups without members, with their offsets.
 //!
+//! Unlike in Kafka, a group's settings end with it too.
+//!
 //! If a group is named twice, the response has it once, as in Kafka.
 
 use std::collections::HashSet;

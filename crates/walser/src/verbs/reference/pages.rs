@@ -244,7 +244,7 @@ fn configuration() -> String {
         "## Group\n\n\
          These settings apply to consumer, share and streams groups, not to classic groups. Set them with \
          `kafka-configs.sh --alter --group NAME --add-config KEY=VALUE`, even before the group exists. They \
-         take effect at once, and remain after the group is deleted. The broker's `group.KIND.min.NAME` and \
+         take effect at once, and are deleted with the group. The broker's `group.KIND.min.NAME` and \
          `group.KIND.max.NAME` set the lowest and highest value of the group setting `KIND.NAME`. Unlike in \
          Kafka, all these bounds and defaults are live, and a default may lie outside the bounds.\n\n",
 );

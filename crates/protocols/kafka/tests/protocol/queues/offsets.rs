@@ -94,6 +94,7 @@ async fn an_open_queue_forgets_its_place_when_it_is_reset() {
     assert_eq!(alter(client, 2).await, 0);
     assert_eq!(member.acquire(9).await, [(2, 2, 1)]);
     assert_eq!(delete_group(client).await, 0);
+    bench.configure(&[("share.auto.offset.reset", "earliest")]).await;
     assert_eq!(member.acquire(1).await, [(0, 0, 1)]);
 }
 

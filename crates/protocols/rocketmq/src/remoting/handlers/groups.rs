@@ -39,10 +39,9 @@ pub(crate) fn update(call: &Call) -> Result<Frame> {
 pub(crate) async fn delete(call: &Call) -> Result<Frame> {
     let group = call.group(call.text("groupName")?, Action::Delete)?;
     match call.agent.delete_group(&group).await {
-        Err(error) if !error.is(Kind::NotFound) => return Err(error.into()),
-        _ => call.agent.delete_retries(&group).await?,
+        Err(error) if !error.is(Kind::NotFound) => Err(error.into()),
+        _ => Ok(Frame::default()),
     }
-    Ok(Frame::default())
 }
 
 /// Answers `consumerProgress`: the end offset and the group's offset for each queue, of one topic or of all that the group reads.
