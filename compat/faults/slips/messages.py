@@ -85,12 +85,13 @@ def recreated_topic(site: Site) -> None:
 
     site.start()
     create()
-    expect("the first event", next_record(""), ("0:1", 0))
+    old_id, offset = next_record("")
+    expect("the first event", (old_id.partition("/")[2], offset), ("0:1", 0))
     site.do("topic delete news")
     create()
     site.restart()
     new_id, offset = next_record("0:1")
-    expect("the offsets in the new topic", [offset, next_record(new_id)[1]], [0, 1])
+    expect("the offsets in the new topic", [next_record(old_id)[1], offset, next_record(new_id)[1]], [0, 0, 1])
 
 
 def previews(site: Site) -> None:

@@ -18,7 +18,7 @@ use crate::call::Call;
 use crate::error::{Code, Result};
 use crate::exchange::Query;
 use crate::limits::STREAMS_MAX;
-use crate::reading::cursor::{self, Origin};
+use crate::reading::cursor::{self, Origin, TopicName};
 use crate::reading::fetch::Source;
 use crate::reading::filter::Selector;
 use crate::reading::filter::tree::Filter;
@@ -36,8 +36,9 @@ pub(crate) struct Wanted {
     from: Option<String>,
     /// The id of the last received event, to resume after it. The `Last-Event-ID` header takes precedence.
     cursor: Option<String>,
-    /// Prefixes event ids with the topic id. A stream that resumes with such an id reads a recreated topic from its start.
+    /// Has no effect: every event id begins with the topic's id.
     #[serde(default)]
+    #[expect(dead_code, reason = "programs for earlier releases send it")]
     topic_ids: bool,
     partition: Option<i32>,
     /// Filters records like the search parameter of the same name.
@@ -95,14 +96,9 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
 
     let last_id = header(&call.head.headers, "last-event-id").filter(|it| !it.is_empty());
     let last_id = last_id.or(wanted.cursor.as_deref());
-    // The event ids of a recreated topic always include its topic id. So an event id without one belongs to an earlier topic.
     let is_recreated = call.gateway().image().had_topic(&source.topic.name);
-    let has_name = last_id.is_some_and(|it| it.contains('/'));
-    let names_topic = wanted.topic_ids || has_name || is_recreated;
-    let mut known = last_id.map(|it| cursor::parse_dated(it, source.topic.id)).transpose()?;
-    if is_recreated && !has_name {
-        known = known.map(|_| Default::default());
-    }
+    let name = if is_recreated { TopicName::Reused } else { TopicName::New };
+    let known = last_id.map(|id| cursor::resume_after(id, &source.topic, name)).transpose()?;
 
     let (positions, epochs) = match known {
         // A partition that the cursor lacks is newer than the cursor, so all its records are new.
@@ -125,7 +121,6 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
             source,
             filter,
             only: wanted.partition,
-            names_topic,
             rate: wanted.rate.map(NonZeroUsize::get),
         },
         positions,
@@ -137,7 +132,7 @@ async fn open(call: Call, wanted: Wanted) -> Result<BoxStream<'static, Events>> 
         let (mut tail, permit) = state?;
         Some(match tail.next().await {
             Ok(events) => (events, Some((tail, permit))),
-            Err(error) => (vec![(Event::Failure(error), tail.cursor_after_deletion())], None),
+            Err(error) => (vec![(Event::Failure(error), None)], None),
         })
     });
     Ok(ready.chain(rest).boxed())

@@ -118,6 +118,7 @@ pub(crate) struct Settled {
 /// One request's scan of the open dead letters of a topic.
 struct LetterScan<'a> {
     call: &'a Call,
+    topic_id: broker::TopicId,
     wanted: Wanted,
     letters: DeadLetterCursor<'a>,
     /// Set by the first letter, so that every request makes progress.
@@ -131,7 +132,8 @@ impl<'a> LetterScan<'a> {
     /// Opens the dead-letter topic, limited to the offsets that the query's cursor has left. Waits for a search slot first.
     async fn open(call: &'a Call, topic: &'a TopicImage, wanted: Wanted) -> Result<LetterScan<'a>> {
         cursor::check_count(topic.partitions.len())?;
-        let rest = match wanted.cursor.as_deref().map(|it| it.split_once('~').unwrap_or_default()) {
+        let positions = wanted.cursor.as_deref().map(|text| cursor::positions_in(topic.id, text));
+        let rest = match positions.transpose()?.map(|it| it.split_once('~').unwrap_or_default()) {
             Some((starts, ends)) => Some((cursor::parse(starts)?, cursor::parse(ends)?)),
             None => None,
         };
@@ -143,7 +145,7 @@ impl<'a> LetterScan<'a> {
         };
         let place = Some(call.app.searches.take(call.user(), 1).await);
         let letters = call.agent.letters(topic, narrow).await?;
-        Ok(LetterScan { call, wanted, letters, until: None, bytes: 0, place })
+        Ok(LetterScan { call, topic_id: topic.id, wanted, letters, until: None, bytes: 0, place })
     }
 
     /// The next open dead letter that matches the query. `None` at the end of the topic, or of the budget of time and bytes.
@@ -180,7 +182,7 @@ impl<'a> LetterScan<'a> {
             cursor::format(rest.iter().map(|(place, range)| (place.partition, range.start.0)))?;
         let ends =
             cursor::format(rest.iter().map(|(place, range)| (place.partition, range.end.0)))?;
-        Some(format!("{starts}~{ends}"))
+        Some(cursor::with_topic_id(self.topic_id, &format!("{starts}~{ends}")))
     }
 }
 

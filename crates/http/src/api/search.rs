@@ -146,12 +146,13 @@ async fn search(call: &Call, wanted: Wanted) -> Result<Found> {
     let unpaid = if search.indexed.is_some() { 0 } else { outcome.scanned.bytes };
     call.agent.pay(QuotaKind::Fetch, unpaid).await;
 
+    let topic_id = search.source.topic.id;
     let edges = outcome
         .rest
         .iter()
         .map(|(partition, rest)| (*partition, if is_backward { rest.end } else { rest.start }));
     Ok(Found {
-        cursor: cursor::format(edges),
+        cursor: cursor::format(edges).map(|edges| cursor::with_topic_id(topic_id, &edges)),
         remaining: outcome.rest.iter().map(|(_, rest)| rest.end - rest.start).sum(),
         records: outcome.records,
         scanned: outcome.scanned,
@@ -166,7 +167,7 @@ async fn ranges(
     origin: Origin,
 ) -> Result<Vec<(i32, Range<i64>)>> {
     let edges = match &wanted.cursor {
-        Some(text) => cursor::parse(text)?,
+        Some(text) => cursor::parse(cursor::positions_in(source.topic.id, text)?)?,
         None => {
             source.locate(&cursor::partitions(&source.topic, wanted.partition)?, origin).await?
         }

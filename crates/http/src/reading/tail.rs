@@ -60,8 +60,6 @@ pub(crate) struct Plan {
     pub source: Source,
     pub filter: Arc<Selector>,
     pub only: Option<i32>,
-    /// Whether cursors begin with the id of the topic.
-    pub names_topic: bool,
     /// Records per second, beyond which the stream skips to the end.
     pub rate: Option<usize>,
 }
@@ -105,18 +103,7 @@ impl Tail {
         let is_dated = |number| call.agent.last_recovery(source.topic.id, number) > 0;
         let dated = self.epochs.iter().filter(|it| is_dated(*it.0)).map(|it| (*it.0, *it.1));
         let text = cursor::format_dated(&self.positions, &dated.collect())?;
-        Some(if self.plan.names_topic {
-            format!("{}/{text}", source.topic.id.0.simple())
-        } else {
-            text
-        })
-    }
-
-    /// If the topic is gone, a cursor at the start of the next one with its name.
-    pub fn cursor_after_deletion(&self) -> Option<String> {
-        let Plan { call, source, names_topic, .. } = &self.plan;
-        let is_gone = call.gateway().current(source.topic.id).is_err();
-        cursor::format((is_gone && !names_topic).then_some((0, 0)))
+        Some(cursor::with_topic_id(source.topic.id, &text))
     }
 
     /// Waits for the next events.

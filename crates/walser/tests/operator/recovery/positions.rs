@@ -86,7 +86,7 @@ fn every_reader_gets_the_records_after_a_recovery_of_their_topic() {
     fleet.out(1, "group seek readers t --to end");
     fleet.out(1, "dlq discard t");
     let id = follows(&fleet, 1, "t", "0:0", 0..5);
-    assert_eq!(id, "0:5");
+    assert!(id.ends_with("/0:5"), "{id}");
 
     let node = lose(&mut fleet, lost);
     // The log grows past all positions before most readers look again.
@@ -193,13 +193,19 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 0..5);
     let id = follows(&fleet, 1, "t", "0:0", 0..5);
+    let (topic_id, _) = id.split_once('/').expect("an event id names its topic by default");
     let named = follows(&fleet, 1, "t", &format!("{:032}/0:3", 1), 0..5);
+    let search = |cursor: &str| fleet.get(1, &format!("/api/v1/topics/t/records?limit=1{cursor}"));
+    assert!(search("").contains(&format!(r#""cursor":"{topic_id}/0:4""#)), "{}", search(""));
+    assert!(search("&cursor=0:4").contains(r#""value":"3""#), "a cursor of an earlier release");
     let mut open = stream(&fleet, 1, "t", &id);
     open.read_line(&mut String::new()).unwrap();
     fleet.out(1, "topic delete t --yes");
     fleet.out(1, "topic create t --partitions 1");
     fleet.write(1, "t", 100..102);
     follows(&fleet, 1, "t", &id, 100..102);
+    follows(&fleet, 1, "t", "0:1", 100..102);
+    assert!(search(&format!("&cursor={topic_id}/0:4")).contains("the topic was recreated"));
 
     // Once the new topic has grown past the position, only an id that names its topic tells them apart.
     fleet.write(1, "t", 102..110);
@@ -207,7 +213,7 @@ fn a_stream_reads_a_topic_that_was_made_again_from_its_start() {
     follows(&fleet, 1, "t", &named, 107..110);
     let failure =
         String::from_iter(open.lines().map(Result::unwrap).skip_while(|it| it != "event: failure"));
-    assert!(failure.contains("id: 0:0"), "a browser would resume at its old offset: {failure}");
+    assert!(failure.contains("not_found") && !failure.contains("id: "), "{failure}");
 }
 
 #[test]
