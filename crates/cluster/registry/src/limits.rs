@@ -22,5 +22,11 @@ pub const ANSWER_BYTES_MAX: usize = 16 << 20;
 pub const PAGE_MAX: usize = 1_000;
 /// The ids that a recovery of `__schemas` leaves out for each leader epoch so far, because lost records may have given them out.
 pub const IDS_SKIPPED: i32 = 100_000;
-/// A recovery skips to this id at most, which leaves half of all ids.
+/// A restore adds this many leader epochs. A higher epoch no longer counts the recoveries.
+pub const RESTORED_EPOCH_MIN: i32 = 10_000;
+/// A skip by the leader epoch stays below this id, which leaves half of all ids.
 pub const SKIPPED_TO_MAX: i32 = 1 << 30;
+/// From [`SKIPPED_TO_MAX`] on, a skip goes by the clock: one id for each second since 2026 began.
+pub const SKIP_CLOCK_START_MS: i64 = 1_767_225_600_000;
+/// The most seconds that count, so that a wrong clock leaves ids to assign. They last until 2057.
+pub const SKIP_CLOCK_SECONDS_MAX: i32 = 1_000_000_000;

@@ -5,7 +5,9 @@ use std::ops::AddAssign;
 
 use uuid::Uuid;
 
-use crate::limits::{IDS_SKIPPED, SKIPPED_TO_MAX};
+use crate::limits::{
+    IDS_SKIPPED, RESTORED_EPOCH_MIN, SKIP_CLOCK_SECONDS_MAX, SKIP_CLOCK_START_MS, SKIPPED_TO_MAX,
+};
 use crate::refusal::{Code, Refusal};
 use crate::request::{Digest, Reply, Request};
 use crate::stored::{Entry, Key, Schema, Settings, Value};
@@ -56,6 +58,11 @@ impl AddAssign for RegistrySize {
     }
 }
 
+fn skip_clock_seconds(now_ms: i64) -> i32 {
+    let seconds = (now_ms.saturating_sub(SKIP_CLOCK_START_MS) / 1_000).max(0);
+    i32::try_from(seconds).unwrap_or(i32::MAX).min(SKIP_CLOCK_SECONDS_MAX)
+}
+
 impl Registry {
     /// Applies a record of the log. Returns whether it could be read.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) -> bool {
@@ -66,17 +73,44 @@ impl Registry {
         value.map(postcard::from_bytes).transpose().is_ok_and(|value| self.apply(key, value))
     }
 
-    /// Ends the replay. Skips one id for each damaged record, because each may have assigned one.
-    pub fn begin(&mut self, damaged_records: i64) {
-        self.id_max = self.id_max.saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
+    /// Ends the replay. Each damaged record may have assigned the next id, or any id of an import.
+    pub fn begin(&mut self, damaged_records: i64, now_ms: i64) {
+        if damaged_records > 0 {
+            let next = self.id_max.saturating_add(damaged_records.try_into().unwrap_or(i32::MAX));
+            self.id_max = next.max(SKIPPED_TO_MAX + skip_clock_seconds(now_ms));
+        }
     }
 
     /// Skips the ids that may have been assigned in the part of the log that an unclean election in the leader epoch `epoch` has
     /// discarded. The skip grows with the epoch, because the skip of an earlier recovery may be lost too. The next request returns the
     /// record of the skip.
-    pub fn recovered(&mut self, epoch: i32) {
-        let base = self.id_max.max(epoch.saturating_mul(IDS_SKIPPED).min(SKIPPED_TO_MAX));
-        self.write(Key::Reserved, Some(Value::Reserved(base.saturating_add(IDS_SKIPPED))));
+    pub fn recovered(&mut self, epoch: i32, now_ms: i64) {
+        if epoch >= RESTORED_EPOCH_MIN {
+            return self.restored(now_ms);
+        }
+        let by_epoch = epoch.saturating_mul(IDS_SKIPPED);
+        self.reserve_up_to(self.id_max.max(by_epoch).saturating_add(IDS_SKIPPED));
+    }
+
+    /// Skips the ids that may have been assigned since a backup: by the first cluster, or after an
+    /// earlier restore of the same backup. Only the time tells two such restores apart. The next
+    /// request returns the record of the skip.
+    pub fn restored(&mut self, now_ms: i64) {
+        let seconds = skip_clock_seconds(now_ms);
+        let by_clock = SKIPPED_TO_MAX + IDS_SKIPPED + seconds;
+        // This one is higher if the backup was made soon after another restore.
+        let past_known = self.id_max.saturating_add(IDS_SKIPPED + seconds % IDS_SKIPPED);
+        self.reserve_up_to(by_clock.max(past_known));
+    }
+
+    /// Whether any id has been assigned or reserved.
+    #[must_use]
+    pub fn has_used_ids(&self) -> bool {
+        self.id_max > 0
+    }
+
+    fn reserve_up_to(&mut self, id: i32) {
+        self.write(Key::Reserved, Some(Value::Reserved(id)));
     }
 
     /// Answers a request, and returns the records to store. The answer may be sent once these and all earlier records are committed.

@@ -270,8 +270,37 @@ fn damaged_records_give_no_id_back() {
     assert_eq!(led.register("a", 2, &[]), Ok((2, 2)));
     let lost = led.log.split_off(intact).len();
     led.registry = led.replayed();
-    led.registry.begin(lost.try_into().unwrap());
+    led.registry.begin(lost.try_into().unwrap(), 0);
     assert!(led.register("a", 3, &[]).unwrap().0 > 2);
+}
+
+#[test]
+fn a_damaged_import_gives_no_id_back() {
+    let mut led = Led::default();
+    led.set_mode(Some("a"), Mode::Import, false).unwrap();
+    led.import("a", 1, 100_001, 1).unwrap();
+
+    let mut damaged = Led::default();
+    damaged.registry.begin(led.log.len().try_into().unwrap(), 0);
+    assert!(damaged.register("b", 2, &[]).unwrap().0 > 100_001);
+}
+
+#[test]
+fn two_restores_of_one_backup_give_different_ids() {
+    let first_id_after_restore = |backup_id_max: i32, seconds: i64| {
+        let mut led = Led::default();
+        led.ask(Request::Reserve { id: backup_id_max }).unwrap();
+        led.registry.recovered(10_003, 1_800_000_000_000 + seconds * 1_000);
+        led.register("a", 1, &[]).unwrap().0
+    };
+
+    // The second backup is of a cluster that was just restored itself.
+    for backup_id_max in [5, first_id_after_restore(5, 0)] {
+        let first = first_id_after_restore(backup_id_max, 60);
+        let second = first_id_after_restore(backup_id_max, 3_660);
+        assert!(first > backup_id_max + 100_000, "{first} after {backup_id_max}");
+        assert!(second >= first + 3_600, "{second} an hour after {first}");
+    }
 }
 
 #[test]
@@ -372,7 +401,7 @@ fn an_id_that_a_recovery_has_lost_is_not_given_again() {
     for epoch in [0, 2, 4] {
         let mut led = Led::default();
         if epoch > 0 {
-            led.registry.recovered(epoch);
+            led.registry.recovered(epoch, 0);
             led.ask(Request::Subjects { prefix: String::new(), shown: Shown::Live }).unwrap();
             led.registry = Registry::default();
             led.log.iter().for_each(|it| assert!(led.registry.replay(&it.0, it.1.as_deref())));

@@ -116,9 +116,14 @@ impl Machine for RegistryMachine {
     }
 
     fn begin(&mut self, _: Duration) {
-        self.registry.begin(self.damaged);
-        if let Some(epoch) = fresh_recovery(&self.replicas, SCHEMAS_TOPIC, 0) {
-            self.registry.recovered(epoch.0);
+        let node = &self.replicas.node;
+        let now_ms = node.env.clock.wall_ms();
+        self.registry.begin(self.damaged, now_ms);
+        if !self.registry.has_used_ids() && node.image().may_have_lost_topics() {
+            // The first schema may have been registered after the backup.
+            self.registry.restored(now_ms);
+        } else if let Some(epoch) = fresh_recovery(&self.replicas, SCHEMAS_TOPIC, 0) {
+            self.registry.recovered(epoch.0, now_ms);
         }
         if self.unreadable > 0 {
             tracing::error!(
