@@ -77,6 +77,8 @@ pub struct LogConfig {
     pub timestamp_before_max_ms: u64,
     /// How far a producer's timestamp may be in the future.
     pub timestamp_after_max_ms: u64,
+    /// When the log's offsets last became free for other records, as in a recreated topic.
+    pub offsets_reused_at: Option<records::Timestamp>,
     /// Largest batch, in the size in which it is written.
     pub max_message_bytes: u32,
     /// Largest record of a compressed batch: its key, value and headers.
@@ -147,6 +149,7 @@ impl Default for LogConfig {
             timestamp_type: TimestampType::CreateTime,
             timestamp_before_max_ms: u64::MAX >> 1,
             timestamp_after_max_ms: 3_600_000,
+            offsets_reused_at: None,
             max_message_bytes: (1 << 20) + 12,
             max_decompressed_message_bytes: 2_147_483_639,
             compression: Compression::Producer,

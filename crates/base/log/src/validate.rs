@@ -1,11 +1,14 @@
 //! The checks that a leader makes before it appends, and the form in which a batch is written.
 //!
 //! These checks run outside the append lock, on the bytes as they were received. Nothing is copied
-//! unless the topic uses another codec: only the header changes, and the record section stays where
-//! it is. The records are read once, because only they show whether the header is right. For this,
-//! a compressed batch is decompressed, up to a size limit.
+//! unless the topic uses another codec or a record needs a mark ([`reuse`]): only the header
+//! changes, and the record section stays where it is. The records are read once, because only they
+//! show whether the header is right. For this, a compressed batch is decompressed, up to a size
+//! limit.
 //!
 //! Deliberately not here: sequence numbers, because checking them needs the state of the log.
+
+mod reuse;
 
 use std::borrow::Cow;
 use std::io::IoSlice;
@@ -157,6 +160,7 @@ fn prepare_one<'a>(
     };
 
     let mut section = None;
+    let mut marked_section = None;
     let max_timestamp = if origin.is_client() {
         if create_time && header.attributes.timestamp_type() == TimestampType::LogAppendTime {
             return Err(AppendError::InvalidTimestamp {
@@ -174,6 +178,7 @@ fn prepare_one<'a>(
         check_decompressed(batch, section, config)?;
         if create_time {
             check_timestamps(batch, section, &summary, config, now)?;
+            marked_section = reuse::marked_section(batch, section, &summary, config, now)?;
         }
         summary.max_timestamp
     } else {
@@ -187,9 +192,17 @@ fn prepare_one<'a>(
                 Some(section) => section,
                 None => decompressed(batch, config)?,
             };
-            recompress(batch, codec, level, &section, origin, config)?
+            let recompressed = recompress(batch, codec, level, &section)?;
+            check_size(recompressed.len(), origin, config)?;
+            recompressed
         }
     };
+    // After the checks of size, because the broker's marks do not count against the topic's limit.
+    if let Some(section) = marked_section {
+        let (codec, level) = target.unwrap_or((header.codec(), None));
+        out = recompress(batch, codec, level, &section)?;
+    }
+
     let attributes = out.header.attributes.with_timestamp_type(config.timestamp_type);
     let max_timestamp = if create_time { max_timestamp } else { now.latest };
     if attributes != out.header.attributes || max_timestamp != out.header.max_timestamp {
@@ -233,18 +246,15 @@ fn decompressed<'a>(batch: &Batch<'a>, config: &LogConfig) -> Result<Section<'a>
     Section::of(batch, cap).map_err(|error| codec_error(&error, cap))
 }
 
-/// Compresses a batch's uncompressed records, `section`, with the topic's codec. Fails if the new batch is too large.
+/// Compresses a batch's uncompressed records, `section`, with `codec`.
 fn recompress<'a>(
     batch: &Batch<'_>,
     codec: Codec,
     level: Option<i32>,
     section: &[u8],
-    origin: Origin,
-    config: &LogConfig,
 ) -> Result<Prepared<'a>, AppendError> {
     let mut bytes = recompress_section(batch, codec, level, section)
         .map_err(|error| AppendError::invalid(error.to_string()))?;
-    check_size(bytes.len(), origin, config)?;
     let header = BatchHeader::parse(&bytes)?;
     let rest = bytes.split_off(HEADER_LEN.min(bytes.len()));
     Ok(Prepared { header, head: header.to_bytes(), head_len: HEADER_LEN, rest: Cow::Owned(rest) })

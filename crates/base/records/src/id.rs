@@ -11,6 +11,10 @@ use crate::murmur2::murmur2;
 pub const FIRST_ID: &str = "walser-id";
 /// The header with the id that a producer of RocketMQ has given a message.
 pub const ROCKETMQ_ID: &str = "rocketmq.id";
+/// The header that tells a record from an earlier one at the same offset of a topic with the same
+/// name. Its value is the time at which the offsets became free. The leader adds it where the
+/// timestamp may not tell the two apart, and it counts for the checksum like any header.
+pub const REUSE_MARK: &str = "walser-reused";
 
 /// Separates the derived id from the checksum in a full id.
 const SEPARATOR: char = '-';

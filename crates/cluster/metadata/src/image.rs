@@ -52,6 +52,8 @@ pub struct Image {
     pub(crate) deleted: Arc<VecDeque<TopicId>>,
     /// The names of the topics that were deleted last, each once, the oldest first.
     pub(crate) deleted_names: Arc<VecDeque<Arc<str>>>,
+    /// By the name of a topic that exists or is in `deleted_names`.
+    pub(crate) offsets_reused_ms: SharedMap<Arc<str>, i64>,
     pub(crate) topics: SharedMap<TopicId, Arc<TopicImage>>,
     pub(crate) names: SharedMap<Arc<str>, TopicId>,
     pub(crate) brokers: Arc<BTreeMap<NodeId, BrokerImage>>,
@@ -289,6 +291,10 @@ impl Image {
             records.extend(
                 self.deleted_names.iter().map(|name| MetadataRecord::DeletedName(name.to_string())),
             );
+        }
+
+        for (name, &time_ms) in self.offsets_reused_ms.iter() {
+            records.push(MetadataRecord::OffsetsReused { topic: name.to_string(), time_ms });
         }
 
         records.extend(self.level.map(MetadataRecord::Level));

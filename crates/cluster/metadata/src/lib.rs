@@ -36,6 +36,7 @@ pub mod quorum;
 mod record;
 mod refusal;
 mod replay;
+mod reused_offsets;
 #[cfg(feature = "test-support")]
 pub mod round_trip;
 mod safety;

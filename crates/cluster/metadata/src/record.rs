@@ -305,6 +305,13 @@ pub enum MetadataRecord {
     },
     /// The newest complete backup has the cluster as it was at this time. From [`Level::STREAMS`] on.
     BackedUp(i64),
+    /// From this time on, a topic with this name can have other records at offsets that were used.
+    OffsetsReused {
+        /// The name of the topic, which may be deleted.
+        topic: String,
+        /// The time.
+        time_ms: i64,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -338,6 +345,7 @@ impl MetadataRecord {
             | MetadataRecord::UnfenceBroker { .. }
             | MetadataRecord::Safety { .. }
             | MetadataRecord::Losses { .. }
+            | MetadataRecord::OffsetsReused { .. }
             | MetadataRecord::Ailing { .. }
             | MetadataRecord::Damaged { .. }
             | MetadataRecord::Demotion { .. }

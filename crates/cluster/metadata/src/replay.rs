@@ -220,6 +220,10 @@ impl Image {
             MetadataRecord::DeletedName(name) => {
                 Arc::make_mut(&mut self.deleted_names).push_back(name.as_str().into());
             }
+            MetadataRecord::OffsetsReused { topic, time_ms } => {
+                let newest_ms = self.offsets_reused_ms(topic).unwrap_or(*time_ms).max(*time_ms);
+                self.offsets_reused_ms.insert(topic.as_str().into(), newest_ms);
+            }
             MetadataRecord::DeletedTopic { id } => self.remember_deleted(*id),
             MetadataRecord::Service { node, service } => self.set_service(*node, *service),
             MetadataRecord::Ailing { node, directories } => self.set_ailing(*node, directories),
@@ -263,6 +267,7 @@ impl Image {
                 let topic =
                     self.topics.remove(id).ok_or_else(|| format!("removal of unknown {id}"))?;
                 self.names.remove(&*topic.name);
+                self.offsets_reused_ms.remove(&*topic.name);
                 self.remember_name(&topic);
                 if self.policy.acls().copies().has_target(&topic.name) {
                     Arc::make_mut(&mut self.policy).forget_copies_in(&topic.name);
@@ -422,8 +427,11 @@ impl Image {
 
         let names = Arc::make_mut(&mut self.deleted_names);
         names.retain(|name| *name != topic.name);
-        if names.len() >= DELETED_TOPICS_MAX {
-            names.pop_front();
+        if names.len() >= DELETED_TOPICS_MAX
+            && let Some(forgotten) = names.pop_front()
+            && self.names.get(&*forgotten).is_none()
+        {
+            self.offsets_reused_ms.remove(&*forgotten);
         }
         names.push_back(topic.name.clone());
     }

@@ -79,7 +79,7 @@ pub fn full_id_of<'a>(
         .map_or_else(|| derive().into(), Cow::Borrowed)
 }
 
-/// The id of a record as RocketMQ's consumers get it: [`full_id_of`] without the content's checksum.
+/// The id of a record as RocketMQ's consumers get it: [`full_id_of`], shortened by [`short_id`].
 #[must_use]
 pub fn id_of<'a>(
     record: &Record<'a>,
@@ -87,9 +87,24 @@ pub fn id_of<'a>(
     offset: i64,
     timestamp: i64,
 ) -> Cow<'a, str> {
-    let stored =
-        stored_id(record, ID_HEADER).or_else(|| stored_id(record, FIRST_ID).map(without_checksum));
+    if let Some(given) = stored_id(record, ID_HEADER) {
+        return given.into();
+    }
+    if has_reuse_mark(record) {
+        return full_id_of(record, (topic, partition), offset, timestamp);
+    }
+    let stored = stored_id(record, FIRST_ID).map(without_checksum);
     stored.map_or_else(|| derived_id(topic, partition, offset, timestamp).into(), Cow::Borrowed)
+}
+
+/// A record's full id without its checksum, unless only that tells it from an earlier record.
+#[must_use]
+pub fn short_id<'a>(record: &Record<'_>, full_id: &'a str) -> &'a str {
+    if has_reuse_mark(record) { full_id } else { without_checksum(full_id) }
+}
+
+fn has_reuse_mark(record: &Record<'_>) -> bool {
+    text(record, records::id::REUSE_MARK).is_some()
 }
 
 fn stored_id<'a>(record: &Record<'a>, header: &str) -> Option<&'a str> {

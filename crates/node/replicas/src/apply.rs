@@ -116,6 +116,7 @@ impl Applier {
         while let Some(first) = changed.first() {
             let len = changed.partition_point(|other| other.topic.id == first.topic.id);
             let (of_topic, rest) = changed.split_at(len.max(1));
+            self.configure_if_offsets_are_reused(image, &first.topic);
             self.change_partitions(&first.topic, of_topic, &mut switching);
             changed = rest;
         }
@@ -239,8 +240,23 @@ impl Applier {
     fn topic_config(&self, image: &Image, name: &str) -> TopicConfig {
         let config = self.node.config();
         let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
-        let Some(overrides) = overrides else { return config.topic_defaults.clone() };
-        TopicConfig::in_force(&config, overrides)
+        let mut in_force = match overrides {
+            Some(overrides) => TopicConfig::in_force(&config, overrides),
+            None => config.topic_defaults.clone(),
+        };
+        in_force.log.offsets_reused_at = image.offsets_reused_ms(name).map(records::Timestamp);
+        in_force
+    }
+
+    /// Tells the logs of a topic that its offsets have become free again. They have to know before
+    /// a new leader takes its first record.
+    fn configure_if_offsets_are_reused(&self, image: &Image, changed: &TopicImage) {
+        let reused_at = image.offsets_reused_ms(&changed.name).map(records::Timestamp);
+        if let Some(topic) = self.replicas.topics.topic(TopicRef::Id(changed.id))
+            && topic.config().log.offsets_reused_at != reused_at
+        {
+            self.configure(image, &topic);
+        }
     }
 
     /// Creates the partitions of a topic from the number `from` on, and returns where each one is.

@@ -3,6 +3,7 @@
 //! The batch keeps its producer, its sequence numbers and all its records. So the log checks duplicates and
 //! transactions as for any other batch.
 
+use records::id::FIRST_ID;
 use records::{Batch, Record, Timestamp, check_records};
 
 use super::limits::{DELAY_MS_MAX, RECORD_BYTES_MAX};
@@ -72,7 +73,13 @@ pub fn hold(
 
             stored.extend_from_slice(section.get(copied..position).unwrap_or_default());
             let label = label(WAITING, &[due.0]);
-            Content::without(&record, &[DELIVER_AT, DELIVER_AFTER]).write(
+            // Otherwise an inbox would skip a reminder that its consumer has scheduled again.
+            let removed: &[&str] = if has_id_of_delivery(&record, now) {
+                &[DELIVER_AT, DELIVER_AFTER, FIRST_ID]
+            } else {
+                &[DELIVER_AT, DELIVER_AFTER]
+            };
+            Content::without(&record, removed).write(
                 &mut stored,
                 record.timestamp_delta,
                 index,
@@ -92,6 +99,20 @@ pub fn hold(
     let has_hidden = true;
     let built = assemble(batch.header, &stored, has_hidden);
     built.map(Some).map_err(|error| (0, HoldRefusal::Unwritable(error.to_string())))
+}
+
+/// Whether a record's id came with an earlier delivery, which puts it right before the due time.
+fn has_id_of_delivery(record: &Record<'_>, now: Timestamp) -> bool {
+    let mut is_from_delivery = false;
+    let mut follows_id = false;
+    for (name, value) in record.headers {
+        if follows_id {
+            let due = value.and_then(|value| std::str::from_utf8(value).ok()?.parse::<i64>().ok());
+            is_from_delivery = name == DELIVER_AT.as_bytes() && due.is_some_and(|ms| ms <= now.0);
+        }
+        follows_id = name == FIRST_ID.as_bytes();
+    }
+    is_from_delivery && !follows_id
 }
 
 /// Reads a record's delay header, and returns the delivery time if that is after `now`.

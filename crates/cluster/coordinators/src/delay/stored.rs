@@ -4,6 +4,7 @@
 //! header is [`HIDDEN`]. The header's value is a kind and big-endian numbers; docs/design/delayed-delivery.md
 //! has the table. Records of an unknown kind stay hidden.
 
+use records::id::{FIRST_ID, derived_id, full_id, is_id};
 use records::{
     Attributes, Batch, BatchBuilder, BatchError, BatchHeader, BuildError, Codec, CodecError,
     EndTxnMarker, LeaderEpoch, Offset, ProducerEpoch, ProducerId, Record, RecordError, Timestamp,
@@ -72,26 +73,45 @@ impl Content {
     /// Stands for a recalled record, which gets a mark but no copy.
     pub const RECALLED: Content = Content { bytes: Vec::new(), codec: Codec::None };
 
-    /// Copies a delayed record out of a batch with this codec. Also returns its size.
+    /// Copies the delayed record at `offset` out of its batch. Also returns its size.
+    ///
+    /// The copy gets the id that the record has here, so that the id does not depend on where and
+    /// when a leader delivers it.
     #[must_use]
-    pub fn of(record: &Record<'_>, codec: Codec) -> (Content, usize) {
-        let content = Content { codec, ..Content::without(record, &[HIDDEN]) };
+    pub fn of(
+        record: &Record<'_>,
+        batch: &BatchHeader,
+        (topic, partition): (&str, i32),
+        offset: Offset,
+    ) -> (Content, usize) {
+        let id = (!{ record.headers }.any(is_id)).then(|| {
+            let derived = derived_id(topic, partition, offset.0, record.timestamp(batch).0);
+            full_id(&derived, [record.key, record.value], record.headers)
+        });
+        let content = Content::with_id(record, &[HIDDEN], id.as_deref());
         let size = content.bytes.capacity();
-        (content, size)
+        (Content { codec: batch.codec(), ..content }, size)
     }
 
     /// Copies a record without the headers of these names.
     pub(super) fn without(record: &Record<'_>, names: &[&str]) -> Content {
+        Content::with_id(record, names, None)
+    }
+
+    /// Like [`Content::without`], and adds `id` after the other headers.
+    fn with_id(record: &Record<'_>, names: &[&str], id: Option<&str>) -> Content {
         /// Room for the lengths of key and value, and the number of headers.
         const LENGTHS: usize = 15;
-        let parts = [record.key, record.value, Some(record.headers.raw())];
+        let id = id.map(str::as_bytes);
+        let parts = [record.key, record.value, Some(record.headers.raw()), id];
         let size: usize = parts.into_iter().flatten().map(<[u8]>::len).sum();
-        let mut bytes = Vec::with_capacity(size + LENGTHS);
+        let mut bytes = Vec::with_capacity(size + LENGTHS + FIRST_ID.len());
         put_bytes(&mut bytes, record.key);
         put_bytes(&mut bytes, record.value);
 
         let headers =
             record.headers.filter(|(name, _)| names.iter().all(|it| it.as_bytes() != *name));
+        let headers = headers.chain(id.map(|id| (FIRST_ID.as_bytes(), Some(id))));
         put_len(&mut bytes, headers.clone().count() + 1);
         for (name, value) in headers {
             put_bytes(&mut bytes, Some(name));

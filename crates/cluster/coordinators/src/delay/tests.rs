@@ -145,16 +145,20 @@ fn seen(stored: &[u8]) -> Vec<String> {
 }
 
 fn copy(stored: &[u8], purpose: Purpose) -> Vec<u8> {
+    copy_at(stored, purpose, NOW)
+}
+
+fn copy_at(stored: &[u8], purpose: Purpose, now: Timestamp) -> Vec<u8> {
     let batch = Batch::parse(stored).unwrap();
     let mut taken = Vec::new();
     each_hidden(&batch, |hidden| {
         if let Hidden::Waiting(timer, record) = hidden {
-            let (content, _) = Content::of(&record, batch.header.codec());
+            let (content, _) = Content::of(&record, &batch.header, ("t", 0), timer.offset);
             taken.push(SelectedTimer { timer, content, mark: Mark::all_below(Offset::ZERO) });
         }
     })
     .unwrap();
-    next_batch(&mut taken.as_slice(), purpose, NOW).unwrap().unwrap()
+    next_batch(&mut taken.as_slice(), purpose, now).unwrap().unwrap()
 }
 
 #[test]
@@ -166,9 +170,42 @@ fn a_record_is_hidden_until_it_is_delivered_with_every_codec() {
         let moved = copy(&stored, Purpose::Move(Offset::MAX));
         assert!(seen(&moved).is_empty());
         let delivered = copy(&moved, Purpose::Fire(NOW));
-        assert_eq!(seen(&delivered), ["1 key - own=x walser-deliver-at=1000005"]);
+        let id = id_in(&delivered);
+        let expected = format!("1 key - own=x walser-id={id} walser-deliver-at=1000005");
+        assert_eq!(seen(&delivered), [expected]);
         assert_eq!(hold(&stored, NOW, 1 << 20), Err((0, HoldRefusal::Reserved)));
     }
+}
+
+/// The id of the first record that a consumer sees.
+fn id_in(delivered: &[u8]) -> String {
+    let seen = seen(delivered);
+    let id = seen[0].split(' ').find_map(|word| word.strip_prefix("walser-id="));
+    id.expect("the delivered record has no stored id").to_owned()
+}
+
+#[test]
+fn a_delayed_record_keeps_its_id_whenever_and_wherever_it_is_delivered() {
+    let sent = produced(Codec::None, &[(DELIVER_AFTER, "5")]);
+    let stored = hold(&sent, NOW, 1 << 20).unwrap().unwrap();
+    let later = NOW.plus_ms(60_000);
+    let moved = copy_at(&stored, Purpose::Move(Offset::MAX), later);
+
+    let id = id_in(&copy(&stored, Purpose::Fire(NOW)));
+    assert_eq!(id_in(&copy_at(&stored, Purpose::Fire(later), later)), id, "after a recovery");
+    assert_eq!(id_in(&copy_at(&moved, Purpose::Fire(later), later)), id, "after a move");
+}
+
+#[test]
+fn a_delivered_record_that_is_scheduled_again_is_a_new_message() {
+    let delivered_id = |headers: &[(&str, &str)]| {
+        let stored = hold(&produced(Codec::None, headers), NOW, 1 << 20).unwrap().unwrap();
+        id_in(&copy(&stored, Purpose::Fire(NOW)))
+    };
+    let id = ("walser-id", "first");
+    assert_ne!(delivered_id(&[id, (DELIVER_AT, "7"), (DELIVER_AFTER, "5")]), "first");
+    assert_eq!(delivered_id(&[id, (DELIVER_AFTER, "5")]), "first");
+    assert_eq!(delivered_id(&[id, (DELIVER_AT, "2000000")]), "first");
 }
 
 #[test]

@@ -47,6 +47,15 @@ pub fn was_secured(saved: &Image) -> bool {
         || (!saved.knows(crate::level::Level::PROVENANCE) && !policy.users().is_empty())
 }
 
+impl Image {
+    /// Whether the cluster comes from a backup or from the survivors of another, so that it may
+    /// lack whole topics that clients have used. Both skip producer ids, and nothing else does.
+    #[must_use]
+    pub fn may_have_lost_topics(&self) -> bool {
+        self.next_producer_id >= PRODUCER_IDS_SKIPPED
+    }
+}
+
 /// Accepts one part of a backup, if the cluster is new and has one node. The last part sets the next producer id, so the cluster
 /// accepts no part after it.
 pub(super) fn decide(
@@ -106,6 +115,7 @@ fn restored(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Vec<MetadataRe
         | MetadataRecord::AgreedSettings(_)
         | MetadataRecord::Policy(_)
         | MetadataRecord::DeletedName(_)
+        | MetadataRecord::OffsetsReused { .. }
         | MetadataRecord::Topology(_)
         | MetadataRecord::Catalog(_)
         | MetadataRecord::Mirror { .. }

@@ -250,6 +250,9 @@ impl Controller {
             );
             records.extend(decide(&Operation::protect_bucket()).0);
         }
+
+        let now_ms = self.node.env.clock.latest_ms();
+        records.extend(crate::reused_offsets::records_after(image, &records, now_ms));
         (records, outcome)
     }
 

@@ -30,7 +30,9 @@ impl Leader {
                 let derived = || derived_id(&name, number, offset.0, time.0);
                 sought.term.is_in(record, || (also == Some(offset)).then(derived))
             };
-            let term = sought.term.indexed();
+            // A delayed record's id names where it has waited, and the index lacks its copy.
+            let may_be_delayed = also.is_some() && partition.delays_delivery();
+            let term = sought.term.indexed().filter(|_| !may_be_delayed);
             let times = sought.times.clone();
             let count = sought.count;
             let search =

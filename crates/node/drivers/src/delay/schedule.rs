@@ -257,12 +257,15 @@ impl Schedule {
     /// Reads up to `ROUND_BYTES` of the records that `purpose` selects, and appends them again: to deliver them, or to move them.
     fn round(&mut self, purpose: Purpose) -> Result<(), ScheduleError> {
         let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
+        let id = self.partition.id();
+        let topic_partition = (&*id.topic, id.index);
         while let Some(range) = round.next_range() {
             walk::timers(&self.partition, range, |timer, record, batch| {
                 if round.is_recalled(timer) {
                     round.offer(timer, || (Content::RECALLED, 0));
                 } else {
-                    round.offer(timer, || Content::of(record, batch.codec()));
+                    round
+                        .offer(timer, || Content::of(record, batch, topic_partition, timer.offset));
                 }
             })?;
         }

@@ -9,8 +9,7 @@ use broker::access::Action;
 use broker::groups::delay::{DELIVER_AFTER, DELIVER_AT};
 use bytes::Bytes;
 use messages::{
-    FIRST_ID, ID_HEADER, KEY_HEADER, OWNER_HEADER, RETRY_HEADER, full_id_of, id_of, text,
-    without_checksum,
+    FIRST_ID, ID_HEADER, KEY_HEADER, OWNER_HEADER, RETRY_HEADER, full_id_of, id_of, short_id, text,
 };
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
@@ -156,7 +155,7 @@ async fn store(
     let kept: Vec<(Cow<'_, str>, _)> = all.filter(|it| is_kept(&it.0)).collect();
     let delay = level.map(|it| (it.to_string(), level_ms(it).to_string()));
     let origin = retry.to_string();
-    let id = without_checksum(full_id);
+    let id = short_id(record, full_id);
 
     // Readers look only at the first headers of a record, so the broker's come first.
     let mut headers = Vec::with_capacity(kept.len() + 5);

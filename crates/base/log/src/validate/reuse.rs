@@ -1,0 +1,144 @@
+//! Marks the records that could otherwise get the derived id of an earlier record.
+//!
+//! In a log whose offsets were used before, only its timestamp tells a record from an earlier one
+//! with the same content at the same offset. The current time is new. A producer that sets the
+//! timestamps itself can repeat them, so its records get the header [`REUSE_MARK`]. The header is
+//! stored because Kafka's consumers compute the id themselves, and see no topic id.
+
+use records::id::{REUSE_MARK, is_id};
+use records::{Batch, Record, RecordsSummary, Timestamp, varint};
+
+use super::Now;
+use crate::config::LogConfig;
+use crate::error::AppendError;
+
+/// A timestamp this close to the broker's time is taken for the producer's current time.
+const CLOCK_TOLERANCE_MS: i64 = 60_000;
+
+/// Returns the record section with the marks. `None` if no record needs one.
+pub(super) fn marked_section(
+    batch: &Batch<'_>,
+    section: &[u8],
+    summary: &RecordsSummary,
+    config: &LogConfig,
+    now: Now,
+) -> Result<Option<Vec<u8>>, AppendError> {
+    let Some(reused_at) = config.offsets_reused_at else { return Ok(None) };
+    let future_ms_max = i64::try_from(config.timestamp_after_max_ms).unwrap_or(i64::MAX);
+    let earlier_timestamp_max = reused_at.plus_ms(future_ms_max);
+    let current = now.earliest.plus_ms(-CLOCK_TOLERANCE_MS)..now.latest.plus_ms(CLOCK_TOLERANCE_MS);
+    let is_current = |time: Timestamp| time > reused_at && current.contains(&time);
+    if summary.min_timestamp > earlier_timestamp_max
+        || (is_current(summary.min_timestamp) && is_current(summary.max_timestamp))
+    {
+        return Ok(None);
+    }
+
+    let needs_mark = |record: &Record<'_>| {
+        let time = record.timestamp(&batch.header);
+        time <= earlier_timestamp_max && !is_current(time) && !{ record.headers }.any(is_id)
+    };
+    if !batch.records(section).flatten().any(|record| needs_mark(&record)) {
+        return Ok(None);
+    }
+
+    let mark = reused_at.0.to_string();
+    let mut marked = Vec::with_capacity(section.len());
+    let mut body = Vec::new();
+    for record in batch.records(section).flatten() {
+        body.clear();
+        write_body(&mut body, &record, needs_mark(&record).then_some(mark.as_bytes()));
+        write_bytes(&mut marked, Some(&body));
+
+        // Readers decompress no more than this.
+        if marked.len() > config.decompressed_bytes_max {
+            return Err(AppendError::invalid(format!(
+                "the batch is too large with the header {REUSE_MARK}; send smaller batches"
+            )));
+        }
+    }
+    Ok(Some(marked))
+}
+
+/// Encodes a record without its length. The mark is the first header, because the last one of a
+/// delayed record has a meaning, and some readers look only at the first 1,024.
+fn write_body(out: &mut Vec<u8>, record: &Record<'_>, mark: Option<&[u8]>) {
+    let attributes = 0;
+    out.push(attributes);
+    varint::write_i64(out, record.timestamp_delta);
+    varint::write_i32(out, record.offset_delta);
+    write_bytes(out, record.key);
+    write_bytes(out, record.value);
+
+    let mark = mark.map(|value| (REUSE_MARK.as_bytes(), Some(value)));
+    let headers = mark.into_iter().chain(record.headers);
+    write_len(out, headers.clone().count());
+    for (name, value) in headers {
+        write_bytes(out, Some(name));
+        write_bytes(out, value);
+    }
+}
+
+fn write_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
+    let Some(bytes) = bytes else { return varint::write_i32(out, -1) };
+    write_len(out, bytes.len());
+    out.extend_from_slice(bytes);
+}
+
+fn write_len(out: &mut Vec<u8>, len: usize) {
+    varint::write_i32(out, i32::try_from(len).unwrap_or(i32::MAX));
+}
+
+#[cfg(test)]
+mod tests {
+    use records::{BatchBuilder, Codec};
+
+    use super::*;
+    use crate::validate::{Origin, prepare};
+
+    const REUSED_AT: i64 = 1_800_000_000_000;
+
+    /// Stores a full batch this long after the reuse. Each record has a timestamp relative to the
+    /// reuse, and one header. Returns the names of the headers that each record is stored with.
+    fn stored_headers(codec: Codec, elapsed_ms: i64, records: &[(i64, &str)]) -> Vec<String> {
+        let mut builder = BatchBuilder::new(codec);
+        for (time, header) in records {
+            builder.push(Timestamp(REUSED_AT + time), None, Some(b"v"), &[(*header, Some(b"x"))]);
+        }
+        let sent = builder.build().unwrap();
+        let config = LogConfig {
+            offsets_reused_at: Some(Timestamp(REUSED_AT)),
+            max_message_bytes: sent.len().try_into().unwrap(),
+            ..LogConfig::default()
+        };
+        let now = Timestamp(REUSED_AT + elapsed_ms);
+        let now = Now { earliest: now, latest: now };
+
+        let prepared = prepare(&sent, Origin::Client, &config, now).unwrap();
+        let bytes = prepared[0].parts().map(|part| part.to_vec()).concat();
+        let batch = Batch::parse(&bytes).unwrap();
+        batch.check_crc().unwrap();
+        assert_eq!(batch.header.codec(), codec);
+        let section = batch.uncompressed_records(1 << 20).unwrap();
+        let names = |record: Record<'_>| {
+            assert_eq!(record.value, Some(&b"v"[..]));
+            let names = record.headers.map(|(name, _)| String::from_utf8_lossy(name));
+            Vec::from_iter(names).join(" ")
+        };
+        batch.records(&section).map(Result::unwrap).map(names).collect()
+    }
+
+    #[test]
+    fn only_a_timestamp_that_an_earlier_record_can_have_is_marked() {
+        for codec in [Codec::None, Codec::Lz4] {
+            let records = [(5, "a"), (0, "b"), (-9_000, "walser-id"), (600_000, "c")];
+            assert_eq!(
+                stored_headers(codec, 10, &records),
+                ["a", "walser-reused b", "walser-id", "walser-reused c"]
+            );
+            let records = [(600_000, "a"), (7_200_000, "b")];
+            assert_eq!(stored_headers(codec, 86_400_000, &records), ["walser-reused a", "b"]);
+            assert_eq!(stored_headers(codec, 10, &[(5, "a")]), ["a"]);
+        }
+    }
+}
