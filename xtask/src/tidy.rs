@@ -70,7 +70,7 @@ const LAYERS: &[(&str, &[&str])] = &[
     ("listeners", &["env", "config", "security", "broker"]),
     ("messages", &["records", "broker"]),
     ("gateway", &["env", "records", "subjects", "wire", "client", "broker", "monitor", "dead-letters", "messages"]),
-    ("backup", &["env", "records", "log", "client", "metadata", "coordinators", "bucket", "archive", "broker", "gateway"]),
+    ("backup", &["env", "records", "templates", "log", "client", "metadata", "coordinators", "bucket", "archive", "broker", "gateway"]),
     ("schema-client", &["env", "wire", "client", "registry", "schemas", "broker", "gateway"]),
     ("insight", &["env", "records", "client", "broker", "monitor", "dead-letters", "messages", "gateway"]),
     ("http", &["env", "records", "forms", "wire", "client", "broker", "monitor", "dead-letters", "listeners", "messages", "gateway", "insight"]),

@@ -1,5 +1,7 @@
 //! `walser backup` with a directory as the bucket. `compat/tools/tiers` has S3, its faults, and three nodes.
 
+mod restored;
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
@@ -16,9 +18,13 @@ struct Site {
 impl Site {
     /// Each topic has the records `a`, `b` and `c`, which are their own keys.
     fn with_topics(topics: &[&str]) -> Site {
+        Site::with_settings(&[], topics)
+    }
+
+    fn with_settings(settings: &[&str], topics: &[&str]) -> Site {
         let sandbox = Sandbox::new("backups");
-        let site =
-            Site { broker: sandbox.start(&["--set=offsets.topic.num.partitions=1"]), sandbox };
+        let settings = [&["--set=offsets.topic.num.partitions=1"], settings].concat();
+        let site = Site { broker: sandbox.start(&settings), sandbox };
         for topic in topics {
             site.out(&format!("topic create {topic} --partitions 1"));
             site.broker.out_with(&["topic", "produce", topic, "-k", ":"], "a:a\nb:b\nc:c\n");
@@ -119,6 +125,24 @@ fn a_damaged_object_holds_up_only_its_topic() {
 
     site.refuses("backup restore URL --topics debug --incomplete", "lacks the offsets 3 to 3");
     assert_eq!(site.out("topic consume debug"), "a\nb\nc\n");
+}
+
+#[test]
+fn later_backups_replace_a_damaged_object() {
+    let site = Site::with_topics(&["orders", "prices"]);
+    site.out("config set --topic prices cleanup.policy=compact");
+    for topic in ["orders", "prices"] {
+        site.broker.out_with(&["topic", "produce", topic, "-k", ":"], "key:noise\n");
+    }
+    let first = site.json("backup create URL");
+    site.damage("noise");
+    site.refuses("backup verify URL", "orders-0");
+
+    for _ in 0..7 {
+        site.out("backup create URL");
+    }
+    site.out("backup verify URL");
+    site.out(&format!("backup verify URL --id {}", first["id"].as_str().unwrap()));
 }
 
 #[test]

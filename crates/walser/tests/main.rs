@@ -6,6 +6,7 @@ mod backups;
 mod cluster;
 mod full_disk;
 mod hostile;
+mod identities;
 mod import;
 mod log_dirs;
 mod operator;

@@ -2,13 +2,17 @@
 //!
 //! A copy is a contiguous range of the log. It restarts if the log was truncated, or has deleted the records that follow the copy. It
 //! stores a manifest at intervals, so the run after an interrupted one resumes from there.
+//!
+//! Each run downloads a share of the objects that it reuses. A damaged one counts as missing, and
+//! is uploaded again under the same name, which repairs the earlier backups too.
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::Range;
 
-use archive::{Draft, Folder, Manifest};
+use archive::{Draft, Entry, Folder, Manifest};
 use broker::stored::{LastBatch, StoredBatches};
 use bucket::BucketError;
+use futures_util::StreamExt;
 use records::{LeaderEpoch, Offset, batches};
 use tokio::task::JoinHandle;
 
@@ -18,6 +22,10 @@ use crate::source::Source;
 
 /// The most uploads that one partition has in flight.
 const UPLOADS_AT_ONCE: usize = 3;
+/// Each object is verified once in this many backups: with nightly backups, once a week.
+const VERIFY_EVERY: u32 = 7;
+/// The most objects that one partition downloads at a time to verify them.
+const VERIFIED_AT_ONCE: usize = 3;
 /// A manifest is stored after this many objects, which bounds what the run after an interruption has to read again.
 const OBJECTS_PER_MANIFEST: usize = 32;
 /// The most restarts of one copy. A copy that needs more would never end.
@@ -48,6 +56,8 @@ pub(crate) struct PartitionCopy<'a> {
     manifest: Option<Manifest>,
     /// The names of objects that the bucket has already.
     stored: HashSet<String>,
+    /// Those of `stored` that this run has to verify before it reuses them.
+    unverified: HashSet<String>,
     /// The end offset of each earlier object, by its first offset. A new object with the same bounds needs no upload, or replaces a
     /// lost one.
     bounds: BTreeMap<i64, i64>,
@@ -75,6 +85,7 @@ impl<'a> PartitionCopy<'a> {
             saved,
             manifest: None,
             stored: HashSet::new(),
+            unverified: HashSet::new(),
             bounds: BTreeMap::new(),
             draft,
             uploads: VecDeque::new(),
@@ -182,11 +193,16 @@ impl<'a> PartitionCopy<'a> {
             self.saved.start = bounds.start;
         }
 
+        self.saved.reviews = self.saved.reviews.wrapping_add(1);
         let mut newest_end = 0;
         for (entry, _) in self.folder.objects(0).await? {
             newest_end = newest_end.max(entry.end);
             if !self.saved.is_compacted {
                 self.bounds.insert(entry.first, entry.end);
+            }
+            let turn = records::crc::crc32c(entry.name.as_bytes()) % VERIFY_EVERY;
+            if turn == self.saved.reviews % VERIFY_EVERY {
+                self.unverified.insert(entry.name.clone());
             }
             self.stored.insert(entry.name);
         }
@@ -211,12 +227,36 @@ impl<'a> PartitionCopy<'a> {
         Ok(())
     }
 
+    /// Downloads those of `entries` whose turn it is, and forgets that the bucket has the damaged ones.
+    async fn verify(&mut self, entries: &[Entry]) -> Result<(), BucketError> {
+        let folder = &self.folder;
+        let mut downloads = Vec::new();
+        for entry in entries {
+            if self.unverified.remove(&entry.name) {
+                downloads.push(async move { (entry, folder.object(entry).await.map(drop)) });
+            }
+        }
+
+        let mut outcomes = futures_util::stream::iter(downloads).buffer_unordered(VERIFIED_AT_ONCE);
+        while let Some((entry, outcome)) = outcomes.next().await {
+            match outcome {
+                Ok(()) => {}
+                Err(BucketError::Missing(_) | BucketError::Damaged(_)) => {
+                    self.stored.remove(&entry.name);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
     /// Resumes the copy after the last object of the manifest `name`. Fails with `Missing` unless the bucket has all its objects. With
     /// the next read, the leader checks that its log still has the copy's last batch.
     async fn continue_after(&mut self, name: String) -> Result<(), BucketError> {
         let manifest = self.folder.manifest(&name).await?;
         let entries = self.folder.entries(&manifest, self.saved.start).await?;
         self.bounds.extend(entries.iter().map(|it| (it.first, it.end)));
+        self.verify(&entries).await?;
         if !entries.iter().all(|it| self.stored.contains(&it.name)) {
             return Err(BucketError::Missing(name));
         }
@@ -270,6 +310,7 @@ impl<'a> PartitionCopy<'a> {
         let draft = std::mem::replace(&mut self.draft, Draft::at(offsets.end));
         let (entry, content) = draft.finish(&[], LeaderEpoch::ZERO, self.source.now_ms());
         self.edited().await?.objects.push(entry.clone());
+        self.verify(std::slice::from_ref(&entry)).await?;
         if !self.stored.contains(&entry.name) {
             self.wait_for_uploads(UPLOADS_AT_ONCE - 1).await?;
             self.source.progress.add(entry.bytes);

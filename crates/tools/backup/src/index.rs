@@ -70,6 +70,9 @@ pub struct SavedPartition {
     pub(crate) last: Option<broker::stored::LastBatch>,
     pub(crate) is_compacted: bool,
     pub(crate) manifest: Option<String>,
+    /// Counts the backups that have reused its objects, and so selects those to verify next.
+    #[serde(default)]
+    pub(crate) reviews: u32,
 }
 
 /// The failure of a partition whose topic was being restored. Such a partial copy must not be mistaken for the whole topic.

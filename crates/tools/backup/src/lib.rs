@@ -3,6 +3,7 @@
 //! The records are in the objects of tiered storage, in folders of their own. A [`Backup`] names the manifest of each
 //! partition, and has the metadata. It is stored last, so an interrupted run leaves no backup, but the next one uses its objects.
 
+mod access;
 mod copy;
 mod create;
 mod error;
@@ -18,6 +19,7 @@ mod selection;
 mod source;
 mod topics;
 
+pub use access::without_tokens;
 pub use create::{Options, create};
 pub use error::BackupError;
 pub use index::{Backup, SavedPartition};

@@ -26,9 +26,9 @@ pub(crate) struct Encryption {
     rounds: u32,
 }
 
-/// Refuses to store secrets without a password.
-pub(crate) fn check(records: &[MetadataRecord], password: Option<&str>) -> Result<(), BackupError> {
-    let is_secret = |record: &MetadataRecord| match record {
+/// Whether a record has credentials or permissions.
+pub(crate) fn is_secret(record: &MetadataRecord) -> bool {
+    match record {
         MetadataRecord::Policy(_) | MetadataRecord::Catalog(_) => true,
         // A listener's own settings have a prefix, so the table of settings cannot tell whether they are sensitive.
         MetadataRecord::SetConfig { key, .. } => {
@@ -36,7 +36,11 @@ pub(crate) fn check(records: &[MetadataRecord], password: Option<&str>) -> Resul
                 || lookup(Scope::Broker, key).is_some_and(|it| it.is_sensitive())
         }
         _ => false,
-    };
+    }
+}
+
+/// Refuses to store secrets without a password.
+pub(crate) fn check(records: &[MetadataRecord], password: Option<&str>) -> Result<(), BackupError> {
     if password.is_none() && records.iter().any(is_secret) {
         return Err(BackupError::NoPassword);
     }

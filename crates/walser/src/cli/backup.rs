@@ -113,6 +113,9 @@ pub(crate) struct RestoreArgs {
     /// exits with 1.
     #[arg(long)]
     pub(crate) incomplete: bool,
+    /// Take the users, ACLs, keys and notifications from this backup. The default is the newest backup of the same cluster.
+    #[arg(long, value_name = "ID", conflicts_with = "topics")]
+    pub(crate) access_from: Option<String>,
     /// The data directory to create.
     #[arg(long, value_name = "DIR", default_value = "./walser-data")]
     pub(crate) data_dir: PathBuf,

@@ -33,6 +33,9 @@ const REST_ADVICE: &str = "--incomplete restores all the rest";
 #[derive(Serialize, Deserialize)]
 struct RestoreNote {
     backup: String,
+    /// The backup that has supplied the users, ACLs and notifications, if that is another one.
+    #[serde(default)]
+    access_from: Option<String>,
     cluster_id: String,
     excluded: Vec<String>,
     /// Whether a run was allowed to skip lost objects.
@@ -72,6 +75,14 @@ pub(super) async fn restore(
         )));
     }
 
+    let mut image = backup.image(password().as_deref())?;
+    // A restore that goes on must not mix the notifications of two backups.
+    let resumed = earlier.as_ref().filter(|note| note.backup == backup.id);
+    let resumed_access_id = resumed.map(|note| note.access_from.as_ref().unwrap_or(&note.backup));
+    let access_id = args.access_from.as_ref().or(resumed_access_id).cloned();
+    let access_from = take_access(bucket, &mut backup, &mut image, access_id.as_deref()).await?;
+    let image = backup::without_tokens(&image, &*env.random)?;
+
     let chosen = selection(&[], &args.exclude);
     backup
         .partitions
@@ -82,6 +93,7 @@ pub(super) async fn restore(
 
     let fits = |it: &RestoreNote| {
         it.backup == backup.id
+            && it.access_from == access_from
             && it.excluded == chosen.excluded
             && (args.incomplete || !it.incomplete)
     };
@@ -90,7 +102,6 @@ pub(super) async fn restore(
         Some(_) => new_dir.check_target(disk)?,
         None => check_new(&new_dir, disk, &backup)?,
     }
-    let image = backup.image(password().as_deref())?;
     // Topic names become paths, so a damaged backup must not bring invalid ones.
     image
         .topics()
@@ -119,6 +130,7 @@ pub(super) async fn restore(
     );
     let mut note = RestoreNote {
         backup: backup.id.clone(),
+        access_from,
         cluster_id,
         excluded: chosen.excluded,
         incomplete: args.incomplete,
@@ -153,6 +165,37 @@ pub(super) async fn restore(
         &note.lacks,
         &format!("the restore is incomplete; {NOTE_FILE} in the data directory has this list"),
     )
+}
+
+/// Gives `backup` and its `image` the users, ACLs and notifications of the backup `access_id`, or
+/// else of the cluster's newest backup. Returns the id of that backup, unless it is `backup` itself.
+async fn take_access(
+    bucket: &Bucket,
+    backup: &mut Backup,
+    image: &mut Image,
+    access_id: Option<&str>,
+) -> Result<Option<String>, Failure> {
+    let unreadable = |error: BackupError| {
+        Failure::failed(format!(
+            "cannot tell which access was withdrawn after this backup: {}; --access-from ID \
+             chooses the backup that has the users and ACLs",
+            output::harmless(&error.to_string())
+        ))
+    };
+    let newer = match access_id {
+        Some(id) => Some(choose(bucket, Some(id)).await?).filter(|newer| newer.id != backup.id),
+        // A backup without a password has no users, ACLs or end users.
+        None if !backup.is_encrypted() => None,
+        None => backup.newest_of_cluster(bucket).await.map_err(unreadable)?,
+    };
+    let Some(newer) = newer else { return Ok(None) };
+
+    *image = backup.take_access_from(image, &newer, password().as_deref()).map_err(unreadable)?;
+    eprintln!(
+        "note: the users, ACLs, keys and notifications come from the backup {}",
+        output::harmless(&newer.id)
+    );
+    Ok(Some(newer.id))
 }
 
 /// Checks that a new restore overwrites nothing, and that the disk has room for the backup.
