@@ -5,6 +5,7 @@
 //! ([`crate::sim::SimDisk`]) loses both as harshly as a real disk may.
 
 pub(crate) mod system;
+mod tree;
 
 use std::fmt::Debug;
 use std::io::{self, IoSlice};
@@ -78,7 +79,8 @@ pub trait Disk: Send + Sync + Debug {
     }
     /// Makes created, renamed and deleted names in a directory durable.
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
-    /// Makes all earlier changes in the directory `path` and below it durable.
+    /// Makes all earlier changes in the directory `path` and below it durable, and reports write
+    /// errors. Needs a free descriptor, except on Linux 5.8 and later after [`Disk::watch`].
     fn sync_all(&self, path: &Path) -> io::Result<()>;
     /// After this call, [`Disk::sync_all`] with the same path reports every failed write-back, even
     /// one that another caller's sync has already reported.
@@ -133,10 +135,6 @@ pub trait File: Send + Sync + Debug {
     /// read-ahead for this handle.
     fn read_in_memory_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
         self.read_at(bytes, position)
-    }
-    /// Whether this is a buffer in memory that poses as a file. Holding it holds that memory.
-    fn is_buffer(&self) -> bool {
-        false
     }
     /// Asks the system to start reading part of the file into memory. This is only a hint.
     fn prefetch(&self, _position: u64, _len: u64) {}

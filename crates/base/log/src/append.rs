@@ -210,6 +210,7 @@ impl Log {
         self.reserve(writer, config, position, block.size)?;
         let journal = self.journal_for(writer, config);
 
+        writer.active.freshness.record_append(position, &self.env.clock);
         self.write_to_segment(writer, position, block)?;
         writer.unsynced.active = true;
         if position == 0 {

@@ -230,8 +230,8 @@ impl Window<'_, '_> {
         fault(what, Some(header), Some(end_position))
     }
 
-    /// Compares the leader epoch of a batch with the list of epochs. The list has no checksum, so
-    /// it is trusted only if the neighbouring batches agree with it.
+    /// Compares the leader epoch of a batch with the list of epochs. Recovery may have rebuilt the
+    /// list from a damaged batch, so it is not trusted if a neighbouring batch contradicts it too.
     fn check_epoch(
         &mut self,
         batch: ValidBatch,
@@ -254,8 +254,7 @@ impl Window<'_, '_> {
             Err(_) => None,
         };
 
-        let is_sure = before.or(after).is_some() && ![before, after].contains(&Some(false));
-        if !is_sure {
+        if [before, after].contains(&Some(false)) {
             return Ok(Ok(batch));
         }
 

@@ -3,8 +3,8 @@
 //!
 //! [`crate::log_dir`] limits the number of open logs. In addition, a log that rolls faster than it
 //! is synced holds one more file open with each segment. Beyond a limit, such files are closed. The
-//! next sync of that log then syncs the whole file system, which needs no open file and still
-//! reports all write errors.
+//! next sync of that log then syncs the whole file system, which also reports the write errors of
+//! files that are closed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};

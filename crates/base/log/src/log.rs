@@ -140,8 +140,6 @@ pub struct Log {
     pub(crate) quarantine: ArcSwapOption<Quarantine>,
     /// Reads report segments here when they find damage.
     pub(crate) suspects: Option<Arc<Suspects>>,
-    /// A read has reported damage that a scrub did not confirm, so reads no longer compare batches with the list of epochs.
-    pub(crate) doubts_epochs: AtomicBool,
     /// The quarantined ranges when the log last replayed its batches, at its opening or a truncation. Its producer and transaction
     /// state may lack what the batches in those ranges say.
     pub(crate) replayed_with: ArcSwapOption<Quarantine>,

@@ -205,7 +205,8 @@ impl Log {
         let mut bytes = vec![0; header.size_in_bytes()];
         file.read_exact_at(&mut bytes, u64::from(position))
             .map_err(|error| LogError::io(&segment.path(), "read", error))?;
-        let batch = Batch::parse(&bytes).map_err(|error| damaged(error.to_string()))?;
+        let batch = Batch::parse(&bytes).and_then(|batch| batch.check_crc().map(|()| batch));
+        let batch = self.reporting_damage(batch.map_err(|error| damaged(error.to_string())))?;
         let cap = self.config.load().decompressed_bytes_max;
         let section = Section::of(&batch, cap).map_err(|error| damaged(codec_text(&error)))?;
 

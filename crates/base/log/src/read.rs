@@ -1,24 +1,33 @@
-//! Finds the parts of segment files that hold the batches from an offset on.
+//! The one way in which batches leave a log.
+//!
+//! Invariant: no read returns a byte that is unverified since it last came from the disk. Fresh
+//! batches ([`crate::fresh`]) may be returned as a region of their file. All others are loaded and
+//! verified ([`crate::check`]). A read ends before damage, and fails only if it begins with it.
 //!
 //! A [`Slice`] holds whole batches. It starts with the batch that contains the requested offset, so
 //! its first record may be an earlier one, and it ends before the requested end. Reads never take
-//! the append lock. They read only batch headers, to find where batches begin. A caller that must
-//! not wait for the disk can restrict a read to what is in memory, and learns if that is not
-//! enough.
+//! the append lock. A caller that must not wait for the disk can restrict a read to what is in
+//! memory, and learns if that is not enough.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use env::File;
 use env::disk::CachedOnly;
+use parking_lot::Mutex;
 use records::Offset;
 
-use crate::check::{COLD_BYTES_MAX, in_order};
+use crate::check::{Located, SegmentView};
 use crate::error::{LogError, ReadError};
 use crate::index::{Index, relative};
 use crate::log::Log;
-use crate::region::Region;
+use crate::region::{Boundary, FreshBatches, Region};
 use crate::segment::{Extent, Segment};
 use crate::slice::{Slice, Wait};
+use crate::walk::in_order;
+
+/// One read loads at most this much into memory, or one larger batch.
+const LOADED_BYTES_MAX: usize = 4 << 20;
 
 /// The parameters of a read, except for the offset where it starts.
 #[derive(Clone, Copy)]
@@ -27,14 +36,18 @@ struct Limits {
     bytes_max: usize,
     at_least_one: bool,
     wait: Wait,
-    /// The batches are checked, and come from one segment.
-    is_checked: bool,
+    /// Fresh batches stay in their file.
+    keeps_fresh: bool,
+    /// What the read has found in earlier segments, in bytes.
+    found_bytes: usize,
 }
 
 impl Log {
-    /// Returns whole batches from the one that contains `from` up to `end` (exclusive), at most
+    /// Loads whole batches from the one that contains `from` up to `end` (exclusive), at most
     /// `bytes_max` bytes. If `at_least_one` is set, the first batch is returned even if it is
-    /// larger.
+    /// larger. May return fewer batches than fit.
+    ///
+    /// Verifies fresh batches too, which costs little beside the copy.
     pub fn read(
         &self,
         from: Offset,
@@ -42,34 +55,24 @@ impl Log {
         bytes_max: usize,
         at_least_one: bool,
     ) -> Result<Slice, ReadError> {
-        self.read_within(
-            from,
-            Limits { end, bytes_max, at_least_one, wait: Wait::ForDisk, is_checked: false },
-        )
+        let wait = Wait::ForDisk;
+        let limits =
+            Limits { end, bytes_max, at_least_one, wait, keeps_fresh: false, found_bytes: 0 };
+        self.read_within(from, limits)
     }
 
-    /// Like [`Log::read`], but never waits for the disk. Returns `None` if it would have to.
-    pub fn read_in_memory(
-        &self,
-        from: Offset,
-        end: Offset,
-        bytes_max: usize,
-        at_least_one: bool,
-    ) -> Result<Option<Slice>, ReadError> {
-        self.try_read(from..end, (bytes_max, at_least_one), Wait::Never, false)
-    }
-
-    /// Like [`Log::read`], with `bytes_max` and `at_least_one` in `size`. Returns `None` if it would have to wait and must not.
-    /// With `is_checked`, it returns no damaged batch, and may return fewer batches than fit.
+    /// Like [`Log::read`], with `bytes_max` and `at_least_one` in `size`, but leaves fresh batches
+    /// in their file for `sendfile`. Returns `None` if it would have to wait and must not.
     pub fn try_read(
         &self,
-        offsets: std::ops::Range<Offset>,
+        offsets: Range<Offset>,
         size: (usize, bool),
         wait: Wait,
-        is_checked: bool,
     ) -> Result<Option<Slice>, ReadError> {
         let (bytes_max, at_least_one) = size;
-        let limits = Limits { end: offsets.end, bytes_max, at_least_one, wait, is_checked };
+        let end = offsets.end;
+        let limits =
+            Limits { end, bytes_max, at_least_one, wait, keeps_fresh: true, found_bytes: 0 };
         match self.read_within(offsets.start, limits) {
             Ok(slice) => Ok(Some(slice)),
             Err(ReadError::Storage(LogError::NotInMemory)) => Ok(None),
@@ -111,7 +114,7 @@ impl Log {
         }
     }
 
-    /// Collects the regions from `from` on, segment by segment, until a limit is reached. A checked read covers only one segment.
+    /// Collects the regions from `from` on, segment by segment, until a limit is reached.
     fn read_from(
         &self,
         segments: &[Arc<Segment>],
@@ -132,11 +135,14 @@ impl Log {
                 break;
             }
 
-            let limits = Limits { bytes_max: left, at_least_one, ..limits };
-            let found = if limits.is_checked {
-                self.read_checked(segment, slice.next, limits)?
-            } else {
-                self.read_segment(segment, slice.next, limits)?
+            let found_bytes = slice.len();
+            let limits = Limits { bytes_max: left, at_least_one, found_bytes, ..limits };
+            let found = match self.read_segment(segment, slice.next, limits) {
+                Err(damage @ LogError::Damaged { .. }) if !first => {
+                    self.suspect(damage);
+                    break;
+                }
+                found => found?,
             };
             let Some((part, to_its_end)) = found else { continue };
             if first && !part.regions.is_empty() {
@@ -145,7 +151,8 @@ impl Log {
 
             slice.regions.extend(part.regions);
             slice.next = slice.next.max(part.next);
-            if !to_its_end || limits.is_checked {
+            slice.disk_bytes += part.disk_bytes;
+            if !to_its_end {
                 break;
             }
         }
@@ -163,32 +170,6 @@ impl Log {
         ReadError::Storage(error)
     }
 
-    /// Like [`Log::read_segment`], and checks the batches.
-    fn read_checked(
-        &self,
-        segment: &Segment,
-        from: Offset,
-        limits: Limits,
-    ) -> Result<Option<(Slice, bool)>, LogError> {
-        let mut found = self.read_segment(segment, from, limits)?;
-        let is_large_and_cold =
-            |region: &Region| region.len > COLD_BYTES_MAX && !region.is_in_memory(region.len);
-        if limits.wait == Wait::ForDisk
-            && found.as_ref().is_some_and(|(slice, _)| slice.regions.iter().any(is_large_and_cold))
-        {
-            found = self.read_segment(
-                segment,
-                from,
-                Limits { bytes_max: COLD_BYTES_MAX, at_least_one: true, ..limits },
-            )?;
-        }
-
-        if let Some((slice, _)) = &mut found {
-            self.check(segment, slice, limits.wait)?;
-        }
-        Ok(found)
-    }
-
     /// Reads one segment. Returns the slice, and whether it reaches the end of the segment. Returns
     /// `None` if the segment has nothing at or after `from`.
     fn read_segment(
@@ -203,16 +184,16 @@ impl Log {
             return Ok(None);
         }
 
-        let file = match limits.wait {
+        let wait = limits.wait;
+        let file = match wait {
             Wait::ForDisk => segment.file(&*self.env.disk, &self.warm)?,
-            Wait::Never => segment.open_file().ok_or(LogError::NotInMemory)?,
+            Wait::Never => segment.file_if_open().ok_or(LogError::NotInMemory)?,
         };
-        let found = match limits.wait {
-            Wait::ForDisk => self.part(segment, &*file, extent, from, limits)?,
-            Wait::Never => self.part(segment, &CachedOnly(&*file), extent, from, limits)?,
-        };
+        let cached = CachedOnly(&*file);
+        let reader: &dyn File = if wait == Wait::Never { &cached } else { &*file };
+        let view = SegmentView { segment, file: reader, extent, wait };
 
-        let Some((position, start, Extent { size: stop, next })) = found else {
+        let Some(first) = self.locate(segment, reader, extent, from, wait)? else {
             // Compaction leaves gaps but always keeps the last batch of a segment, so this is
             // damage.
             return Err(LogError::Damaged {
@@ -222,31 +203,99 @@ impl Log {
                 what: format!("the segment has no batch before its end at offset {}", extent.next),
             });
         };
+        view.confirm(&first, from)?;
 
-        if stop == position {
+        let slice = match self.read_fresh(view, &file, &first, limits)? {
+            Some(slice) => slice,
+            None => self.read_verified(view, &first, limits)?,
+        };
+        if slice.is_empty() {
             return Ok(Some((Slice::empty(from), false)));
         }
-
-        let len = usize::try_from(stop - position).unwrap_or(0);
-        let regions = vec![Region { file, position: u64::from(position), len }];
-        Ok(Some((Slice { start, next, regions }, stop == extent.size)))
+        let to_its_end = u64::from(first.position) + slice.len() as u64 == u64::from(extent.size);
+        Ok(Some((slice, to_its_end)))
     }
 
-    /// Locates a read in one segment. Returns the position of its first batch, that batch's base offset, and where the read ends.
-    /// `None` if no batch reaches `from`.
-    fn part(
+    /// Returns the batches from `first` on as a region of `file`. `None` if they have to be
+    /// verified.
+    fn read_fresh(
         &self,
-        segment: &Segment,
-        file: &dyn File,
-        extent: Extent,
-        from: Offset,
+        view: SegmentView<'_>,
+        file: &Arc<dyn File>,
+        first: &Located,
         limits: Limits,
-    ) -> Result<Option<(u32, Offset, Extent)>, LogError> {
-        let Some((position, start)) = self.find(segment, file, extent, from, limits.wait)? else {
+    ) -> Result<Option<Slice>, LogError> {
+        let freshness = &view.segment.freshness;
+        let is_fresh = || freshness.covers(first.position.into());
+        if !limits.keeps_fresh || !is_fresh() {
             return Ok(None);
+        }
+
+        let start = Boundary { position: first.position, offset: first.header.base_offset };
+        let stop = match self.stop(view, first.position, limits) {
+            Err(LogError::Damaged { .. }) => return Ok(None),
+            stop => stop?,
         };
-        let stop = self.stop(segment, file, extent, position, limits)?;
-        Ok(Some((position, start, stop)))
+        // The search for the end may have missed the page cache.
+        if !is_fresh() {
+            return Ok(None);
+        }
+        if stop.size == start.position {
+            return Ok(Some(Slice::empty(start.offset)));
+        }
+
+        // A region that outlives its freshness verifies itself, and knows only one epoch.
+        let epoch = self.epoch_of(start.offset);
+        if epoch != self.epoch_of(stop.next - 1) {
+            return Ok(None);
+        }
+
+        let region = Region::of_fresh(FreshBatches {
+            file: file.clone(),
+            freshness: freshness.clone(),
+            start,
+            end: Boundary { position: stop.size, offset: stop.next },
+            epoch,
+            resume: Mutex::new(start),
+        });
+        Ok(Some(Slice {
+            start: start.offset,
+            next: stop.next,
+            regions: vec![region],
+            disk_bytes: 0,
+        }))
+    }
+
+    /// Loads the batches from `first` on, up to the first damaged one.
+    fn read_verified(
+        &self,
+        view: SegmentView<'_>,
+        first: &Located,
+        limits: Limits,
+    ) -> Result<Slice, LogError> {
+        let first_size = first.header.size_in_bytes();
+        let memory = match limits.found_bytes {
+            0 => LOADED_BYTES_MAX.max(first_size),
+            found_bytes => LOADED_BYTES_MAX.saturating_sub(found_bytes),
+        };
+        let limits = Limits { bytes_max: limits.bytes_max.min(memory), ..limits };
+
+        let may_return_first = first.header.last_offset() < limits.end
+            && (limits.at_least_one || first_size <= limits.bytes_max);
+        let stop = match self.stop(view, first.position, limits) {
+            Ok(stop) => stop.size,
+            // A later header is damaged. Until that is quarantined, reads advance batch by batch.
+            Err(damage @ LogError::Damaged { .. }) if may_return_first => {
+                self.suspect(damage);
+                first.position.saturating_add(u32::try_from(first_size).unwrap_or(u32::MAX))
+            }
+            Err(error) => return Err(error),
+        };
+
+        if stop == first.position {
+            return Ok(Slice::empty(first.header.base_offset));
+        }
+        self.load_verified(view, first, stop)
     }
 
     /// The position and base offset of the first batch whose last offset is not below `from`.
@@ -258,30 +307,50 @@ impl Log {
         from: Offset,
         wait: Wait,
     ) -> Result<Option<(u32, Offset)>, LogError> {
+        let located = self.locate(segment, file, extent, from, wait)?;
+        Ok(located.map(|batch| (batch.position, batch.header.base_offset)))
+    }
+
+    /// Like [`Log::find`], with what the search has learned about the previous batch.
+    fn locate(
+        &self,
+        segment: &Segment,
+        file: &dyn File,
+        extent: Extent,
+        from: Offset,
+        wait: Wait,
+    ) -> Result<Option<Located>, LogError> {
+        let fault = |error| segment.fault(error, from);
+        let mut previous_position = None;
+        let mut previous_end = segment.base;
         if from <= segment.base {
             // Start with the first batch. After compaction, its base offset may be above that of
             // the segment.
-            let mut walk = segment.headers(file, 0, extent.size);
-            return match walk.next().map_err(|error| segment.fault(error, from))? {
-                Some((position, header)) => Ok(Some((position, header.base_offset))),
-                None => Ok(None),
-            };
+            let first = segment.headers(file, 0, extent.size).next().map_err(fault)?;
+            return Ok(first.map(|(position, header)| Located {
+                position,
+                header,
+                previous_position,
+                previous_end,
+            }));
         }
 
         let at = relative(segment.base, from);
         let hint = self.with_index(segment, wait, |index| index.entry_at(at))?;
         let mut walk = segment.headers_hinted(file, hint, 0, extent.size);
-        let mut end = segment.base;
-        while let Some((position, header)) =
-            walk.next().map_err(|error| segment.fault(error, from))?
-        {
-            // Check the order. Otherwise a batch whose base offset was lowered by damage would be skipped silently.
-            in_order(position, end, header.base_offset)
-                .map_err(|error| segment.fault(error, from))?;
-            end = header.next_offset();
-            if header.last_offset() >= from {
-                return Ok(Some((position, header.base_offset)));
+        let starts_at_hint = walk.position() > 0;
+        while let Some((position, header)) = walk.next().map_err(fault)? {
+            // Otherwise a batch whose base offset was lowered by damage would be skipped silently.
+            in_order(position, previous_end, header.base_offset).map_err(fault)?;
+            if starts_at_hint && previous_position.is_none() {
+                // The index has confirmed the offsets of this batch.
+                previous_end = header.base_offset;
             }
+            if header.last_offset() >= from {
+                return Ok(Some(Located { position, header, previous_position, previous_end }));
+            }
+            previous_position = Some(position);
+            previous_end = header.next_offset();
         }
         Ok(None)
     }
@@ -290,12 +359,11 @@ impl Log {
     /// exceeds `bytes_max`.
     fn stop(
         &self,
-        segment: &Segment,
-        file: &dyn File,
-        extent: Extent,
+        view: SegmentView<'_>,
         position: u32,
         limits: Limits,
     ) -> Result<Extent, LogError> {
+        let SegmentView { segment, file, extent, .. } = view;
         let Limits { end, bytes_max, at_least_one, wait, .. } = limits;
         let limit = u32::try_from(bytes_max).unwrap_or(u32::MAX).saturating_add(position);
         // The last batch may be followed by damage, which the extent includes.
@@ -310,11 +378,10 @@ impl Log {
         while let Some((begin, header)) = walk.next().map_err(|error| segment.fault(error, end))? {
             let batch_size = u32::try_from(header.size_in_bytes()).unwrap_or(u32::MAX);
             let exceeds_limit = begin.saturating_add(batch_size) > limit;
-            // Check the order. Otherwise a batch whose base offset was raised by damage would end every read without an error.
-            if limits.is_checked {
-                in_order(begin, header.next_offset(), extent.next)
-                    .map_err(|error| segment.fault(error, end))?;
-            }
+            // Otherwise a batch whose base offset was raised by damage would end every read
+            // without an error.
+            in_order(begin, header.next_offset(), extent.next)
+                .map_err(|error| segment.fault(error, end))?;
             if header.last_offset() >= end
                 || (exceeds_limit && !(at_least_one && begin == position))
             {
@@ -335,7 +402,7 @@ impl Log {
         Ok(stop)
     }
 
-    fn with_index<T>(
+    pub(crate) fn with_index<T>(
         &self,
         segment: &Segment,
         wait: Wait,

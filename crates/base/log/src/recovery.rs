@@ -244,7 +244,6 @@ impl Log {
             queued: AtomicBool::new(false),
             compaction: CompactionState::default(),
             keys: Keys::found(&names, log_end),
-            doubts_epochs: AtomicBool::new(false),
             replayed_with: quarantine.clone().into(),
             is_start_decided: AtomicBool::new(is_start_decided),
             quarantine: ArcSwapOption::new(quarantine),

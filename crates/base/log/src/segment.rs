@@ -22,6 +22,7 @@ use records::{BatchHeader, Offset, Timestamp};
 
 use crate::damage::Hole;
 use crate::error::LogError;
+use crate::fresh::{Freshness, WatchedFile};
 use crate::index::{Index, OffsetEntry, relative};
 use crate::names;
 use crate::transactions::aborted::{Aborted, Entry};
@@ -117,6 +118,8 @@ pub(crate) struct Segment {
     state: RwLock<State>,
     /// The aborted transactions whose markers are here.
     pub aborted: Aborted,
+    /// The end of the file that readers may get without verification.
+    pub freshness: Arc<Freshness>,
 }
 
 /// An empty placeholder, for a segment that only collects index entries and for a weak reference to no file.
@@ -177,6 +180,7 @@ impl Segment {
                 holes: None,
             }),
             aborted: Aborted::default(),
+            freshness: Arc::default(),
         }
     }
 
@@ -196,6 +200,7 @@ impl Segment {
                 holes: None,
             }),
             aborted: Aborted::default(),
+            freshness: Arc::default(),
         }
     }
 
@@ -222,6 +227,10 @@ impl Segment {
 
     /// Sets the damaged parts of the file.
     pub fn set_holes(&self, holes: Option<Vec<Hole>>) {
+        if holes.is_some() {
+            // Whoever found the damage has seen other bytes than were written.
+            self.freshness.revoke();
+        }
         self.state.write().holes = holes.map(Arc::new);
     }
 
@@ -299,14 +308,14 @@ impl Segment {
         disk: &dyn Disk,
         warm: &Mutex<SegmentCache>,
     ) -> Result<Arc<dyn File>, LogError> {
-        if let Some(file) = self.open_file() {
+        if let Some(file) = self.file_if_open() {
             return Ok(file);
         }
 
         // Hold the path lock while opening, so that the file cannot be renamed for deletion in
         // between. Do not hold the handle lock, because readers that must not wait take it.
         let path = self.path.lock();
-        if let Some(file) = self.open_file() {
+        if let Some(file) = self.file_if_open() {
             return Ok(file);
         }
 
@@ -315,10 +324,23 @@ impl Segment {
         *self.handle.lock() = Handle::OnDemand(Arc::downgrade(&file));
         let before = warm.lock().file.replace(file.clone());
         drop(before);
-        Ok(file)
+        Ok(self.watched(file))
     }
 
-    /// The file, if it is open.
+    /// Like [`Segment::file`], but does not open the file.
+    pub fn file_if_open(&self) -> Option<Arc<dyn File>> {
+        self.open_file().map(|file| self.watched(file))
+    }
+
+    /// Makes sure that nobody who reads `file` loads fresh pages from the disk unnoticed.
+    fn watched(&self, file: Arc<dyn File>) -> Arc<dyn File> {
+        match self.freshness.start() {
+            Some(_) => Arc::new(WatchedFile { file, freshness: self.freshness.clone() }),
+            None => file,
+        }
+    }
+
+    /// The handle of the file, if it is open. Readers use [`Segment::file_if_open`].
     pub fn open_file(&self) -> Option<Arc<dyn File>> {
         match &*self.handle.lock() {
             Handle::Open(file) => Some(file.clone()),

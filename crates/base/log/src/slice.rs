@@ -7,7 +7,7 @@ use records::Offset;
 
 use crate::region::Region;
 
-/// Whole batches, as regions of files.
+/// Whole batches, in regions.
 #[derive(Clone, Debug)]
 pub struct Slice {
     /// The offset of the first record in the slice, or the requested offset if the slice is empty.
@@ -16,13 +16,15 @@ pub struct Slice {
     pub next: Offset,
     /// The locations of the batches, in order.
     pub regions: Vec<Region>,
+    /// How many bytes had to be read from the disk.
+    pub disk_bytes: usize,
 }
 
 impl Slice {
     /// An empty slice, after which reading continues at the same offset.
     #[must_use]
     pub fn empty(at: Offset) -> Slice {
-        Slice { start: at, next: at, regions: Vec::new() }
+        Slice { start: at, next: at, regions: Vec::new(), disk_bytes: 0 }
     }
 
     /// The size of all regions in bytes.
@@ -39,12 +41,13 @@ impl Slice {
 
     /// Reads the batches into memory.
     pub fn load(&self) -> io::Result<Bytes> {
-        let mut bytes = vec![0; self.len()];
-        let mut rest = bytes.as_mut_slice();
+        if let [only] = self.regions.as_slice() {
+            return only.load();
+        }
+
+        let mut bytes = Vec::with_capacity(self.len());
         for region in &self.regions {
-            let Some((part, after)) = rest.split_at_mut_checked(region.len) else { break };
-            region.file.read_exact_at(part, region.position)?;
-            rest = after;
+            bytes.extend_from_slice(&region.load()?);
         }
         Ok(bytes.into())
     }

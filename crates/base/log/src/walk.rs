@@ -34,6 +34,17 @@ impl From<io::Error> for WalkError {
     }
 }
 
+/// Fails if a batch that begins at `offset` cannot follow one that ends at `end`.
+pub(crate) fn in_order(position: u32, end: Offset, offset: Offset) -> Result<(), WalkError> {
+    if offset >= end {
+        return Ok(());
+    }
+    Err(WalkError::Damaged {
+        position,
+        what: format!("offset {offset} follows a batch that ends at {end}"),
+    })
+}
+
 /// The damaged parts of a file, in order. Nearly all files have none.
 pub(crate) type Holes = Option<Arc<Vec<Hole>>>;
 

@@ -195,7 +195,9 @@ impl Object {
         }
 
         if !taken.is_empty() {
-            slice.regions.push(Region::of(self.batches.slice(taken)));
+            // A copy, because a slow reader would keep the whole object in memory.
+            let copy = Bytes::copy_from_slice(&self.batches.slice(taken));
+            slice.regions.push(Region::of(copy));
         }
         slice
     }

@@ -20,8 +20,6 @@ pub struct BalanceConfig {
     pub send_rate: u64,
     /// The bytes per second that the throttled replicas on this node receive.
     pub receive_rate: u64,
-    /// `log.check.reads.enable`.
-    pub checks_reads: bool,
     /// `replica.selector.class`.
     pub reads_from_followers: bool,
 }
@@ -41,7 +39,6 @@ impl BalanceConfig {
             full_percent: read.parsed("balance.disk.max.percent"),
             send_rate: rate("leader.replication.throttled.rate"),
             receive_rate: rate("follower.replication.throttled.rate"),
-            checks_reads: read.boolean("log.check.reads.enable"),
             reads_from_followers: read.text("replica.selector.class").as_deref()
                 == Some(RACK_AWARE),
         }

@@ -148,8 +148,6 @@ pub struct Partition {
     is_paused: AtomicBool,
     /// `None` while all replicas are in sync.
     throttled: ArcSwapOption<Throttled>,
-    /// The records from this offset on came to this leader within the last second.
-    fresh_from: AtomicI64,
     /// The [`Partition::damage_digest`] that no other replica could repair, or 0.
     beyond_repair: std::sync::atomic::AtomicU32,
 }
@@ -322,7 +320,6 @@ impl Partition {
             is_moving: AtomicBool::new(false),
             is_paused: AtomicBool::new(false),
             throttled: ArcSwapOption::empty(),
-            fresh_from: AtomicI64::new(i64::MAX),
             beyond_repair: 0.into(),
             id,
             storage,
@@ -376,7 +373,6 @@ impl Partition {
 
         self.readmit_followers(has_new_epoch);
         if has_new_epoch {
-            self.fresh_from.store(i64::MAX, Ordering::Relaxed);
             self.waiters.wake_all();
             self.own_waiters.wake_all();
         }

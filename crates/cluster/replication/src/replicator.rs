@@ -118,11 +118,6 @@ impl Replicator {
         self.context.receiving.set_rate(receive, now);
     }
 
-    /// Sets `log.check.reads.enable`.
-    pub fn set_checks_reads(&self, checks: bool) {
-        self.context.checks_reads.store(checks, Ordering::Relaxed);
-    }
-
     /// Ends all tasks and sessions. Partitions copy nothing afterwards.
     pub async fn stop(&self) {
         self.context.close();

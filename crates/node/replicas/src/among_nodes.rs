@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use log::{Pace, Wait};
+use log::Pace;
 use metadata::balance::{DiskUse, Usage};
 use metadata::{NodeId, TopicId};
 use records::Offset;
@@ -174,8 +174,8 @@ pub(crate) fn unreadable(log: &log::Log) -> impl Iterator<Item = log::Damage> {
 
 /// Reads the first batches of `offsets`, with checksums verified, for the repair of another replica. `None` if they cannot be read.
 fn batches(replica: &Arc<Partition>, offsets: std::ops::Range<Offset>) -> Option<Vec<u8>> {
-    match replica.log().ok()?.try_read(offsets, (COLD_READ_BYTES, true), Wait::ForDisk, true) {
-        Ok(slice) => Some(slice?.load().ok()?.into()),
+    match replica.log().ok()?.read(offsets.start, offsets.end, COLD_READ_BYTES, true) {
+        Ok(slice) => Some(slice.load().ok()?.into()),
         Err(error) => {
             if error.is_damage() {
                 replica.report_damage();

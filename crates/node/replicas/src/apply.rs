@@ -158,7 +158,6 @@ impl Applier {
         }
 
         self.replicas.replicator.set_rates(config.balance.send_rate, config.balance.receive_rate);
-        self.replicas.replicator.set_checks_reads(config.balance.checks_reads);
         self.node.quorum.set_latency_limits(config.slow_nodes.limits);
         self.replicas.topics.expect_of_broker(&config);
         self.node.config.store(Arc::new(config));

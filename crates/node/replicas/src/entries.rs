@@ -169,9 +169,9 @@ impl Replicas {
         let replica = partition.clone();
         let examine = move || {
             let log = replica.log().ok()?;
-            // Only durable records count as damaged, and only a checked read makes their segment a suspect.
+            // Only durable records count as damaged, and only a failed read makes their segment a suspect.
             let _ = log.sync();
-            let _ = log.try_read(from..log.log_end(), (1, true), Wait::ForDisk, true);
+            let _ = log.read(from, log.log_end(), 1, true);
             replica.storage().dir.examine_suspects(&log::FullSpeed);
             log.damages().into_iter().find(|it| (it.first..it.end).contains(&from))
         };

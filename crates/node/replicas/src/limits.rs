@@ -82,16 +82,13 @@ pub const PRODUCER_ID_BLOCK: i32 = 1000;
 /// queues busy, and the threads cost little compared to the reads.
 pub const COLD_READS_MAX: usize = 32;
 
-/// The size of one read past the page cache. It equals what a consumer fetches from a partition by default.
-/// A connection holds one such part at a time, besides those at the start of its replies.
+/// The size of one read from the disk for a peer that is being served in parts. It equals what a
+/// consumer fetches from a partition by default. A connection holds one such part at a time.
 pub const COLD_READ_BYTES: usize = 1024 * 1024;
 
-/// Parts of that size that stay in memory for other readers of the same records: 16 MiB. They are dropped
-/// when nothing was read from the disk for one to two rounds of upkeep.
-pub const COLD_PARTS_KEPT: usize = 16;
-
-/// Parts that one fetch reply may hold from the start. Further partitions follow in the next reply.
-pub const COLD_PARTS_OF_ANSWER: usize = 8;
+/// Once a fetch reply holds this many bytes of verified batches in memory, further partitions
+/// follow in the next reply. Fresh batches stay in their files, and do not count.
+pub const FETCH_LOADED_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 /// A replica that moves to another log directory pauses once at most this much is left to copy. A disk writes it
 /// sooner than a client retries.

@@ -152,22 +152,17 @@ pub fn read(
     // Read after the high watermark: the setting is older than any hidden record below it.
     let may_hide = partition.delays_delivery() && isolation != Isolation::Stored;
     let bytes_max = if may_hide { bytes_max.min(visible::READ_BYTES_MAX) } else { bytes_max };
-    let is_checked = partition.is_read_checked(offset);
     let found = match wait {
         // Removing hidden records takes too long for a thread that serves connections.
         Wait::Never if may_hide => Ok(None),
-        _ => log.try_read(offset..end, (bytes_max, at_least_one), wait, is_checked),
+        _ => log.try_read(offset..end, (bytes_max, at_least_one), wait),
     };
 
     // The object in the bucket, if the batches come from there.
     let mut remote = None;
     let VisibleSlice { slice, is_stand_in } = match found {
         Ok(Some(slice)) if may_hide => {
-            let read_on = |at| {
-                log.try_read(at..end, (bytes_max, at_least_one), Wait::ForDisk, is_checked)
-                    .ok()
-                    .flatten()
-            };
+            let read_on = |at| log.read(at, end, bytes_max, at_least_one).ok();
             visible::only(slice, offset, read_on)?
         }
         Ok(Some(slice)) => VisibleSlice::all_of(slice),
@@ -236,20 +231,6 @@ fn aborted_within(
     aborted
         .map_err(|error| ReadRefusal::Storage(error.to_string()))?
         .ok_or(ReadRefusal::NotInMemory)
-}
-
-/// Reads at least one batch for the broker itself, also above the high watermark. Verifies checksums where another replica could repair
-/// the records. Waits for the disk.
-pub fn read_own(
-    partition: &Partition,
-    log: &Log,
-    offsets: Range<Offset>,
-    bytes_max: usize,
-) -> Result<Slice, ReadError> {
-    let from = offsets.start;
-    let is_checked = partition.is_read_checked(from);
-    let slice = log.try_read(offsets, (bytes_max, true), Wait::ForDisk, is_checked)?;
-    Ok(slice.unwrap_or_else(|| Slice::empty(from)))
 }
 
 pub(crate) fn refusal(error: &ReadError) -> ReadRefusal {

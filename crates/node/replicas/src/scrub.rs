@@ -1,8 +1,8 @@
 //! Looks for damaged records, with one thread for each log directory: at once where a read met damage, and
 //! in a slow pass over all logs.
 //!
-//! The threads yield to all other work and read at most `log.scrub.bytes.per.second` ([`crate::pace`]). A
-//! log that is closed is opened for the check and closed again.
+//! The threads yield to all other work ([`crate::pace`]), and the slow pass reads at most
+//! `log.scrub.bytes.per.second`. A closed log is opened for the check and closed again.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -148,14 +148,10 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
     Duration::ZERO
 }
 
-/// Examines the segments in which reads met damage, and has it repaired. In a cluster, readers wait for that.
+/// Examines the segments in which reads met damage, and has it repaired. Readers wait for that, so
+/// the rate of the slow pass does not apply.
 fn examine_suspects(shared: &Shared, replicas: &Replicas, dir: &LogDir) {
-    let rate = if replicas.node.quorum.is_alone() {
-        replicas.node.config().log_scrub_bytes_per_second
-    } else {
-        f64::MAX
-    };
-    if dir.examine_suspects(&Throttle::new(&shared.stop, &replicas.node.env, dir, rate)) > 0 {
+    if dir.examine_suspects(&Throttle::new(&shared.stop, &replicas.node.env, dir, f64::MAX)) > 0 {
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
             if let Some(log) = partition.open_log() {
                 report(&partition, &log);

@@ -20,7 +20,7 @@ use replication::Partition;
 
 use crate::entries::Entry;
 use crate::error::{PartitionError, ReadRefusal};
-use crate::read::{Cache, Isolation, is_aborted, read_own, refusal};
+use crate::read::{Cache, Isolation, is_aborted, refusal};
 use crate::tiers;
 
 /// A step ends once it has read this much, so that it holds its thread for milliseconds.
@@ -242,7 +242,7 @@ impl Search<'_> {
         while window.offsets.end < asked.end && window.read_bytes < STEP_BYTES {
             let from = window.offsets.end;
             let bytes_max = if asked.end - from > 1 { READ_BYTES } else { 1 };
-            let (slice, remote) = match read_own(partition, log, from..end, bytes_max) {
+            let (slice, remote) = match log.read(from, end, bytes_max, true) {
                 Ok(slice) => (slice, None),
                 Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
                     let start = partition.start_beside(log_start);

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use archive::Cache;
 use bytes::Bytes;
-use log::{ReadError, Wait};
+use log::ReadError;
 use records::{BatchHeader, LeaderEpoch, Offset};
 use replication::Partition;
 use serde::{Deserialize, Serialize};
@@ -151,22 +151,18 @@ fn read(
     let start = partition.log_start();
     let end = partition.high_watermark();
     let batches_at = |at: Offset, bytes_max| {
-        let slice = match log.try_read(at..end, (bytes_max, true), Wait::ForDisk, true) {
+        let slice = match log.read(at, end, bytes_max, true) {
             // The records were deleted meanwhile. The caller asks again, and learns the new start offset.
             Err(ReadError::OutOfRange { .. }) if at < partition.log_start() => {
                 return Err(PartitionError::EndUnknown.into());
             }
             Err(ReadError::OutOfRange { .. }) => {
-                Some(tiers::reads::read(downloads, partition, at..end, bytes_max, true)?.0)
+                tiers::reads::read(downloads, partition, at..end, bytes_max, true)?.0
             }
             Err(error) if partition.awaits_repair(&error) => return Err(ReadRefusal::Repairing),
             slice => slice.map_err(|error| refusal(&error))?,
         };
-        Ok(slice
-            .map(|it| it.load())
-            .transpose()
-            .map_err(|error| storage(&error))?
-            .unwrap_or_default())
+        slice.load().map_err(|error| storage(&error))
     };
 
     // Two logs that have a batch with the same end, epoch and checksum are the same up to there.

@@ -87,7 +87,6 @@ pub async fn run(upkeep: Arc<Upkeep>, wanted: Arc<UpkeepRequests>) {
                 upkeep.retain_all(false);
             }
             upkeep.checkpoint_all(true);
-            upkeep.replicas.cold_reads.forget_unused();
         };
         round(&upkeep, by_the_clock).await;
     }

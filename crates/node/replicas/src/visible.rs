@@ -1,6 +1,4 @@
 //! Removes hidden records from what a consumer is about to get.
-//!
-//! Readers expect regions of files, so the converted batches pose as a file.
 
 use coordinators::delay::{Unreadable, has_hidden, reveal, stand_in};
 use log::{Region, Slice};
@@ -8,7 +6,7 @@ use records::{Batch, BatchHeader, Offset, batches};
 
 use crate::error::ReadRefusal;
 
-/// The most bytes that one read takes from the log. Unlike other reads, it holds them in memory.
+/// The most bytes that one read takes from the log. It holds them in memory, even if they are fresh.
 pub(crate) const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A read ends once it has unpacked this much.
@@ -102,5 +100,5 @@ impl VisibleBatches {
 }
 
 fn in_memory(batches: Vec<u8>, start: Offset, next: Offset) -> Slice {
-    Slice { start, next, regions: vec![Region::of(batches.into())] }
+    Slice { start, next, regions: vec![Region::of(batches.into())], disk_bytes: 0 }
 }

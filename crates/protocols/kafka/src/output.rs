@@ -1,8 +1,9 @@
 //! The send queue of a connection: buffers and regions of files, in order.
 //!
-//! Consecutive buffers are sent with one vectored write. A region that is in the page cache is sent from
-//! there, without a copy in this process. For a region that is not, another thread reads one part at a
-//! time, past the page cache. The connection waits for it, and its worker serves other connections.
+//! Consecutive buffers are sent with one vectored write. A fresh region is sent from the page
+//! cache, without a copy in this process. If the peer is so slow that the region is no longer
+//! fresh, another thread loads and verifies one part at a time. The connection waits for that, and
+//! its worker serves other connections. Damage found this late ends the connection.
 
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
@@ -12,6 +13,7 @@ use std::task::{Context, Poll, ready};
 use broker::limits::COLD_READ_BYTES;
 use broker::{ColdReads, Region};
 use bytes::{Buf, Bytes};
+use env::disk::CachedOnly;
 use env::net::Stream;
 use tokio::io::AsyncWrite;
 
@@ -28,10 +30,10 @@ pub(crate) enum Piece {
 #[derive(Clone, Debug)]
 pub(crate) struct FilePiece {
     pub(crate) region: Region,
-    /// How many of its first bytes were in the page cache at the last check.
-    pub(crate) in_memory: usize,
-    /// Its first bytes, if they had to be read from the disk.
-    pub(crate) read: Bytes,
+    /// How many of its first bytes were fresh and in the page cache at the last check.
+    in_memory: usize,
+    /// Its first bytes, if they had to be loaded.
+    read: Bytes,
 }
 
 /// Buffers in one vectored write: enough for a burst of small replies, and the array fits on the stack.
@@ -84,6 +86,10 @@ impl Piece {
 }
 
 impl FilePiece {
+    pub(crate) fn new(region: Region) -> FilePiece {
+        FilePiece { region, in_memory: 0, read: Bytes::new() }
+    }
+
     /// Makes sure that the next bytes are in memory.
     fn poll_load(
         &mut self,
@@ -97,18 +103,13 @@ impl FilePiece {
 
         let current = match cold_read {
             Some(cold_read) => cold_read,
-            None if self.region.is_in_memory(COLD_READ_BYTES) => {
+            None if self.region.is_sendable(COLD_READ_BYTES) => {
                 self.in_memory = COLD_READ_BYTES;
                 return Poll::Ready(Ok(()));
             }
             None => {
-                if let Some(read) = cold_reads.recent(&self.region) {
-                    self.read = read;
-                    return Poll::Ready(Ok(()));
-                }
-                let region = self.region.clone();
-                let reads = cold_reads.clone();
-                cold_read.insert(Box::pin(cold_reads.run(move || reads.load(&region))))
+                let part = self.region.prefix(COLD_READ_BYTES);
+                cold_read.insert(Box::pin(cold_reads.run(move || part.load())))
             }
         };
 
@@ -130,12 +131,23 @@ impl FilePiece {
                 .poll_write(context, self.read.get(..count).unwrap_or_default());
         }
 
-        let Region { file, position, len } = &self.region;
-        let count = self.in_memory.min(*len).min(YIELD_BYTES);
-        match stream.poll_send_file(context, &**file, *position, count)? {
+        let count = self.in_memory.min(self.region.len).min(YIELD_BYTES);
+        let sent = match self.region.fresh_file() {
+            Some(file) => {
+                stream.poll_send_file(context, &CachedOnly(file), self.region.position, count)
+            }
+            None => Poll::Ready(Err(io::ErrorKind::WouldBlock.into())),
+        };
+        match sent {
             // The file is shorter than expected, so the reply cannot be completed.
-            Poll::Ready(0) => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
-            Poll::Ready(sent) => Poll::Ready(Ok(sent)),
+            Poll::Ready(Ok(0)) => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
+            // The region has stopped being fresh since the last check. The next poll loads it.
+            Poll::Ready(Err(error)) if error.kind() == io::ErrorKind::WouldBlock => {
+                self.in_memory = 0;
+                context.waker().wake_by_ref();
+                Poll::Pending
+            }
+            Poll::Ready(sent) => Poll::Ready(sent),
             Poll::Pending => {
                 // The bytes may have left the page cache by the time the peer reads on.
                 self.in_memory = 0;

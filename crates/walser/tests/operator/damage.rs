@@ -23,6 +23,8 @@ fn filled() -> (Fleet, Vec<u8>) {
     fleet.out(1, "topic create t");
     (10..16).for_each(|number| fleet.write(1, "t", number..number + 1));
     let intact = content(&fleet, 1);
+    // The tests write through the page cache, which a node trusts for two seconds after its write.
+    std::thread::sleep(std::time::Duration::from_secs(2));
     (fleet, intact)
 }
 

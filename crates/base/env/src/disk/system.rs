@@ -12,6 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
+use super::tree::SyncedTree;
 use super::{DirEntry, Disk, File, Lock, OpenMode, PAGE_BYTES, Space};
 use crate::os;
 
@@ -45,7 +46,20 @@ pub struct SystemDisk {
     /// Directories kept open for `sync_all`. The kernel reports a failed write-back once to every
     /// descriptor that was open before it. A descriptor opened later sees it only if nobody else
     /// has.
-    watched: Mutex<BTreeMap<PathBuf, Arc<std::fs::File>>>,
+    watched: Mutex<BTreeMap<PathBuf, Arc<Tree>>>,
+}
+
+/// A directory that is synced with all that is below it.
+#[derive(Debug)]
+struct Tree {
+    dir: std::fs::File,
+    synced: Mutex<SyncedTree>,
+}
+
+impl Tree {
+    fn new(dir: std::fs::File) -> Arc<Tree> {
+        Arc::new(Tree { dir, synced: Mutex::default() })
+    }
 }
 
 #[derive(Debug)]
@@ -137,15 +151,24 @@ impl Disk for SystemDisk {
 
     fn sync_all(&self, path: &Path) -> io::Result<()> {
         let watched = self.watched.lock().get(path).cloned();
-        match watched {
-            Some(dir) => os::sync_tree(&dir, path),
-            None => os::sync_tree(&std::fs::File::open(path)?, path),
+        let tree = match watched {
+            Some(tree) => tree,
+            None => Tree::new(std::fs::File::open(path)?),
+        };
+
+        // Even where it hides errors, this writes the files much faster than one sync after another.
+        os::sync_file_system(&tree.dir)?;
+        if os::file_system_sync_reports_errors() {
+            return Ok(());
         }
+        tree.synced.lock().sync(&tree.dir, path)
     }
 
     fn watch(&self, path: &Path) -> io::Result<()> {
-        let dir = Arc::new(std::fs::File::open(path)?);
-        self.watched.lock().insert(path.to_owned(), dir);
+        // The first call opens a file, which may be impossible when the answer is needed.
+        os::file_system_sync_reports_errors();
+        let tree = Tree::new(std::fs::File::open(path)?);
+        self.watched.lock().insert(path.to_owned(), tree);
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::num::NonZeroU64;
 use std::os::fd::{AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::sync::LazyLock;
 
 use rustix::event::{EventfdFlags, eventfd};
 use rustix::fs::{Advice, AtFlags, FallocateFlags, OFlags, StatxFlags, fadvise};
@@ -14,8 +14,26 @@ use rustix::net::{SendAncillaryBuffer, SendFlags};
 use tokio::net::{TcpListener, TcpStream};
 
 /// Syncs the whole file system of a directory.
-pub(crate) fn sync_tree(dir: &File, _path: &Path) -> io::Result<()> {
+pub(crate) fn sync_file_system(dir: &File) -> io::Result<()> {
     Ok(rustix::fs::syncfs(dir)?)
+}
+
+/// Whether [`sync_file_system`] fails if a file could not be written.
+pub(crate) fn file_system_sync_reports_errors() -> bool {
+    static REPORTS: LazyLock<bool> = LazyLock::new(|| {
+        let release = std::fs::read_to_string("/proc/sys/kernel/osrelease");
+        release.is_ok_and(|release| syncfs_reports_errors(&release))
+    });
+    *REPORTS
+}
+
+/// Before Linux 5.8, `syncfs` fails only for a bad descriptor.
+fn syncfs_reports_errors(release: &str) -> bool {
+    let mut numbers = release.split(|c: char| !c.is_ascii_digit()).map(str::parse::<u32>);
+    match (numbers.next(), numbers.next()) {
+        (Some(Ok(major)), Some(Ok(minor))) => (major, minor) >= (5, 8),
+        _ => false,
+    }
 }
 
 /// Reads only what is in the page cache.
@@ -115,6 +133,17 @@ pub fn refuse_huge_pages() -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn syncfs_is_trusted_from_linux_5_8_on() {
+        for release in ["5.8.0", "5.10.0-28-amd64\n", "6.1-rc1", "10.0.1"] {
+            assert!(super::syncfs_reports_errors(release), "{release}");
+        }
+        for release in ["5.7.19", "5.4.0-150-generic", "4.18.0-513.el8.x86_64", "6", "unknown", ""]
+        {
+            assert!(!super::syncfs_reports_errors(release), "{release}");
+        }
+    }
+
     #[test]
     fn huge_pages_are_off_in_the_process() {
         super::refuse_huge_pages().unwrap();

@@ -2,14 +2,13 @@
 //!
 //! On macOS, the syncs of the standard library use `F_FULLFSYNC`, which also empties the cache of the drive.
 //!
-//! It is meant for development. Unlike `syncfs`, `sync_tree` needs a free descriptor, and can miss a write that failed before it opened
-//! the file. A restored directory can keep its creation time, and then passes for the original.
+//! It is meant for development. A restored directory can keep its creation time, and then passes
+//! for the original.
 #![expect(clippy::disallowed_methods, reason = "env may call the operating system")]
 
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::os::fd::{BorrowedFd, OwnedFd};
-use std::path::Path;
 use std::sync::OnceLock;
 use std::time::UNIX_EPOCH;
 
@@ -23,29 +22,13 @@ pub(crate) fn event_fd() -> io::Result<OwnedFd> {
     Err(ErrorKind::Unsupported.into())
 }
 
-/// Hands every file and directory below `path` to the drive, and then empties the drive's cache once.
-pub(crate) fn sync_tree(dir: &File, path: &Path) -> io::Result<()> {
-    each_below(path, &mut |it| Ok(rustix::fs::fsync(File::open(it)?)?))?;
-    dir.sync_all()
+/// Does nothing, so the caller syncs file by file.
+pub(crate) fn sync_file_system(_dir: &File) -> io::Result<()> {
+    Ok(())
 }
 
-/// Visits the files and directories below `dir`, children first. It follows no link.
-///
-/// Other threads may delete some of them meanwhile, and the root of a volume has some that belong to the system.
-fn each_below(dir: &Path, visit: &mut dyn FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
-    // The listing is closed before anything else is opened, so one free descriptor is enough.
-    let paths = std::fs::read_dir(dir)?.map(|it| Ok(it?.path())).collect::<io::Result<Vec<_>>>()?;
-    for path in paths {
-        let visited = path.symlink_metadata().and_then(|it| match it.file_type() {
-            kind if kind.is_dir() => each_below(&path, visit).and_then(|()| visit(&path)),
-            kind if kind.is_file() => visit(&path),
-            _ => Ok(()),
-        });
-        let is_not_ours =
-            |it: &io::Error| matches!(it.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
-        visited.or_else(|it| if is_not_ours(&it) { Ok(()) } else { Err(it) })?;
-    }
-    Ok(())
+pub(crate) fn file_system_sync_reports_errors() -> bool {
+    false
 }
 
 pub(crate) fn read_cached(_: &File, _: &mut [u8], _position: u64) -> Result<usize, Errno> {
@@ -118,31 +101,8 @@ mod tests {
     fn folder(name: &str) -> std::path::PathBuf {
         let path =
             std::env::temp_dir().join(format!("walser-portable-{}-{name}", std::process::id()));
-        std::fs::create_dir_all(path.join("a/b")).unwrap();
+        std::fs::create_dir_all(&path).unwrap();
         path
-    }
-
-    #[test]
-    fn a_sync_reaches_every_file_and_directory_and_passes_one_that_goes() {
-        let root = folder("tree");
-        let mut seen = Vec::new();
-        for name in ["a/b/deep", "gone", "top"] {
-            std::fs::write(root.join(name), name).unwrap();
-        }
-
-        std::os::unix::fs::symlink(&root, root.join("circle")).unwrap();
-        let mut visit = |it: &Path| {
-            seen.push(it.strip_prefix(&root).unwrap().display().to_string());
-            if it.ends_with("gone") { Err(ErrorKind::NotFound.into()) } else { Ok(()) }
-        };
-        each_below(&root, &mut visit).unwrap();
-        seen.sort();
-        assert_eq!(seen, ["a", "a/b", "a/b/deep", "gone", "top"]);
-
-        let failed = each_below(&root, &mut |_| Err(Errno::IO.into()));
-        assert_eq!(failed.unwrap_err().raw_os_error(), Some(Errno::IO.raw_os_error()));
-        sync_tree(&File::open(&root).unwrap(), &root).unwrap();
-        std::fs::remove_dir_all(root).unwrap();
     }
 
     #[tokio::test]

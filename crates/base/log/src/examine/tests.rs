@@ -208,7 +208,7 @@ fn a_batch_inside_a_record_is_not_part_of_the_log() {
     }
 }
 
-/// The list of epochs has no checksum, so the fault may be in the list.
+/// Recovery may have rebuilt the list of epochs from a damaged batch.
 #[test]
 fn a_list_of_epochs_that_contradicts_the_batches_is_ignored() {
     let mut segment = without_gaps();
@@ -223,9 +223,6 @@ fn a_list_of_epochs_that_contradicts_the_batches_is_ignored() {
         segment.flip(batch, 15, 2);
     }
 
-    segment.check(&[]);
-    let mut segment = TestSegment::of(&[(10, 2)]);
-    segment.flip(0, 15, 2);
     segment.check(&[]);
 }
 

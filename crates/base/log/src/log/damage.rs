@@ -62,11 +62,7 @@ impl Log {
 
     /// Like [`Log::scrub`], for the segment with this base offset. Does nothing if there is none.
     pub fn scrub_segment(&self, base: Offset, pace: &dyn Pace) -> Result<ScrubReport, ScrubError> {
-        let done = self.scrub_where(|segment| segment.base == base, pace)?;
-        if done.segments > 0 && self.holes(base).is_none() {
-            self.doubts_epochs.store(true, std::sync::atomic::Ordering::Relaxed);
-        }
-        Ok(done)
+        self.scrub_where(|segment| segment.base == base, pace)
     }
 
     /// Like [`Log::scrub`], for the segment with this file.

@@ -162,8 +162,7 @@ mod faults {
         bench.append(&["after"]);
         bench.log.commit().unwrap();
 
-        let tenth = bench.log.read(Offset(10), Offset(11), 1, true).unwrap();
-        let tenth = tenth.regions[0].position;
+        let tenth = 10 * bench.log.read(Offset(0), Offset(1), 1, true).unwrap().len() as u64;
         let sim = bench.sim.clone();
         drop(bench);
         sim.disk.crash(CrashLoss::Nothing);

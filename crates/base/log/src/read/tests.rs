@@ -22,9 +22,12 @@ fn offsets() -> impl Iterator<Item = Offset> {
     (0..i64::try_from(BATCHES).unwrap()).map(Offset)
 }
 
-fn places(slice: &Slice) -> (Offset, Offset, Vec<(u64, usize)>) {
-    let regions = slice.regions.iter().map(|region| (region.position, region.len)).collect();
-    (slice.start, slice.next, regions)
+fn in_memory(bench: &Bench, from: Offset, bytes_max: usize) -> Option<Slice> {
+    bench.log.try_read(from..Offset::MAX, (bytes_max, true), Wait::Never).unwrap()
+}
+
+fn content(slice: &Slice) -> (Offset, Offset, bytes::Bytes) {
+    (slice.start, slice.next, slice.load().unwrap())
 }
 
 #[test]
@@ -36,7 +39,7 @@ fn new_records_are_read_without_the_disk() {
     // as well.
     bench.append_times(2, &"x".repeat(20_000));
     let at = bench.append(&["new"]).first;
-    let slice = bench.log.read_in_memory(at, Offset::MAX, 1 << 20, true).unwrap().unwrap();
+    let slice = in_memory(&bench, at, 1 << 20).unwrap();
     assert_eq!((slice.start, slice.next), (at, at.next()));
     assert!(slice.regions[0].load_in_memory().unwrap().is_some());
 }
@@ -47,17 +50,17 @@ fn reads_from_memory_and_from_disk_return_the_same_batches() {
     for bytes_max in [1, 1_000, 50_000, 1 << 20] {
         for from in offsets() {
             bench.sim.disk.forget_pages();
-            let cold = bench.log.read_in_memory(from, Offset::MAX, bytes_max, true).unwrap();
+            let cold = in_memory(&bench, from, bytes_max);
             let waited = bench.log.read(from, Offset::MAX, bytes_max, true).unwrap();
-            let warm = bench.log.read_in_memory(from, Offset::MAX, bytes_max, true).unwrap();
+            let warm = in_memory(&bench, from, bytes_max);
             if let Some(cold) = cold {
-                assert_eq!(places(&cold), places(&waited), "from {from}, {bytes_max} bytes");
+                assert_eq!(content(&cold), content(&waited), "from {from}, {bytes_max} bytes");
             }
 
             // A read across several segments may fail, because only the index of the last one is
             // kept.
             if let Some(warm) = warm {
-                assert_eq!(places(&warm), places(&waited), "from {from}, {bytes_max} bytes");
+                assert_eq!(content(&warm), content(&waited), "from {from}, {bytes_max} bytes");
             } else {
                 assert!(waited.regions.len() > 1, "from {from}, {bytes_max} bytes");
             }
@@ -73,7 +76,7 @@ fn a_read_from_memory_never_waits() {
     bench.sim.disk.forget_pages();
     bench.sim.disk.stall_reads(true);
 
-    let read = |from| bench.log.read_in_memory(from, Offset::MAX, 1 << 20, true).unwrap();
+    let read = |from| in_memory(&bench, from, 1 << 20);
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| bench.log.read(Offset(0), Offset::MAX, 1 << 20, true));
         for _ in 0..100 {

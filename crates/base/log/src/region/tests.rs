@@ -1,78 +1,116 @@
-//! Regions that are in memory completely, partly, or not at all.
+//! Fresh regions: when a log hands them out, and what they yield once they are no longer fresh.
 
-use std::io::IoSlice;
+use std::path::Path;
 
-use env::Disk;
 use env::disk::OpenMode;
-use env::sim::SimDisk;
 
 use super::*;
+use crate::fresh::FRESH_FOR;
+use crate::testing::Bench;
+use crate::{LogConfig, ReadError, Slice, Wait};
 
-const LEN: usize = 1_000_000;
+const SEGMENT: &str = "/data/t-0/00000000000000000000.log";
+const BATCHES: usize = 8;
 
-fn region(disk: &SimDisk) -> Region {
-    disk.create_dir_all("/d".as_ref()).unwrap();
-    let file = disk.open("/d/f".as_ref(), OpenMode::CreateNew).unwrap();
-    let bytes: Vec<u8> = (0..LEN + 200).map(|at| (at % 251) as u8).collect();
-    file.write_all_at(&[IoSlice::new(&bytes)], 0).unwrap();
-    Region { file, position: 100, len: LEN }
+/// A log with batches of more than a page each. Also returns their size.
+fn filled() -> (Bench, usize) {
+    let bench = Bench::new(LogConfig::default());
+    bench.append_times(BATCHES, &"x".repeat(10_000));
+    bench.log.sync().unwrap();
+    let size = bench.bytes().len() / BATCHES;
+    (bench, size)
+}
+
+fn fetch(bench: &Bench, from: i64) -> Result<Slice, ReadError> {
+    let offsets = Offset(from)..Offset::MAX;
+    bench.log.try_read(offsets, (usize::MAX, true), Wait::ForDisk).map(Option::unwrap)
+}
+
+fn flip(bench: &Bench, position: usize) {
+    assert!(bench.sim.disk.flip_bit(Path::new(SEGMENT), position as u64, 0));
+}
+
+/// Loads the whole segment into the page cache, as another program would.
+fn cache_from_outside(bench: &Bench) {
+    let file = bench.sim.env().disk.open(Path::new(SEGMENT), OpenMode::Read).unwrap();
+    let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+    file.read_exact_at(&mut bytes, 0).unwrap();
+}
+
+fn expect_damage_only_at_two(bench: &Bench) {
+    assert_eq!(fetch(bench, 0).unwrap().next, Offset(2), "the records before it are served");
+    assert!(fetch(bench, 2).unwrap_err().is_damage());
+    assert_eq!(fetch(bench, 3).unwrap().next, Offset(8), "the records after it are served");
 }
 
 #[test]
-fn a_region_is_in_memory_after_reading_it() {
-    let disk = SimDisk::new();
-    let region = region(&disk);
-    assert!(region.is_in_memory(LEN));
+fn only_new_batches_are_sent_from_their_file() {
+    let (bench, _) = filled();
+    let is_sendable = |from| fetch(&bench, from).unwrap().regions[0].is_sendable(usize::MAX);
+    assert!(is_sendable(0));
 
-    disk.forget_pages();
-    assert!(!region.is_in_memory(1));
-    assert_eq!(region.load_in_memory().unwrap(), None);
-
-    region.load().unwrap();
-    assert!(region.is_in_memory(usize::MAX));
-    let loaded = region.load_in_memory().unwrap().unwrap();
-    assert_eq!((loaded.len(), loaded[0]), (LEN, 100));
-    assert_eq!(loaded, region.load().unwrap());
+    // Steady appends keep the tail fresh, but not what lies before it.
+    for _ in 0..10 {
+        bench.sim.clock.advance(FRESH_FOR / 4);
+        let last = bench.append(&["new"]).first.0;
+        assert!(is_sendable(last) && is_sendable(last - 1));
+    }
+    assert!(!is_sendable(0));
 }
 
 #[test]
-fn only_the_read_reports_that_a_file_is_too_short() {
-    let disk = SimDisk::new();
-    let region = Region { position: 2 * LEN as u64, ..region(&disk) };
-    disk.forget_pages();
-    assert!(region.is_in_memory(LEN));
-    assert_eq!(
-        region.load_uncached(LEN, BytesMut::new()).unwrap_err().kind(),
-        io::ErrorKind::UnexpectedEof
-    );
-    assert_eq!(region.load().unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
+fn damage_that_another_program_has_cached_is_not_served() {
+    let (bench, size) = filled();
+    bench.sim.clock.advance(FRESH_FOR);
+    flip(&bench, 2 * size + 5_000);
+    cache_from_outside(&bench);
+    expect_damage_only_at_two(&bench);
 }
 
 #[test]
-fn load_aside_reads_regions_at_any_position() {
-    let region = region(&SimDisk::new());
-    let all = region.load().unwrap();
-    let mut memory = BytesMut::new();
-    for skip in [0, 1, 3_996, 3_997, 100_000, LEN - 1] {
-        let region =
-            Region { position: region.position + skip as u64, len: LEN - skip, ..region.clone() };
-        for len in [1, 4_096, 4_097, 500_000, usize::MAX] {
-            let read = region.load_uncached(len, memory).unwrap();
-            assert_eq!(read.bytes(), all[skip..][..len.min(LEN - skip)], "{len} from {skip}");
-            memory = read.into_memory();
-            assert!(memory.len() >= len.min(LEN - skip), "the memory should be reusable");
+fn new_batches_that_another_reader_has_loaded_from_the_disk_are_verified() {
+    let (bench, size) = filled();
+    flip(&bench, 2 * size + 5_000);
+    let segment = bench.log.segments.load()[0].clone();
+    let file = segment.file(&*bench.log.env.disk, &bench.log.warm).unwrap();
+    file.read_exact_at(&mut vec![0; BATCHES * size], 0).unwrap();
+    expect_damage_only_at_two(&bench);
+}
+
+#[test]
+fn a_region_that_is_no_longer_fresh_yields_the_same_bytes_in_any_parts() {
+    let (bench, size) = filled();
+    let all = bench.bytes();
+    let whole = fetch(&bench, 0).unwrap().regions.remove(0);
+    bench.sim.clock.advance(FRESH_FOR);
+    assert!(whole.fresh_file().is_none());
+    assert_eq!(whole.load_in_memory().unwrap(), None);
+
+    for part in [999, size, size + 1, usize::MAX] {
+        let mut rest = whole.clone();
+        let mut loaded = Vec::new();
+        while rest.len > 0 {
+            let bytes = rest.prefix(part).load().unwrap();
+            rest.position += bytes.len() as u64;
+            rest.len -= bytes.len();
+            loaded.extend(bytes);
         }
+        assert!(loaded == all, "in parts of {part} bytes");
     }
 }
 
 #[test]
-fn every_page_is_probed_eventually() {
-    let region = region(&SimDisk::new());
-    let pages = |_| region.probes(LEN).map(|at| at / PAGE_BYTES as u64).collect::<Vec<_>>();
-    let mut seen: Vec<u64> = (0..PAGES_IN_STRIDE).flat_map(pages).collect();
-    assert_eq!(seen.len(), PAGES_IN_STRIDE * LEN.div_ceil(PROBE_STRIDE));
-    seen.sort_unstable();
-    seen.dedup();
-    let all = LEN / PAGE_BYTES;
-    assert!(seen.len() > all * 9 / 10, "{} of {all}", seen.len());
+fn a_region_that_is_no_longer_fresh_yields_no_damage() {
+    // Positions in the base offset, the length, the leader epoch and the records.
+    for byte in [7, 11, 15, 5_000] {
+        let (bench, size) = filled();
+        let region = fetch(&bench, 0).unwrap().regions.remove(0);
+        bench.sim.clock.advance(FRESH_FOR);
+        flip(&bench, 2 * size + byte);
+        cache_from_outside(&bench);
+
+        assert!(region.prefix(size).load().is_ok(), "byte {byte}");
+        let error = region.prefix(2 * size + 20).load().unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData, "byte {byte}");
+    }
 }

@@ -107,8 +107,6 @@ pub struct Context {
     /// For what leaders here send, and for what followers here receive.
     pub(crate) sending: Throttle,
     pub(crate) receiving: Throttle,
-    /// `log.check.reads.enable`.
-    pub(crate) checks_reads: AtomicBool,
     /// Whether all leaders serve streams.
     pub(crate) has_streams: AtomicBool,
 }
@@ -128,7 +126,6 @@ impl Context {
             lost: Mutex::default(),
             sending: Throttle::default(),
             receiving: Throttle::default(),
-            checks_reads: AtomicBool::new(true),
             has_streams: AtomicBool::new(false),
         }
     }

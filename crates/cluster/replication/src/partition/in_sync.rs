@@ -53,8 +53,6 @@ impl Partition {
         };
 
         let moved = state.replica.tick(now, lag_max, log_end);
-        // Not the high watermark, which would never pass a batch that the followers refuse as damaged.
-        self.fresh_from.store(log_end.0, Ordering::Relaxed);
         let woken = self.publish(&mut state, moved);
         self.queue_change_if_due(&mut state);
 

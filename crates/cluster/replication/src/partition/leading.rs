@@ -427,9 +427,8 @@ impl Partition {
             None => limit,
         };
         let at_least_one = throttled.is_some() || answer_limit.at_least_one;
-        let is_checked = self.is_read_checked(position.offset);
 
-        match log.try_read(position.offset..log_end, (bytes_max, at_least_one), wait, is_checked) {
+        match log.try_read(position.offset..log_end, (bytes_max, at_least_one), wait) {
             Ok(Some(slice)) if slice.is_empty() => Ok(Reply::NoRoom),
             Ok(Some(mut slice)) => {
                 // An empty follower may have missed the state of earlier producers, or lost it in a crash.

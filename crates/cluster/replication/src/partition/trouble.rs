@@ -1,4 +1,4 @@
-//! Damage and disks that cannot write: which reads are checked, and what the replica reports.
+//! Damage and disks that cannot write: what the replica reports, and whether readers wait.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -11,15 +11,6 @@ use records::Offset;
 use super::Partition;
 
 impl Partition {
-    /// Whether a read from `offset` has to be checked for damage. A leader has checked the records of the last second when they
-    /// arrived. Without another replica, nothing could be repaired.
-    #[must_use]
-    pub fn is_read_checked(&self, offset: Offset) -> bool {
-        self.replica_count() > 1
-            && offset.0 < self.fresh_from.load(Ordering::Relaxed)
-            && self.context.checks_reads.load(Ordering::Relaxed)
-    }
-
     /// Reports that the log seems to be damaged. Returns whether a reader should wait for a repair.
     pub fn report_damage(self: &Arc<Partition>) -> bool {
         let is_replicated = self.replica_count() > 1;

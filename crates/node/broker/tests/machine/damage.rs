@@ -34,8 +34,7 @@ async fn filled(sim: &Sim) -> (Arc<Broker>, Arc<Partition>, u64) {
 
     // The test damages the segment, so the records must be in it and not only in the journal.
     partition.log().expect("it opens").sync().expect("the disk is sound");
-    let slice = fetch(&partition, Offset(2), 1).expect("readable").slice;
-    let third = slice.regions.first().expect("a batch").position;
+    let third = 2 * fetch(&partition, Offset(0), 1).expect("readable").slice.len() as u64;
     (broker, partition, third)
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use log::{FullSpeed, ReadError, Slice, Wait};
+use log::{FullSpeed, ReadError};
 use records::{Batch, EndTxnMarker, Offset, batches};
 use replication::Partition;
 
@@ -34,9 +34,7 @@ pub(super) fn replay<M: Machine>(
             log.damages() != known
         };
 
-        // Always checked, because no client checks these records later.
-        let read = log.try_read(at..end, (CHUNK_BYTES, true), Wait::ForDisk, true);
-        let slice = match read.map(|it| it.unwrap_or_else(|| Slice::empty(at))) {
+        let slice = match log.read(at, end, CHUNK_BYTES, true) {
             Ok(slice) => slice,
             Err(error) if error.is_damage() && partition.report_damage() => {
                 if !partition.is_leader() || log.is_closed() {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use coordinators::delay::{Hidden, Timer, Unreadable, each_hidden, has_hidden};
-use log::{Log, ReadError, Slice, Wait};
+use log::ReadError;
 use records::{Batch, BatchHeader, Offset, Record, batches};
 use replication::Partition;
 
@@ -60,22 +60,9 @@ pub(super) fn entry(
     if !(log.log_start()..log.log_end()).contains(&offset) {
         return Ok(None);
     }
-    let found = read(partition, &log, offset..Offset::MAX, 0);
+    let found = log.read(offset, Offset::MAX, 0, true);
     let stored = found.inspect_err(|error| _ = partition.awaits_repair(error))?.load()?;
     unpack(&stored, offset).map(Some).ok_or(ScheduleError::Gap(offset))
-}
-
-/// Reads at least one batch. It checks even the newest, because a record that is skipped here is never delivered.
-fn read(
-    partition: &Partition,
-    log: &Log,
-    offsets: Range<Offset>,
-    bytes_max: usize,
-) -> Result<Slice, ReadError> {
-    let from = offsets.start;
-    let can_be_repaired = partition.replica_count() > 1;
-    let slice = log.try_read(offsets, (bytes_max, true), Wait::ForDisk, can_be_repaired)?;
-    Ok(slice.unwrap_or_else(|| Slice::empty(from)))
 }
 
 /// Extracts the record at `offset` from a batch. `None` if the batch has no such record or cannot be read.
@@ -138,9 +125,9 @@ pub(super) fn walk_within(
     let mut at = range.start;
     while at < range.end && *bytes_left > 0 {
         let log = partition.log()?;
-        let found = match read(partition, &log, at..range.end, CHUNK_BYTES) {
+        let found = match log.read(at, range.end, CHUNK_BYTES, true) {
             // The range ends inside this batch.
-            Ok(slice) if slice.is_empty() => read(partition, &log, at..Offset::MAX, 0),
+            Ok(slice) if slice.is_empty() => log.read(at, Offset::MAX, 0, true),
             other => other,
         };
         let slice = match found {

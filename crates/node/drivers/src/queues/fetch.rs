@@ -280,11 +280,7 @@ impl FetchPass<'_> {
             }
             let Some(region) = region else { continue };
             self.bytes += region.len;
-            let adjoins = |last: &&mut Region| {
-                Arc::ptr_eq(&last.file, &region.file)
-                    && last.position + last.len as u64 == region.position
-            };
-            match acquired.regions.last_mut().filter(adjoins) {
+            match acquired.regions.last_mut().filter(|last| last.is_followed_by(&region)) {
                 Some(last) => last.len += region.len,
                 None => acquired.regions.push(region),
             }

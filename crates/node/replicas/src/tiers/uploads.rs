@@ -10,7 +10,7 @@ use std::time::Duration;
 use archive::{Draft, Entry, Folder, Manifest, MissingPart};
 use bucket::BucketError;
 use bytes::Bytes;
-use log::{Log, Wait};
+use log::Log;
 use metadata::{CrossingTransaction, PartitionImage, Remote};
 use records::{LeaderEpoch, Offset, batches};
 
@@ -427,10 +427,10 @@ fn pack(
     loop {
         let rest = draft.offsets().end..offsets.end;
         let is_first = draft.offsets().is_empty();
-        let slice = match log.try_read(rest, (draft.room(), is_first), Wait::ForDisk, true) {
+        let slice = match log.read(rest.start, rest.end, draft.room(), is_first) {
             // After a read error, the records before it still get their object.
             Err(_) if !is_first => None,
-            slice => slice?,
+            slice => Some(slice?),
         };
         let (Some(slice), end) = (slice.filter(|it| !it.is_empty()), draft.offsets().end) else {
             break;

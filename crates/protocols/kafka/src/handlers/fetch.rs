@@ -1,6 +1,6 @@
 //! Fetch (1), versions 4 to 18: reads record batches, with incremental sessions and long polls.
 //!
-//! The response has regions of segment files up to the high watermark. A fetch that finds less than
+//! The response has batches up to the high watermark. A fetch that finds less than
 //! `min_bytes` waits until its partitions have more, or until `max_wait_ms` is over. A batch that does not
 //! fit into the response counts as found, up to the limits of the request. The first partition with
 //! records returns at least one whole batch, whatever the limits are (KIP-74). If records have to be read
@@ -111,7 +111,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
 
     let mut pass = Pass::run(&broker, &plan, limits, Wait::Never);
     let enough = pass.suffices(limits) || wait.is_zero();
-    if !pass.needs_disk && enough && pass.load(copy_max(&broker), None) {
+    if !pass.needs_disk && enough && pass.load(copy_max(&broker), Wait::Never) {
         return Reply::Now(answer(shared, &call, &plan, pass, limits));
     }
 
@@ -189,18 +189,21 @@ impl Reader {
         }
 
         let copy_max = copy_max(&self.broker);
-        if !pass.load(copy_max, None) {
+        if !pass.load(copy_max, Wait::Never) {
             let broker = self.broker.clone();
-            let loading = self.broker.cold_reads().run(move || {
-                pass.load(copy_max, Some(&broker));
+            let plan = self.plan.clone();
+            let limits = self.limits;
+            let repeated = self.broker.cold_reads().run(move || {
+                let mut pass = Pass::run(&broker, &plan, limits, Wait::ForDisk);
+                pass.load(copy_max, Wait::ForDisk);
                 pass
             });
-            pass = loading.await?;
+            pass = repeated.await?;
+        }
 
-            // The pause holds no slot in the queue of cold reads, so followers never wait for it.
-            if !pass.pause.is_zero() {
-                env::clock::sleep(pass.pause).await;
-            }
+        // The pause holds no slot in the queue of cold reads, so followers never wait for it.
+        if !pass.pause.is_zero() {
+            env::clock::sleep(pass.pause).await;
         }
         Ok(pass)
     }

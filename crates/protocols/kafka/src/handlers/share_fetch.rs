@@ -12,7 +12,6 @@ use std::time::Duration;
 use broker::access::Action;
 use broker::limits::FETCH_WAIT_MAX;
 use broker::queues::{Acquired, Allowance, Consumer, Demand, Fetched};
-use bytes::Bytes;
 use records::delivery::QueueId;
 use wire::messages::share_fetch::{
     AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchRequest,
@@ -207,7 +206,7 @@ fn fill(
 ) -> Option<()> {
     let mut pieces = Vec::with_capacity(acquired.regions.len());
     for region in acquired.regions {
-        if (region.len <= copy_max || region.file.is_buffer())
+        if (region.len <= copy_max || region.is_buffer())
             && let Ok(Some(bytes)) = region.load_in_memory()
         {
             pieces.push(Piece::Bytes(bytes));
@@ -216,7 +215,7 @@ fn fill(
         let token = files.len().try_into().ok()?;
         let len = region.len.try_into().ok()?;
         pieces.push(Piece::External { token, len });
-        files.push(FilePiece { region, in_memory: 0, read: Bytes::new() });
+        files.push(FilePiece::new(region));
     }
 
     data.records = Records::external(pieces);

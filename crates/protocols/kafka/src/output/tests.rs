@@ -7,10 +7,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use broker::{ColdReads, Region};
 use bytes::Bytes;
-use env::disk::OpenMode;
 use env::net::Stream;
-use env::sim::SimDisk;
-use env::{Disk, File};
 use tokio::io::{AsyncReadExt, duplex};
 
 use super::{FilePiece, Output, PIECE_BYTES, Piece, SLICES_MAX, TURN_BYTES_MAX};
@@ -19,19 +16,16 @@ fn bytes(bytes: &[u8]) -> Piece {
     Piece::Bytes(Bytes::copy_from_slice(bytes))
 }
 
-/// A file whose bytes count up.
-fn file(len: u8) -> Arc<dyn File> {
-    let disk = SimDisk::new();
-    disk.create_dir_all("/f".as_ref()).unwrap();
-    let file = disk.open("/f/f".as_ref(), OpenMode::CreateNew).unwrap();
-    let content: Vec<u8> = (0..len).collect();
-    file.write_all_at(&[std::io::IoSlice::new(&content)], 0).unwrap();
-    file
+/// A region whose bytes count up.
+fn file(len: u8) -> Region {
+    Region::of((0..len).collect())
 }
 
-fn region(file: &Arc<dyn File>, position: u64, len: usize) -> Piece {
-    let region = Region { file: file.clone(), position, len };
-    Piece::File(FilePiece { region, in_memory: 0, read: Bytes::new() })
+fn region(file: &Region, position: u64, len: usize) -> Piece {
+    let mut region = file.clone();
+    region.position = position;
+    region.len = len;
+    Piece::File(FilePiece::new(region))
 }
 
 /// Sends through a pipe that takes few bytes at a time. Returns the received bytes.
@@ -105,14 +99,10 @@ async fn a_file_that_is_too_short_ends_the_connection() {
     let mut output = Output::default();
     output.push(region(&file(10), 10, 10));
     let (ours, _theirs) = duplex(64);
-    let mut context = Context::from_waker(Waker::noop());
-    let flushed = output.poll_flush(
-        &mut context,
-        &mut Stream::Simulated(ours),
-        &ColdReads::default(),
-        &mut 0,
-    );
-    let Poll::Ready(Err(error)) = flushed else { panic!("sent what is not there: {flushed:?}") };
+    let mut stream = Stream::Simulated(ours);
+    let cold_reads = ColdReads::default();
+    let flushed = poll_fn(|context| output.poll_flush(context, &mut stream, &cold_reads, &mut 0));
+    let error = flushed.await.unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::UnexpectedEof);
 }
 

@@ -1,5 +1,8 @@
 //! Fetches of records that are not in memory: they return the same bytes, and no other client waits.
 
+use std::path::Path;
+use std::time::Duration;
+
 use tokio::io::AsyncReadExt;
 use wire::ErrorCode;
 use wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
@@ -189,6 +192,37 @@ async fn a_disk_that_cannot_read_is_an_error_of_its_partition() {
     }
 }
 
+/// The value is damaged and its header is not, so only the checksum shows it.
+#[tokio::test]
+async fn a_single_node_serves_all_records_but_a_damaged_one() {
+    for bytes in [80, 100_000] {
+        for age in [Duration::ZERO, Duration::from_secs(3)] {
+            let node = Node::start().await;
+            let mut client = node.connect().await;
+            let produced = fill(&mut client, "a", &[bytes; 3]).await;
+            node.sim.clock.advance(age);
+
+            let segment = Path::new("/data/a-0/00000000000000000000.log");
+            let len = node.sim.env().disk.read(segment, 1 << 20).unwrap().len() as u64;
+            assert!(node.sim.disk.flip_bit(segment, len * 2 / 3 - 10, 3));
+            if age.is_zero() {
+                node.sim.disk.forget_pages();
+            } else {
+                // Another program brings the damage into the page cache.
+                node.sim.env().disk.read(segment, 1 << 20).unwrap();
+            }
+
+            let mut fetch =
+                async |offset| client.call(FETCH_BY_NAME, &fetch_up_to("a", LARGE, offset)).await;
+            let case = format!("{bytes} bytes, {age:?} old");
+            assert!(fetched(&fetch(0).await) == produced[..1], "{case}");
+            let error = fetch(1).await.responses[0].partitions[0].error_code;
+            assert_eq!(error, ErrorCode::CorruptMessage.number(), "{case}");
+            assert!(fetched(&fetch(2).await) == produced[2..], "{case}");
+        }
+    }
+}
+
 #[tokio::test]
 async fn only_an_export_is_asked_to_pause_and_only_while_producers_write() {
     let node = Node::start().await;
@@ -199,7 +233,7 @@ async fn only_an_export_is_asked_to_pause_and_only_while_producers_write() {
     let request = fetch_up_to("a", LARGE, 0);
     assert_eq!(client.call(FETCH_BY_NAME, &request).await.throttle_time_ms, 0);
     assert!(export.call(FETCH_BY_NAME, &request).await.throttle_time_ms > 0);
-    node.sim.clock.advance(std::time::Duration::from_secs(3));
+    node.sim.clock.advance(Duration::from_secs(3));
     assert_eq!(export.call(FETCH_BY_NAME, &request).await.throttle_time_ms, 0);
 }
 

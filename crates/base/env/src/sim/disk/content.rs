@@ -180,6 +180,8 @@ impl Content {
         if let Some(byte) = self.durable.get_mut(position) {
             *byte ^= 1 << (bit % 8);
         }
+        // The damage is on the disk, so nobody sees it without reading the page from there.
+        self.cold.insert(position / PAGE_BYTES);
         true
     }
 }

@@ -125,8 +125,8 @@ impl SimDisk {
         self.state.lock().faults.read_bytes_max = Some(bytes_max.max(1));
     }
 
-    /// Flips one bit of a file, in its current and its durable content. Returns false if there is
-    /// no such byte.
+    /// Flips one bit of a file, in its current and its durable content, and drops its page from
+    /// memory. Returns false if there is no such byte.
     pub fn flip_bit(&self, path: &Path, position: u64, bit: u32) -> bool {
         let mut state = self.state.lock();
         let Ok(inode) = state.file_at(path) else { return false };

@@ -131,7 +131,8 @@ fn a_scrub_finds_damage_anywhere_and_reports_it_once() {
 fn a_read_that_finds_damage_schedules_an_examination() {
     let bench = filled();
     flip(&bench.sim, 5, 16);
-    let error = bench.log.read(Offset(4), Offset(7), 100, true).unwrap_err();
+    assert_eq!(bench.log.read(Offset(4), Offset(7), 100, true).unwrap().next, Offset(5));
+    let error = bench.log.read(Offset(5), Offset(7), 100, true).unwrap_err();
     assert!(error.is_damage(), "{error}");
     assert!(damaged(&bench.log).is_empty(), "the reader does not examine the segment itself");
     assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1);
@@ -415,7 +416,7 @@ fn checked(log: &Log, bytes_max: usize) -> Vec<u8> {
     let mut at = log.log_start();
     let mut found = Vec::new();
     while let Ok(Some(slice)) =
-        log.try_read(at..log.log_end(), (bytes_max, true), crate::Wait::ForDisk, true)
+        log.try_read(at..log.log_end(), (bytes_max, true), crate::Wait::ForDisk)
     {
         if slice.is_empty() {
             assert_eq!(at, log.log_end(), "a read returns nothing, and does not say why");
@@ -440,7 +441,7 @@ fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
 
         for bytes_max in [1, usize::MAX] {
             let served = checked(&bench.log, bytes_max);
-            assert!(served.len() < intact.len() && intact.starts_with(&served), "{case}");
+            assert!(served == intact[..usize::try_from(record).unwrap() * 72], "{case}");
         }
 
         assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1, "{case}");
@@ -460,6 +461,37 @@ fn no_flipped_bit_passes_a_checked_read_and_each_is_repaired() {
             "{case}"
         );
     }
+}
+
+#[test]
+fn a_wrong_leader_epoch_is_found_in_the_only_batch_of_a_segment() {
+    let bench = filled();
+    bench.append_times(3, "x");
+    bench.log.sync().unwrap();
+    flip(&bench.sim, 12, 15);
+    assert!(bench.log.read(Offset(12), Offset::MAX, 1, true).unwrap_err().is_damage());
+    assert_eq!(bench.dir.examine_suspects(&FullSpeed), 1);
+    assert_eq!(damaged(&bench.log), [(12, 13)]);
+}
+
+#[test]
+fn a_wrong_list_of_epochs_neither_stops_reads_nor_ends_the_checks() {
+    let bench = filled();
+    bench.log.epochs.assign(records::LeaderEpoch(9), Offset(6));
+    assert_eq!(readable(&bench.log), without(0..0));
+
+    flip(&bench.sim, 2, 15);
+    assert!(bench.log.read(Offset(2), Offset::MAX, 1, true).unwrap_err().is_damage());
+}
+
+#[test]
+fn a_damaged_header_makes_no_reader_skip_records() {
+    let bench = Bench::new(LogConfig::default());
+    bench.append(&["x"; 9]);
+    bench.append(&["9"]);
+    // The last offset delta falls from 8 to 0, which looks like a gap from compaction.
+    assert!(bench.sim.disk.flip_bit(&path(0), 26, 3));
+    assert!(bench.log.read(Offset(4), Offset::MAX, 1, true).unwrap_err().is_damage());
 }
 
 #[test]

@@ -63,7 +63,9 @@ fn files_of_a_partition_at_rest_shrink_too() {
 fn a_file_that_is_being_read_is_not_truncated() {
     for from in [0, 1] {
         let bench = bench();
-        let slice = bench.log.read(Offset(from), Offset(from + 1), 1, true).unwrap();
+        let read =
+            bench.log.try_read(Offset(from)..Offset(from + 1), (1, true), crate::Wait::ForDisk);
+        let slice = read.unwrap().unwrap();
         let whole = slice.load().unwrap();
         let (sim, dir) = delete(bench);
         let before = sim.disk.changes();

@@ -2,18 +2,17 @@
 //! regions of files.
 //!
 //! A worker must not wait for the disk. Its pass stops at the first partition that needs a read from
-//! disk, and another thread repeats the pass. Loading works the same way.
+//! disk, and another thread repeats the pass. So does a pass whose fresh batches
+//! have left the page cache before they are loaded.
 
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::error::{Download, PartitionError, ReadRefusal};
-use broker::limits::{COLD_PARTS_OF_ANSWER, COLD_READ_BYTES};
+use broker::limits::{COLD_READ_BYTES, FETCH_LOADED_BYTES_MAX};
 use broker::read::{Fetched, Isolation, check_epoch, read};
-use broker::{Broker, ColdReads, NodeId, Partition, Region, TopicId, TopicRef, Wait};
-use bytes::Bytes;
-use env::Clock;
+use broker::{Broker, NodeId, Partition, Region, TopicId, TopicRef, Wait};
 use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
 
@@ -68,7 +67,7 @@ pub(super) struct Pass {
 }
 
 impl Pass {
-    /// Finds the batches of every partition of the plan, without loading them.
+    /// Finds the batches of every partition of the plan. Fresh ones stay in their files.
     pub(super) fn run(broker: &Broker, plan: &Plan, limits: Limits, wait: Wait) -> Pass {
         let mut pass = Pass {
             found: Vec::with_capacity(plan.requested.len()),
@@ -81,11 +80,14 @@ impl Pass {
             pause: Duration::ZERO,
         };
 
-        // Checked reads from the disk hold their bytes in memory, so only a few partitions may have a large one.
-        let mut large_buffers = 0;
+        let clock = &broker.env().clock;
+        let mut loaded_bytes = 0;
         for requested in &plan.requested {
-            let bytes_used =
-                if large_buffers < COLD_PARTS_OF_ANSWER { pass.bytes } else { usize::MAX };
+            let is_full = loaded_bytes >= FETCH_LOADED_BYTES_MAX;
+            let bytes_used = if is_full { usize::MAX } else { pass.bytes };
+            pass.urgent |= is_full;
+
+            let began = (wait == Wait::ForDisk).then(|| clock.monotonic());
             let found =
                 read_partition(broker, requested, plan.rack.as_deref(), limits, bytes_used, wait);
             match &found.fetched {
@@ -94,8 +96,16 @@ impl Pass {
                     pass.bytes_available += fetched.bytes_available;
                     pass.can_grow |= !fetched.is_cut;
                     pass.urgent |= fetched.in_older_segment || found.preferred_replica.is_some();
-                    if wait == Wait::ForDisk && fetched.slice.regions.iter().any(is_large_buffer) {
-                        large_buffers += 1;
+
+                    let buffers = fetched.slice.regions.iter().filter(|region| region.is_buffer());
+                    loaded_bytes += buffers.map(|region| region.len).sum::<usize>();
+                    if let (Some(began), Some(log)) = (began, &found.log)
+                        && fetched.slice.disk_bytes > 0
+                    {
+                        let bytes = fetched.slice.disk_bytes as u64;
+                        let now = clock.monotonic();
+                        let worked = now.saturating_sub(began);
+                        pass.pause += log.storage().dir.budget().pause_after(bytes, worked, now);
                     }
                 }
                 Err(ReadRefusal::NotInMemory) => {
@@ -149,36 +159,15 @@ impl Pass {
         sum.map_or(Duration::ZERO, |it| it.max(Duration::from_millis(1)))
     }
 
-    /// Loads regions of up to `copy_max` bytes, and the beginning of larger ones that are not in memory.
-    /// An unreadable sector is then an error of its partition and does not end the connection.
-    ///
-    /// A thread that may wait for the disk passes the broker as `waiting`, and its reads add to `pause`.
-    /// Without `waiting`, returns false if a region would have to be read from the disk.
-    pub(super) fn load(&mut self, copy_max: usize, waiting: Option<&Broker>) -> bool {
-        let cold_reads = waiting.map(Broker::cold_reads);
-        let clock = waiting.map(|broker| &*broker.env().clock);
-
-        let mut cold = 0;
+    /// Copies the regions of up to `copy_max` bytes, and checks that larger ones can be sent from
+    /// their files. With [`Wait::Never`], returns false if a region is no longer fresh. The pass
+    /// then has to be repeated, so that damage is an error of its partition and does not end the
+    /// connection.
+    pub(super) fn load(&mut self, copy_max: usize, wait: Wait) -> bool {
         for found in &mut self.found {
             let Ok(fetched) = &found.fetched else { continue };
-            let regions = &fetched.slice.regions;
-            let cold_before = cold;
-            let began = clock.map(Clock::monotonic);
-            let parts = regions.iter().map(|region| load(region, copy_max, cold_reads, &mut cold));
-            let parts = parts.collect::<io::Result<Option<_>>>();
-
-            if let (Some(began), Some(clock), Some(log)) = (began, clock, &found.log)
-                && cold > cold_before
-            {
-                let bytes = fetched.slice.len() as u64;
-                let now = clock.monotonic();
-                let worked = now.saturating_sub(began);
-                self.pause += log.storage().dir.budget().pause_after(bytes, worked, now);
-            }
-
-            match parts {
-                // Left for the next fetch, as a partition's batches must have no gap.
-                Ok(Some(_)) if cold > cold_before.max(COLD_PARTS_OF_ANSWER) => {}
+            let parts = fetched.slice.regions.iter().map(|region| load(region, copy_max, wait));
+            match parts.collect::<io::Result<Option<_>>>() {
                 Ok(Some(parts)) => found.parts = parts,
                 Ok(None) => return false,
                 Err(error) => {
@@ -194,38 +183,20 @@ impl Pass {
     }
 }
 
-fn is_large_buffer(region: &Region) -> bool {
-    region.len > COLD_READ_BYTES / 4 && region.file.is_buffer()
-}
-
-/// Loads one region. `None` if that would wait for the disk. `cold` counts the parts read from disk.
-fn load(
-    region: &Region,
-    copy_max: usize,
-    cold_reads: Option<&ColdReads>,
-    cold: &mut usize,
-) -> io::Result<Option<Piece>> {
+/// Loads one region. `None` if it is no longer fresh and the thread must not wait.
+fn load(region: &Region, copy_max: usize, wait: Wait) -> io::Result<Option<Piece>> {
     // Only bytes count towards the memory budget.
-    if region.len <= copy_max || region.file.is_buffer() {
-        let bytes = match cold_reads {
-            Some(_) => Some(region.load()?),
-            None => region.load_in_memory()?,
+    if region.len <= copy_max || region.is_buffer() {
+        let bytes = match wait {
+            Wait::ForDisk => Some(region.load()?),
+            Wait::Never => region.load_in_memory()?,
         };
         return Ok(bytes.map(Piece::Bytes));
     }
 
-    let mut piece = FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() };
-    if region.is_in_memory(COLD_READ_BYTES) {
-        piece.in_memory = COLD_READ_BYTES;
-    } else {
-        let Some(cold_reads) = cold_reads else { return Ok(None) };
-        *cold += 1;
-        if *cold > COLD_PARTS_OF_ANSWER {
-            return Ok(Some(Piece::Bytes(Bytes::new())));
-        }
-        piece.read = cold_reads.load(region)?;
-    }
-    Ok(Some(Piece::File(piece)))
+    // After a repeated pass, the send queue deals with a region that has just expired.
+    let is_usable = wait == Wait::ForDisk || region.is_sendable(COLD_READ_BYTES);
+    Ok(is_usable.then(|| Piece::File(FilePiece::new(region.clone()))))
 }
 
 /// The replica on this node that serves a consumer.

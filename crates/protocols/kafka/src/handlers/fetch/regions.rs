@@ -1,7 +1,6 @@
 //! Decides whether batches are copied into a response, or sent from their file.
 
 use broker::{AnswerPart, Broker};
-use bytes::Bytes;
 use smallvec::SmallVec;
 use wire::Records;
 
@@ -19,11 +18,11 @@ pub(crate) fn copy_max(broker: &Broker) -> usize {
 /// The pieces with all batches of one partition in an answer to a follower. The send queue reads those that are not in memory.
 pub(crate) fn pieces_of(part: &AnswerPart, copy_max: usize) -> impl Iterator<Item = Piece> {
     part.outcome.iter().flat_map(|records| &records.slice.regions).map(move |region| {
-        let is_copied = region.len <= copy_max || region.file.is_buffer();
+        let is_copied = region.len <= copy_max || region.is_buffer();
         if is_copied && let Ok(Some(bytes)) = region.load_in_memory() {
             return Piece::Bytes(bytes);
         }
-        Piece::File(FilePiece { region: region.clone(), in_memory: 0, read: Bytes::new() })
+        Piece::File(FilePiece::new(region.clone()))
     })
 }
 

@@ -1,0 +1,137 @@
+//! Knows which bytes of a segment are *fresh*: this process has just written them, and they have
+//! not left the page cache since. Only fresh bytes are served without verification.
+//!
+//! That a page is cached proves nothing, because any reader may have loaded it from the disk, and
+//! so may a mere probe. So bytes stop being fresh in two ways:
+//!
+//! - They expire one to two seconds after their write. The kernel evicts the oldest pages first.
+//! - A read of this process misses the page cache among them ([`WatchedFile`]).
+//!
+//! Bytes never become fresh again, and nothing is fresh after a start.
+
+use std::io::{self, IoSlice};
+use std::os::fd::BorrowedFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use env::disk::PAGE_BYTES;
+use env::{Clock, File};
+use parking_lot::Mutex;
+
+/// The appends of this long a time form a generation, and expire together.
+const GENERATION: Duration = Duration::from_secs(1);
+/// How long after its first append a generation expires.
+pub(crate) const FRESH_FOR: Duration = GENERATION.saturating_mul(2);
+
+/// The fresh end of one segment.
+#[derive(Debug, Default)]
+pub(crate) struct Freshness(Mutex<Option<Generations>>);
+
+#[derive(Debug)]
+struct Generations {
+    older: Generation,
+    newer: Generation,
+    clock: Arc<dyn Clock>,
+}
+
+/// Everything from `position` on was written at `began` or later.
+#[derive(Clone, Copy, Debug)]
+struct Generation {
+    position: u64,
+    began: Duration,
+}
+
+impl Freshness {
+    /// Records an append at `position`. Call this before the write, which may be slow.
+    pub fn record_append(&self, position: u32, clock: &Arc<dyn Clock>) {
+        let next = Generation { position: position.into(), began: clock.monotonic() };
+        match &mut *self.0.lock() {
+            Some(current) if next.began < current.newer.began + GENERATION => {}
+            Some(current) => current.older = std::mem::replace(&mut current.newer, next),
+            none => *none = Some(Generations { older: next, newer: next, clock: clock.clone() }),
+        }
+    }
+
+    /// Whether everything from `position` on is fresh.
+    pub fn covers(&self, position: u64) -> bool {
+        self.start().is_some_and(|start| start <= position)
+    }
+
+    /// The position of the first fresh byte, if there is one.
+    pub fn start(&self) -> Option<u64> {
+        let generations = self.0.lock();
+        let Generations { older, newer, clock } = generations.as_ref()?;
+        let now = clock.monotonic();
+        let oldest = [older, newer].into_iter().find(|it| now < it.began + FRESH_FOR)?;
+        Some(oldest.position)
+    }
+
+    /// Records that a read which ends at `end` missed the page cache. The kernel loads whole pages.
+    fn record_miss(&self, end: u64) {
+        let loaded_end = end.next_multiple_of(PAGE_BYTES as u64);
+        if self.start().is_some_and(|start| start < loaded_end) {
+            self.revoke();
+        }
+    }
+
+    /// Ends the freshness of everything that was written so far.
+    pub fn revoke(&self) {
+        *self.0.lock() = None;
+    }
+}
+
+/// The file of a segment with fresh bytes. It reports every read that misses the page cache.
+#[derive(Debug)]
+pub(crate) struct WatchedFile {
+    pub file: Arc<dyn File>,
+    pub freshness: Arc<Freshness>,
+}
+
+impl File for WatchedFile {
+    fn read_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
+        // The first attempt also turns off read-ahead, which would load pages unnoticed.
+        match self.read_in_memory_at(bytes, position) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                self.file.read_at(bytes, position)
+            }
+            read => read,
+        }
+    }
+
+    fn read_in_memory_at(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
+        let read = self.file.read_in_memory_at(bytes, position);
+        let is_complete = read.as_ref().is_ok_and(|count| *count == bytes.len());
+        if !is_complete {
+            self.freshness.record_miss(position + bytes.len() as u64);
+        }
+        read
+    }
+
+    fn read_uncached(&self, bytes: &mut [u8], position: u64) -> io::Result<usize> {
+        self.file.read_uncached(bytes, position)
+    }
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+    fn write_all_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
+        self.file.write_all_at(parts, position)
+    }
+    fn sync_data(&self) -> io::Result<()> {
+        self.file.sync_data()
+    }
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+    fn allocate(&self, position: u64, len: u64) -> io::Result<()> {
+        self.file.allocate(position, len)
+    }
+    fn modified_ms(&self) -> io::Result<i64> {
+        self.file.modified_ms()
+    }
+    fn set_modified_ms(&self, ms: i64) -> io::Result<()> {
+        self.file.set_modified_ms(ms)
+    }
+    fn fd(&self) -> Option<BorrowedFd<'_>> {
+        self.file.fd()
+    }
+}
