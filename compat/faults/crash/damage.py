@@ -70,13 +70,12 @@ def prepare(work, in_order):
     for n in range(20):
         told.produce(connection, "a", 0, [b"a after %d" % n])
         told.produce(connection, "b", 0, [b"b after %d" % n] * 1)
+    # This one bypasses the journal.
+    told.produce(connection, "b", 0, [b"large last " * 30_000])
     connection.close()
     if in_order:
         node.stop()
-    else:
-        # Small records may be in the journal only. Two seconds after the last commit, the journal gets an entry that
-        # proves the ones before it. Until then, damage to its last entry looks like an unfinished write.
-        time.sleep(4)
+    # At once, so that no later entry of the journal proves the last writes.
     node.kill()
     return node.data, told
 

@@ -120,14 +120,11 @@ was whole or absent. A run also fails if a kill, a freeze, an isolation or an or
 
 ## Known limits
 
-- A node cannot tell damage to its journal's last entry from a write that a power cut has torn. It discards that entry
-  without an ERROR, even if its records were acknowledged. The same holds if the file has lost its end together with that
-  entry. The risk ends with the next entry, which follows with the next commit or after one to two seconds.
-- Damage to the last entry of the metadata log looks the same only if `durable-end` is damaged too, or out of date.
+- A power cut can take the record of how far the last two seconds of writes were durable. If the disk also damages those
+  writes, they look torn. The node then logs a warning, and keeps their bytes in a `.torn` file. It cannot notice if they
+  have vanished without a trace.
+- Damage to the last entry of the metadata log looks like a torn write only if `durable-end` is damaged too, or out of date.
   That file is written without a sync of its own, so a power cut may take its last half minute.
-- Appends that are too large for the journal are synced in their segment. The journal records how far they are synced
-  one to two seconds after the last of them, every ten seconds while there are more, and every 16 MiB of a partition.
-  Damage to later appends looks like a torn end at the next start, and is truncated.
 - After a failed sync, the page cache may hold data that the disk does not have. Recovery on the same running kernel
   writes the end of a log again, but not that of a relaxed topic. After a disk error, restart the machine or unmount
   the file system. The simulated trials do so.

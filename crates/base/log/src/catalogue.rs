@@ -139,6 +139,10 @@ impl Catalogue {
         self.topics.get(&key.0)?.partitions.get(&key.1)
     }
 
+    pub fn get_mut(&mut self, key: Key) -> Option<&mut CatalogueEntry> {
+        self.topics.get_mut(&key.0)?.partitions.get_mut(&key.1)
+    }
+
     /// The entry of a partition. Creates it if it is missing.
     pub fn entry(&mut self, key: Key, topic: &str) -> &mut CatalogueEntry {
         let entry = self

@@ -1,17 +1,18 @@
 //! Chooses which log is compacted next, and remembers how far each log was compacted and which ones
-//! cannot be.
+//! have failed.
 //!
-//! As in Kafka, the log with the highest dirty ratio goes first. A log that cannot be compacted is reported once and skipped until the
-//! process ends, while the others continue.
+//! As in Kafka, the log with the highest dirty ratio goes first. After a failure, a log is tried
+//! again with growing pauses ([`failures`]), while the others continue.
 //!
 //! On disk: `cleaner-offset-checkpoint`, Kafka's file, replaced as a whole after each run. If it is
 //! lost, or one of its offsets is too low, records are compacted once more than necessary, and
 //! nothing else happens. An offset that is too high would bring deleted keys back: a run would remove
 //! tombstones whose older records it has never seen. So the file counts only with a right checksum.
 //!
-//! This module has no threads, no pauses and no settings of the broker, and does not know which
+//! This module has no threads and no settings of the broker, and does not know which
 //! logs there are.
 
+pub(crate) mod failures;
 mod quiet;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,8 +22,8 @@ use std::sync::Arc;
 use env::Env;
 use parking_lot::Mutex;
 use records::Offset;
-use uuid::Uuid;
 
+use self::failures::{CompactionFailure, Failures};
 use self::quiet::QuietRuns;
 use crate::checkpoint::{self, Key};
 use crate::compact::plan::Cleanable;
@@ -94,8 +95,7 @@ pub enum CleanerOutcome {
 struct State {
     ends: BTreeMap<Key, Offset>,
     running: BTreeSet<Key>,
-    /// Logs that cannot be compacted. The topic id tells whether the topic was created again since.
-    uncleanable: BTreeMap<Key, Uuid>,
+    failures: Failures,
     quiet: BTreeMap<Key, QuietRuns>,
 }
 
@@ -179,6 +179,7 @@ impl Cleaner {
 
         match result {
             Ok(done) => {
+                state.failures.clear(&key);
                 let cleaned_end = if is_in_use { chosen.log.cleaned_end() } else { None };
                 if chosen.log.has_skipped_damage() {
                     // After its next opening, all of the log counts as dirty.
@@ -192,21 +193,17 @@ impl Cleaner {
             }
             Err(error) => {
                 if is_in_use && is_lasting(&error) && !is_skippable {
-                    tracing::error!(
-                        topic = %chosen.topic, partition = chosen.partition, %error,
-                        "this partition is no longer compacted; repair it, then restart the broker"
-                    );
-                    state.uncleanable.insert(key, chosen.log.topic_id());
+                    state.failures.record(key, &chosen.log, &error, self.env.clock.monotonic());
                 }
                 CleanerOutcome::Failed(chosen, error)
             }
         }
     }
 
-    /// Partitions that cannot be compacted.
+    /// The partitions whose last compaction has failed.
     #[must_use]
-    pub fn uncleanable(&self) -> Vec<(String, i32)> {
-        self.state.lock().uncleanable.keys().cloned().collect()
+    pub fn failures(&self) -> Vec<CompactionFailure> {
+        self.state.lock().failures.current()
     }
 
     /// Forgets all partitions of a deleted topic.
@@ -214,7 +211,6 @@ impl Cleaner {
         let mut state = self.state.lock();
         let before = state.ends.len();
         state.ends.retain(|(name, _), _| name != topic);
-        state.uncleanable.retain(|(name, _), _| name != topic);
         let changed = state.ends.len() != before;
         drop(state);
         if changed {
@@ -244,10 +240,8 @@ impl Cleaner {
                 Ok(plan) => plan,
                 Err(LogError::Closed | LogError::Fenced { .. } | LogError::Full { .. }) => continue,
                 Err(error) => {
-                    tracing::warn!(
-                        topic = %candidate.topic, partition = candidate.partition, %error,
-                        "cannot determine whether this partition needs compaction"
-                    );
+                    let now = self.env.clock.monotonic();
+                    self.state.lock().failures.record(key, &candidate.log, &error.into(), now);
                     continue;
                 }
             };
@@ -258,6 +252,8 @@ impl Cleaner {
             } else if is_quiet {
                 Trigger::QuietLog
             } else {
+                // Whatever has failed before is not needed any more.
+                self.state.lock().failures.clear(&key);
                 continue;
             };
             let dirty_ratio = plan.dirty_ratio();
@@ -277,8 +273,9 @@ impl Cleaner {
 
     /// Whether a log can be chosen. If the log was just opened, tells it how far it was compacted.
     fn is_available(&self, key: &Key, log: &Log) -> bool {
-        let state = self.state.lock();
-        if state.running.contains(key) || state.uncleanable.get(key) == Some(&log.topic_id()) {
+        let mut state = self.state.lock();
+        let now = self.env.clock.monotonic();
+        if state.running.contains(key) || state.failures.is_pausing(key, now) {
             return false;
         }
 
@@ -317,7 +314,7 @@ fn is_quarantined(log: &Log, error: &CompactionError, pace: &dyn Pace) -> bool {
     }
 }
 
-/// Whether the log itself caused the error, so that another run would fail in the same way.
+/// Whether another run might fail in the same way. A full disk is reported elsewhere.
 fn is_lasting(error: &CompactionError) -> bool {
     match error {
         CompactionError::Stopped | CompactionError::Changed => false,

@@ -263,7 +263,10 @@ pub fn open(disk: &dyn Disk, path: &Path) -> Result<Dump, DumpError> {
     let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
     let name = name.strip_suffix(names::DELETED).unwrap_or(&name);
     let failed = |source| DumpError::Io { path: path.to_owned(), source };
-    if let Some((base, names::LOG)) = names::parse_segment_file(name) {
+    // The copy of a segment's torn end has the format of a segment.
+    if let Some((base, kind)) = names::parse_segment_file(name)
+        && (kind == names::LOG || kind.ends_with(names::TORN))
+    {
         let file = disk.open(path, OpenMode::Read).map_err(failed)?;
         let len = file.len().map_err(failed)?;
         return Ok(Dump(Source::Segment(SegmentDump { file, len, position: 0, next: base })));

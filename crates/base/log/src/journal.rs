@@ -18,11 +18,13 @@
 //! never for I/O).
 //!
 //! What a crash leaves: the files of the ring, in which the last entries may be torn. The catalogue
-//! has the number of the first entry that is needed ([`crate::catalogue`]).
+//! has the number of the first entry that is needed ([`crate::catalogue`]). [`durable_ends`] and
+//! [`proof`] tell a torn entry from a damaged one.
 
 mod buffer;
 pub(crate) mod chain;
 mod commit;
+mod durable_ends;
 mod entry;
 mod filling;
 pub(crate) mod group;
@@ -49,6 +51,7 @@ use uuid::Uuid;
 
 use self::buffer::Buffer;
 use self::chain::Chain;
+use self::durable_ends::DurableEnds;
 use self::entry::{ENTRY_MAX, HEADER_LEN, Record};
 use self::group::{Group, Pending, WrittenCommit};
 use self::member::Member;
@@ -169,6 +172,7 @@ pub(crate) struct Journal {
     changed: Condvar,
     pending: Mutex<Pending>,
     proof: Proof,
+    durable_ends: DurableEnds,
     members: AtomicU32,
     fence: Arc<OnceLock<LogError>>,
     room: Arc<FreeSpace>,
@@ -201,9 +205,13 @@ impl Journal {
         files::sync_dir(disk, &journal_dir)?;
 
         let began_at = env.clock.monotonic();
-        let chain = Chain::read(disk, &journal_dir, directory, catalogue.journal_start)?;
+        let durable_ends = DurableEnds::read(&env.disk, dir, directory);
+        let durable = catalogue.journal_start..durable_ends.next_entry();
+        let chain = Chain::read(disk, &journal_dir, directory, durable)?;
         let read_at = env.clock.monotonic();
+        chain.keep_torn_end(disk, &journal_dir, directory)?;
         chain.sync(disk)?;
+        durable_ends.resume_at(chain.next);
         let synced_at = env.clock.monotonic();
 
         if room.is_used_up() {
@@ -212,6 +220,10 @@ impl Journal {
         let mut replayed = replay::replay(disk, dir, &chain, catalogue)?;
         let replayed_at = env.clock.monotonic();
         replayed.took = [read_at - began_at, synced_at - read_at, replayed_at - synced_at];
+
+        let recorded = durable_ends.partitions().into_iter();
+        let valid = recorded.filter(|end| chain.is_unchanged_since(end.key, end.entry));
+        replayed.durable_ends = valid.map(|end| (end.key, end.end)).collect();
 
         if !replayed.unsynced {
             catalogue.journal_start = chain.next;
@@ -244,6 +256,7 @@ impl Journal {
             changed: Condvar::default(),
             pending: Mutex::new(Pending::empty(1, Buffer::default())),
             proof: Proof::default(),
+            durable_ends,
             members: AtomicU32::new(0),
             fence,
             room,
@@ -265,7 +278,7 @@ impl Journal {
             return Ok(0);
         }
 
-        let chain = Chain::read(disk, &journal_dir, directory, 0)?;
+        let chain = Chain::read(disk, &journal_dir, directory, 0..0)?;
         let last_gap = chain.damage.iter().rfind(|damage| damage.position == 0);
         Ok(last_gap.map_or(0, |gap| gap.entries.1 + 1))
     }
@@ -281,7 +294,8 @@ impl Journal {
         let disk = &*self.env.disk;
         // Commits go on, so the newest entries may be read half written. They are about other
         // partitions.
-        let chain = Chain::read(disk, &self.journal_dir, self.directory, catalogue.journal_start)?;
+        let durable = catalogue.journal_start..self.durable_ends.next_entry();
+        let chain = Chain::read(disk, &self.journal_dir, self.directory, durable)?;
         replay::write_left(disk, dir, &chain, catalogue, unwritten)
     }
 
@@ -470,6 +484,7 @@ impl Journal {
     /// Notes that the catalogue needs no entry before `start`, so that their files can be reused.
     pub(crate) fn release(&self, start: u64) {
         self.writer.lock().ring.release(start);
+        self.durable_ends.release(start);
     }
 
     /// Reports how full the journal is. The syncer asks after each commit.

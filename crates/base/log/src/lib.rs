@@ -58,12 +58,14 @@ mod sync;
 #[cfg(test)]
 mod testing;
 mod timeline;
+mod torn;
 mod transactions;
 mod truncate;
 mod validate;
 mod walk;
 
 pub use append::AppendInfo;
+pub use cleaner::failures::CompactionFailure;
 pub use cleaner::{Candidate, Cleaner, CleanerOutcome};
 pub use compact::{Cleanable, Compacted, CompactionConfig};
 pub use config::{Cleanup, Compression, Durability, IndexedHeaders, LogConfig, Tiering};

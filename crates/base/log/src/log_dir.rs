@@ -25,6 +25,7 @@ mod in_use;
 mod open;
 mod permissions;
 mod rebuild;
+mod replaced;
 pub(crate) mod resting;
 pub(crate) mod transfer;
 mod unwritten;

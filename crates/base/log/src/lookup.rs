@@ -27,6 +27,19 @@ pub struct TimedOffset {
 }
 
 impl Log {
+    /// Whether `offset` lies in a gap between two batches, such as compaction leaves. Quarantined
+    /// offsets are no gap. May wait for the disk.
+    pub fn is_in_gap(&self, offset: Offset) -> Result<bool, LogError> {
+        let segments = self.segments.load_full();
+        let segment = segments.iter().find(|segment| segment.extent().next > offset);
+        let is_damaged =
+            self.damages().iter().any(|range| (range.first..range.end).contains(&offset));
+        let Some(segment) = segment.filter(|_| !is_damaged) else { return Ok(false) };
+
+        let next = self.reporting_damage(segment.header_at(&*self.env.disk, &self.warm, offset))?;
+        Ok(next.is_some_and(|header| header.base_offset > offset))
+    }
+
     /// Finds the first record before `end` with a timestamp of at least `at_or_after`.
     pub fn offset_for_time(
         &self,

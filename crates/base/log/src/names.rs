@@ -32,6 +32,10 @@ pub const RESTART: &str = ".restart";
 pub const DELETED_DIR: &str = "-delete";
 /// Suffix of a partition directory that was moved out of the way of another topic.
 pub const STRAY_DIR: &str = "-stray";
+/// Suffix of a partition directory that is kept until a new copy of the replica is complete.
+pub const REPLACED_DIR: &str = "-replaced";
+/// Suffix of a copy of the bytes that a start has removed from the end of a file.
+pub const TORN: &str = ".torn";
 /// Suffix of a journal file.
 pub const JOURNAL: &str = ".journal";
 /// The file that lists the start offset of each leader epoch.
@@ -169,6 +173,9 @@ pub(crate) const IN_USE: &str = ".in-use";
 
 /// The node writes and reads this file to measure the disk.
 pub const PROBE: &str = ".probe";
+
+/// The file that says how far the journal and the partitions are durable.
+pub(crate) const DURABLE_ENDS: &str = "durable-ends";
 
 /// The file with the state of every partition.
 pub(crate) const CATALOGUE: &str = "catalogue";

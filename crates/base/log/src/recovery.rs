@@ -2,7 +2,7 @@
 //!
 //! Everything before the recovery point was synced, and the segments before it are trusted. From
 //! there on, every batch is checked. The first invalid batch ends the log, and everything after it
-//! is truncated, because it was never acknowledged. Damage before the durable end is never
+//! is truncated, but a copy is kept ([`crate::torn`]). Damage before the durable end is never
 //! truncated. It is quarantined ([`damage`]), and the log continues after it.
 //!
 //! Truncations are synced before anything is appended. Otherwise truncated bytes could reappear
@@ -156,7 +156,7 @@ impl Log {
             opening.check_fence()?;
         }
         let unsynced_metadata = opening.check_metadata(topic_id)?;
-        opening.remove_leftovers(&names)?;
+        opening.remove_leftovers(&names, log_start)?;
         opening.drop_deleted(&mut found, log_start)?;
         opening.sync_snapshot_later(&found)?;
         let (segments, writer_file) = opening.load_segments(found, log_start)?;

@@ -19,7 +19,7 @@ use metadata::{BoxFuture, Change, Endpoint, Image, NodeId, Operation, Quorum, Wa
 use parking_lot::Mutex;
 use replicas::apply::Applier;
 use replicas::budget::Budget;
-use replicas::cleaner::{self, Cleaners};
+use replicas::cleaner;
 use replicas::error::PartitionError;
 use replicas::indexer::Indexer;
 use replicas::log_dirs::{ClaimedLogDirs, LogDirs};
@@ -152,7 +152,6 @@ impl Broker {
         bucket: Option<Bucket>,
         start: Start,
     ) -> Broker {
-        let cleaners = Arc::new(Cleaners::new(&node.env, log_dirs.dirs()));
         let scrub = Scrub::new(&node.env, log_dirs.dirs());
         let replicas = Arc::new(Replicas::new(node.clone(), log_dirs, bucket));
         let drivers = Arc::new(Drivers::new(replicas.clone()));
@@ -160,7 +159,6 @@ impl Broker {
             node: node.clone(),
             replicas: replicas.clone(),
             observer: drivers.clone(),
-            cleaners: cleaners.clone(),
             moves: Arc::new(Moves::new(replicas.clone(), drivers.clone())),
             upkeep: Arc::default(),
             flush_changed: Arc::default(),
@@ -168,11 +166,7 @@ impl Broker {
 
         Broker {
             applier: Arc::new(applier),
-            marks: Arc::new(WatermarkTasks {
-                node: node.clone(),
-                replicas: replicas.clone(),
-                cleaners,
-            }),
+            marks: Arc::new(WatermarkTasks { node: node.clone(), replicas: replicas.clone() }),
             settings: Arc::new(Settings { node: node.clone(), guard: guard.clone() }),
             accounts: Accounts {
                 node: node.clone(),
@@ -235,7 +229,7 @@ impl Broker {
 
         let recovering = replicas.clone();
         node.env.supervisor.spawn_blocking(move || recovering.recover());
-        cleaner::start(&self.applier.cleaners, replicas);
+        cleaner::start(replicas);
         scrub::start(&self.scrub, replicas);
         self.indexer.start(replicas);
     }
@@ -281,7 +275,7 @@ impl Broker {
                 self.marks.save_high_watermarks();
                 self.guard.close();
                 self.applier.moves.stop();
-                self.applier.cleaners.stop();
+                self.replicas.cleaners.stop();
                 self.scrub.stop(self.log_dirs().dirs());
                 self.indexer.stop();
                 self.replicas.close_logs();

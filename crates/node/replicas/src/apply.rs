@@ -12,7 +12,6 @@ use log::LogConfig;
 use metadata::{ConfigResource, Delta, Image, PartitionImage, TopicId, TopicImage};
 use replication::{Partition, PartitionId, Peer};
 
-use crate::cleaner::Cleaners;
 use crate::moves::Moves;
 use crate::node::Node;
 use crate::observer::Observer;
@@ -31,8 +30,6 @@ pub struct Applier {
     pub replicas: Arc<Replicas>,
     /// What runs on top of them.
     pub observer: Arc<dyn Observer>,
-    /// The threads that compact them.
-    pub cleaners: Arc<Cleaners>,
     /// Their moves between directories.
     pub moves: Arc<Moves>,
     /// Requests retention before it is due.
@@ -65,6 +62,7 @@ impl Applier {
         }
 
         self.remove_misplaced(image);
+        self.remove_replaced(image);
         // A killed process may have left files of deleted topics.
         self.replicas.remove_deleted();
         self.node.applied.send_replace(image.version());
@@ -120,6 +118,7 @@ impl Applier {
             self.change_partitions(&first.topic, of_topic, &mut switching);
             changed = rest;
         }
+        self.remove_replaced(image);
 
         self.replicas.replicator.set_level(image);
         // After the partitions: a broker that is registered again must not be served in an old epoch.
@@ -211,7 +210,7 @@ impl Applier {
             }
         }
 
-        self.cleaners.forget(&topic.name);
+        self.replicas.cleaners.forget(&topic.name);
         // From here on, only readers still hold the partitions. They can finish reading.
         drop((partitions, topic));
         self.replicas.remove_deleted();

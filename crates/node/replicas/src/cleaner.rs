@@ -5,74 +5,21 @@
 //!
 //! They stop promptly: a run ends after its current step, and keeps what it has replaced so far.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use env::Env;
-use env::thread::Thread;
-use log::{Candidate, Cleaner, CleanerOutcome, CompactionConfig, LogDir};
-use parking_lot::Mutex;
-use replication::{PartitionId, Storage};
+use log::{Candidate, CleanerOutcome, CompactionConfig};
+use replication::Storage;
 
-use crate::pace::{Stop, Throttle};
+use crate::cleaner_state::Shared;
+use crate::pace::Throttle;
 use crate::replicas::Replicas;
 use config::BrokerConfig;
 
-/// The cleaner threads and their shared state.
-#[derive(Debug)]
-pub struct Cleaners {
-    shared: Arc<Shared>,
-    threads: Mutex<Vec<Thread>>,
-}
-
-#[derive(Debug)]
-struct Shared {
-    /// One for each log directory, in the same order.
-    cleaners: Vec<Cleaner>,
-    /// A counter that selects the next log directory, round-robin.
-    turn: AtomicUsize,
-    stop: Stop,
-}
-
-impl Cleaners {
-    /// No thread runs until [`start`].
-    pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Cleaners {
-        let shared = Shared {
-            cleaners: dirs.map(|dir| Cleaner::open(env, dir)).collect(),
-            turn: AtomicUsize::new(0),
-            stop: Stop::default(),
-        };
-        Cleaners { shared: Arc::new(shared), threads: Mutex::default() }
-    }
-
-    /// Drops all state about a deleted topic.
-    pub fn forget(&self, topic: &str) {
-        for cleaner in &self.shared.cleaners {
-            cleaner.forget(topic);
-        }
-    }
-
-    /// Drops all state about a replica whose committed records were replaced.
-    pub fn forget_partition(&self, id: &PartitionId) {
-        self.shared
-            .cleaners
-            .iter()
-            .for_each(|cleaner| cleaner.forget_partition(&id.topic, id.index));
-    }
-
-    /// Stops the threads and waits for them.
-    pub fn stop(&self) {
-        self.shared.stop.stop();
-        let threads = std::mem::take(&mut *self.threads.lock());
-        for thread in threads {
-            thread.join();
-        }
-    }
-}
-
 /// Starts the threads.
-pub fn start(cleaners: &Cleaners, replicas: &Arc<Replicas>) {
+pub fn start(replicas: &Arc<Replicas>) {
+    let cleaners = &replicas.cleaners;
     let config = replicas.node.config();
     if !config.log_cleaner_enable {
         return;

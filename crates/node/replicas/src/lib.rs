@@ -9,6 +9,7 @@ pub mod apply;
 pub mod asking;
 pub mod budget;
 pub mod cleaner;
+pub mod cleaner_state;
 mod cold_reads;
 pub mod entries;
 pub mod error;

@@ -3,7 +3,7 @@
 //! 1. The segments in which reads met damage are examined.
 //! 2. Each damaged range is overwritten with the batches of any replica that has them intact.
 //! 3. Where that is impossible, the replica is copied anew. Its files go only after an in-sync replica has checked all of
-//!    its own.
+//!    its own. If that is the only one in sync, they stay on the disk until the new copy is complete.
 //!
 //! A replica that step 2 has not repaired resigns as leader. Readers wait meanwhile. They get an error, or skip the range, only once
 //! every other replica has answered that it cannot help.

@@ -11,6 +11,7 @@ use metadata::{NodeId, Operation, Outcome};
 use replication::{Partition, Peers, Replicator};
 
 use crate::budget::Budget;
+use crate::cleaner_state::Cleaners;
 use crate::cold_reads::ColdReads;
 use crate::error::PartitionError;
 use crate::limits::{HANDLES_FOR_A_RECOVERY, RECOVERIES_AT_ONCE};
@@ -33,6 +34,8 @@ pub struct Replicas {
     pub replicator: Arc<Replicator>,
     /// The node's own requests to other leaders.
     pub peers: Peers,
+    /// The threads that compact its logs.
+    pub cleaners: Cleaners,
     /// Runs reads that have to wait for a disk.
     pub cold_reads: ColdReads,
     /// Downloads records from the bucket.
@@ -73,6 +76,7 @@ impl Replicas {
         Replicas {
             peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
             topics: TopicTable::default(),
+            cleaners: Cleaners::new(&node.env, log_dirs.dirs()),
             cold_reads: ColdReads::default(),
             downloads: bucket
                 .map(|it| Cache::new(&node.env, it, config.remote.cache_bytes))

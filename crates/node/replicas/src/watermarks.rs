@@ -8,7 +8,6 @@ use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 use metadata::{Operation, PartitionAtEpoch};
 use replication::Storage;
 
-use crate::cleaner::Cleaners;
 use crate::node::Node;
 use crate::replicas::Replicas;
 
@@ -31,8 +30,6 @@ pub struct WatermarkTasks {
     pub node: Arc<Node>,
     /// Its partitions.
     pub replicas: Arc<Replicas>,
-    /// The threads that compact them.
-    pub cleaners: Arc<Cleaners>,
 }
 
 impl WatermarkTasks {
@@ -44,7 +41,7 @@ impl WatermarkTasks {
             let begun = self.node.env.clock.monotonic();
             let save = move || {
                 for partition in cut.iter() {
-                    marks.cleaners.forget_partition(partition);
+                    marks.replicas.cleaners.forget_partition(partition);
                 }
                 marks.save_high_watermarks();
             };

@@ -1,6 +1,9 @@
-//! Which log is chosen, what is remembered, and which logs are given up.
+//! Which log is chosen, what is remembered, and what follows a failure.
+
+use std::time::Duration;
 
 use records::{BatchBuilder, Codec, LeaderEpoch};
+use uuid::Uuid;
 
 use super::*;
 use crate::pace::FullSpeed;
@@ -86,7 +89,7 @@ fn a_log_below_the_dirty_ratio_is_compacted_after_the_maximum_lag() {
     });
     assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]), None);
 
-    bench.sim.clock.advance(std::time::Duration::from_secs(61));
+    bench.sim.clock.advance(Duration::from_secs(61));
     assert_eq!(round(&cleaner, &[candidate("t", &bench.log)]).as_deref(), Some("t"));
 }
 
@@ -103,9 +106,49 @@ fn a_damaged_log_is_skipped_and_the_others_are_compacted() {
     let both = [candidate("t", &bench.log), candidate("u", &other)];
     let failed = round(&cleaner, &both).unwrap();
     assert!(failed.starts_with("t: cannot open"), "{failed}");
-    assert_eq!(cleaner.uncleanable(), [("t".to_owned(), 0)]);
+    assert_eq!(cleaner.failures().len(), 1);
     assert_eq!(round(&cleaner, &both).as_deref(), Some("u"));
     assert_eq!(round(&cleaner, &both), None);
+}
+
+#[test]
+fn a_failed_compaction_is_repeated_with_growing_pauses_and_reported_until_it_works() {
+    let bench = Bench::new(config());
+    let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
+    fill(&bench, &bench.log, 10);
+    let one = [candidate("t", &bench.log)];
+    bench.sim.disk.forget_pages();
+    bench.sim.disk.fail_reads(true);
+
+    let mut attempts = Vec::new();
+    for second in 0..40 {
+        round(&cleaner, &one);
+        let [failure] = &cleaner.failures()[..] else { panic!("no failure after {second} s") };
+        if usize::try_from(failure.attempts).unwrap() > attempts.len() {
+            attempts.push(second);
+        }
+        bench.sim.clock.advance(Duration::from_secs(1));
+    }
+    assert_eq!(attempts, [0, 5, 15, 35]);
+
+    bench.sim.disk.fail_reads(false);
+    bench.sim.clock.advance(Duration::from_secs(40));
+    assert_eq!(round(&cleaner, &one).as_deref(), Some("t"), "compaction has stopped for good");
+    assert_eq!(cleaner.failures(), []);
+}
+
+#[test]
+fn a_failed_write_does_not_keep_the_next_compaction_from_working() {
+    let bench = Bench::new(config());
+    let cleaner = Cleaner::open(&bench.sim.env(), &bench.dir);
+    fill(&bench, &bench.log, 10);
+    let one = [candidate("t", &bench.log)];
+    bench.sim.disk.fail_write(1);
+    round(&cleaner, &one);
+    assert_eq!(cleaner.failures().len(), 1);
+
+    bench.sim.clock.advance(Duration::from_secs(5));
+    assert_eq!(round(&cleaner, &one).as_deref(), Some("t"));
 }
 
 #[test]
@@ -119,7 +162,7 @@ fn damaged_records_are_quarantined_and_skipped_by_the_next_run() {
     let one = [candidate("t", &bench.log)];
     let failed = round(&cleaner, &one).unwrap();
     assert!(failed.starts_with("t: ") && failed.contains("is damaged"), "{failed}");
-    assert!(cleaner.uncleanable().is_empty());
+    assert!(cleaner.failures().is_empty());
     assert_eq!(bench.log.damages().len(), 1);
     assert_eq!(round(&cleaner, &one).as_deref(), Some("t"));
     assert_eq!(round(&cleaner, &one), None);

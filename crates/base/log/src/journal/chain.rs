@@ -1,9 +1,13 @@
 //! Reads the journal back, in the order in which its entries were written.
 //!
-//! Each entry says how many before it were still under way. The chain ends at the first entry that is not whole, unless
-//! a later entry proves that it was durable. Then it is damaged, and the chain continues after it.
+//! Each entry says how many before it were still under way. The chain ends at the first entry that
+//! is not whole, unless a later entry or [`super::durable_ends`] proves that it was durable. Then
+//! it is damaged, and the chain continues after it.
+
+mod torn_end;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, mpsc};
@@ -57,6 +61,10 @@ pub(super) struct Chain {
     pub owners: Owners,
     /// Number of the first entry that is needed.
     start: u64,
+    /// The entries before this one are known to have been durable.
+    durable_to: u64,
+    /// The position in the last file after its last entry that counts, and the next number there.
+    end: Option<(u64, u64)>,
     pub damage: Vec<JournalDamage>,
     /// Number of the next entry to be written.
     pub next: u64,
@@ -168,13 +176,15 @@ impl JournalFile {
 }
 
 impl Chain {
-    /// Reads the journal from the entry `start` on.
+    /// Reads the journal from the entry `durable.start` on. The entries in `durable` must be there,
+    /// and later ones may be.
     pub fn read(
         disk: &dyn Disk,
         journal_dir: &Path,
         directory: Uuid,
-        start: u64,
+        durable: Range<u64>,
     ) -> Result<Chain, LogError> {
+        let Range { start, end: durable_to } = durable;
         let mut files = Vec::new();
         for path in ring::paths(disk, journal_dir)? {
             let mut file = JournalFile::open(disk, path, directory)?;
@@ -192,7 +202,7 @@ impl Chain {
             file.prefetch(0);
         }
 
-        let mut chain = Chain { files, start, next: start.max(1), ..Chain::default() };
+        let mut chain = Chain { files, start, durable_to, next: start.max(1), ..Chain::default() };
         match journal_dir.parent() {
             Some(dir) if disk.threads_max() > 1 => {
                 chain.walk_and_find_owners(disk, dir, directory)?;
@@ -200,8 +210,24 @@ impl Chain {
             _ => chain.walk(directory, |_, _| {})?,
         }
 
+        if chain.next < durable_to {
+            let path = chain.files.last().map_or(journal_dir, |file| &file.path).to_owned();
+            let position = chain.end.map_or(0, |(position, _)| position);
+            let entries = (chain.next, durable_to - 1);
+            chain.damage.push(JournalDamage { path, position, entries });
+            chain.next = durable_to;
+        }
+
         chain.damage.retain(|damage| damage.entries.1 >= start);
         Ok(chain)
+    }
+
+    /// Whether it is certain that no entry from `entry` on has truncated or deleted the partition.
+    /// About entries that are not needed any more, only the catalogue knows.
+    pub fn is_unchanged_since(&self, key: Key, entry: u64) -> bool {
+        let mut forgotten = self.forgotten.get(&key).into_iter().flatten();
+        entry >= self.start
+            && !forgotten.any(|((at, _), below)| *at >= entry && *below == Offset::MAX)
     }
 
     /// Walks over the entries, which mostly means waiting for the disk. Meanwhile, another thread
@@ -319,7 +345,7 @@ impl Chain {
                         None => break,
                         // A file is begun only when all earlier entries are durable.
                         Some(NextWholeEntry { is_proof: false, .. })
-                            if next_file_begins.is_none() =>
+                            if next_file_begins.is_none() && next >= self.durable_to =>
                         {
                             self.orphans_from = Some(position);
                             break;
@@ -337,6 +363,7 @@ impl Chain {
                 }
             }
             expected = Some(next);
+            self.end = Some((position, next));
         }
 
         self.next = self.next.max(expected.unwrap_or(0));
@@ -389,11 +416,6 @@ impl Chain {
         let file = disk.open(path, OpenMode::Write).map_err(failed)?;
 
         if let Some(end) = self.orphans_from {
-            tracing::warn!(
-                file = %path.display(), position = end, entry = self.next,
-                "the journal ends with an incomplete commit; the later ones that overlapped it are removed"
-            );
-
             file.set_len(end).map_err(failed)?;
         }
         file.sync_data().map_err(failed)

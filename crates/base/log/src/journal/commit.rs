@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::MutexGuard;
+use records::Offset;
 
 use super::buffer::Buffer;
 use super::entry::{HEADER_LEN, Header};
@@ -172,6 +173,11 @@ impl Journal {
         writer.ring.note_written(&place, header, grown);
         writer.durable_group = group.pending.number;
         self.room.take(grown);
+
+        // This comes first, because an acknowledgement may follow as soon as `committed` rises.
+        let ends = group.pending.members.iter().zip(&group.ends);
+        let ends = ends.map(|(member, end)| (&**member, Offset(*end)));
+        self.durable_ends.record_entry(header.sequence, ends);
 
         for (member, end) in group.pending.members.iter().zip(group.ends) {
             if member.committed.swap(end, Ordering::AcqRel) < end {

@@ -191,6 +191,11 @@ impl Header {
         fits.then_some(Header { sequence, life, len, behind, directory })
     }
 
+    /// Whether a header has the number `sequence`, whatever has become of its other fields.
+    pub fn has_sequence(head: &[u8], sequence: u64) -> bool {
+        head.get(COVERED_FROM..).is_some_and(|rest| rest.starts_with(&sequence.to_be_bytes()))
+    }
+
     /// Whether this entry proves that the entry with number `sequence` was durable.
     pub fn proves(&self, sequence: u64) -> bool {
         sequence < self.sequence.saturating_sub(u64::from(self.behind))

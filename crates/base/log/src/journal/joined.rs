@@ -50,6 +50,11 @@ impl JournalHandle {
         self.journal.proof.is_urgent.store(true, Ordering::Release);
     }
 
+    /// Records that the partition's segments are synced up to `end`, before anybody is told so.
+    pub fn record_sync(&self, end: Offset) {
+        self.journal.durable_ends.record_sync(&self.member, end);
+    }
+
     /// Whether this many bytes are more than one commit carries of a partition, so that its segment is synced instead.
     pub fn is_much(&self, bytes: u64) -> bool {
         usize::try_from(bytes).unwrap_or(usize::MAX) > self.journal.config.partition_bytes_max
@@ -71,6 +76,8 @@ impl JournalHandle {
         // Any commit with records after the new end has finished by now, so nothing raises this
         // again.
         self.member.committed.fetch_min(end, Ordering::AcqRel);
+        // The entry has voided the recorded end.
+        self.member.recorded.store(0, Ordering::Release);
         Ok(())
     }
 }

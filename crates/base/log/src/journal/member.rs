@@ -21,6 +21,8 @@ pub(crate) struct Member {
     /// The end offset of what was added to the journal, and the end offset of what the journal has made durable.
     pub(super) written: AtomicI64,
     pub(super) committed: AtomicI64,
+    /// The end offset that was last recorded for the partition ([`super::durable_ends`]).
+    pub(super) recorded: AtomicI64,
     /// The partition became durable further since the journal last marked it ([`super::proof`]).
     pub(super) unmarked: AtomicBool,
 }
@@ -37,6 +39,7 @@ impl Member {
             bytes: AtomicUsize::new(0),
             written: AtomicI64::new(0),
             committed: AtomicI64::new(0),
+            recorded: AtomicI64::new(0),
             unmarked: AtomicBool::new(false),
         }
     }

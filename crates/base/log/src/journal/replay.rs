@@ -50,6 +50,9 @@ pub(crate) struct ReplayReport {
     pub skipped: bool,
     /// Entries that are damaged or missing.
     pub damage: Vec<JournalDamage>,
+    /// How far partitions were durable according to [`super::durable_ends`]. The catalogue does not
+    /// have these ends yet.
+    pub durable_ends: BTreeMap<Key, Offset>,
     /// How long it took to find the entries, to sync the last one, and to write.
     pub took: [Duration; 3],
 }
@@ -62,8 +65,7 @@ impl ReplayReport {
             tracing::error!(
                 file = %damage.path.display(), position = damage.position, first, last,
                 "durable journal entries are damaged or missing; records that were only there are \
-                 lost, and quarantined in each partition that had them according to a later entry \
-                 or the catalogue"
+                 lost, and quarantined in each partition that is known to have had them"
             );
         }
         if self.entries > 0 {

@@ -327,22 +327,22 @@ impl PartitionReplay {
         };
         let OpenSegment { path, file, len, modified_ms, .. } = segment.insert(target);
 
-        let mut written = 0;
         if position > *len {
-            // What belongs there was synced, or was in a journal entry that is damaged.
+            // What belongs there was synced, or was in a journal entry that is damaged. Recovery
+            // quarantines the hole, and keeps the records after it.
             tracing::error!(
                 segment = %path.display(), position,
                 "durable records are missing before this position"
             );
-        } else {
-            let parts: Vec<_> = joined.iter().map(|write| IoSlice::new(batches(write))).collect();
-            file.write_all_at(&parts, position)
-                .map_err(|error| LogError::of_write(path, "write", error))?;
-            // If the time cannot be set, the records are only kept for longer.
-            let _ = file.set_modified_ms(*modified_ms);
-            written = parts.iter().map(|part| part.len() as u64).sum();
-            *len = (position + written).max(*len);
         }
+
+        let parts: Vec<_> = joined.iter().map(|write| IoSlice::new(batches(write))).collect();
+        file.write_all_at(&parts, position)
+            .map_err(|error| LogError::of_write(path, "write", error))?;
+        // If the time cannot be set, the records are only kept for longer.
+        let _ = file.set_modified_ms(*modified_ms);
+        let written: u64 = parts.iter().map(|part| part.len() as u64).sum();
+        *len = (position + written).max(*len);
         Ok(written)
     }
 

@@ -2,6 +2,7 @@
 
 mod commits;
 mod damage;
+mod durable_ends;
 mod filling;
 mod overlap;
 mod proofs;
@@ -131,6 +132,6 @@ fn flip(disk: &SimDisk, entry: u64) {
 /// entry.
 fn journal_damage(disk: &SimDisk, directory: Uuid) -> Vec<(u64, (u64, u64))> {
     let journal_dir = Path::new(DATA).join(DIR_NAME);
-    let chain = Chain::read(disk, &journal_dir, directory, journal_start(disk)).unwrap();
+    let chain = Chain::read(disk, &journal_dir, directory, journal_start(disk)..0).unwrap();
     chain.damage.iter().map(|damage| (damage.position, damage.entries)).collect()
 }

@@ -82,8 +82,7 @@ impl Log {
     }
 
     /// [`Log::sync`] for appends that are not in the journal. Now and then, records the synced end
-    /// in the journal, because recovery treats everything after the last recorded end as possibly
-    /// torn.
+    /// in the journal, because recovery has to check everything after it.
     pub(crate) fn sync_unjournaled(&self) -> Result<Offset, LogError> {
         let bytes = self.writer.lock().unsynced.unjournaled.bytes;
         // Nobody waits for the large syncs of a relaxed topic.
@@ -316,6 +315,11 @@ impl Log {
         assert!(target <= self.log_end(), "the log end went backwards during a sync");
         if written.index.is_some() {
             self.set_indexed(written.index);
+        }
+        if let Some(joined) = &self.journal
+            && target > self.durable_end()
+        {
+            joined.record_sync(target);
         }
         self.synced_end.fetch_max(target.0, Ordering::AcqRel);
         self.durable_end.fetch_max(target.0, Ordering::AcqRel);

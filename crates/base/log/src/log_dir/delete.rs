@@ -28,6 +28,14 @@ use crate::names;
 use crate::partition_metadata::parse_metadata;
 use crate::segment::Segment;
 
+/// What becomes of the files of a partition that leaves the log directory.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Disposal {
+    Delete,
+    /// See [`super::replaced`].
+    KeepUntilReplaced,
+}
+
 impl LogDir {
     /// Deletes a log and its partition directory.
     pub fn delete_log(&self, log: &Log) -> Result<(), LogError> {
@@ -149,7 +157,7 @@ impl LogDir {
     }
 
     /// Partition directories that are not in the catalogue, with their topic ids.
-    fn unlisted_dirs(&self) -> impl Iterator<Item = (Uuid, PathBuf)> {
+    pub(super) fn unlisted_dirs(&self) -> impl Iterator<Item = (Uuid, PathBuf)> {
         let entries = self.env.disk.read_dir(&self.path).unwrap_or_default();
         let listed: BTreeSet<String> = {
             let logs = self.logs.lock();
@@ -175,6 +183,17 @@ impl LogDir {
         topic_id: Uuid,
         partitions: &[i32],
     ) -> Result<(), LogError> {
+        self.remove_all(topic, topic_id, partitions, Disposal::Delete)
+    }
+
+    /// Durably takes partitions out of the log directory, and renames their directories.
+    pub(super) fn remove_all(
+        &self,
+        topic: &str,
+        topic_id: Uuid,
+        partitions: &[i32],
+        disposal: Disposal,
+    ) -> Result<(), LogError> {
         let keys: Vec<Key> = partitions.iter().map(|number| (topic_id, *number)).collect();
         for key in &keys {
             let open = self.logs.lock().open.get(key).map(|(_, log)| log.clone());
@@ -199,7 +218,10 @@ impl LogDir {
         for key in &keys {
             let dir = self.path.join(names::partition_dir(topic, key.1));
             if self.env.disk.exists(&dir) {
-                let moved = crate::log::rename_for_deletion(&self.env, &dir)?;
+                let moved = match disposal {
+                    Disposal::Delete => crate::log::rename_for_deletion(&self.env, &dir)?,
+                    Disposal::KeepUntilReplaced => self.rename_as_replaced(&dir, *key)?,
+                };
                 let open = self.logs.lock().open.get(key).map(|(_, log)| log.clone());
                 if let Some(log) = open {
                     log.note_moved_to(&moved);
@@ -214,14 +236,19 @@ impl LogDir {
 
         let mut logs = self.logs.lock();
         let mut open = |key| logs.open.remove(&key).map(|(_, log)| log);
-        let gone: Vec<_> = doomed.into_iter().map(|(dir, key)| (dir, open(key))).collect();
+        let gone: Vec<_> = doomed.into_iter().map(|(dir, key)| (key, dir, open(key))).collect();
         for key in &keys {
             logs.open.remove(key);
             logs.catalogue.remove(*key);
         }
 
         drop(logs);
-        self.deleted.waiting.lock().extend(gone);
+        for (key, dir, log) in gone {
+            match disposal {
+                Disposal::Delete => self.deleted.waiting.lock().push_back((dir, log)),
+                Disposal::KeepUntilReplaced => self.deleted.replaced.lock().push((key, dir)),
+            }
+        }
         Ok(())
     }
 

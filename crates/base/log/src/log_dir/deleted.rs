@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicBool;
 use env::disk::DirEntry;
 use parking_lot::Mutex;
 
+use crate::catalogue::Key;
 use crate::log::Log;
 use crate::names;
 
@@ -16,6 +17,8 @@ use crate::names;
 pub(super) struct DeletedPartitions {
     /// The renamed partition directories, with their logs if those were open.
     pub(super) waiting: Mutex<VecDeque<(PathBuf, Option<Arc<Log>>)>>,
+    /// The directories that stay until the new copy of their partition is complete.
+    pub(super) replaced: Mutex<Vec<(Key, PathBuf)>>,
     /// Held while files are removed. [`LogDir::wait_for_removal`](crate::LogDir::wait_for_removal) takes it to wait for that.
     pub(super) removing: Mutex<()>,
     /// Some deletions are not in the journal yet, because the disk was full.
@@ -30,8 +33,13 @@ impl DeletedPartitions {
 
     /// Finds the interrupted deletions among the entries of the log directory `path`. No log of these partitions is open.
     pub fn find_interrupted(path: &Path, entries: Vec<DirEntry>) -> DeletedPartitions {
+        let replaced = Mutex::new(super::replaced::find(path, &entries));
         let doomed = |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
         let left = entries.into_iter().filter(doomed).map(|entry| (path.join(entry.name), None));
-        DeletedPartitions { waiting: Mutex::new(left.collect()), ..DeletedPartitions::default() }
+        DeletedPartitions {
+            waiting: Mutex::new(left.collect()),
+            replaced,
+            ..DeletedPartitions::default()
+        }
     }
 }

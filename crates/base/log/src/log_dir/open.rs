@@ -2,6 +2,7 @@
 //!
 //! No log is opened here. Each is recovered when [`LogDir::open_log`] first asks for it.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -10,16 +11,17 @@ use std::sync::{Arc, OnceLock};
 use env::disk::DirEntry;
 use env::{Disk, Env};
 use parking_lot::{Condvar, Mutex};
+use records::Offset;
 
 use super::deleted::DeletedPartitions;
 use super::identity::{Claim, LogDirError};
 use super::watermarks::Watermarks;
 use super::{LogDir, Logs, Unwritten, checksum, in_use, permissions, rebuild};
-use crate::catalogue::Catalogue;
+use crate::catalogue::{Catalogue, Key};
 use crate::error::LogError;
 use crate::files;
 use crate::journal::{self, Journal, JournalConfig};
-use crate::names::CATALOGUE;
+use crate::names::{self, CATALOGUE};
 use crate::room::FreeSpace;
 
 /// The maximum size of the catalogue: enough for a few million partitions with long names.
@@ -116,7 +118,8 @@ impl LogDir {
             && replayed.entries == 0
             && catalogue.iter().all(|(_, _, listed)| listed.rest.is_some());
         let start = catalogue.journal_start;
-        let is_done = replayed.entries > 0 && !replayed.unsynced;
+        let has_replayed = replayed.entries > 0 || !replayed.damage.is_empty();
+        let is_done = has_replayed && !replayed.unsynced;
 
         // The numbers of lost entries will be used again, and the marks in the new entries must
         // count.
@@ -146,6 +149,8 @@ impl LogDir {
             lock: Mutex::new(Some(lock)),
         };
 
+        dir.raise_durable_ends(replayed.durable_ends);
+
         if is_done || is_ahead || is_missing {
             // The journal's content is in the segments now. Record that in the catalogue, so that
             // the journal can start anew.
@@ -157,6 +162,33 @@ impl LogDir {
             }
         }
         Ok(dir)
+    }
+
+    /// Tells the catalogue how far partitions are known to have been durable, so that their
+    /// recovery takes nothing below that for a torn write.
+    fn raise_durable_ends(&self, ends: BTreeMap<Key, Offset>) {
+        // A new partition whose appends have all bypassed the journal has only its directory.
+        let is_listed = |key: &Key| self.logs.lock().catalogue.get(*key).is_some();
+        if !ends.keys().all(is_listed) {
+            for (topic_id, dir) in self.unlisted_dirs() {
+                let name = dir.file_name().unwrap_or_default().to_string_lossy();
+                if let Some((topic, partition)) = names::parse_partition_dir(&name)
+                    && ends.contains_key(&(topic_id, partition))
+                {
+                    self.logs.lock().catalogue.entry((topic_id, partition), topic);
+                }
+            }
+        }
+
+        let mut logs = self.logs.lock();
+        for (key, end) in ends {
+            if let Some(listed) = logs.catalogue.get_mut(key)
+                && end > listed.marks.durable_end
+            {
+                listed.marks.durable_end = end;
+                listed.rest = None;
+            }
+        }
     }
 }
 

@@ -1,9 +1,10 @@
 //! Handles damage that recovery finds below the durable end. The damaged range is quarantined, and
 //! the log continues after it.
 //!
-//! A range ends at the next valid batch of the segment. If there is none before the durable end,
-//! the range covers the rest of the file. The log then continues in a new segment at the durable
-//! end, so that no offset is used twice. The list of ranges is made durable before the log is used.
+//! A range ends at the next valid batch of the segment, even after the durable end. If there is
+//! none, the range covers the rest of the file. The log then continues in a new segment at the
+//! durable end, so that no offset is used twice. The list of ranges is made durable before the log
+//! is used.
 //!
 //! Two problems cannot be resolved and still prevent a log from being opened: segments that
 //! overlap, and a directory without segments although records were durable.
@@ -112,7 +113,7 @@ impl Opening<'_> {
 
         self.cut = true;
         for gone in std::mem::take(found) {
-            self.remove_segment(gone.base)?;
+            self.discard_segment(&gone)?;
         }
         Ok(())
     }
@@ -152,7 +153,7 @@ impl Opening<'_> {
     }
 
     /// Checks every batch of a segment, and quarantines the damage that begins below `kept_end`. The records before that offset
-    /// stay in the log. If damage extends past it, the quarantine covers the rest of the file.
+    /// stay in the log, and so do the valid batches after a range that extends past it.
     fn examine(
         &mut self,
         found: &SegmentFile,
@@ -185,16 +186,11 @@ impl Opening<'_> {
                 break;
             }
 
-            let passes_end = flaw.end > kept_end;
-            if passes_end {
-                flaw.end = kept_end;
-                flaw.end_position = found.size;
+            if flaw.end_position == found.size {
+                // No valid batch follows that could tell where the damaged offsets end.
+                flaw.end = flaw.end.min(kept_end);
             }
-
             self.add_flaw(found.base, flaw);
-            if passes_end {
-                break;
-            }
         }
         Ok(())
     }

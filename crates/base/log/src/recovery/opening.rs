@@ -40,7 +40,7 @@ pub(super) struct Opening<'a> {
     /// The offset of the producer snapshot that was used.
     pub(super) snapshot_at: Option<Offset>,
     pub(super) recovery_point: Offset,
-    /// The durable end. An invalid batch after it was never acknowledged and is truncated.
+    /// The durable end. An invalid batch after it counts as torn, and is truncated.
     pub(super) durable: Offset,
     /// With `fsync`, the records after `durable` have to be made durable, too.
     pub(super) durability: Durability,
@@ -130,9 +130,20 @@ impl Opening<'_> {
         names.map_err(|error| LogError::io(self.dir, "list", error))
     }
 
-    /// Removes files that interrupted deletions and replacements left behind.
-    pub(super) fn remove_leftovers(&mut self, names: &[DirEntry]) -> Result<(), LogError> {
-        let left = |name: &str| name.ends_with(names::DELETED) || name.ends_with(".tmp");
+    /// Removes files that interrupted deletions and replacements left behind, and the copies of
+    /// torn writes that `log_start` has passed.
+    pub(super) fn remove_leftovers(
+        &mut self,
+        names: &[DirEntry],
+        log_start: Offset,
+    ) -> Result<(), LogError> {
+        let is_passed = |name: &str| {
+            name.ends_with(names::TORN)
+                && names::parse_segment_file(name).is_some_and(|(first, _)| first < log_start)
+        };
+        let left = |name: &str| {
+            name.ends_with(names::DELETED) || name.ends_with(".tmp") || is_passed(name)
+        };
         for entry in names.iter().filter(|entry| left(&entry.name)) {
             self.remove(&self.dir.join(&entry.name))?;
         }

@@ -13,12 +13,14 @@ use records::Offset;
 
 use super::opening::Opening;
 use crate::catalogue::{CleanClose, Marks};
+use crate::config::Durability;
 use crate::error::LogError;
 use crate::files;
 use crate::journal::joined::JournalHandle;
 use crate::log::unsynced::Pending;
 use crate::names;
 use crate::segment::{Extent, Segment};
+use crate::torn;
 
 /// A `.log` file in the partition directory.
 pub(super) struct SegmentFile {
@@ -145,6 +147,26 @@ impl Opening<'_> {
         Ok(())
     }
 
+    /// Removes a segment that follows a torn write or a gap, and keeps its records aside.
+    pub(super) fn discard_segment(&mut self, segment: &SegmentFile) -> Result<(), LogError> {
+        if segment.size > 0
+            && let Some(copy) = self.torn_copy(segment.base)
+        {
+            let renamed = self.disk().rename(&segment.path, &copy);
+            renamed.map_err(|error| LogError::of_write(&segment.path, "rename", error))?;
+            torn::report(&segment.path, 0, &copy);
+        }
+        self.remove_segment(segment.base)
+    }
+
+    /// Where to keep the records from `first` on, which are cut off as torn. `None` on a relaxed
+    /// topic, which loses acknowledged records in any power cut.
+    pub(super) fn torn_copy(&self, first: Offset) -> Option<PathBuf> {
+        let is_kept = self.durability == Durability::Fsync && !self.is_fenced();
+        let kind = format!("{}{}", self.env.clock.wall_ms(), names::TORN);
+        is_kept.then(|| self.dir.join(names::segment_file(first, &kind)))
+    }
+
     /// Trusts, checks, truncates or removes each segment. Appends can continue in the last one.
     pub(super) fn load_segments(
         &mut self,
@@ -156,7 +178,7 @@ impl Opening<'_> {
         let bases: Vec<Offset> = found.iter().map(|segment| segment.base).collect();
         for (at, segment) in found.into_iter().enumerate() {
             if self.cut {
-                self.remove_segment(segment.base)?;
+                self.discard_segment(&segment)?;
                 continue;
             }
 
@@ -180,7 +202,7 @@ impl Opening<'_> {
             {
                 self.check_gap(&segment, expected)?;
                 self.cut = true;
-                self.remove_segment(segment.base)?;
+                self.discard_segment(&segment)?;
                 continue;
             }
 

@@ -1,5 +1,5 @@
 //! Reads a segment that cannot be trusted as it is, and truncates everything after the last valid
-//! batch if it was never acknowledged.
+//! batch unless it is known to have been durable.
 //!
 //! Durable records are only read. An error says where they are damaged, and `damage.rs` decides
 //! what to do about it.
@@ -17,6 +17,7 @@ use crate::config::Durability;
 use crate::error::LogError;
 use crate::index::{self, Index};
 use crate::segment::{BatchSummary, Segment, read_index_files};
+use crate::torn;
 use crate::truncate::resume;
 use crate::walk::{WalkError, to_usize};
 
@@ -111,6 +112,10 @@ impl Opening<'_> {
                         bytes = found.size - extent.size,
                         "truncated an invalid batch after the durable end"
                     );
+                    if let Some(copy) = self.torn_copy(extent.next) {
+                        let bytes = u64::from(extent.size)..u64::from(found.size);
+                        torn::keep(self.disk(), &*file, path, bytes, &copy);
+                    }
                     file.set_len(u64::from(extent.size))
                         .map_err(|error| LogError::io(path, "truncate", error))?;
                     self.cut = true;

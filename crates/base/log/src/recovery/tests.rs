@@ -16,7 +16,7 @@ use self::folder::{DATA, End};
 use crate::{LogDir, LogDirError};
 
 /// The end of each kind's names, and the size of its entries. Files without a checksum get a flipped bit in every byte.
-const KINDS: [(&str, usize, Flips); 11] = [
+const KINDS: [(&str, usize, Flips); 12] = [
     (".index", 8, Flips::Every),
     (".timeindex", 12, Flips::Every),
     (".txnindex", 34, Flips::Some),
@@ -26,6 +26,7 @@ const KINDS: [(&str, usize, Flips); 11] = [
     ("leader-epoch-checkpoint", 2, Flips::Every),
     ("cleaner-offset-checkpoint", 1, Flips::Every),
     ("high-watermarks", 12, Flips::Some),
+    ("durable-ends", 40, Flips::Some),
     ("quarantine", 40, Flips::Some),
     ("catalogue", 100, Flips::Some),
 ];

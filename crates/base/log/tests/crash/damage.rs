@@ -5,6 +5,10 @@
 //! that nobody wrote, records that are missing without an ERROR line, and a part of the log that
 //! cannot be read and is not quarantined. Damage that recovery does not notice must be found by an
 //! examination.
+//!
+//! After a killed process, that holds for every acknowledged record. A power cut may take the record
+//! of the durable end. Damage to the last entries of the journal then needs no ERROR line, but a
+//! copy of their bytes must be kept.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -64,6 +68,14 @@ fn valid_entry(bytes: &[u8]) -> Option<(u64, u64)> {
     is_whole.then_some((sequence, u64::from(number(28)?)))
 }
 
+/// What is left of the file `durable-ends` after a crash.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum DurableEnds {
+    /// It covers everything that was acknowledged.
+    Current,
+    MaybeOutdated,
+}
+
 /// The damage that was done to a file.
 struct FileDamage {
     what: String,
@@ -75,13 +87,15 @@ struct FileDamage {
 
 impl Trial {
     /// Damages a copy of the disk and checks what the log makes of it.
-    pub fn damage(&mut self) -> Result<(), String> {
+    pub fn damage(&mut self, ends: DurableEnds) -> Result<(), String> {
         let disk = Arc::new(self.sim.disk.duplicate());
         let env = Env { disk: disk.clone(), ..self.env.clone() };
         let Some(FileDamage { what, is_like_a_crash, is_flip }) = self.damage_file(&disk) else {
             return Ok(());
         };
 
+        let is_like_a_crash = is_like_a_crash && ends == DurableEnds::MaybeOutdated;
+        self.work.count("damages after a kill", u64::from(ends == DurableEnds::Current));
         self.note(|| format!("damage: {what}"));
         self.work.count("damages", 1);
         errors::take();
@@ -153,6 +167,11 @@ impl Trial {
             Ok(dir) => dir,
             Err(error) => return check_names_file(&error.to_string()),
         };
+        // An entry with a flipped bit is still there, unlike the lost end of a file.
+        let journal = files(&*env.disk, &Path::new(LOG_DIR).join("journal"));
+        let has_copy = journal.iter().any(|path| path.to_string_lossy().ends_with(".torn"));
+        let silent = silent && (has_copy || !is_flip);
+
         let mut told = false;
         for n in 0..self.parts.len() {
             let config = self.config(n);

@@ -29,7 +29,7 @@ use common::runner;
 use mutant::Mutant;
 
 /// Everything that must happen at least once in an ordinary run.
-const ALL: [&str; 31] = [
+const ALL: [&str; 32] = [
     "advances",
     "appends",
     "checkpoints",
@@ -40,6 +40,7 @@ const ALL: [&str; 31] = [
     "crashes during a stall",
     "cuts",
     "damages",
+    "damages after a kill",
     "damages reported",
     "damages without effect",
     "deletions",

@@ -15,6 +15,7 @@ use crate::check;
 use crate::common::errors;
 use crate::common::machine::{LOG_DIR, Machine, Stop};
 use crate::common::work::Work;
+use crate::damage::DurableEnds;
 use crate::model::Model;
 use crate::mutant::Mutant;
 
@@ -439,19 +440,30 @@ impl Trial {
     fn crash(&mut self, life: u64) -> Result<(), String> {
         let faults = self.sim.disk.faults_delivered();
         let lines = errors::take();
-        if let Some(line) =
-            lines.first().filter(|_| faults == 0 && !self.was_squeezed && !self.sim.disk.stopped())
-        {
+        let has_disk_worked = faults == 0 && !self.was_squeezed && !self.sim.disk.stopped();
+        if let Some(line) = lines.first().filter(|_| has_disk_worked) {
             return Err(format!("there is an ERROR line, but nothing failed: {line}"));
         }
 
         let loss = self.loss(5);
         self.note(|| format!("crash, {loss:?}"));
         self.work.count("crashes", 1);
+        let is_last = life + 1 == LIVES;
+        let ends = if loss == CrashLoss::Nothing && has_disk_worked {
+            DurableEnds::Current
+        } else {
+            DurableEnds::MaybeOutdated
+        };
+
         let mut half_cut = Vec::new();
         for (n, part) in self.parts.iter_mut().enumerate() {
             part.log = None;
             part.provable = false;
+            // Only the damage after the last life relies on this, and no power cut comes before it.
+            if is_last && ends == DurableEnds::Current {
+                part.marked = part.marked.max(part.model.acknowledged);
+                part.proven = part.marked;
+            }
             if loss == CrashLoss::Nothing {
                 // The page cache survives the process, and so does every append that returned.
                 let end = part.model.end();
@@ -466,8 +478,8 @@ impl Trial {
         }
 
         let damaged = matches!(self.mutant, Mutant::None | Mutant::CutAtDamage);
-        if damaged && life + 1 == LIVES && self.dice(2) == 0 && !self.is_changing() {
-            self.damage()?;
+        if damaged && is_last && self.dice(2) == 0 && !self.is_changing() {
+            self.damage(ends)?;
         }
 
         self.note(|| self.files());

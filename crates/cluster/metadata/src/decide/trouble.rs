@@ -63,7 +63,7 @@ fn withdraw(
     Ok(view.change(topic, led.partition, next, None))
 }
 
-/// Drops the damaged replica on `node`, which makes that node delete the files, and begins a move whose end adds it again. The
+/// Drops the damaged replica on `node`, which makes that node give up the files, and begins a move whose end adds it again. The
 /// replica on `intact`, whose broker epoch is `epoch`, becomes the leader.
 fn copy_anew(
     view: View<'_>,
@@ -80,7 +80,9 @@ fn copy_anew(
     next.isr = without(&partition.isr, node);
 
     let needed = view.defaults.min_in_sync(view.image, topic, number).min(next.replicas.len());
-    let has_enough = next.isr.len() >= needed || !partition.isr.contains(&node);
+    // An eligible replica has all committed records too, although it is outside the ISR.
+    let is_complete = partition.complete().any(|other| other == node);
+    let has_enough = next.isr.len() >= needed || !is_complete;
     let is_steady = partition.leader.is_some() && !topic.reassignments.contains_key(&number);
     if !(is_alive
         && next.isr.contains(&intact)

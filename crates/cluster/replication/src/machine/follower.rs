@@ -54,8 +54,8 @@ pub enum Step {
     /// The leader's log lacks committed records from this offset on. Keep them, stop following, and tell the controller: only an
     /// operator can decide to discard them.
     KeepCommitted(Offset),
-    /// The leader lacks committed records, and an operator has decided to discard them. Quarantine the records, truncate the log
-    /// to this offset and ask again.
+    /// The leader may lack committed records, but an operator has decided to discard them, or
+    /// nothing proves it. Quarantine the records, truncate the log to this offset and ask again.
     GiveUp(Offset),
     /// The answer belongs to another state of the log.
     Ignore,
@@ -119,16 +119,23 @@ impl Follower {
                 return Step::Restart(leader.log_start);
             }
 
-            let to = common_end(log, epoch, end);
             let is_forced = self.forced_epoch > log.last_epoch().max(LeaderEpoch(0));
+            // The leader cannot compare the logs below `end`, and knows only that it lacks our last
+            // epoch. See `end_of_unknown_epoch`.
+            let is_incomparable = epoch == LeaderEpoch::NONE && log.last_epoch() > epoch;
+            let epoch = if is_incomparable { LeaderEpoch(log.last_epoch().0 - 1) } else { epoch };
+            // It has a later epoch at `end`, which is evidence only if that offset is committed here.
+            let lacks_evidence = is_incomparable && end >= high_watermark;
+
+            let to = common_end(log, epoch, end);
             let is_committed = to < high_watermark && !is_planted(Mutant::CommittedRecordsAreCut);
             return match to {
                 // The high watermark is always a little behind, so any of the records may have been acknowledged.
                 to if is_forced || (is_committed && may_lose_committed) => Step::GiveUp(to),
-                // The leader's log may be a copy from which compaction had removed whole epochs.
-                _ if is_committed && is_outdated && leader.high_watermark >= log.log_end() => {
+                _ if is_committed && lacks_evidence && is_outdated => {
                     Step::Restart(leader.log_start)
                 }
+                to if is_committed && lacks_evidence => Step::GiveUp(to),
                 to if is_committed => Step::KeepCommitted(to),
                 to if to < log.log_start() => Step::Restart(to),
                 to => Step::Truncate(to),

@@ -55,7 +55,7 @@ pub enum LogComparison {
     /// It ends before the leader's log begins.
     BeforeStart,
     /// It ends with records that the leader does not have. The leader's newest epoch that is not above
-    /// the follower's last one, and its end.
+    /// the follower's last one, and its end. See also [`end_of_unknown_epoch`].
     Diverges(LeaderEpoch, Offset),
     /// It has records of the leader's own epoch, or of a newer one, that the leader does not have. Either
     /// the leader lost records or there is another leader by now. The follower must not adapt to this one.
@@ -101,6 +101,18 @@ pub fn stand(
         None if last_epoch < own_epoch => LogComparison::Diverges(log.last_epoch(), log.log_end()),
         Some(_) | None => LogComparison::Ahead,
     }
+}
+
+/// If the leader has no record of a follower's `last_epoch`: the offset at which its first later
+/// epoch begins, unless that is its log start.
+///
+/// A gap right before that offset may have held the follower's records, because a replica that copies
+/// a compacted log never learns of epochs whose batches are all gone. The leader then answers
+/// that the logs diverge at that offset after [`LeaderEpoch::NONE`]: it cannot compare them below it.
+pub fn end_of_unknown_epoch(log: &impl History, last_epoch: LeaderEpoch) -> Option<Offset> {
+    let (known, end) = log.end_of_epoch(last_epoch)?;
+    let is_unknown = known < last_epoch || log.oldest_epoch() > Some(last_epoch);
+    (is_unknown && last_epoch != LeaderEpoch::NONE && end > log.log_start()).then_some(end)
 }
 
 /// The offset to which a follower's log has to be truncated if it diverges from the leader's after `epoch`, which ends at `end`

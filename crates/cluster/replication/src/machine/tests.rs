@@ -245,26 +245,26 @@ fn a_follower_truncates_but_not_what_is_committed() {
 }
 
 #[test]
-fn an_outdated_follower_does_not_depose_a_leader_that_lacks_its_epoch() {
+fn a_follower_deposes_a_leader_that_lacks_its_epoch_only_with_evidence() {
     let follower = Log { end: 9, last_epoch: 1 };
-    let answered = |settled, leader_high_watermark| {
+    let answered = |settled, diverging| {
         let mut image = image(1, 2, 0, &[1]);
         image.safety = image.safety.settled_at(Offset(settled));
         let mut replica = Replica::new(NodeId(2), Offset(9));
         replica.assign(&image, None);
 
         let asked = FetchPosition { log_end: Offset(9), last_epoch: LeaderEpoch(1) };
-        let leader = LeaderState {
-            high_watermark: Offset(leader_high_watermark),
-            log_start: Offset::ZERO,
-            diverging: Some((LeaderEpoch(0), Offset(12))),
-        };
+        let diverging = Some(diverging);
+        let leader = LeaderState { high_watermark: Offset(0), log_start: Offset(0), diverging };
         replica.answered(&follower, asked, &leader, false).0
     };
 
-    assert_eq!(answered(10, 20), Step::Restart(Offset::ZERO));
-    assert_eq!(answered(9, 20), Step::KeepCommitted(Offset(5)), "compaction has kept that epoch");
-    assert_eq!(answered(10, 8), Step::KeepCommitted(Offset(5)), "the leader has lost records");
+    let gap_until = |end| (LeaderEpoch::NONE, Offset(end));
+    assert_eq!(answered(10, gap_until(12)), Step::Restart(Offset::ZERO));
+    assert_eq!(answered(9, gap_until(12)), Step::GiveUp(Offset(5)));
+    assert_eq!(answered(10, gap_until(8)), Step::KeepCommitted(Offset(5)), "8 has a later epoch");
+    let other_records = (LeaderEpoch(0), Offset(12));
+    assert_eq!(answered(10, other_records), Step::KeepCommitted(Offset(5)));
 }
 
 /// A copy that begins at offset 100. Compaction had removed everything before its first batch, which is at 150 and has epoch 2.

@@ -205,6 +205,14 @@ impl Partition {
         let log_start = answer.log_start.min(self.high_watermark());
         let needs_disk = match step {
             Step::Ignore => return Ok(CopyOutcome::Moved),
+            // The epochs of damaged records may be unknown, so they are no evidence against the
+            // leader. This replica waits for its repair.
+            Step::KeepCommitted(end)
+                if log.as_deref().is_some_and(|log| is_damaged_from(log, end)) =>
+            {
+                self.report_stuck();
+                return Ok(CopyOutcome::Later);
+            }
             Step::KeepCommitted(end) => {
                 self.dispute_leader(position.leader_epoch, end);
                 return Ok(CopyOutcome::Stopped);
@@ -438,6 +446,11 @@ fn missing(bytes: &[u8], log_end: Offset) -> &[u8] {
         .map(|batch| batch.bytes.len())
         .sum();
     bytes.get(known..).unwrap_or_default()
+}
+
+/// Whether all records from `offset` on are quarantined.
+fn is_damaged_from(log: &Log, offset: Offset) -> bool {
+    log.damages().iter().any(|range| range.first <= offset && range.end >= log.log_end())
 }
 
 pub(super) fn tail_of(log: &Log) -> Tail {

@@ -16,7 +16,7 @@ use super::session::{AnswerFault, AnswerPart, AnswerRecords, Session, Transport}
 use super::{Partition, State};
 use crate::machine::Role;
 use crate::machine::ends::Ends;
-use crate::machine::history::{LogComparison, stand};
+use crate::machine::history::{LogComparison, end_of_unknown_epoch, stand};
 use crate::machine::leader::FollowerFetch;
 use crate::throttle::cost;
 use crate::waiters::PendingWakeups;
@@ -371,6 +371,18 @@ impl Partition {
                     && keeps_older_records()
                     && self.has_in_sync(session.node()) => {}
             LogComparison::Diverges(epoch, end) => {
+                // Compaction has passed no record that a follower in sync lacks.
+                if let Some(log) = log.as_ref().filter(|_| !self.has_in_sync(session.node()))
+                    && let Some(later) = end_of_unknown_epoch(&**log, position.last_epoch)
+                {
+                    if wait == Wait::Never {
+                        return Ok(Reply::NeedsDisk);
+                    }
+                    if log.is_in_gap(later - 1).map_err(|_| AnswerFault::Storage)? {
+                        let unknown = (LeaderEpoch::NONE, later);
+                        return reply_without_batches(watermark_to_tell(), Some(unknown));
+                    }
+                }
                 return reply_without_batches(watermark_to_tell(), Some((epoch, end)));
             }
             LogComparison::Ahead => {

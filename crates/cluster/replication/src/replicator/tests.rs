@@ -1,5 +1,6 @@
 //! Nodes with real logs on simulated disks, connected inside the process.
 
+mod evidence;
 mod streams;
 
 use std::collections::{BTreeMap, HashMap};

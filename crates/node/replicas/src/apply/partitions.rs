@@ -138,15 +138,47 @@ impl Applier {
     /// Deletes a replica's files from one log directory, after quarantining records that may exist nowhere else. Logs a failure.
     pub(super) fn delete_copy(&self, storage: &Storage, topic: &TopicImage, number: i32) {
         // If the partition comes back, its records may be less compacted than these.
-        self.cleaners.forget(&topic.name);
-        let deleted = self
-            .quarantine_if_diverged(storage, topic, number)
-            .and_then(|()| storage.dir.delete_all(&topic.name, topic.id.0, &[number]));
+        self.replicas.cleaners.forget(&topic.name);
+        let deleted = self.quarantine_if_diverged(storage, topic, number).and_then(|()| {
+            if self.is_last_spare(topic, number) {
+                storage.dir.replace(&topic.name, topic.id.0, number)
+            } else {
+                storage.dir.delete_all(&topic.name, topic.id.0, &[number])
+            }
+        });
         if let Err(error) = deleted {
             tracing::error!(
                 topic = %topic.name, partition = number, %error,
                 "cannot delete the files of a replica that has moved; the next start tries again"
             );
+        }
+    }
+
+    /// Whether this node's replica was dropped to be copied anew, and only one other is in sync.
+    fn is_last_spare(&self, topic: &TopicImage, number: i32) -> bool {
+        let Some(partition) = topic.partition(number) else { return false };
+        self.awaits_copy(topic, number)
+            && !partition.replicas.contains(&self.node.id)
+            && partition.isr.len() < 2
+    }
+
+    /// Whether this node is to have a replica of the partition, and that is not in sync yet.
+    fn awaits_copy(&self, topic: &TopicImage, number: i32) -> bool {
+        let Some(partition) = topic.partition(number) else { return false };
+        let moving = topic.reassignments.get(&number);
+        let replicas = moving.map_or(&partition.replicas, |moving| &moving.target);
+        replicas.contains(&self.node.id) && !partition.isr.contains(&self.node.id)
+    }
+
+    /// Deletes the old files of replicas whose new copy is complete, or is not wanted any more.
+    pub(super) fn remove_replaced(&self, image: &Image) {
+        let is_needless = |id, number| {
+            image.topic_by_id(TopicId(id)).is_none_or(|topic| !self.awaits_copy(topic, number))
+        };
+        for dir in self.replicas.log_dirs.dirs() {
+            if dir.delete_replaced(is_needless) {
+                self.replicas.remove_deleted();
+            }
         }
     }
 

@@ -26,7 +26,7 @@ fn partitions() -> (Vec<PartitionReplay>, Vec<u8>) {
 
         // Overwrites a part of the previous write.
         add(9, 10, 2000 + n, 3);
-        // Leaves a gap, so it must be skipped.
+        // Leaves a gap, which recovery quarantines.
         add(9, 31, 2100 + n, 1);
         partition
     };
@@ -61,9 +61,10 @@ fn several_threads_write_the_same_as_one() {
     for (n, files) in files.chunks(2).enumerate() {
         assert_eq!(files[0], [part(n, 10), part(300 + n, 5), part(700 + n, 1)].concat());
         let over = [part(1000 + n, 10), part(2000 + n, 3), part(1013 + n, 17)].concat();
-        assert_eq!(files[1], over, "nothing is written after a gap");
+        let after_gap = [vec![0], part(2100 + n, 1)].concat();
+        assert_eq!(files[1], [over, after_gap].concat(), "an intact write after a gap is kept");
     }
-    assert_eq!(done, WriteStats { bytes: 200 * 49, skipped: false });
+    assert_eq!(done, WriteStats { bytes: 200 * 50, skipped: false });
     assert_eq!(written(4), (files, done));
 }
 

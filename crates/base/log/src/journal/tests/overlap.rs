@@ -56,7 +56,8 @@ fn an_entry_after_a_torn_one_does_not_return_when_its_file_is_reused() {
     crash(&sim, (dir, others));
 
     let journal_dir = Path::new(DATA).join(DIR_NAME);
-    let chain = Chain::read(&*sim.disk, &journal_dir, directory, journal_start(&sim.disk)).unwrap();
+    let chain =
+        Chain::read(&*sim.disk, &journal_dir, directory, journal_start(&sim.disk)..0).unwrap();
     assert_eq!(chain.next, 3, "the orphan had that number");
     assert_eq!(records(&opened(&sim)), ["first"]);
 }

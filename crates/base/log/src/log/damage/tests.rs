@@ -179,6 +179,35 @@ fn recovery_continues_after_damage() {
     }
 }
 
+/// After a gap, the offsets of a damaged batch are unknown, and may reach past the durable end.
+#[test]
+fn a_damaged_header_before_a_gap_leaves_the_later_batches_readable() {
+    let cleanup = Cleanup { delete: false, compact: true };
+    let config = LogConfig { cleanup, uses_journal: false, ..LogConfig::default() };
+    let durable_to = |end| Marks { durable_end: Offset(end), ..Marks::default() };
+    // The base offset, the length and the format version.
+    for byte in [1, 10, 16] {
+        let bench = Bench::new(config.clone());
+        for base in [0, 3, 6, 9] {
+            bench.copy(base, 0, &[&base.to_string()]).unwrap();
+            if base == 3 {
+                bench.log.journal.as_ref().unwrap().mark(durable_to(4)).unwrap();
+            }
+        }
+        bench.log.sync().unwrap();
+
+        let sim = bench.sim.clone();
+        drop(bench);
+        sim.disk.crash(CrashLoss::Everything);
+        assert!(sim.disk.flip_bit(&path(0), BATCH + byte, 3));
+
+        let bench = Bench::on(sim, config.clone());
+        bench.log.scrub(&FullSpeed).unwrap();
+        assert_eq!(damaged(&bench.log), [(1, 6)], "byte {byte}");
+        assert_eq!(readable(&bench.log), [0, 6, 9], "byte {byte}");
+    }
+}
+
 #[test]
 fn extra_bytes_at_the_end_of_a_segment_are_not_served() {
     let bench = filled();

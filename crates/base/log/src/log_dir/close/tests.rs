@@ -356,7 +356,7 @@ fn a_catalogue_that_keeps_the_journal_overrides_its_older_marks() {
         open(&copy)
     };
     let known = marks(&restarted(&sim));
-    assert_eq!((known.recovery_point, known.durable_end), (Offset(2), Offset(2)));
+    assert_eq!((known.recovery_point, known.durable_end), (Offset(2), Offset(3)));
 
     log.truncate_to(Offset(1)).unwrap();
     let known = marks(&restarted(&sim));

@@ -411,6 +411,21 @@ fn replicas_in_trouble_leave_only_while_the_others_can_commit() {
 }
 
 #[test]
+fn a_damaged_eligible_replica_stays_while_only_one_other_is_in_sync() {
+    let mut farm = Farm::new(&["", "", ""]);
+    farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);
+    let topic = farm.cluster.topic("t").id;
+    farm.kill(3);
+    farm.kill(2);
+    let partition = farm.partitions()[0].1.clone();
+    assert_eq!(*partition.isr, [NodeId(1)]);
+    assert!(partition.complete().any(|node| node == NodeId(2)));
+
+    let damaged = Trouble::Damaged { topic, partition: 0, intact: (NodeId(1), farm.epoch(1)) };
+    assert!(farm.report(2, damaged).is_err(), "one copy of the committed records is left");
+}
+
+#[test]
 fn a_damaged_replica_gives_up_the_lead_and_goes_first() {
     let mut farm = Farm::new(&["", "", ""]);
     farm.create(manual("t", &[(0, &[1, 2, 3])]), MIB);

@@ -1,0 +1,103 @@
+//! Keeps the files of a replica that is copied anew, until the new copy is complete.
+//!
+//! The partition directory is renamed to `TOPIC-PARTITION.TOPIC_ID.PARTITION.UNIQUE-replaced`, and
+//! is never opened again. The name is enough for the next start to know what it belongs to.
+
+use std::path::{Path, PathBuf};
+
+use env::disk::DirEntry;
+use uuid::Uuid;
+
+use super::LogDir;
+use super::delete::Disposal;
+use crate::catalogue::Key;
+use crate::error::LogError;
+use crate::names;
+
+/// Finds the replaced partitions among the entries of the log directory `path`.
+pub(super) fn find(path: &Path, entries: &[DirEntry]) -> Vec<(Key, PathBuf)> {
+    let parse = |entry: &DirEntry| Some((parse_name(&entry.name)?, path.join(&entry.name)));
+    entries.iter().filter_map(parse).collect()
+}
+
+fn parse_name(name: &str) -> Option<Key> {
+    let mut parts = name.strip_suffix(names::REPLACED_DIR)?.rsplit('.').skip(1);
+    let partition = parts.next()?.parse().ok()?;
+    Some((names::parse_id(parts.next()?)?, partition))
+}
+
+impl LogDir {
+    /// Like [`LogDir::delete_all`] for one partition, but its files stay until
+    /// [`LogDir::delete_replaced`] lets them go.
+    pub fn replace(&self, topic: &str, topic_id: Uuid, partition: i32) -> Result<(), LogError> {
+        if let Some(log) = self.log(topic_id, partition) {
+            // The journal is about to forget the records that only it has made durable. If the sync
+            // fails, the older records are still worth keeping.
+            let _ = log.sync();
+        }
+        self.remove_all(topic, topic_id, &[partition], Disposal::KeepUntilReplaced)
+    }
+
+    /// Renames the directory of a partition that is replaced. Returns its new path.
+    pub(super) fn rename_as_replaced(&self, dir: &Path, key: Key) -> Result<PathBuf, LogError> {
+        let name = dir.file_name().unwrap_or_default().to_string_lossy();
+        let random = names::id_text(Uuid::from_bytes(self.env.random.id()));
+        let unique = format!("{}.{}.{random}", names::id_text(key.0), key.1);
+        let moved = self.path.join(names::moved_dir(&name, &unique, names::REPLACED_DIR));
+        self.env.disk.rename(dir, &moved).map_err(|error| LogError::io(dir, "rename", error))?;
+
+        tracing::warn!(
+            dir = %moved.display(),
+            "the old files of this replica stay until its new copy is in sync; delete them only if \
+             the disk cannot hold both"
+        );
+        Ok(moved)
+    }
+
+    /// Deletes the old files of the partitions that `is_needless` names by topic id and number.
+    /// Returns whether there were any. [`LogDir::remove_deleted`] has to follow.
+    pub fn delete_replaced(&self, is_needless: impl Fn(Uuid, i32) -> bool) -> bool {
+        let mut replaced = self.deleted.replaced.lock();
+        let before = replaced.len();
+        for (_, dir) in replaced.extract_if(.., |(key, _)| is_needless(key.0, key.1)) {
+            // An operator may have needed the space.
+            if self.env.disk.exists(&dir) {
+                self.deleted.add(dir);
+            }
+        }
+        replaced.len() < before
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::LogConfig;
+    use crate::testing::{Bench, TOPIC};
+
+    #[test]
+    fn replaced_files_survive_a_restart_and_go_when_they_are_needless() {
+        let bench = Bench::new(LogConfig::default());
+        bench.append(&["intact"]);
+        bench.log.commit().unwrap();
+        let records = bench.bytes();
+        bench.dir.replace("t", TOPIC, 0).unwrap();
+        bench.dir.remove_deleted().unwrap();
+
+        let Bench { sim, dir, log } = bench;
+        drop((dir, log));
+        sim.disk.crash(env::sim::CrashLoss::Everything);
+        let bench = Bench::on(sim, LogConfig::default());
+        assert!(bench.values().is_empty(), "the new copy starts empty");
+        assert!(!bench.dir.delete_replaced(|_, _| false));
+
+        let disk = bench.dir.disk();
+        let [(_, old)] = &bench.dir.deleted.replaced.lock().clone()[..] else { panic!("not kept") };
+        let segment = old.join(names::segment_file(records::Offset::ZERO, names::LOG));
+        assert_eq!(disk.read(&segment, 1000).unwrap(), records);
+
+        assert!(bench.dir.delete_replaced(|id, partition| (id, partition) == (TOPIC, 0)));
+        bench.dir.remove_deleted().unwrap();
+        assert!(!disk.exists(old));
+    }
+}

@@ -1,0 +1,70 @@
+//! What the threads that compact logs know: how far each log is compacted, and which ones fail.
+
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+
+use env::Env;
+use env::thread::Thread;
+use log::{Cleaner, CompactionFailure, LogDir};
+use parking_lot::Mutex;
+use replication::PartitionId;
+
+use crate::pace::Stop;
+
+/// The cleaner threads and their shared state.
+#[derive(Debug)]
+pub struct Cleaners {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) threads: Mutex<Vec<Thread>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    /// One for each log directory, in the same order.
+    pub cleaners: Vec<Cleaner>,
+    /// A counter that selects the next log directory, round-robin.
+    pub turn: AtomicUsize,
+    pub stop: Stop,
+}
+
+impl Cleaners {
+    /// No thread runs until [`crate::cleaner::start`].
+    pub fn new<'a>(env: &Env, dirs: impl Iterator<Item = &'a Arc<LogDir>>) -> Cleaners {
+        let shared = Shared {
+            cleaners: dirs.map(|dir| Cleaner::open(env, dir)).collect(),
+            turn: AtomicUsize::new(0),
+            stop: Stop::default(),
+        };
+        Cleaners { shared: Arc::new(shared), threads: Mutex::default() }
+    }
+
+    /// Drops all state about a deleted topic.
+    pub fn forget(&self, topic: &str) {
+        for cleaner in &self.shared.cleaners {
+            cleaner.forget(topic);
+        }
+    }
+
+    /// Drops all state about a replica whose committed records were replaced.
+    pub fn forget_partition(&self, id: &PartitionId) {
+        self.shared
+            .cleaners
+            .iter()
+            .for_each(|cleaner| cleaner.forget_partition(&id.topic, id.index));
+    }
+
+    /// The partitions whose last compaction has failed.
+    #[must_use]
+    pub fn failures(&self) -> Vec<CompactionFailure> {
+        self.shared.cleaners.iter().flat_map(Cleaner::failures).collect()
+    }
+
+    /// Stops the threads and waits for them.
+    pub fn stop(&self) {
+        self.shared.stop.stop();
+        let threads = std::mem::take(&mut *self.threads.lock());
+        for thread in threads {
+            thread.join();
+        }
+    }
+}
