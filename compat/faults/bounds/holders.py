@@ -153,7 +153,7 @@ def unread_returns_stop_their_publisher(scene: Scene) -> None:
 
 
 def unread_returns_of_commits_wait(scene: Scene) -> None:
-    """They keep the memory of their transaction, so further transactions are refused."""
+    """They keep the memory of their transaction, so further transactions wait until they are closed."""
     commit = frames.amqp_method((90, 10), b"") + frames.amqp_publish("nowhere", BODY, is_mandatory=True) * 14 + frames.amqp_method((90, 20), b"")
     for _ in range(COUNT):
         with suppress(OSError):

@@ -12,5 +12,7 @@ mod connections;
 mod frames;
 mod noise;
 mod peer;
+mod protocols;
+mod publishers;
 mod readers;
 mod target;

@@ -26,6 +26,8 @@ pub struct Certificate {
     pub hosts: Vec<String>,
     /// Whether its holder may show it as a client.
     pub is_for_clients: bool,
+    /// When it becomes valid.
+    pub begins_ms: i64,
     /// When it expires.
     pub expires_ms: i64,
     /// Whether it may sign other certificates.
@@ -66,6 +68,7 @@ impl Certificate {
             is_for_clients: parsed
                 .extended_key_usage()
                 .is_ok_and(|it| it.is_none_or(|it| it.value.client_auth)),
+            begins_ms: parsed.validity().not_before.timestamp().saturating_mul(1000),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
             is_authority: parsed.is_ca(),
             key_id: hex(digest::digest(&digest::SHA256, parsed.public_key().raw).as_ref())

@@ -4,7 +4,7 @@
 //! once the data directory is this node's. Until [`Guard::set_policy`], there are no users and no rules.
 
 pub(crate) mod admission;
-mod certificates;
+pub(crate) mod certificates;
 mod failures;
 pub(crate) mod front_ends;
 mod holding_table;
@@ -87,6 +87,7 @@ pub struct Guard {
 struct Gate {
     settings: ListenerSecurity,
     is_for_nodes: bool,
+    advertised_host: Option<String>,
     keyring: Option<Arc<Keyring>>,
     issuer: Option<Issuer>,
 }
@@ -113,7 +114,10 @@ impl Guard {
                 None => None,
             };
             let is_for_nodes = settings.name == broker.node_listener;
+            let mut addresses = broker.advertised_listeners.iter().chain(&broker.listeners);
+            let advertised = addresses.find(|listener| listener.name == settings.name);
             gates.push(Arc::new(Gate {
+                advertised_host: advertised.map(|listener| normal(&listener.host)),
                 settings,
                 is_for_nodes,
                 keyring: keyring.transpose()?.map(Arc::new),
@@ -200,8 +204,10 @@ impl Guard {
         folder::update(&self.env, &self.folder.address(), address.as_bytes(), Readers::Everybody)?;
 
         let authority = self.authority.load_full();
-        for keyring in self.keyrings() {
-            keyring.reload(&self.env, authority.as_deref())?;
+        for gate in &self.gates {
+            if let Some(keyring) = &gate.keyring {
+                keyring.reload(&self.env, authority.as_deref(), self.audience(gate))?;
+            }
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! The keys and certificates of one listener, and the peers that it has accepted.
 //!
 //! New files take effect for new connections. An open connection stays, unless its peer is no longer trusted or is revoked.
+//! A new certificate that cannot work is refused, and the working one stays in use.
 
 use std::io;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::folder::Folder;
 use crate::mapping::Mapping;
 use crate::revoked::RevokedKeys;
 use crate::store;
-use crate::tls::{self, Established, Material, Peer, PeerRole, Peers};
+use crate::tls::{self, Audience, Established, Material, Peer, PeerRole, Peers};
 
 #[derive(Debug)]
 pub(crate) struct Keyring {
@@ -32,6 +33,8 @@ pub(crate) struct Keyring {
     pub(crate) current: ArcSwap<Loaded>,
     /// What the stores had at the last attempt to load them.
     seen: Mutex<Vec<Option<Secret>>>,
+    /// Why those contents are not in use.
+    pub(crate) refusal: Mutex<Option<SetupError>>,
     revoked: Arc<RevokedKeys>,
     peers: Peers,
 }
@@ -80,11 +83,13 @@ impl Keyring {
         let default_rules = if issues_all { "RULE:CN=(.*)/$1/" } else { "DEFAULT" };
         Ok(Keyring {
             seen: Mutex::new(contents(env, &first, authority)),
+            refusal: Mutex::default(),
             current: ArcSwap::from_pointee(Loaded::new(
                 env,
                 &first,
                 listener.client_auth,
                 authority,
+                None,
             )?),
             mapping: Mapping::parse(listener.mapping_rules.as_deref().unwrap_or(default_rules))?,
             client_auth: listener.client_auth,
@@ -95,21 +100,46 @@ impl Keyring {
         })
     }
 
-    /// Loads the stores if they or the authority have changed, and says whether they had. After an error, the old keys stay in use.
+    /// Loads the stores if they or the authority have changed, and says whether anything new is in
+    /// use. After an error, the old keys and the old truststore stay. If only the new certificate is
+    /// refused, the new truststore takes effect, and [`Keyring::refusal`] has the reason.
     pub(crate) fn reload(
         &self,
         env: &Env,
         authority: Option<&Authority>,
+        audience: Audience<'_>,
     ) -> Result<bool, SetupError> {
         let authority = authority.filter(|_| self.is_managed);
         let found = contents(env, &self.settings, authority);
-        if std::mem::replace(&mut *self.seen.lock(), found.clone()) == found {
+        let seen = std::mem::replace(&mut *self.seen.lock(), found.clone());
+        // Time can end a refusal: the new certificate becomes valid, or the working one expires.
+        if seen == found && self.refusal.lock().is_none() {
             return Ok(false);
         }
 
-        let loaded = Loaded::new(env, &self.settings, self.client_auth, authority)?;
-        self.current.store(Arc::new(loaded));
-        Ok(true)
+        let load = |keys| Loaded::new(env, &self.settings, self.client_auth, authority, keys);
+        let loaded = load(None).inspect_err(|error| *self.refusal.lock() = Some(error.clone()))?;
+        let working = self.current.load_full();
+        // A managed node issues its certificate itself.
+        let objection = if self.is_managed {
+            None
+        } else {
+            loaded.material.objection(&working.material, audience)
+        };
+        let Some(objection) = objection else {
+            self.current.store(Arc::new(loaded));
+            *self.refusal.lock() = None;
+            return Ok(true);
+        };
+
+        let name = self.settings.keys.as_ref().map(store::name).unwrap_or_default();
+        *self.refusal.lock() =
+            Some(SetupError(format!("the new certificate in {name} {objection}")));
+        let has_new_trust = !loaded.material.has_truststore_of(&working.material);
+        if has_new_trust {
+            self.current.store(Arc::new(load(Some(&working.material))?));
+        }
+        Ok(has_new_trust)
     }
 
     /// Whether the operator provides the listener's certificate, and that has this key.
@@ -202,11 +232,13 @@ fn contents(
 }
 
 impl Loaded {
+    /// Reads the stores. With `keys`, it takes the key and the certificates from there instead.
     fn new(
         env: &Env,
         settings: &TlsSettings,
         client_auth: ClientAuth,
         authority: Option<&Authority>,
+        keys: Option<&Material>,
     ) -> Result<Loaded, SetupError> {
         let own_authority = authority.map(|it| Store::Text(Secret::new(it.trusted_pem())));
         let of_clients = TlsSettings {
@@ -222,7 +254,10 @@ impl Loaded {
             None => settings.clone(),
         };
 
-        let material = Material::load(env, &of_clients)?;
+        let material = match keys {
+            Some(keys) => Material::load_with_keys_of(env, &of_clients, keys)?,
+            None => Material::load(env, &of_clients)?,
+        };
         Ok(Loaded {
             for_clients: material.server(client_auth)?,
             for_anyone: material.server(ClientAuth::None)?,
@@ -230,19 +265,23 @@ impl Loaded {
                 ClientAuth::None => ClientAuth::None,
                 ClientAuth::Requested | ClientAuth::Required => ClientAuth::Requested,
             })?,
-            for_nodes: NodeConfigs::new(env, &of_nodes)?,
+            for_nodes: NodeConfigs::new(env, &of_nodes, &material)?,
             material,
         })
     }
 }
 
 impl NodeConfigs {
-    fn new(env: &Env, settings: &TlsSettings) -> Result<Option<NodeConfigs>, SetupError> {
+    fn new(
+        env: &Env,
+        settings: &TlsSettings,
+        keys: &Material,
+    ) -> Result<Option<NodeConfigs>, SetupError> {
         if settings.trust.is_none() {
             return Ok(None);
         }
 
-        let material = Material::load(env, settings)?;
+        let material = Material::load_with_keys_of(env, settings, keys)?;
         Ok(Some(NodeConfigs {
             accepting: material.server_for_nodes()?,
             dialing: material.client(Some(tls::NODE))?,
@@ -250,3 +289,6 @@ impl NodeConfigs {
         }))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -32,6 +32,7 @@ pub use error::SetupError;
 pub use folder::Folder;
 pub use guard::Guard;
 pub use guard::admission::Admitted;
+pub use guard::certificates::RefusedCertificate;
 pub use guard::front_ends::{Entrance, TooWeak};
 pub use guard::login::{LoginFailed, TurnedAway};
 pub use guard::logout::Logout;

@@ -5,6 +5,7 @@
 //! valid now.
 
 mod peers;
+mod renewal;
 mod stream;
 mod verify;
 
@@ -26,6 +27,7 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 pub(crate) use self::peers::{Peer, PeerRole, Peers};
+pub(crate) use self::renewal::Audience;
 pub use self::stream::Secured;
 pub(crate) use self::stream::{Established, Incoming};
 pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};
@@ -55,7 +57,7 @@ pub(crate) struct Material {
     provider: Arc<CryptoProvider>,
     clock: Arc<WallClock>,
     versions: Vec<&'static SupportedProtocolVersion>,
-    own: Option<Arc<SingleCertAndKey>>,
+    own: Option<Arc<CertifiedKey>>,
     roots: Option<Arc<RootCertStore>>,
     /// The certificates of the truststore, as they are.
     trusted: Vec<CertificateDer<'static>>,
@@ -100,7 +102,7 @@ impl Material {
                 certificates.iter().map(|der| Certificate::parse(der)).collect::<Result<_, _>>()?;
             let own = CertifiedKey::from_der(certificates, key, &material.provider)
                 .map_err(because(format!("{name} needs a certificate of version 3 that belongs to its key, before any other")))?;
-            material.own = Some(Arc::new(own.into()));
+            material.own = Some(Arc::new(own));
         }
 
         if let Some(trust) = &settings.trust {
@@ -110,6 +112,16 @@ impl Material {
             material.roots = Some(Arc::new(roots));
         }
         Ok(material)
+    }
+
+    /// Like [`Material::load`], but with the key and the certificates of `other`.
+    pub(crate) fn load_with_keys_of(
+        env: &Env,
+        settings: &TlsSettings,
+        other: &Material,
+    ) -> Result<Material, SetupError> {
+        let material = Material::load(env, &TlsSettings { keys: None, ..settings.clone() })?;
+        Ok(Material { own: other.own.clone(), chain: other.chain.clone(), ..material })
     }
 
     /// Builds the server's configuration for clients. `client_auth` says whether it asks for their certificates.
@@ -128,6 +140,10 @@ impl Material {
     pub(crate) fn server_for_nodes(&self) -> Result<Arc<ServerConfig>, SetupError> {
         let algorithms = self.provider.signature_verification_algorithms;
         self.server_with(Arc::new(NodeVerifier { roots: self.named_roots(), algorithms }))
+    }
+
+    pub(crate) fn has_truststore_of(&self, other: &Material) -> bool {
+        self.trusted == other.trusted
     }
 
     /// Describes the certificates of the truststore, except malformed ones.
@@ -181,7 +197,7 @@ impl Material {
                 .with_protocol_versions(&self.versions)
                 .map_err(because(NOTHING_LEFT))?
                 .with_client_cert_verifier(verifier)
-                .with_cert_resolver(own);
+                .with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
@@ -213,7 +229,7 @@ impl Material {
             }));
 
         let mut config = match self.own.clone() {
-            Some(own) => builder.with_client_cert_resolver(own),
+            Some(own) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(own))),
             None => builder.with_no_client_auth(),
         };
         config.alpn_protocols.extend(purpose.map(<[u8]>::to_vec));

@@ -1,5 +1,6 @@
 //! Looks for problems. Every finding says how to fix it.
 
+pub(crate) mod local;
 mod mirrors;
 mod outdated;
 mod queues;
@@ -13,6 +14,7 @@ use monitor::{Group, Survey};
 use serde::{Deserialize, Serialize};
 
 use self::Severity::{Critical, Info, Warning};
+use self::local::CERTIFICATE_REFUSED;
 use self::mirrors::Fault;
 pub use self::stopping::{can_restart, can_stop, is_in_sync, others_catch_up, under_replicated};
 use crate::limits::SCRAPE_WAIT;
@@ -27,6 +29,7 @@ struct Check {
 
 const PARTITIONS_CHECK: &str = "Every partition has a leader and its replicas";
 const GROUPS_CHECK: &str = "Groups keep up with their topics";
+const SECURITY_CHECK: &str = "This node's listeners are protected, and its certificates are valid";
 const QUEUES_CHECK: &str = "Every queue with waiting messages has a consumer";
 
 const CHECKS: [Check; 6] = [
@@ -35,10 +38,7 @@ const CHECKS: [Check; 6] = [
     Check { name: "All disks work and have room", run: disks },
     Check { name: GROUPS_CHECK, run: groups },
     Check { name: "No dead letter is open", run: letters },
-    Check {
-        name: "This node's listeners are protected, and its certificates are valid",
-        run: security,
-    },
+    Check { name: SECURITY_CHECK, run: security },
 ];
 
 /// The most findings of one kind, so that thousands of groups do not hide the rest.
@@ -307,14 +307,15 @@ impl Findings {
     }
 }
 
-/// The findings that a script should stop for: those that keep records from being stored or read, clocks that are apart, and
-/// settings that differ.
+/// The findings that a script should stop for: those that keep records from being stored or read, clocks that are apart,
+/// settings that differ, and certificates that a restart would load although they cannot work.
 #[env::boxed]
 pub async fn check(agent: &Agent) -> Result<Vec<Finding>> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
     agent.gateway().surveyor().note_change(true);
     let Health { mut findings, .. } = without_queues(agent).await?;
-    findings.retain(|it| it.severity == Critical || ["clock", "settings"].contains(&&*it.id));
+    let warnings = ["clock", "settings", CERTIFICATE_REFUSED.id];
+    findings.retain(|it| it.severity == Critical || warnings.contains(&&*it.id));
     Ok(findings)
 }
 
@@ -359,11 +360,13 @@ async fn without_queues(agent: &Agent) -> Result<Health> {
         }
     }
 
-    let (stuck, outdated, ()) = tokio::join!(
+    let (local, stuck, outdated, ()) = tokio::join!(
+        local::of_all_nodes(agent),
         stuck_partitions(agent),
         outdated::summaries(agent),
         mixed_groups(agent, &mut findings)
     );
+    findings.all.extend(local);
     for summary in outdated {
         findings.add(OUTDATED, summary);
     }
@@ -377,6 +380,7 @@ async fn without_queues(agent: &Agent) -> Result<Health> {
     passed.retain(|name| match *name {
         PARTITIONS_CHECK => !has(STUCK),
         GROUPS_CHECK => !has(MIXED),
+        SECURITY_CHECK => !has(CERTIFICATE_REFUSED),
         _ => true,
     });
 

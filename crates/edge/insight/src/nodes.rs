@@ -10,6 +10,7 @@ use gateway::rpc::{Reply, Rpc};
 use gateway::{Agent, Kind, PartitionId, Result};
 use serde::{Deserialize, Serialize};
 
+use crate::health::Finding;
 use crate::limits::{NODE_WAIT, ROWS_MAX};
 use crate::protocol::{DeliveryStatus, MessageLocation, Pending, Reader, ScanResult};
 
@@ -39,6 +40,8 @@ pub(crate) enum NodeRequest {
     StuckPartitions,
     /// The answer is [`NodeReply::Stalled`].
     IncompleteMirrors,
+    /// Asks for the health findings that only the node itself knows.
+    Findings,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -60,6 +63,7 @@ pub(crate) enum NodeReply {
     Delayed(Vec<(String, i64)>),
     /// The topic and the number of each.
     StuckPartitions(Vec<(String, i32)>),
+    Findings(Vec<Finding>),
 }
 
 impl Rpc for NodeRequest {

@@ -54,6 +54,9 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
                 stuck.iter().map(|id| (id.topic.to_string(), id.index)).collect(),
             )
         }
+        NodeRequest::Findings => {
+            NodeReply::Findings(crate::health::local::of_this_node(&here.remote))
+        }
         NodeRequest::Heads(places) => NodeReply::Heads(here.led_heads(places).await),
         NodeRequest::Pending(name) => {
             let protocols = here.protocols.read().clone();

@@ -15,14 +15,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use broker::budget::{Budget, Grant};
+use broker::budget::{Budget, UNCOUNTED_BYTES};
 use env::clock::{Deadline, Timer, timeout};
 use env::net::Stream;
 use parking_lot::Mutex;
-use security::Caller;
 
 use crate::backlog::{Backlog, UnsentBytes};
-use crate::input::{Input, UNCOUNTED_BYTES};
+use crate::input::{Decoded, Input, Reading};
 use crate::output::{LINGER_TIME, Output, linger, until_peer_closes};
 
 /// A connection reads no further while its requests take this much memory.
@@ -31,8 +30,6 @@ const QUEUED_BYTES_MAX: usize = 2 << 20;
 const ANSWER_BYTES_MAX: usize = 512 << 10;
 /// A connection takes no further delivery while this many bytes are unsent.
 const DELIVERY_BYTES_MAX: usize = 128 << 10;
-/// About what an item of a reservation takes beside its bytes.
-const ITEM_BYTES: usize = 128;
 /// The most reads in a row, after which the task yields to other connections.
 const READS_MAX: usize = 8;
 /// A message that holds memory of the budget has to arrive within this time.
@@ -81,6 +78,8 @@ pub struct Outlet(Arc<Sink>);
 struct Sink {
     state: Mutex<SendState>,
     queued: AtomicUsize,
+    /// The memory that only further input can free, beside [`Protocol::incomplete`].
+    partial: AtomicUsize,
     withheld: Arc<()>,
 }
 
@@ -117,6 +116,10 @@ pub struct SendProgress {
 
 /// Counts the memory of unfinished requests until it is dropped. The connection reads no further while there is too much.
 pub struct Load(Outlet, usize);
+
+/// Counts memory that only further input can free, until it is dropped: the frames of a message whose
+/// size is unknown, or an open transaction. The connection reads on once the budget covers it.
+pub struct PartialLoad(Outlet, usize);
 
 impl Outlet {
     /// Runs `write` on the connection's output buffer, under its lock.
@@ -193,6 +196,33 @@ impl Outlet {
         self.0.queued.fetch_add(bytes, Relaxed);
         Load(self.clone(), bytes)
     }
+
+    /// Returns an empty count of memory that only further input can free.
+    #[must_use]
+    pub fn partial_load(&self) -> PartialLoad {
+        PartialLoad(self.clone(), 0)
+    }
+
+    /// The sum of the connection's [`PartialLoad`]s.
+    #[must_use]
+    pub fn partial_bytes(&self) -> usize {
+        self.0.partial.load(Relaxed)
+    }
+}
+
+impl PartialLoad {
+    /// Changes the number of bytes that are counted.
+    pub fn set(&mut self, bytes: usize) {
+        let PartialLoad(outlet, counted) = self;
+        outlet.0.partial.fetch_add(bytes.wrapping_sub(*counted), Relaxed);
+        *counted = bytes;
+    }
+}
+
+impl Drop for PartialLoad {
+    fn drop(&mut self) {
+        self.set(0);
+    }
 }
 
 impl Load {
@@ -208,23 +238,6 @@ impl Load {
 impl Drop for Load {
     fn drop(&mut self) {
         self.set(0);
-    }
-}
-
-/// Memory that a client keeps for as long as it likes, such as that of an open transaction. It is refused rather than waited for.
-pub struct Reservation(Grant, usize);
-
-impl Reservation {
-    /// Creates an empty reservation that is charged to `caller`.
-    #[must_use]
-    pub fn new(budget: &Budget, caller: &Caller, protocol: &'static str) -> Reservation {
-        Reservation(budget.grant_for(budget.payer(caller, protocol)), 0)
-    }
-
-    /// Adds an item of so many bytes. Returns false if the budget has too little room.
-    pub fn grow(&mut self, bytes: usize) -> bool {
-        self.1 += bytes + ITEM_BYTES;
-        self.0.try_keep(self.1.saturating_sub(UNCOUNTED_BYTES))
     }
 }
 
@@ -361,7 +374,7 @@ impl Duplex {
         .await;
         self.outlet.close();
         self.backlog = Backlog::default();
-        self.input.settle(self.outlet.0.queued.load(Relaxed), false);
+        self.input.abandon(self.outlet.0.queued.load(Relaxed));
         end
     }
 
@@ -423,6 +436,12 @@ impl Duplex {
             && self.outlet.write(|it| it.own_len()) < ANSWER_BYTES_MAX
     }
 
+    /// The memory of all frames that were taken. `incomplete` is from [`Protocol::incomplete`].
+    fn decoded(&self, incomplete: usize) -> Decoded {
+        let requests = self.outlet.0.queued.load(Relaxed);
+        Decoded { requests, partial: incomplete + self.outlet.partial_bytes() }
+    }
+
     /// Makes one pass over the connection: reads frames, lets the protocol work, checks the timeouts, and sends the output.
     ///
     /// An error ends the connection. It holds the protocol's reason, or `None` if the peer is gone or too slow.
@@ -439,7 +458,6 @@ impl Duplex {
 
         let may_read = self.outlet.0.queued.load(Relaxed) < QUEUED_BYTES_MAX;
         let (incomplete, _) = protocol.incomplete(&self.input);
-        self.input.settle(incomplete + self.outlet.0.queued.load(Relaxed), may_read);
         let is_paused = was_paused && !may_read || self.input.waits_for_memory();
         let is_blocked = is_due(&mut self.pause, is_paused, BLOCKED_AFTER, context);
         if std::mem::replace(&mut self.is_blocked, is_blocked) != is_blocked {
@@ -458,6 +476,18 @@ impl Duplex {
             || self.backlog.silence() >= P::UNREAD_TIME_MAX
         {
             self.outlet.cut();
+            return Err(None);
+        }
+
+        let reading = if self.may_read() {
+            Reading::Active
+        } else if self.outlet.write(|output| output.len()) > 0 {
+            Reading::PausedByPeer
+        } else {
+            Reading::PausedByNode
+        };
+        let decoded = self.decoded(incomplete);
+        if self.input.settle(context, P::NAME, &self.stream, decoded, reading).is_err() {
             return Err(None);
         }
 
@@ -487,8 +517,14 @@ impl Duplex {
             let (incomplete, missing) = protocol.incomplete(&self.input);
             if queued > before {
                 self.arrival = None;
+                // Only the protocol's work shows whether these frames end the message of the loan.
+                if self.input.borrows() {
+                    break;
+                }
             }
-            if self.input.poll_room(context, budget, queued + incomplete, missing).is_pending() {
+
+            let decoded = self.decoded(incomplete);
+            if self.input.poll_room(context, budget, decoded, missing).is_pending() {
                 return Ok(());
             }
 

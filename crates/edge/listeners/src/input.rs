@@ -8,29 +8,44 @@ use std::mem::MaybeUninit;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use broker::budget::{Budget, Grant, Payer};
+use broker::budget::{
+    Awaited, Budget, Demand, Intake, Payer, READ_BYTES, Stalled, UNCOUNTED_BYTES,
+};
 use bytes::{Bytes, BytesMut};
 use env::net::Stream;
 use tokio::io::{AsyncRead, ReadBuf};
 
-/// The most bytes of one read.
-pub const READ_BYTES: usize = 64 << 10;
-/// Input up to this size does not count against the node's budget.
-pub const UNCOUNTED_BYTES: usize = 4 << 10;
+/// The memory that a protocol holds of what it has taken out of the [`Input`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Decoded {
+    /// Complete requests that are not done yet.
+    pub requests: usize,
+    /// The frames of incomplete messages, and of open transactions.
+    pub partial: usize,
+}
+
+/// Whether a connection reads its socket, as far as the budget allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reading {
+    /// It reads.
+    Active,
+    /// It waits for the node to carry out its requests.
+    PausedByNode,
+    /// It waits for its peer to read answers.
+    PausedByPeer,
+}
 
 /// What a connection has received.
 #[derive(Default)]
 pub struct Input {
     buffer: BytesMut,
-    grant: Option<Box<Grant>>,
-    payer: Payer,
+    intake: Intake,
 }
 
 impl Input {
     /// Charges the buffer's memory to `payer`, from the next read on.
     pub fn charge_to(&mut self, payer: Payer) {
-        self.grant = None;
-        self.payer = payer;
+        self.intake = Intake::new(payer);
     }
 
     /// The bytes that have arrived and have not been taken yet.
@@ -41,13 +56,17 @@ impl Input {
 
     /// Takes all buffered bytes.
     pub fn take_all(&mut self) -> Bytes {
+        self.intake.note_frame();
         std::mem::take(&mut self.buffer).freeze()
     }
 
     /// Takes the first `len` bytes. `None` if fewer have arrived.
     pub fn take(&mut self, len: usize) -> Option<Bytes> {
         match len.cmp(&self.buffer.len()) {
-            std::cmp::Ordering::Less => Some(self.buffer.split_to(len).freeze()),
+            std::cmp::Ordering::Less => {
+                self.intake.note_frame();
+                Some(self.buffer.split_to(len).freeze())
+            }
             std::cmp::Ordering::Equal => Some(self.take_all()),
             std::cmp::Ordering::Greater => None,
         }
@@ -66,56 +85,69 @@ impl Input {
             return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
         }
 
+        self.intake.note_received(read.filled().len());
         self.buffer.extend_from_slice(read.filled());
         Poll::Ready(Ok(()))
     }
 
-    /// Waits until the budget covers the buffer and `request_bytes`, the memory of the requests decoded so far.
-    /// `complete_bytes` is the most that the buffer has to hold until the next request is complete.
+    /// Waits until the budget covers the buffer and what was `decoded` from it. `complete_bytes` is the
+    /// most that has to pass through the buffer until the messages that have begun are complete.
     pub fn poll_room(
         &mut self,
         context: &mut Context<'_>,
         budget: &Budget,
-        request_bytes: usize,
+        decoded: Decoded,
         complete_bytes: usize,
     ) -> Poll<()> {
-        let held = self.buffer.len() + request_bytes;
-        if held <= UNCOUNTED_BYTES {
-            self.grant = None;
-            return Poll::Ready(());
-        }
-
-        let held_when_complete = request_bytes + complete_bytes;
-        let grant =
-            self.grant.get_or_insert_with(|| Box::new(budget.grant_for(self.payer.clone())));
-        ready!(grant.poll_hold(context, held, held_when_complete));
-
-        if grant.is_waiting() {
-            // The connection now needs less than the grant has queued for.
-            self.grant = None;
-        }
-        Poll::Ready(())
+        let missing = complete_bytes.saturating_sub(self.buffer.len());
+        self.intake.poll_room(context, budget, Demand { missing, ..self.demand(decoded) })
     }
 
     /// Whether the connection waits in the budget's queue.
     #[must_use]
     pub fn waits_for_memory(&self) -> bool {
-        self.grant.as_ref().is_some_and(|it| it.is_waiting())
+        self.intake.is_waiting()
     }
 
-    /// Returns unneeded memory to the budget. A connection that does not read must not hold up the budget's queue.
-    pub fn settle(&mut self, request_bytes: usize, is_reading: bool) {
-        let Some(grant) = &mut self.grant else { return };
-        let held = self.buffer.len() + request_bytes;
-        if held <= UNCOUNTED_BYTES || (grant.is_waiting() && !is_reading) {
-            self.grant = None;
-            return;
+    /// Whether the connection holds memory that others may be waiting for.
+    pub(crate) fn borrows(&self) -> bool {
+        self.intake.borrows()
+    }
+
+    /// Returns unneeded memory to the budget. A connection calls this before it sleeps.
+    ///
+    /// Fails if the connection has to close, because its peer stalls while others wait for memory.
+    pub fn settle(
+        &mut self,
+        context: &mut Context<'_>,
+        protocol: &'static str,
+        stream: &Stream,
+        decoded: Decoded,
+        reading: Reading,
+    ) -> Result<(), Stalled> {
+        let demand = self.demand(decoded);
+        self.intake.settle(demand);
+        if reading != Reading::Active {
+            self.intake.leave_line();
         }
 
-        // A partial frame keeps the memory that it has borrowed, so that it can finish.
-        let needs_borrowed = grant.borrows() && self.buffer.len() > UNCOUNTED_BYTES;
-        if !needs_borrowed {
-            grant.shrink(held);
-        }
+        let awaited = match reading {
+            Reading::Active if demand.unfinished() > UNCOUNTED_BYTES => Awaited::Input,
+            Reading::Active | Reading::PausedByNode => Awaited::Nothing,
+            Reading::PausedByPeer => Awaited::Reading,
+        };
+        self.intake.poll_peer(context, protocol, awaited, || stream.socket())
+    }
+
+    /// Drops the buffer of a connection that reads no more. Only its complete requests keep memory.
+    pub fn abandon(&mut self, request_bytes: usize) {
+        self.buffer = BytesMut::new();
+        self.intake.leave_line();
+        self.intake.settle(Demand { requests: request_bytes, ..Demand::default() });
+    }
+
+    fn demand(&self, decoded: Decoded) -> Demand {
+        let Decoded { requests, partial } = decoded;
+        Demand { requests, partial, buffered: self.buffer.len(), missing: 0 }
     }
 }

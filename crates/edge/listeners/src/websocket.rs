@@ -3,6 +3,7 @@
 use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -42,6 +43,7 @@ type PrefixedStream = Join<Chain<io::Cursor<Bytes>, ReadHalf<Stream>>, WriteHalf
 #[derive(Debug)]
 struct Socket {
     messages: WebSocketStream<PrefixedStream>,
+    below: Option<Arc<env::net::Socket>>,
     unread: Bytes,
     is_text: bool,
 }
@@ -61,12 +63,14 @@ pub async fn accept(
         .max_frame_size(Some(options.message_bytes_max))
         .max_message_size(Some(options.message_bytes_max));
 
+    let below = stream.socket();
     let (reader, writer) = tokio::io::split(stream);
     let rewound = tokio::io::join(AsyncReadExt::chain(io::Cursor::new(start), reader), writer);
     let messages = tokio_tungstenite::accept_hdr_async_with_config(rewound, options, Some(config));
     let messages = messages.await.map_err(io::Error::other)?;
     Ok(Stream::Layered(Box::new(Socket {
         messages,
+        below,
         unread: Bytes::new(),
         is_text: options.is_text,
     })))
@@ -134,6 +138,10 @@ impl Layer for Socket {
 
     fn unit_bytes(&self) -> Option<usize> {
         Some(WRITE_BYTES_MAX)
+    }
+
+    fn socket(&self) -> Option<Arc<env::net::Socket>> {
+        self.below.clone()
     }
 
     fn into_below(self: Box<Self>) -> Option<Stream> {

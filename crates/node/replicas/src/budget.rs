@@ -4,11 +4,15 @@
 //! grows its receive buffer, and returns them when the buffer shrinks. A length that a peer only
 //! announced takes nothing.
 //!
-//! A half-received request cannot return its bytes. If such requests held the whole budget, they would
-//! wait for each other for ever. Part of the budget is therefore a *reserve* for finishing requests that
-//! have begun. When the open part is used up, requests queue, and the first one borrows enough from the
-//! reserve for the rest of its frame. It never waits again. If its peer stops sending, the connection is
-//! closed. Either way the reserve is returned.
+//! A half-received request cannot return its bytes. If such requests held the whole budget, they
+//! would wait for each other for ever. Part of the budget is therefore a *reserve* for finishing
+//! requests that have begun. When the open part is used up, requests queue, and the first one
+//! borrows enough from the reserve for its rest. It keeps that loan until it is complete.
+//!
+//! A borrower may need more, because its connection begins further messages. It then goes *ahead*
+//! of the line, and one borrower at a time may *overdraw* the reserve. So some borrower can always
+//! read on, and **while all peers keep sending, all messages finish**. If a peer stops, its
+//! connection is closed ([`Grant::poll_peer`]). [`Intake`] says when a loan ends.
 //!
 //! **Replies** are counted after the fact ([`Tally`]), because they already exist. While they hold more
 //! than half the budget, it is *crowded*: a connection with unsent replies starts no new request, and
@@ -27,19 +31,26 @@
 //! after the lock is released.
 
 mod deliveries;
+mod grant;
+mod intake;
+mod peer;
 mod users;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use security::Caller;
 
 pub use self::deliveries::{Deliveries, DeliveryReservation, FREE_BYTES};
+pub use self::grant::Grant;
+pub use self::intake::{Demand, Intake, READ_BYTES, UNCOUNTED_BYTES};
+pub use self::peer::{Awaited, Stalled};
 pub use self::users::Payer;
-use self::users::{Lines, Users, WaitingRequest};
+use self::users::{LineId, Lines, Users};
 
 /// How many users' wait queues are examined whenever bytes are returned. The others wait until they have moved up.
 const LINES_AHEAD_MAX: usize = 16;
@@ -57,6 +68,19 @@ struct Shared {
     users: Mutex<Users>,
     deliveries: Deliveries,
     outboxes: Deliveries,
+    /// The budget for requests of other nodes. `None` in that budget itself.
+    for_nodes: Option<Budget>,
+}
+
+/// How the requests that wait for memory fare.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pressure {
+    /// The connections that wait.
+    pub waiters: usize,
+    /// For how long the oldest of them has waited.
+    pub longest_wait: Duration,
+    /// For how long the line has not moved.
+    pub standstill: Duration,
 }
 
 #[derive(Debug)]
@@ -66,6 +90,10 @@ struct Pool {
     /// Bytes of the reserve that are not borrowed.
     spare: i64,
     reserve: i64,
+    /// Whether a borrower overdraws the reserve.
+    is_overdrawn: bool,
+    /// Whether a connection reads what its departed peer has left in the socket.
+    is_draining: bool,
     deliveries: Deliveries,
     tickets: u64,
     lines: Lines,
@@ -84,16 +112,19 @@ struct BlockedConnections {
 enum Source {
     Open,
     Reserve,
+    /// The reserve, although it has too little left.
+    Overdraft,
 }
 
-/// Bytes held by one connection's requests; dropping returns them.
-#[derive(Debug)]
-pub struct Grant {
-    budget: Budget,
-    payer: Payer,
-    open: i64,
-    lent: i64,
-    ticket: Option<u64>,
+/// What a request's place in the line entitles it to, beside the open part.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Turn {
+    /// Nothing, because another user is served first.
+    Later,
+    /// A loan.
+    Now,
+    /// A loan, and an overdraft if nobody else has one.
+    Ahead,
 }
 
 /// Bytes held by one connection's replies; dropping returns them.
@@ -113,6 +144,11 @@ impl Budget {
     /// the largest request, but takes at most half of the budget.
     #[must_use]
     pub fn new(total: usize, request_max: usize) -> Budget {
+        let for_nodes = Budget::build(total / 8, request_max, None);
+        Budget::build(total, request_max, Some(for_nodes))
+    }
+
+    fn build(total: usize, request_max: usize, for_nodes: Option<Budget>) -> Budget {
         let [deliveries, outboxes] = [2, 8].map(|part| Deliveries::new(total / part));
         let total = signed(total);
         let reserve = signed(request_max).min(total / 2);
@@ -120,6 +156,8 @@ impl Budget {
             open: total - reserve,
             spare: reserve,
             reserve,
+            is_overdrawn: false,
+            is_draining: false,
             deliveries: deliveries.clone(),
             tickets: 0,
             lines: Lines::default(),
@@ -129,7 +167,14 @@ impl Budget {
         let replies = AtomicI64::new(0);
         let pool = Mutex::new(pool);
         let users = Mutex::default();
-        Budget(Arc::new(Shared { total, replies, pool, users, deliveries, outboxes }))
+        Budget(Arc::new(Shared { total, replies, pool, users, deliveries, outboxes, for_nodes }))
+    }
+
+    /// The budget for the requests of other nodes. A client's message keeps its memory until the
+    /// leader has stored it. If it needed the same budget there, two nodes could wait for each other.
+    #[must_use]
+    pub fn for_nodes(&self) -> &Budget {
+        self.0.for_nodes.as_ref().unwrap_or(self)
     }
 
     /// The account that a caller's memory is charged to. `protocol` is for the log and the metrics.
@@ -147,7 +192,7 @@ impl Budget {
     /// A grant that holds no bytes yet, and counts against the limit of `payer`.
     #[must_use]
     pub fn grant_for(&self, payer: Payer) -> Grant {
-        Grant { budget: self.clone(), payer, open: 0, lent: 0, ticket: None }
+        Grant::new(self.clone(), payer)
     }
 
     /// A tally that counts no bytes yet, and counts for no user.
@@ -212,6 +257,19 @@ impl Budget {
         !self.0.pool.lock().lines.is_empty()
     }
 
+    /// How many requests wait for memory, and for how long.
+    #[must_use]
+    pub fn pressure(&self) -> Pressure {
+        self.0.pool.lock().lines.pressure()
+    }
+
+    /// The most that [`Grant::try_keep`] gives, on an idle node.
+    #[must_use]
+    pub fn keepable(&self) -> usize {
+        let open = self.0.total - self.0.pool.lock().reserve;
+        usize::try_from(open / 2).unwrap_or(0)
+    }
+
     /// Changes the pool, then wakes the waiters that can now proceed.
     fn change<T>(&self, change: impl FnOnce(&mut Pool, &AtomicI64) -> T) -> T {
         let (result, woken) = {
@@ -242,9 +300,9 @@ impl Pool {
     /// The waker of the first request at the head of a user's queue for which there is memory.
     #[cold]
     fn first_served(&self) -> Option<Waker> {
-        let mut heads = self.lines.heads().take(LINES_AHEAD_MAX).enumerate();
-        heads.find_map(|(at, (payer, request))| {
-            self.source(payer, request.whole, request.whole, at == 0).map(|_| request.waker.clone())
+        self.lines.heads().take(LINES_AHEAD_MAX).find_map(|(turn, request)| {
+            let source = self.source(&request.payer, request.whole, request.whole, turn);
+            source.map(|_| request.waker.clone())
         })
     }
 
@@ -253,156 +311,27 @@ impl Pool {
         self.open - signed(self.deliveries.used())
     }
 
-    /// Which part of the budget would provide `more` bytes; `None` if the request has to wait. The reserve lends the `whole` rest of a
-    /// frame or nothing, and only to the payer that `has_turn`. A request larger than the reserve may borrow when nobody else does.
-    fn source(&self, payer: &Payer, more: i64, whole: i64, has_turn: bool) -> Option<Source> {
+    /// Which part of the budget would provide `more` bytes; `None` if the request has to wait. The
+    /// reserve lends the `whole` rest of a request or nothing. A request larger than the reserve may
+    /// borrow when nobody else does.
+    fn source(&self, payer: &Payer, more: i64, whole: i64, turn: Turn) -> Option<Source> {
         let free = self.free();
         if free >= more && payer.may_take(more, free) {
-            Some(Source::Open)
-        } else if has_turn && (self.spare >= whole || self.spare == self.reserve) {
-            Some(Source::Reserve)
-        } else {
-            None
+            return Some(Source::Open);
+        }
+
+        let fits = self.spare >= whole;
+        match turn {
+            Turn::Now if fits || self.spare == self.reserve => Some(Source::Reserve),
+            Turn::Ahead if fits => Some(Source::Reserve),
+            Turn::Ahead if !self.is_overdrawn => Some(Source::Overdraft),
+            Turn::Later | Turn::Now | Turn::Ahead => None,
         }
     }
 
     fn ticket(&mut self) -> u64 {
         self.tickets += 1;
         self.tickets
-    }
-}
-
-impl Grant {
-    /// Grows the grant to at least `bytes`, or queues until there is memory. A request that had to wait gets
-    /// enough for the `whole` frame, so that it waits only once.
-    pub fn poll_hold(&mut self, context: &mut Context<'_>, bytes: usize, whole: usize) -> Poll<()> {
-        let more = signed(bytes) - self.held();
-        if more <= 0 {
-            return Poll::Ready(());
-        }
-
-        let whole = signed(whole.max(bytes)) - self.held();
-        let Grant { budget, payer, open, lent, ticket } = self;
-        let mut is_at_user_limit = false;
-        let held = budget.change(|pool, _| {
-            let position = pool.lines.place_of(payer, *ticket);
-            let more = if ticket.is_some() { whole } else { more };
-            match position.and_then(|has_turn| pool.source(payer, more, whole, has_turn)) {
-                Some(Source::Open) => {
-                    pool.open -= more;
-                    *open += more;
-                    payer.add_requests(more);
-                }
-                Some(Source::Reserve) => {
-                    pool.spare -= whole;
-                    *lent += whole;
-                }
-                None => {
-                    let free = pool.free();
-                    is_at_user_limit =
-                        ticket.is_none() && free >= more && !payer.may_take(more, free);
-                    let ticket = *ticket.get_or_insert_with(|| pool.ticket());
-                    let waker = context.waker().clone();
-                    pool.lines.join(payer, ticket, WaitingRequest { whole, waker });
-                    return Poll::Pending;
-                }
-            }
-
-            if let Some(ticket) = ticket.take() {
-                let ends_turn = true;
-                pool.lines.leave(payer, ticket, ends_turn);
-            }
-            Poll::Ready(())
-        });
-        if is_at_user_limit {
-            payer.note_share();
-        }
-        held
-    }
-
-    /// Grows the grant to at least `bytes` if half of the open part stays free. For buffers that speed
-    /// things up and are not required.
-    pub fn try_hold(&mut self, bytes: usize) -> bool {
-        let free_divisor = 2;
-        let is_needed = false;
-        self.try_leaving(bytes, free_divisor, is_needed)
-    }
-
-    /// Like [`Grant::try_hold`], for memory that a client needs and keeps as long as it likes. A user may take half of what others leave.
-    pub fn try_keep(&mut self, bytes: usize) -> bool {
-        let free_divisor = 2;
-        let is_needed = true;
-        self.try_leaving(bytes, free_divisor, is_needed)
-    }
-
-    /// Like [`Grant::try_keep`], for a request that cannot wait. Only an eighth of the open part has to stay free, so that
-    /// optional buffers do not shut the request out.
-    pub fn try_hold_request(&mut self, bytes: usize) -> bool {
-        let free_divisor = 8;
-        let is_needed = true;
-        self.try_leaving(bytes, free_divisor, is_needed)
-    }
-
-    /// Grows the grant to at least `bytes` if 1/`part` of the room stays free and no request waits. With `is_needed`, only
-    /// the user's own requests count as competitors.
-    fn try_leaving(&mut self, bytes: usize, part: i64, is_needed: bool) -> bool {
-        let more = signed(bytes) - self.held();
-        if more <= 0 {
-            return true;
-        }
-
-        let total = self.budget.total();
-        let mut pool = self.budget.0.pool.lock();
-        // Memory that other users hold or wait for must not cause this user to be refused.
-        let (room, has_line) = match self.payer.requests() {
-            Some(user_bytes) if is_needed => {
-                (pool.open.max(0) + user_bytes, pool.lines.has(&self.payer))
-            }
-            Some(_) | None => (total - pool.reserve, !pool.lines.is_empty()),
-        };
-        if pool.open - more < room / part || has_line {
-            return false;
-        }
-
-        pool.open -= more;
-        self.payer.add_requests(more);
-        drop(pool);
-        self.open += more;
-        true
-    }
-
-    /// Shrinks the grant to at most `bytes`. Borrowed bytes are returned first.
-    pub fn shrink(&mut self, bytes: usize) {
-        let surplus = self.held() - signed(bytes);
-        if surplus <= 0 {
-            return;
-        }
-
-        let lent = surplus.min(self.lent);
-        let open = surplus - lent;
-        self.lent -= lent;
-        self.open -= open;
-        self.budget.change(|pool, _| {
-            pool.spare += lent;
-            pool.open += open;
-            self.payer.add_requests(-open);
-        });
-    }
-
-    /// Whether it holds bytes of the reserve, which other requests may be waiting for.
-    #[must_use]
-    pub fn borrows(&self) -> bool {
-        self.lent > 0
-    }
-
-    /// Whether it is queued for memory.
-    #[must_use]
-    pub fn is_waiting(&self) -> bool {
-        self.ticket.is_some()
-    }
-
-    fn held(&self) -> i64 {
-        self.open + self.lent
     }
 }
 
@@ -467,25 +396,6 @@ impl BlockedConnections {
     fn leave(&mut self, ticket: u64) {
         self.without_replies.remove(&ticket);
         self.with_replies.remove(&ticket);
-    }
-}
-
-impl Drop for Grant {
-    /// Returns the grant's memory to the budget, and leaves the queue if it was waiting for more.
-    fn drop(&mut self) {
-        let Grant { budget, payer, open, lent, ticket } = self;
-        if *open == 0 && *lent == 0 && ticket.is_none() {
-            return;
-        }
-        budget.change(|pool, _| {
-            pool.open += *open;
-            payer.add_requests(-*open);
-            pool.spare += *lent;
-            if let Some(ticket) = ticket {
-                let ends_turn = false;
-                pool.lines.leave(payer, *ticket, ends_turn);
-            }
-        });
     }
 }
 

@@ -21,13 +21,19 @@ pub const FRAME_PROGRESS_BYTES: usize = 40 * 1024;
 /// How often the progress of a frame is checked.
 pub const FRAME_PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 
-/// The shorter period that applies while other requests wait for memory. A frame that holds part of the
-/// budget must then also deliver [`FRAME_PRESSED_SHARE`] of what it holds in each period. A stalled peer
-/// is gone within a second, and a slow one cannot hold a hundred megabytes for hours.
-pub const FRAME_PRESSED_PERIOD: Duration = Duration::from_secs(1);
+/// Time that a client can stall in the middle of a large message while others wait for memory. It is then disconnected.
+/// Kafka: none found.
+pub const HOLDER_STALL_MAX: Duration = Duration::from_secs(3);
 
-/// The divisor for the bytes that a frame holds: it must deliver one part in 32 per period.
-pub const FRAME_PRESSED_SHARE: usize = 32;
+/// A client stalls unless it sends one part in 128 of what it holds within [`HOLDER_STALL_MAX`]. So a
+/// slow one cannot hold a hundred megabytes for hours.
+pub const HOLDER_PACE_DIVISOR: u64 = 128;
+
+/// How long a connection may keep a loan for its incomplete messages while others wait.
+pub const LOAN_TIME_MAX: Duration = Duration::from_secs(120);
+
+/// How often a connection is checked whose unread replies hold memory that others may need.
+pub const READER_CHECK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Time that a client can leave a pending response unread before it is disconnected. The response holds memory that other clients need.
 /// Kafka: none found.

@@ -18,10 +18,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use broker::budget::Tally;
+use broker::access::{Action, Resource};
+use broker::budget::{Awaited, Tally};
 use broker::limits::{FREE_OUTPUT_BYTES, OUTPUT_BYTES_MAX};
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
+use wire::ApiKey;
 
 use self::ended::CloseCause;
 use self::pipeline::Pipeline;
@@ -48,6 +50,8 @@ pub(crate) struct Connection {
     /// Fires when the next check of `watch` is due. `None` until the first check.
     timer: Option<Timer>,
     closing: Option<CloseCause>,
+    /// The requests are those of another node, and take memory from the budget for nodes.
+    is_from_node: bool,
 }
 
 impl Connection {
@@ -67,6 +71,7 @@ impl Connection {
             timer: None,
             session,
             closing: None,
+            is_from_node: false,
             shared,
             stream,
         }
@@ -137,6 +142,7 @@ impl Connection {
                 continue;
             }
 
+            self.recognize_node();
             match self.input.poll_receive(context, &mut self.stream) {
                 // The peer sends no more. It may still read its replies.
                 Poll::Ready(Ok(0)) => self.closing = Some(CloseCause::ByPeer),
@@ -144,6 +150,27 @@ impl Connection {
                 Poll::Ready(Err(error)) => return Poll::Ready(CloseCause::Io(error)),
                 Poll::Pending => return self.sleep(context, !self.input.waits_for_budget()),
             }
+        }
+    }
+
+    /// Changes to the budget for nodes once another node begins a request. See
+    /// [`broker::budget::Budget::for_nodes`].
+    fn recognize_node(&mut self) {
+        let is_envelope = self.input.next_api_key() == Some(ApiKey::Envelope.number());
+        if self.is_from_node || !is_envelope || !self.input.is_uncounted() {
+            return;
+        }
+
+        let broker = &self.shared.broker;
+        let is_permitted = match self.session.caller() {
+            Some(caller) => {
+                broker.guard().permits(&caller, Action::ClusterAction, Resource::CLUSTER)
+            }
+            None => broker.guard().is_open(),
+        };
+        if is_permitted && *self.shared.listener == *broker.config().node_listener {
+            self.is_from_node = true;
+            self.input.replace_grant(broker.budget().for_nodes().grant());
         }
     }
 
@@ -237,8 +264,13 @@ impl Connection {
         let waits = WaitsFor {
             frame: is_reading && self.input.is_partial(),
             reader: !self.output.is_empty() && !self.output.waits_for_disk(),
-            holds_memory: self.input.held() > 0 || self.answers_cost() > FREE_OUTPUT_BYTES,
+            holds_memory: self.answers_cost() > FREE_OUTPUT_BYTES,
         };
+
+        let awaited = if waits.frame { Awaited::Input } else { Awaited::Nothing };
+        if self.input.poll_peer(context, &self.stream, awaited).is_err() {
+            return Poll::Ready(CloseCause::Stalled);
+        }
 
         if let Some(soon) = self.watch.sleep(|| clock.monotonic(), waits).map(Deadline::after)
             && let Some(timer) = &mut self.timer
@@ -268,9 +300,7 @@ impl Connection {
             now: self.shared.broker.env().clock.monotonic(),
             idle_max: config.connections_max_idle_ms.map_or(Duration::MAX, Duration::from_millis),
             has_parked: !self.pipeline.is_empty(),
-            frame_bytes: self.input.held(),
             reply_bytes: self.answers_cost(),
-            pressed: budget.has_line(),
             crowded: budget.is_crowded(),
         })
     }

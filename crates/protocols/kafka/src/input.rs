@@ -11,7 +11,7 @@ use std::io;
 use std::pin::pin;
 use std::task::{Context, Poll, ready};
 
-use broker::budget::Grant;
+use broker::budget::{Awaited, Grant, Stalled};
 use broker::limits::FREE_INPUT_BYTES;
 use bytes::{Buf, Bytes, BytesMut};
 use env::net::Stream;
@@ -98,9 +98,24 @@ impl Input {
         self.grant.is_waiting()
     }
 
-    /// The bytes that the budget counts.
-    pub(crate) fn held(&self) -> usize {
-        counted(self.allocated)
+    /// Whether the buffer is so small that the budget does not count it.
+    pub(crate) fn is_uncounted(&self) -> bool {
+        counted(self.allocated) == 0
+    }
+
+    /// Takes memory from another grant from now on. Only for a buffer that is not counted.
+    pub(crate) fn replace_grant(&mut self, grant: Grant) {
+        self.grant = grant;
+    }
+
+    /// See [`Grant::poll_peer`].
+    pub(crate) fn poll_peer(
+        &mut self,
+        context: &mut Context<'_>,
+        stream: &Stream,
+        awaited: Awaited,
+    ) -> Result<(), Stalled> {
+        self.grant.poll_peer(context, "kafka", awaited, || stream.socket())
     }
 
     /// Reads from the socket. Returns the number of bytes, 0 at the end of the stream. Allocates only
@@ -122,6 +137,7 @@ impl Input {
         if self.allocated > 2 * self.buffer.len() {
             self.reallocate(0);
         }
+        self.grant.leave_line();
         self.grant.shrink(counted(self.allocated));
     }
 
@@ -136,6 +152,7 @@ impl Input {
 
         let room = self.buffer.capacity() - self.buffer.len();
         let received = ready!(pin!(stream.read_buf(&mut self.buffer)).poll(context))?;
+        self.grant.note_received(received);
 
         // Adapts the size of the next read to the traffic.
         if received == room {

@@ -24,7 +24,7 @@ use broker::security::Logout;
 use env::clock::Deadline;
 use env::net::Stream;
 use gateway::Eviction;
-use listeners::{Backlog, Input, Output, linger};
+use listeners::{Backlog, Decoded, Input, Output, Reading, linger};
 
 use self::framing::{next_frame, note_limit};
 use self::intake::{Intake, Request};
@@ -253,8 +253,8 @@ impl Client {
         self.begin_save(context)?;
         self.send(context);
 
-        let is_reading = !self.phase.is_ending() && blocking.is_none() && self.may_read();
-        self.input.settle(self.intake.bytes, is_reading);
+        let reading = if blocking.is_some() { Reading::PausedByNode } else { self.reading() };
+        self.settle_input(context, reading);
         if let Phase::Ending(end) = self.phase
             && self.intake.is_idle()
             && blocking.is_none()
@@ -334,6 +334,33 @@ impl Client {
         }
     }
 
+    fn reading(&self) -> Reading {
+        if self.intake.is_full() {
+            Reading::PausedByNode
+        } else if self.may_read() {
+            Reading::Active
+        } else {
+            Reading::PausedByPeer
+        }
+    }
+
+    fn decoded(&self) -> Decoded {
+        Decoded { requests: self.intake.bytes, partial: 0 }
+    }
+
+    /// Returns unneeded memory. Ends the connection if its client stalls while others wait for that.
+    fn settle_input(&mut self, context: &mut Context<'_>, reading: Reading) {
+        let decoded = self.decoded();
+        if !self.phase.is_ending()
+            && self.input.settle(context, "mqtt", &self.stream, decoded, reading).is_err()
+        {
+            self.phase = Phase::Ending(End::Closed);
+        }
+        if self.phase.is_ending() {
+            self.input.abandon(decoded.requests);
+        }
+    }
+
     /// Whether there is room for more requests and for their answers.
     fn may_read(&self) -> bool {
         !self.intake.is_full() && self.output.own_len() < ANSWER_BYTES_MAX
@@ -356,7 +383,8 @@ impl Client {
 
             let next_len = codec::frame_len(self.input.bytes())?.unwrap_or(0);
             let budget = self.session.agent().gateway().budget();
-            if self.input.poll_room(context, budget, self.intake.bytes, next_len).is_pending() {
+            let decoded = self.decoded();
+            if self.input.poll_room(context, budget, decoded, next_len).is_pending() {
                 return Ok(ReadStop::Paused);
             }
 

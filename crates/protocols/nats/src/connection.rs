@@ -13,7 +13,7 @@ use std::task::{Context, Poll};
 use broker::security::Logout;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
-use listeners::{Backlog, Input, Output, UnsentBytes, is_due, linger};
+use listeners::{Backlog, Decoded, Input, Output, Reading, UnsentBytes, is_due, linger};
 
 use self::greeting::ListenerInfo;
 use self::outbox::put_error;
@@ -22,6 +22,9 @@ use crate::limits::{
     CROWDED_PENDING_BYTES_MAX, MESSAGE_TIME, PINGS_MAX, READS_MAX, STALL_TIME, UNCOUNTED_BYTES,
 };
 use crate::metrics::{DELIVERED, SLOW_CONSUMERS};
+
+/// Operations are carried out straight from the input buffer, so they need no further memory.
+const DECODED: Decoded = Decoded { requests: 0, partial: 0 };
 
 /// The state of one connection's task.
 pub(crate) struct ClientConnection {
@@ -138,6 +141,15 @@ impl ClientConnection {
             return Err(End::Error("User Authentication Expired"));
         }
         self.read(context)?;
+
+        let reading = match self.session.pause {
+            Some(_) => Reading::PausedByNode,
+            None => Reading::Active,
+        };
+        if self.input.settle(context, "nats", &self.stream, DECODED, reading).is_err() {
+            return Err(End::Error("Stale Connection"));
+        }
+
         self.poll_timers(context)?;
         self.write(context)
     }
@@ -145,13 +157,8 @@ impl ClientConnection {
     /// Reads and carries out operations, until the socket is empty or the session pauses, which means that an operation has to finish
     /// before the next may begin. After `READS_MAX` reads it wakes itself and returns, so that other tasks get to run.
     fn read(&mut self, context: &mut Context<'_>) -> Result<(), End> {
-        // Operations are carried out straight from the input buffer, so no decoded request needs memory of the budget.
-        let request_bytes = 0;
-
         for _ in 0..READS_MAX {
             if self.session.is_paused(context) {
-                let is_reading = false;
-                self.input.settle(request_bytes, is_reading);
                 self.reset_timeouts();
                 return Ok(());
             }
@@ -162,8 +169,6 @@ impl ClientConnection {
                 self.reset_timeouts();
             }
             self.session.end_round();
-            let is_reading = true;
-            self.input.settle(request_bytes, is_reading);
 
             let Next::Operation { len_max } = next? else { break };
             if self.session.pause.is_some() {
@@ -171,7 +176,7 @@ impl ClientConnection {
             }
 
             let budget = self.listener_info.gateway.budget();
-            if self.input.poll_room(context, budget, request_bytes, len_max).is_pending() {
+            if self.input.poll_room(context, budget, DECODED, len_max).is_pending() {
                 return Ok(());
             }
             match self.input.poll_fill(context, &mut self.stream) {

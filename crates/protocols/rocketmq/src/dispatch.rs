@@ -14,8 +14,9 @@ use hyper::body::Incoming;
 use prost::Message;
 
 use crate::call::{Call, decode};
-use crate::grpc::{Input, Response};
+use crate::grpc::{Input, Response, Shortage};
 use crate::handlers::{lite, offsets, pending, pull, receive, route, send, settle, telemetry};
+use crate::inflow::Excess;
 use crate::limits::{CALL_TIME_MAX, REQUEST_BYTES_MAX, SEND_BYTES_MAX};
 use crate::peer::Peer;
 use crate::proto::Outcome;
@@ -36,7 +37,11 @@ pub(crate) async fn answer(peer: Arc<Peer>, request: Request<Incoming>) -> Respo
     let budget = peer.shared.gateway.budget();
     let call = Call::begin(&peer, head.headers).await;
     let payer = call.as_ref().map(|it| budget.payer(it.agent.caller(), "rocketmq"));
-    let mut input = Input::new(body, budget.grant_for(payer.unwrap_or_default()));
+    let payer = payer.unwrap_or_default();
+    // Other calls may be long polls, which would keep a loan for as long as they wait.
+    let shortage = if method == "SendMessage" { Shortage::Wait } else { Shortage::Refuse };
+    let excess = Excess::new(&peer.inflow, payer.clone());
+    let mut input = Input::new(body, budget.grant_for(payer), excess, shortage);
     if method == "Telemetry" {
         return telemetry::handle(call, input);
     }

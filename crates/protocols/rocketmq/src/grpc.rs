@@ -14,6 +14,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 use tonic::Status;
 use tonic::codec::{BufferSettings, EncodeBody, EncodeBuf, Encoder};
 
+use crate::inflow::Excess;
 use crate::limits::CALL_TIME_MAX;
 
 /// The compression flag and the length.
@@ -22,6 +23,16 @@ const PREFIX_LEN: usize = 5;
 /// What a call takes besides its request: its task, its headers and its stream.
 const CALL_BYTES: usize = 4 << 10;
 
+/// A request up to this size counts as small.
+const SMALL_BYTES: usize = 4 << 10;
+
+/// What a call does if the budget has no room for its request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Shortage {
+    Wait,
+    Refuse,
+}
+
 pub(crate) type Response = hyper::Response<tonic::body::Body>;
 
 /// Reads the messages of a request. A message counts in the memory budget until this is dropped, or asked for the next message.
@@ -29,17 +40,26 @@ pub(crate) struct Input {
     body: Incoming,
     buffer: BytesMut,
     grant: Grant,
+    /// The bytes that `grant` holds.
+    granted: usize,
+    excess: Excess,
+    shortage: Shortage,
 }
 
 impl Input {
-    pub(crate) fn new(body: Incoming, grant: Grant) -> Input {
-        Input { body, buffer: BytesMut::new(), grant }
+    pub(crate) fn new(body: Incoming, grant: Grant, excess: Excess, shortage: Shortage) -> Input {
+        Input { body, buffer: BytesMut::new(), grant, granted: 0, excess, shortage }
     }
 
     /// Reads the next message of the request. `None` at its end, or if it breaks off. This is cancel-safe.
     pub(crate) async fn next(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
-        self.grant.shrink(self.buffer.len());
+        self.granted = self.granted.min(self.buffer.len());
+        self.grant.shrink(self.granted);
         loop {
+            if self.shortage == Shortage::Wait {
+                poll_fn(|context| self.excess.poll_room(context)).await;
+            }
+
             if let Some(&[is_compressed, a, b, c, d]) = self.buffer.first_chunk() {
                 let len = usize::try_from(u32::from_be_bytes([a, b, c, d])).unwrap_or(usize::MAX);
                 if is_compressed != 0 {
@@ -58,6 +78,7 @@ impl Input {
                     if self.buffer.is_empty() {
                         self.buffer = BytesMut::new();
                     }
+                    self.excess.complete();
                     return Ok(Some(message));
                 }
             }
@@ -72,14 +93,38 @@ impl Input {
                 return Ok(None);
             };
 
-            // This fails and does not wait, because waiting would stall the other calls of the connection, which hold the memory.
-            if !self.grant.try_hold_request(CALL_BYTES + self.buffer.len() + data.len()) {
-                let limit = "queued.max.request.bytes is used up, or the user has its share of it";
+            self.buffer.extend_from_slice(&data);
+            if let Err(limit) = self.count_buffer(bytes_max) {
                 broker::refusals::note("rocketmq", &limit);
                 return Err(Status::resource_exhausted(limit));
             }
-            self.buffer.extend_from_slice(&data);
         }
+    }
+
+    /// Charges the buffer to the call's grant, or else to its connection. An error names the limit.
+    fn count_buffer(&mut self, bytes_max: usize) -> Result<(), &'static str> {
+        let bytes = CALL_BYTES + self.buffer.len();
+        if self.grant.try_hold_request(bytes) {
+            self.granted = bytes;
+            self.excess.clear();
+            return Ok(());
+        }
+        if self.buffer.len() <= SMALL_BYTES && self.excess.admit_small_call() {
+            return Ok(());
+        }
+        if self.shortage == Shortage::Refuse {
+            return Err("queued.max.request.bytes is used up, or the user has its share of it");
+        }
+
+        let declared = match self.buffer.first_chunk() {
+            Some(&[_, a, b, c, d]) => u32::from_be_bytes([a, b, c, d]),
+            None => 0,
+        };
+        let len = PREFIX_LEN + usize::try_from(declared).unwrap_or(bytes_max).min(bytes_max);
+        if !self.excess.count(bytes - self.granted, len.saturating_sub(self.buffer.len())) {
+            return Err("the calls of a connection have begun too many large messages at once");
+        }
+        Ok(())
     }
 
     /// Drops the rest of the request. An answer before its end would reset the stream.

@@ -16,6 +16,7 @@ mod grpc;
 mod guests;
 mod handlers;
 mod handles;
+mod inflow;
 mod limits;
 mod listener;
 mod login;

@@ -70,6 +70,11 @@ pub(crate) const FIRST_CHECK_MS_MAX: i64 = 3_600_000;
 /// Concurrent calls on one connection. Clients send one message per call over a shared connection.
 /// RocketMQ: none found.
 pub(crate) const STREAMS_MAX: u32 = 2_048;
+/// Total size of the partly received messages on one connection, while memory is short.
+/// RocketMQ: none found.
+pub(crate) const INCOMPLETE_BYTES_MAX: usize = 64 << 20;
+/// Small calls of one connection that go on while the budget has no room.
+pub(crate) const SMALL_CALLS_MAX: usize = 64; // internal
 
 /// Clients that a node tracks.
 /// RocketMQ: none found.

@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use crate::authority::BlankingStream;
 use crate::driver::serving::Driver;
 use crate::executor::Executor;
+use crate::inflow::Inflow;
 use crate::limits::STREAMS_MAX;
 use crate::peer::Peer;
 use crate::sessions::table::Sessions;
@@ -106,7 +107,9 @@ async fn serve(
     let mut entrance = Entrance::new(FrontEnd::RocketMq, address);
     let stream =
         listeners::secure(guard, stream, &mut entrance, (tls, &[b"h2"]), HANDSHAKE_TIMEOUT).await?;
+    let inflow = Inflow::new(shared.gateway.budget(), stream.socket());
     let peer = Arc::new(Peer {
+        inflow,
         shared,
         entrance,
         last_login: Mutex::new(None),
@@ -146,10 +149,14 @@ async fn serve(
 }
 
 impl Peer {
-    /// Ready with a reason once the connection has to be closed: for its user's limit, unread answers, or an ended login.
+    /// Ready with a reason once the connection has to be closed: for its user's limit, a stall, unread answers, or an ended login.
     fn poll_end(&self, context: &mut Context<'_>, backlog: &mut Backlog) -> Poll<&'static str> {
         if self.place.lock().is_none() {
             return Poll::Ready("its user has too many");
+        }
+
+        if self.inflow.poll(context).is_err() {
+            return Poll::Ready("it stalls in a message");
         }
 
         let budget = self.shared.gateway.budget();

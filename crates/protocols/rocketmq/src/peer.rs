@@ -7,6 +7,7 @@ use broker::security::{Caller, Entrance, Logout, Stranger};
 use listeners::ConnectionPermit;
 use parking_lot::Mutex;
 
+use crate::inflow::Inflow;
 use crate::shared::Shared;
 use crate::unsent::Progress;
 
@@ -22,6 +23,7 @@ pub(crate) struct Peer {
     /// Every unsent answer of this patrol period holds a clone.
     pub period: Mutex<Arc<()>>,
     pub progress: Progress,
+    pub inflow: Arc<Inflow>,
     pub logout: Mutex<Logout>,
     /// The connection's slot among those that the limits allow. `None` once its user has too many connections.
     pub place: Mutex<Option<ConnectionPermit>>,

@@ -65,6 +65,17 @@ impl Target {
         Peer::connect(&self.broker.address)
     }
 
+    /// Connects to the address that follows `listener` in the broker's greeting.
+    pub fn connect_to(&self, listener: &str) -> Peer {
+        let address = self.broker.greeting.lines().find_map(|line| line.strip_prefix(listener));
+        Peer::connect(address.unwrap().trim().trim_start_matches("http://").trim_end_matches('/'))
+    }
+
+    /// Runs a command of the command line, which has to succeed.
+    pub fn run(&self, arguments: &[&str]) {
+        self.broker.out(arguments);
+    }
+
     /// Resident memory in bytes.
     pub fn resident(&self) -> u64 {
         self.status("VmRSS:")

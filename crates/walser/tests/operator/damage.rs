@@ -121,3 +121,25 @@ fn damage_on_all_replicas_does_not_make_other_damage_count_as_hopeless() {
     flip(serde_json::from_value(fleet.partition(1, "t")["leader"].take()).unwrap(), 8);
     assert_eq!(fleet.out(1, "topic consume t --from 6"), "16\n17\n");
 }
+
+#[test]
+fn a_compaction_that_fails_is_reported_and_repeated() {
+    let fleet = Fleet::of(1, &["log.cleaner.backoff.ms=50"]);
+    fleet.out(1, "topic create t --config cleanup.policy=compact --config segment.ms=1");
+    let produce = |value: &str| {
+        let produced = fleet.run_with(1, "topic produce t -k :", &format!("key:{value}\n"));
+        assert_eq!(produced.code, 0, "{produced:?}");
+    };
+    let is_reported = || fleet.get(1, "/api/v1/health").contains("compaction_fails");
+
+    fleet.out(1, "config set --topic t min.compaction.lag.ms=3600000");
+    ["first", "second", "third"].into_iter().for_each(produce);
+    let obstacle = segment(&fleet, 1).with_extension("log.cleaned");
+    disk().create_dir_all(&obstacle).unwrap();
+    fleet.out(1, "config set --topic t min.compaction.lag.ms=0");
+    until("health reports the failure", is_reported);
+
+    disk().remove_dir_all(&obstacle).unwrap();
+    until("health recovers", || !is_reported());
+    assert!(!fleet.out(1, "topic consume t --from start").contains("first"));
+}

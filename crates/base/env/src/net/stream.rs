@@ -22,6 +22,11 @@ pub trait Layer: AsyncRead + AsyncWrite + Debug + Send + Sync + Unpin {
         None
     }
 
+    /// See [`Stream::socket`].
+    fn socket(&self) -> Option<Arc<Socket>> {
+        None
+    }
+
     /// The stream below it, if there is one. What is not flushed is dropped.
     fn into_below(self: Box<Self>) -> Option<Stream> {
         None
@@ -69,10 +74,14 @@ impl Stream {
         }
     }
 
-    /// The shared handle for traffic counts and shutdown, if this is a TCP connection without layers.
+    /// The shared handle for traffic counts and shutdown, if there is a TCP connection below all layers.
     #[must_use]
     pub fn socket(&self) -> Option<Arc<Socket>> {
-        if let Stream::Tcp(tcp) = self { Some(tcp.socket.clone()) } else { None }
+        match self {
+            Stream::Tcp(tcp) => Some(tcp.socket.clone()),
+            Stream::Simulated(_) => None,
+            Stream::Layered(stream) => stream.socket(),
+        }
     }
 
     /// Waits for the first byte of a TCP connection, and says whether it begins a TLS handshake.

@@ -1,16 +1,16 @@
 //! A TCP connection that counts its bytes, and that another task can shut down.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use parking_lot::Mutex;
 use rustix::io::Errno;
 use rustix::net::{Shutdown, shutdown};
-use tokio::io::{AsyncRead, ReadBuf};
+use tokio::io::{AsyncRead, Interest, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 
@@ -35,6 +35,18 @@ impl Socket {
     #[must_use]
     pub fn traffic(&self) -> [u64; 2] {
         [self.received.load(Relaxed), self.sent.load(Relaxed)]
+    }
+
+    /// Whether the peer has closed or reset the connection. Bytes before that may still be unread.
+    #[must_use]
+    pub fn has_ended(&self) -> bool {
+        let Some(half) = &*self.half.lock() else { return true };
+        let ready = pin!(half.as_ref().ready(Interest::READABLE));
+        match ready.poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(ready)) => ready.is_read_closed(),
+            Poll::Ready(Err(_)) => true,
+            Poll::Pending => false,
+        }
     }
 
     /// Shuts down both directions. The owner sees the same as when its peer has disconnected.

@@ -4,13 +4,23 @@
 
 use std::sync::Arc;
 
-use super::Guard;
 use super::last_pass::LastPass;
+use super::{Gate, Guard};
 use crate::authority::Authority;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::folder::{Readers, update};
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
+use crate::tls::Audience;
+
+/// A listener that keeps its old certificate, because its new files cannot work.
+#[derive(Clone, Debug)]
+pub struct RefusedCertificate {
+    /// The listener's name.
+    pub listener: String,
+    /// What is wrong with the files.
+    pub reason: SetupError,
+}
 
 impl Guard {
     /// Whether a listener has TLS.
@@ -27,6 +37,16 @@ impl Guard {
         all.sort_by_key(|it| it.expires_ms);
         all.dedup();
         all
+    }
+
+    /// The listeners whose files this node has not loaded.
+    #[must_use]
+    pub fn refused_certificates(&self) -> Vec<RefusedCertificate> {
+        let refused = self.gates.iter().filter_map(|gate| {
+            let reason = gate.keyring.as_ref()?.refusal.lock().clone()?;
+            Some(RefusedCertificate { listener: gate.settings.name.clone(), reason })
+        });
+        refused.collect()
     }
 
     /// Returns the reason to refuse a revocation: the key is an authority's, or this node needs it and cannot replace it.
@@ -139,12 +159,15 @@ impl Guard {
     fn reload_keyrings(&self) -> bool {
         let authority = self.authority.load_full();
         let mut is_reloaded = false;
-        for keyring in self.keyrings() {
-            match keyring.reload(&self.env, authority.as_deref()) {
-                Ok(is_new) => is_reloaded |= is_new,
-                Err(error) => {
-                    tracing::warn!(%error, "cannot load new certificates; the old ones stay in use");
-                }
+        for gate in &self.gates {
+            let Some(keyring) = &gate.keyring else { continue };
+            let logged = keyring.refusal.lock().clone();
+            is_reloaded |=
+                keyring.reload(&self.env, authority.as_deref(), self.audience(gate)) == Ok(true);
+
+            let refusal = keyring.refusal.lock().clone();
+            if let Some(error) = refusal.filter(|error| Some(error) != logged.as_ref()) {
+                tracing::warn!(%error, "cannot load new certificates; the old ones stay in use");
             }
         }
 
@@ -152,6 +175,13 @@ impl Guard {
             tracing::info!("loaded new certificates");
         }
         is_reloaded
+    }
+
+    pub(super) fn audience<'a>(&self, gate: &'a Gate) -> Audience<'a> {
+        Audience {
+            host: gate.advertised_host.as_deref(),
+            has_nodes: gate.is_for_nodes && !self.members.is_alone(),
+        }
     }
 
     fn warn_of_expiry(&self) {

@@ -31,6 +31,11 @@ impl Members {
         Members { at_start, known: OnceLock::new(), told: Mutex::default() }
     }
 
+    /// Whether this node is known to be the only member.
+    pub(super) fn is_alone(&self) -> bool {
+        self.known.get().is_some_and(|addresses| addresses().is_empty())
+    }
+
     pub(super) fn hosts(&self) -> Vec<String> {
         let known = self.known.get().map(|addresses| addresses()).unwrap_or_default();
         known.iter().map(|it| host_of(it)).chain(self.at_start.iter().cloned()).collect()

@@ -141,6 +141,7 @@ mod tests {
             common_name,
             hosts: list(hosts),
             is_for_clients: true,
+            begins_ms: 0,
             expires_ms: 0,
             is_authority: false,
             key_id: String::new(),

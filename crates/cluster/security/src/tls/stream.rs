@@ -134,6 +134,11 @@ impl Layer for Encrypted {
         Some(RECORD_BYTES)
     }
 
+    fn socket(&self) -> Option<Arc<Socket>> {
+        let (ahead, _) = self.below.get_ref();
+        ahead.below.socket()
+    }
+
     fn into_below(self: Box<Self>) -> Option<Stream> {
         Some(match self.below {
             TlsStream::Client(stream) => stream.into_inner().0.below,

@@ -159,7 +159,16 @@ pub(super) static CLUSTER: &[Metric] = &[
         .strimzi("process_resident_memory_bytes")
         .panel("Memory", "instance"),
     gauge("walser_in_flight_bytes", "Memory of requests, answers and deliveries in flight.",
-        |it, out| out.one(it.broker.budget().total() - it.broker.budget().left())),
+        |it, out| out.one(it.broker.budget().total() - it.broker.budget().left()))
+        .panel("Memory in flight", "instance"),
+    gauge("walser_in_flight_limit_bytes", "The budget for that memory: queued.max.request.bytes.",
+        |it, out| out.one(it.broker.budget().total())),
+    gauge("walser_memory_waiters", "Connections that are not read, because they wait for memory.",
+        |it, out| out.one(it.broker.budget().pressure().waiters))
+        .panel("Connections waiting for memory", "instance"),
+    gauge("walser_memory_wait_seconds", "How long the oldest of them has waited.", longest_memory_wait),
+    gauge("walser_certificates_refused", "Listeners that keep their old certificate, because the new files cannot work.",
+        |it, out| out.one(it.broker.guard().refused_certificates().len())),
     counter("walser_limit_refusals", "Requests and connections that met a limit. The log names it.",
         |_, out| broker::refusals::totals().into_iter().for_each(|(protocol, count)| out.add(&[("protocol", protocol)], count))),
     counter("process_cpu_seconds", "CPU time.", cpu_time)
@@ -240,6 +249,11 @@ fn cpu_time(scrape: &Scrape, out: &mut Samples<'_>) {
     if let Some(seconds) = crate::process::cpu_seconds(scrape.broker.env()) {
         out.write(&[], &|encoder| encoder.encode_counter::<NoLabelSet, _, u64>(&seconds, None));
     }
+}
+
+fn longest_memory_wait(scrape: &Scrape, out: &mut Samples<'_>) {
+    let seconds = scrape.broker.budget().pressure().longest_wait.as_secs_f64();
+    out.write(&[], &|encoder| encoder.encode_gauge(&seconds));
 }
 
 fn sync_times(scrape: &Scrape, out: &mut Samples<'_>) {

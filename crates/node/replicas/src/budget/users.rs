@@ -2,6 +2,7 @@
 //!
 //! Each user has a wait queue of its own, called a line, and all clients without a login share one. The lines are served round-robin.
 //! So a request waits for at most one request of each other user, however many that user has sent.
+//! One more line, [`LineId::AHEAD`], is served before all of these.
 //!
 //! Invariants: no line is empty. The counters of a user change only under the lock of the budget.
 
@@ -10,6 +11,11 @@ use std::sync::atomic::AtomicI64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Weak};
 use std::task::Waker;
+use std::time::Duration;
+
+use env::clock::Deadline;
+
+use super::{Pressure, Turn};
 
 /// The user that a connection's memory is charged to. The default is a client without a login, which has no per-user limit.
 #[derive(Clone, Debug, Default)]
@@ -40,27 +46,56 @@ pub(super) struct Users {
     sweep_at: usize,
 }
 
+/// Identifies a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LineId(u64);
+
+/// A place in a line.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ticket {
+    pub line: LineId,
+    pub number: u64,
+}
+
 /// A waiting request, with the bytes that it still needs until its end.
 #[derive(Debug)]
 pub(super) struct WaitingRequest {
+    pub payer: Payer,
     pub whole: i64,
     pub waker: Waker,
+    since: Deadline,
 }
 
 /// The requests that wait for memory.
 #[derive(Debug, Default)]
 pub(super) struct Lines {
-    by_turn: BTreeMap<u64, Line>,
-    /// The round-robin position of each user's line, by the user's number.
-    turns: BTreeMap<u64, u64>,
-    last_turn: u64,
+    by_position: BTreeMap<u64, Line>,
+    /// The round-robin position of each line.
+    positions: BTreeMap<LineId, u64>,
+    last_position: u64,
+    /// When the request whose turn it was has last been served, or the first one began to wait.
+    moved: Option<Deadline>,
 }
 
-#[derive(Debug)]
-struct Line {
-    payer: Payer,
-    /// By ticket, so in order of arrival.
-    requests: BTreeMap<u64, WaitingRequest>,
+/// By the number of the ticket, so in order of arrival.
+type Line = BTreeMap<u64, WaitingRequest>;
+
+/// The position of [`LineId::AHEAD`]. All other lines have higher ones.
+const AHEAD_POSITION: u64 = 0;
+
+impl LineId {
+    /// For borrowers that need more, because they free the reserve only by reading on.
+    pub const AHEAD: LineId = LineId(u64::MAX);
+}
+
+impl WaitingRequest {
+    pub fn new(payer: &Payer, whole: i64, waker: &Waker) -> WaitingRequest {
+        WaitingRequest { payer: payer.clone(), whole, waker: waker.clone(), since: now() }
+    }
+}
+
+fn now() -> Deadline {
+    Deadline::after(Duration::ZERO)
 }
 
 impl Users {
@@ -88,8 +123,8 @@ impl Users {
 }
 
 impl Payer {
-    fn number(&self) -> u64 {
-        self.0.as_ref().map_or(0, |it| it.user.number)
+    pub(super) fn line(&self) -> LineId {
+        LineId(self.0.as_ref().map_or(0, |it| it.user.number))
     }
 
     /// The bytes that the user's requests hold. `None` without a login.
@@ -137,49 +172,107 @@ fn is_within_share(held: i64, more: i64, free: i64) -> bool {
 
 impl Lines {
     pub fn is_empty(&self) -> bool {
-        self.by_turn.is_empty()
+        self.by_position.is_empty()
     }
 
     /// Whether a request of this payer waits.
     pub fn has(&self, payer: &Payer) -> bool {
-        self.turns.contains_key(&payer.number())
+        self.positions.contains_key(&payer.line())
     }
 
-    /// `None` if an earlier request of the same payer waits before the one with `ticket`. Otherwise, whether the payer's line is the
-    /// next to be served. A new request has no ticket.
-    pub fn place_of(&self, payer: &Payer, ticket: Option<u64>) -> Option<bool> {
-        let Some(first) = self.by_turn.keys().next() else { return Some(true) };
-        let Some(turn) = self.turns.get(&payer.number()) else { return Some(false) };
-        (self.by_turn.get(turn)?.requests.keys().next().copied() == ticket).then_some(turn == first)
+    /// `None` if an earlier request waits in `line` before the one with `ticket`. A new request has
+    /// no ticket.
+    pub fn turn_of(&self, line: LineId, ticket: Option<Ticket>) -> Option<Turn> {
+        let Some(position) = self.positions.get(&line) else {
+            return Some(match line {
+                LineId::AHEAD => Turn::Ahead,
+                _ if self.is_empty() => Turn::Now,
+                _ => Turn::Later,
+            });
+        };
+        let first = self.by_position.get(position)?.keys().next().copied();
+        (first == ticket.map(|ticket| ticket.number)).then(|| self.turn_at(*position))
     }
 
-    /// The first request of each line, in the order of their turns.
-    pub fn heads(&self) -> impl Iterator<Item = (&Payer, &WaitingRequest)> {
-        self.by_turn.values().filter_map(|it| Some((&it.payer, it.requests.values().next()?)))
-    }
-
-    /// Adds a request to the line of its payer. A new line gets the last turn.
-    pub fn join(&mut self, payer: &Payer, ticket: u64, request: WaitingRequest) {
-        let turn = *self.turns.entry(payer.number()).or_insert_with(|| {
-            self.last_turn += 1;
-            self.last_turn
-        });
-        let new = || Line { payer: payer.clone(), requests: BTreeMap::new() };
-        self.by_turn.entry(turn).or_insert_with(new).requests.insert(ticket, request);
-    }
-
-    /// Removes a request from the line of its payer. With `ends_turn`, the rest of the line goes behind all others.
-    pub fn leave(&mut self, payer: &Payer, ticket: u64, ends_turn: bool) {
-        let Some(mut turn) = self.turns.remove(&payer.number()) else { return };
-        let Some(mut line) = self.by_turn.remove(&turn) else { return };
-        line.requests.remove(&ticket);
-        if ends_turn {
-            self.last_turn += 1;
-            turn = self.last_turn;
+    fn turn_at(&self, position: u64) -> Turn {
+        if position == AHEAD_POSITION {
+            Turn::Ahead
+        } else if self.by_position.keys().next() == Some(&position) {
+            Turn::Now
+        } else {
+            Turn::Later
         }
-        if !line.requests.is_empty() {
-            self.turns.insert(payer.number(), turn);
-            self.by_turn.insert(turn, line);
+    }
+
+    /// The first request of each line, in the order in which the lines are served.
+    pub fn heads(&self) -> impl Iterator<Item = (Turn, &WaitingRequest)> {
+        let lines = self.by_position.iter();
+        lines.filter_map(|(position, line)| Some((self.turn_at(*position), line.values().next()?)))
+    }
+
+    /// Adds a request to its line, or updates it there. A new line gets the last turn.
+    pub fn join(&mut self, ticket: Ticket, mut request: WaitingRequest) {
+        if self.is_empty() {
+            self.moved = Some(request.since);
         }
+
+        let known = self.positions.get(&ticket.line).copied();
+        let position = known.unwrap_or_else(|| self.new_position(ticket.line));
+        self.positions.insert(ticket.line, position);
+
+        let line = self.by_position.entry(position).or_default();
+        if let Some(earlier) = line.get(&ticket.number) {
+            request.since = earlier.since;
+        }
+        line.insert(ticket.number, request);
+    }
+
+    /// Removes a request that has got its memory. The rest of its line goes behind all others.
+    pub fn serve(&mut self, ticket: Ticket, turn: Turn) {
+        // Requests that pass the first one must not hide that this one is stuck.
+        let has_ordinary_line = self.by_position.keys().any(|at| *at != AHEAD_POSITION);
+        if turn == Turn::Now || !has_ordinary_line {
+            self.moved = Some(now());
+        }
+
+        self.leave(ticket);
+        if let Some(position) = self.positions.remove(&ticket.line)
+            && let Some(line) = self.by_position.remove(&position)
+        {
+            let position = self.new_position(ticket.line);
+            self.positions.insert(ticket.line, position);
+            self.by_position.insert(position, line);
+        }
+    }
+
+    /// Removes a request. Its line keeps its turn.
+    pub fn leave(&mut self, ticket: Ticket) -> Option<WaitingRequest> {
+        let position = *self.positions.get(&ticket.line)?;
+        let line = self.by_position.get_mut(&position)?;
+        let request = line.remove(&ticket.number);
+        if line.is_empty() {
+            self.by_position.remove(&position);
+            self.positions.remove(&ticket.line);
+        }
+        request
+    }
+
+    pub fn pressure(&self) -> Pressure {
+        let Some(oldest) = self.heads().map(|(_, request)| request.since).min() else {
+            return Pressure::default();
+        };
+        Pressure {
+            waiters: self.by_position.values().map(Line::len).sum(),
+            longest_wait: oldest.elapsed(),
+            standstill: self.moved.map_or(Duration::ZERO, Deadline::elapsed),
+        }
+    }
+
+    fn new_position(&mut self, line: LineId) -> u64 {
+        if line == LineId::AHEAD {
+            return AHEAD_POSITION;
+        }
+        self.last_position += 1;
+        self.last_position
     }
 }

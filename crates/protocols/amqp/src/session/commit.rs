@@ -102,7 +102,8 @@ fn rolled_back(cause: &Error) -> Error {
 impl Commit {
     /// Begins the commit of a transaction whose messages `memory` counts. The publisher has to be idle, so that the order holds.
     #[must_use]
-    pub fn new(publisher: &Publisher, memory: Reservation) -> Commit {
+    pub fn new(publisher: &Publisher, mut memory: Reservation) -> Commit {
+        memory.begin_commit();
         let connection = publisher.connection.clone();
         let flow = publisher.flow.clone();
         Commit { connection, flow, memory, rounds: Vec::new(), routed: 0, unroutable: 0 }

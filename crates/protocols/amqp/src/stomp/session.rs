@@ -222,7 +222,12 @@ impl Session {
                     format_args!("At most {TRANSACTIONS_MAX} transactions are open."),
                 )?;
                 let agent = self.connection.agent();
-                let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "stomp");
+                let memory = Reservation::new(
+                    agent.gateway().budget(),
+                    agent.caller(),
+                    "stomp",
+                    &self.outlet,
+                );
                 let earlier = self
                     .transactions
                     .insert(transaction()?.to_owned(), Transaction { frames: Vec::new(), memory });

@@ -154,7 +154,14 @@ impl Protocol for ClientConnection {
     }
 
     fn incomplete(&self, input: &Input) -> (usize, usize) {
-        (0, frames::frame_len(input.bytes()).unwrap_or(0))
+        let frame_len = frames::frame_len(input.bytes()).unwrap_or(0);
+        if self.setup.outlet.partial_bytes() == 0 {
+            return (0, frame_len);
+        }
+
+        // The sessions count what has arrived. A message does not announce its size.
+        let config = self.setup.connection.agent().gateway().config();
+        (0, frame_len + config.amqp.message_bytes_max)
     }
 
     fn work(&mut self, context: &mut Context<'_>) -> Result<(), Option<Failure>> {

@@ -85,7 +85,8 @@ impl Bench {
 
     async fn commit(&mut self, messages: &[Message<'_>], acks: &[u64]) -> Result<(), Error> {
         let agent = self.connection.agent();
-        let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
+        let memory =
+            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &Outlet::default());
         let mut commit = Commit::new(&Publisher::new(self.connection.clone()), memory);
         for message in messages {
             assert!(commit.add(message).await?);

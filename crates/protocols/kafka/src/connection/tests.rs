@@ -385,6 +385,25 @@ async fn a_large_request_waits_for_memory_and_small_ones_do_not() {
     node.expect_all_gone().await;
 }
 
+/// Otherwise two nodes whose budgets are full of messages for each other would both wait.
+#[tokio::test]
+async fn a_large_request_of_another_node_does_not_wait_for_clients() {
+    let node = Node::start().await;
+    let mut clients = node.broker.budget().grant();
+    std::future::poll_fn(|context| clients.poll_hold(context, 4 << 20, 4 << 20)).await;
+    let mut replies = node.broker.budget().tally();
+    replies.count(2 << 20);
+
+    let request_data = vec![0xff; 900_000].into();
+    let envelope = wire::messages::envelope::EnvelopeRequest { request_data, ..Default::default() };
+    let mut peer = node.connect().await;
+    let exchange = async {
+        peer.write_all(&request(0, 1, &envelope)).await.unwrap();
+        answered(&mut peer).await
+    };
+    assert_eq!(env::clock::timeout(Duration::from_secs(20), exchange).await, Some(Some(1)));
+}
+
 #[tokio::test]
 async fn half_a_frame_is_cut_and_a_silent_peer_is_not() {
     let node = Node::start().await;

@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use broker::limits::{
-    FRAME_PRESSED_PERIOD, FRAME_PRESSED_SHARE, FRAME_PROGRESS_BYTES, FRAME_PROGRESS_PERIOD,
-    FREE_OUTPUT_BYTES, READER_STALL_CROWDED_MAX, READER_STALL_MAX,
+    FRAME_PROGRESS_BYTES, FRAME_PROGRESS_PERIOD, FREE_OUTPUT_BYTES, READER_CHECK_PERIOD,
+    READER_STALL_CROWDED_MAX, READER_STALL_MAX,
 };
 
 use super::ended::CloseCause;
@@ -38,7 +38,7 @@ pub(super) struct WaitsFor {
     pub(super) frame: bool,
     /// The peer, to read replies.
     pub(super) reader: bool,
-    /// The connection holds memory that others may need.
+    /// The replies hold memory that others may need.
     pub(super) holds_memory: bool,
 }
 
@@ -56,12 +56,8 @@ pub(super) struct CheckInput {
     pub(super) idle_max: Duration,
     /// A request is parked.
     pub(super) has_parked: bool,
-    /// Bytes of the budget that a partial frame holds.
-    pub(super) frame_bytes: usize,
     /// Memory of the replies, in bytes.
     pub(super) reply_bytes: usize,
-    /// Other requests wait for memory.
-    pub(super) pressed: bool,
     /// All replies together hold more than half of the byte budget.
     pub(super) crowded: bool,
 }
@@ -125,7 +121,7 @@ impl Watch {
     fn required_interval(&self, holds_memory: bool) -> Duration {
         match (self.frame, self.reply) {
             (None, None) => Duration::MAX,
-            (Some(_), _) | (_, Some(_)) if holds_memory => FRAME_PRESSED_PERIOD,
+            (_, Some(_)) if holds_memory => READER_CHECK_PERIOD,
             (Some(_), _) | (_, Some(_)) => FRAME_PROGRESS_PERIOD,
         }
     }
@@ -146,7 +142,7 @@ impl Watch {
         }
 
         let until_idle = input.idle_max.saturating_sub(idle).min(CHECK_INTERVAL_MAX);
-        let holds_memory = input.frame_bytes > 0 || input.reply_bytes > FREE_OUTPUT_BYTES;
+        let holds_memory = input.reply_bytes > FREE_OUTPUT_BYTES;
         self.check_interval = self.required_interval(holds_memory);
         Ok(match self.frame {
             // At the end of the frame's period, if that is sooner.
@@ -158,18 +154,14 @@ impl Watch {
         })
     }
 
-    /// Fails if a partial frame has grown too little in its period. A large frame has to grow faster while others wait for memory.
+    /// Fails if a partial frame has grown too little in its period.
     fn check_frame(&mut self, input: &CheckInput) -> Result<(), CloseCause> {
         let Some(frame) = &mut self.frame else { return Ok(()) };
         let now = input.now;
-        let blocks_others = input.pressed && input.frame_bytes > 0;
-        let period = if blocks_others { FRAME_PRESSED_PERIOD } else { FRAME_PROGRESS_PERIOD };
-        if now.saturating_sub(frame.since) < period {
+        if now.saturating_sub(frame.since) < FRAME_PROGRESS_PERIOD {
             return Ok(());
         }
-
-        let bytes_min = if blocks_others { input.frame_bytes / FRAME_PRESSED_SHARE } else { 0 };
-        if frame.bytes < bytes_min.max(FRAME_PROGRESS_BYTES) {
+        if frame.bytes < FRAME_PROGRESS_BYTES {
             return Err(CloseCause::Stalled);
         }
 

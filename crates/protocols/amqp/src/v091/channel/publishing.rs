@@ -176,7 +176,8 @@ impl Channel {
     /// Opens a new transaction, and returns the mode before it.
     fn begin(&mut self) -> Mode {
         let agent = self.setup.connection.agent();
-        let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
+        let memory =
+            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &self.setup.outlet);
         std::mem::replace(&mut self.mode, Mode::Transactions(Box::new(Transaction::new(memory))))
     }
 

@@ -5,11 +5,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use listeners::Reservation;
 
 use super::transfers::{IncomingTransfer, PartialMessage, PendingOutcome};
 use super::{Role, Session, required};
-use crate::limits::{LINK_CREDIT, SECTIONS_BYTES_MAX};
+use crate::limits::{INCOMPLETE_BYTES_MAX, LINK_CREDIT, SECTIONS_BYTES_MAX};
 use crate::message::Message;
 use crate::session::connection::HostConnection;
 use crate::session::publisher::Progress;
@@ -113,8 +112,7 @@ impl Session {
                     Some(message) => message,
                     None => {
                         let arrival = first()?;
-                        let caller = setup.connection.agent().caller();
-                        let memory = Reservation::new(gateway.budget(), caller, "amqp");
+                        let memory = setup.outlet.partial_load();
                         Box::new(PartialMessage { arrival, payload: Vec::new(), memory })
                     }
                 };
@@ -122,7 +120,10 @@ impl Session {
                 message.arrival.is_settled |= frame.at(4).is_true();
                 message.payload.extend_from_slice(&part);
                 len = message.payload.len();
-                has_room = message.memory.grow(part.len());
+                message.memory.set(len);
+                let begun_bytes = setup.outlet.partial_bytes();
+                has_room = begun_bytes <= INCOMPLETE_BYTES_MAX
+                    || begun_bytes <= gateway.budget().keepable();
                 if has_more {
                     *partial = Some(message);
                 } else {
@@ -156,7 +157,7 @@ impl Session {
         if let Err(why) = fits.and(require(
             has_room,
             LIMIT_EXCEEDED,
-            "the node has no memory for so large a message now",
+            "the links have begun too many large messages at once",
         )) {
             self.doom(transaction, &why.text);
             self.refuse(handle, &why);

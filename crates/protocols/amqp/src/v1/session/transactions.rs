@@ -109,7 +109,8 @@ impl Session {
         )?;
 
         let agent = self.setup.connection.agent();
-        let memory = Reservation::new(agent.gateway().budget(), agent.caller(), "amqp");
+        let memory =
+            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &self.setup.outlet);
         self.last_transaction += 1;
         self.transactions.insert(
             self.last_transaction,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use listeners::Reservation;
+use listeners::{PartialLoad, Reservation};
 
 use crate::session::receiver::Settlement;
 use crate::v1::address::Address;
@@ -32,7 +32,7 @@ pub(super) struct IncomingTransfer {
 pub(super) struct PartialMessage {
     pub arrival: IncomingTransfer,
     pub payload: Vec<u8>,
-    pub memory: Reservation,
+    pub memory: PartialLoad,
 }
 
 /// A message that the client has sent unsettled, and whose outcome waits for the publisher.

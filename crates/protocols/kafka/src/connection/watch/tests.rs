@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use broker::limits::{
-    FRAME_PRESSED_PERIOD, FRAME_PROGRESS_BYTES, FRAME_PROGRESS_PERIOD as PERIOD,
+    FRAME_PROGRESS_BYTES, FRAME_PROGRESS_PERIOD as PERIOD, READER_CHECK_PERIOD,
     READER_STALL_CROWDED_MAX, READER_STALL_MAX,
 };
 
@@ -17,9 +17,7 @@ fn at(seconds: u64) -> CheckInput {
         now: Duration::from_secs(seconds),
         idle_max: IDLE_MAX,
         has_parked: false,
-        frame_bytes: 0,
         reply_bytes: 0,
-        pressed: false,
         crowded: false,
     }
 }
@@ -94,43 +92,12 @@ fn a_frame_that_nobody_listens_to_is_not_slow() {
 }
 
 #[test]
-fn under_pressure_half_frames_that_hold_memory_have_to_hurry() {
-    let listens = WaitsFor { frame: true, reader: false, holds_memory: true };
-    let begin = || {
-        let mut watch = Watch::new(Duration::ZERO);
-        watch.check(&at(0)).unwrap();
-        let soon = watch.sleep(|| Duration::ZERO, listens);
-        assert_eq!(soon, Some(FRAME_PRESSED_PERIOD));
-        watch
-    };
-    let large = CheckInput { frame_bytes: 64 << 20, ..at(1) };
-    let mut watch = begin();
-    assert_eq!(watch.check(&large).unwrap(), FRAME_PRESSED_PERIOD, "nobody waits for its memory");
-    let pressed = CheckInput { pressed: true, ..large };
-    assert!(matches!(watch.check(&pressed), Err(CloseCause::Stalled)));
-
-    let mut watch = begin();
-    watch.received(1 << 20);
-    assert!(
-        matches!(watch.check(&pressed), Err(CloseCause::Stalled)),
-        "too little of what it holds"
-    );
-    let mut watch = begin();
-    watch.received(2 << 20);
-    assert!(watch.check(&pressed).is_ok());
-
-    let mut watch = begin();
-    let small = CheckInput { pressed: true, ..at(1) };
-    assert!(watch.check(&small).is_ok(), "it holds nothing that others wait for");
-}
-
-#[test]
 fn a_reader_that_takes_nothing_is_cut() {
     for (crowded, reply_bytes, period, max) in [
         (false, 0, PERIOD, READER_STALL_MAX),
         (true, 100, PERIOD, READER_STALL_MAX),
-        (false, 1 << 20, FRAME_PRESSED_PERIOD, READER_STALL_MAX),
-        (true, 1 << 20, FRAME_PRESSED_PERIOD, READER_STALL_CROWDED_MAX),
+        (false, 1 << 20, READER_CHECK_PERIOD, READER_STALL_MAX),
+        (true, 1 << 20, READER_CHECK_PERIOD, READER_STALL_CROWDED_MAX),
     ] {
         let mut watch = Watch::new(Duration::ZERO);
         watch.check(&at(0)).unwrap();
