@@ -96,7 +96,7 @@ def is_closed(client: socket.socket, seconds: float) -> bool:
 
 def logins_end(scene: Scene) -> None:
     """Idle connections end, and leave no will. Only the deletion of the user ends its sessions."""
-    for verb in ("password", "--disconnect"), ("delete",):
+    for verb in ("password",), ("delete",):
         scene.user("app", "--all", "--topic=*")
         clients = {
             "kafka": scene.kafka("app"), "nats": scene.nats("app"),
@@ -105,9 +105,9 @@ def logins_end(scene: Scene) -> None:
             "amqp10": scene.talk("amqp", frames.amqp10_login("app"), b"\0\x53\x11"),
             "stomp": scene.talk("stomp", f"CONNECT\nlogin:app\npasscode:{PASSWORD}\n\n\0".encode(), b"CONNECTED"),
         }
-        scene.node.walser("user", "password", "app")
-        assert not (lost := [name for name, it in clients.items() if not it or is_closed(it, 0.05)]), f"a new password ends {lost}"
-        scene.user("app")
+        scene.node.walser("user", "password", "app", "--keep-connections")
+        assert not (lost := [name for name, it in clients.items() if not it or is_closed(it, 0.05)]), f"a planned rotation ends {lost}"
+        scene.node.web("PUT users/app", {"password": PASSWORD, "disconnect": False})
         request = f"GET /api/v1/topics/plant/follow HTTP/1.0\r\nhost: localhost\r\nauthorization: {basic('app')}\r\n\r\n"
         clients["http"] = scene.talk("http", request.encode(), b"ready")
         scene.node.walser("user", *verb, "app")

@@ -27,7 +27,7 @@ def forgotten_login(site: Site) -> None:
 
 
 def deleted_user(site: Site) -> None:
-    """Deleting a user names what it drops and what stays, and creating it again names what it inherits."""
+    """Deleting a user names what it drops and what stays, and a new user with its name inherits nothing."""
     site.start_secured()
     site.do("topic create later --config delivery.delay=true")
     site.user("kim", "--all --topic '*'")
@@ -39,7 +39,7 @@ def deleted_user(site: Site) -> None:
 
     says(site.do("user delete kim"), "allow User:kim all on topic *", "delayed messages in topic later",
          "dead-letter exchange of queue 'work'", "mqtt-session 'lamp'")
-    says(site.do("user create kim"), "inherits", "allow User:kim all on topic *")
+    assert "inherits" not in str(site.do("user create kim")), "the new user has the old ACLs"
 
     site.do("acl allow '*' --read --topic later")
     site.do("acl deny kim --read --topic later")

@@ -160,18 +160,11 @@ def limited_keys(lab: Lab) -> None:
     expect("publishing where no key is allowed", server.attempt(lambda it: send(it, "closed", "", "forged"), login), "403")
     expect("the denials of the import", [it["name"] for it in lab.walser("acl", "list", "ann") if "closed" in it["name"]] != [], True)
 
-    # The ACL on all topics would apply to a new user of this name.
+    # A new user of this name gets neither the ACL on all topics nor its restrictions.
     server.api("DELETE users/ann")
     server.api("PUT users/ann", user)
-    expect("the topic permissions of the new user", len(server.api("GET topic-permissions/%2F/ann")), 2)
-
-    # So would a pattern for all users.
-    lab.walser("acl", "allow", "*", "--write", "--topic=amqp:/.*")
-    server.api("PUT users/bob", user)
-    server.api("PUT topic-permissions/%2F/bob", {"exchange": "amq.topic", "write": "^bob", "read": ".*"})
-    server.api("DELETE users/bob")
-    server.api("PUT users/bob", user)
-    expect("the topic permissions beside a pattern for all", len(server.api("GET topic-permissions/%2F/bob")), 1)
+    expect("the topic permissions of the new user", server.ask("GET topic-permissions/%2F/ann").status, 404)
+    expect("the ACLs of the new user", [it for it in lab.walser("acl", "list", "ann") if it["kind"] == "topic"], [])
 
 
 def operator_closes(lab: Lab) -> None:

@@ -82,8 +82,8 @@ pub(crate) fn all(more: &[Routes]) -> Vec<Route> {
 
         route("GET users", Cluster(Describe), access::users, "Lists the users"),
         route("PUT users/{user}", Cluster(Alter), access::set_user, "Creates a user or sets the password"),
-        route("GET users/{user}/remains", Cluster(Describe), access::user_remains, "Lists what remains after a user is deleted, and applies to a new user with that name"),
-        route("DELETE users/{user}", Cluster(Alter), access::delete_user, "Deletes a user"),
+        route("GET users/{user}/remains", Cluster(Describe), access::user_remains, "Lists what the deletion of a user would end and leave, or why it would be refused"),
+        route("DELETE users/{user}", Cluster(Alter), access::delete_user, "Deletes a user with its logins, ACLs and quotas"),
         route("GET acls", Cluster(Describe), access::acls, "Lists the ACLs"),
         route("POST acls", Cluster(Alter), access::add_acl, "Adds an ACL"),
         route("DELETE acls", Cluster(Alter), access::remove_acl, "Removes an ACL"),

@@ -22,3 +22,4 @@ mod recovery;
 mod retention;
 mod secured;
 mod supervised;
+mod users;

@@ -126,7 +126,7 @@ impl InboxStream {
             let Subscriber { ledgers, person, expires, .. } = &self.subscriber;
             let left = u64::try_from(expires - ledgers.remote.now_ms()).unwrap_or(0);
             if left == 0
-                || self.subscriber.is_erased()
+                || self.subscriber.is_revoked()
                 || ledgers.catalog().app(&person.app.name) != Some(&person.app)
             {
                 return InboxEvent::Expired;

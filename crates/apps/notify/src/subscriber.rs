@@ -4,6 +4,7 @@ use crate::agent::NotifyAgent;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use broker::access::Login;
 use gateway::Kind;
 use ledger::{Answers, Ask, Head, Origin, Reading, Reply};
 use templates::Template;
@@ -30,11 +31,34 @@ pub struct Subscriber {
     pub(crate) expires: i64,
     /// The user's last erasure before the token was made.
     erased_at: Option<i64>,
+    issuer: Issuer,
+}
+
+/// Who has made a token.
+#[derive(Clone)]
+enum Issuer {
+    Login(Login),
+    /// A client that did not have to log in.
+    Anonymous,
+    /// The token is from an earlier release.
+    Unknown,
 }
 
 impl Subscriber {
+    /// Whether the token has ended with its user, or with the login that made it.
+    pub(crate) fn is_revoked(&self) -> bool {
+        let policy = self.ledgers.remote.guard.policy();
+        let has_lost_issuer = match &self.issuer {
+            Issuer::Login(login) => login.check(&policy).is_err(),
+            Issuer::Anonymous => false,
+            // Any deleted user may have made it.
+            Issuer::Unknown => !policy.deletions().is_empty(),
+        };
+        has_lost_issuer || self.is_erased()
+    }
+
     /// Whether the user was erased after the token was made.
-    pub(crate) fn is_erased(&self) -> bool {
+    fn is_erased(&self) -> bool {
         self.ledgers.catalog().erased_at(&tokens::tag(&self.person.app, &self.person.user))
             > self.erased_at
     }
@@ -52,9 +76,18 @@ impl NotifyAgent {
     pub fn subscriber(&self, token: &str) -> Outcome<Subscriber> {
         let (app, user, grant) =
             tokens::verify(&self.ledgers.catalog(), token).ok_or_else(bad_token)?;
-        let (epoch, expires, erased_at) = match grant {
-            Grant::User { epoch, expires } => (epoch, expires, None),
-            Grant::AfterErasure { epoch, expires, erased_at } => (epoch, expires, Some(erased_at)),
+        let (epoch, expires, erased_at, issuer) = match grant {
+            Grant::User { epoch, expires } => (epoch, expires, None, Issuer::Unknown),
+            Grant::AfterErasure { epoch, expires, erased_at } => {
+                (epoch, expires, Some(erased_at), Issuer::Unknown)
+            }
+            Grant::Issued { epoch, expires, erased_at, login: None } => {
+                (epoch, expires, erased_at, Issuer::Anonymous)
+            }
+            Grant::Issued { epoch, expires, erased_at, login: Some(sealed) } => {
+                let login = tokens::unseal(&app, sealed).ok_or_else(bad_token)?;
+                (epoch, expires, erased_at, Issuer::Login(login))
+            }
             Grant::Unsubscribe(_) => return Err(bad_token()),
         };
         if epoch != app.token_epoch || self.ledgers.remote.now_ms() >= expires {
@@ -66,8 +99,9 @@ impl NotifyAgent {
             person: AppUser::new(app, &user)?,
             expires,
             erased_at,
+            issuer,
         };
-        if subscriber.is_erased() { Err(bad_token()) } else { Ok(subscriber) }
+        if subscriber.is_revoked() { Err(bad_token()) } else { Ok(subscriber) }
     }
 
     /// Checks the token of a mail's unsubscribe link and, if `withdraws`, withdraws the user's consents to its template. Returns the

@@ -4,23 +4,27 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::hmac;
+use broker::access::Login;
+use ring::{aead, hmac};
 use serde::{Deserialize, Serialize};
 use templates::{App, Catalog, UserTag};
 
 /// The longest token that is decoded. One with the longest names fits.
-const TOKEN_BYTES_MAX: usize = 400;
+const TOKEN_BYTES_MAX: usize = 2_200;
 const SIGNATURE_BYTES: usize = 32;
 
 /// What a token allows. Mails hold tokens for years, so new variants go to the end.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Grant {
-    /// All that a user can do, until a time or until the application's epoch changes.
+    /// [`Grant::Issued`] as earlier releases made it, without the login.
     User { epoch: u32, expires: i64 },
     /// Withdrawing the consents to the template with this id.
     Unsubscribe(u32),
     /// [`Grant::User`] for a user who has returned after the erasure at this time.
     AfterErasure { epoch: u32, expires: i64, erased_at: i64 },
+    /// All that a user can do, until a time, until the application's epoch changes, or until the
+    /// login that made the token ends. `login` is from [`seal`], and `None` without authentication.
+    Issued { epoch: u32, expires: i64, erased_at: Option<i64>, login: Option<Vec<u8>> },
 }
 
 pub(crate) fn encode(bytes: &[u8]) -> String {
@@ -42,6 +46,33 @@ pub(crate) fn tag(app: &App, user: &str) -> UserTag {
     signature.as_ref().first_chunk().copied().unwrap_or_default()
 }
 
+/// Encrypts a login for a token, because end users have no business knowing the broker's users.
+///
+/// The nonce is a keyed hash of the login, so two different logins never share one.
+pub(crate) fn seal(app: &App, login: &Login) -> Option<Vec<u8>> {
+    let mut sealed = postcard::to_stdvec(login).ok()?;
+    let hash = hmac::sign(&key(app), &[b"login nonce ", sealed.as_slice()].concat());
+    let nonce = *hash.as_ref().first_chunk()?;
+    let unique = aead::Nonce::assume_unique_for_key(nonce);
+    sealing_key(app)?.seal_in_place_append_tag(unique, aead::Aad::empty(), &mut sealed).ok()?;
+    Some([nonce.as_slice(), &sealed].concat())
+}
+
+/// Undoes [`seal`].
+pub(crate) fn unseal(app: &App, mut sealed: Vec<u8>) -> Option<Login> {
+    let (nonce, text) = sealed.split_first_chunk_mut()?;
+    let nonce = aead::Nonce::assume_unique_for_key(*nonce);
+    let plain = sealing_key(app)?.open_in_place(nonce, aead::Aad::empty(), text).ok()?;
+    postcard::from_bytes(plain).ok()
+}
+
+fn sealing_key(app: &App) -> Option<aead::LessSafeKey> {
+    let secret = hmac::sign(&key(app), b"login key");
+    aead::UnboundKey::new(&aead::CHACHA20_POLY1305, secret.as_ref())
+        .ok()
+        .map(aead::LessSafeKey::new)
+}
+
 pub(crate) fn sign(app: &App, user: &str, grant: Grant) -> String {
     let claims = postcard::to_stdvec(&(grant, &app.name, user)).unwrap_or_default();
     encode(&[&claims, hmac::sign(&key(app), &claims).as_ref()].concat())
@@ -58,6 +89,8 @@ pub(crate) fn verify(catalog: &Catalog, token: &str) -> Option<(Arc<App>, String
 
 #[cfg(test)]
 mod tests {
+    use broker::access::limits::NAME_BYTES_MAX;
+    use broker::access::{Method, Policy};
     use templates::{Change, Secret};
 
     use super::*;
@@ -67,10 +100,22 @@ mod tests {
         let app = App { id: 1, name: "a".repeat(64), secret: Secret([7; 32]), token_epoch: 0 };
         let mut catalog = Catalog::default();
         let user = "u".repeat(128);
-        let grant = Grant::User { epoch: u32::MAX, expires: i64::MAX };
+        let key_id = "k".repeat(32);
+        let method = Method::Certificate { key_id, issued_ms: i64::MAX };
+        let login = Login::new(&Policy::default(), &"n".repeat(NAME_BYTES_MAX), method).unwrap();
+        let sealed = seal(&app, &login).unwrap();
+        assert!(!sealed.windows(8).any(|part| part == b"nnnnnnnn"), "the name is readable");
+        assert_eq!(unseal(&app, sealed.clone()), Some(login));
+
+        let grant = Grant::Issued {
+            epoch: u32::MAX,
+            expires: i64::MAX,
+            erased_at: Some(i64::MAX),
+            login: Some(sealed),
+        };
         catalog.apply(&Change::App(app.clone()));
 
-        let token = sign(&app, &user, grant);
+        let token = sign(&app, &user, grant.clone());
         assert_eq!(verify(&catalog, &token), Some((Arc::new(app.clone()), user, grant)));
         let bytes = decode(&token).unwrap();
         for bit in 0..8 * bytes.len() {

@@ -16,7 +16,7 @@ const TOKEN_MS_DEFAULT: u64 = 3_600_000;
 const TOKEN_MS_MAX: u64 = templates::limits::TOKEN_MS_MAX;
 
 impl NotifyAgent {
-    /// Makes a token with which a user acts.
+    /// Makes a token with which a user acts. It ends with the caller's login.
     pub fn user_token(&self, app: &str, user: &str, lifetime_ms: Option<u64>) -> Outcome<Token> {
         self.app(Action::Read, app)?;
         let person = AppUser::new(self.app(Action::Write, app)?, user)?;
@@ -27,10 +27,11 @@ impl NotifyAgent {
         let expires = self.ledgers().remote.now_ms().saturating_add_unsigned(lifetime_ms);
 
         let epoch = person.app.token_epoch;
-        let grant = match self.ledgers().catalog().erased_at(&tokens::tag(&person.app, user)) {
-            Some(erased_at) => Grant::AfterErasure { epoch, expires, erased_at },
-            None => Grant::User { epoch, expires },
-        };
+        let erased_at = self.ledgers().catalog().erased_at(&tokens::tag(&person.app, user));
+        let sealed = self.caller().login().map(|login| {
+            tokens::seal(&person.app, login).ok_or_else(|| invalid("The login fits into no token."))
+        });
+        let grant = Grant::Issued { epoch, expires, erased_at, login: sealed.transpose()? };
         Ok(Token { token: tokens::sign(&person.app, user, grant), expires })
     }
 

@@ -7,6 +7,7 @@
 
 mod acl;
 mod admin_passwords;
+mod administrators;
 mod copies;
 mod imported;
 pub mod limits;
@@ -23,9 +24,10 @@ pub use share;
 
 pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD, is_in_network};
 pub use admin_passwords::{AdminPassword, AdminPasswords};
+pub use administrators::Administrators;
 pub use copies::Copies;
-pub use login::Login;
-pub use policy::{Change, Incarnation, Invalid, Policy, Token};
+pub use login::{Login, LoginEnded, Method};
+pub use policy::{Change, Deletion, Incarnation, Invalid, Policy, Token, UserId};
 pub use principal::{ANONYMOUS, principal_of};
 pub use quota::{Entity, Name, QuotaKind, Rate};
 pub use regex::Regex;

@@ -5,7 +5,7 @@ use std::ops::RangeInclusive;
 /// Most ACLs. A change copies them once.
 pub const ACLS_MAX: usize = 100_000;
 
-/// Most users, most entities with quotas, most delegation tokens, and most revoked keys.
+/// Most users, entities with quotas, delegation tokens, revoked keys, and remembered deletions.
 pub const ENTRIES_MAX: usize = 50_000;
 
 /// The hexadecimal digits in the id of a certificate's key. Nobody finds a second key for 128 bits of a hash.

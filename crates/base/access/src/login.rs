@@ -1,40 +1,120 @@
-//! The logins that a change of the policy can end.
+//! Resolves every kind of login to a user, and decides when a login has ended.
 
 use serde::{Deserialize, Serialize};
 
-use crate::policy::{Incarnation, Invalid, Policy};
+use crate::policy::{Incarnation, Invalid, Policy, UserId};
 
-/// How the author of a change has logged in.
+/// Who has logged in, and how. Only [`Login::new`] resolves a name to a user.
 ///
-/// A node checks a caller's permission with its own copy of the policy, and the end of the login can overtake the change. So the
-/// controller checks the login again.
+/// Tokens of notifications carry it, so the order of fields and variants has to stay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Login {
-    /// With a password that the cluster stores.
-    Password {
-        /// The user's name.
-        user: String,
-        /// The user's incarnation at the time of the login.
-        incarnation: Incarnation,
-    },
-    /// With the delegation token that has this id.
+pub struct Login {
+    user: String,
+    id: UserId,
+    method: Method,
+}
+
+/// The credential of a login, which the node has verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Method {
+    /// A password that the cluster stores, with its incarnation at the time of the login.
+    Password(Incarnation),
+    /// The delegation token that has this id.
     Token(String),
-    /// With a certificate whose key has this id.
-    Certificate(String),
+    /// A client certificate.
+    Certificate {
+        /// The id of its key.
+        key_id: String,
+        /// When it was issued.
+        issued_ms: i64,
+    },
+    /// A bearer token.
+    Bearer {
+        /// When it was issued, if it says so.
+        issued_ms: Option<i64>,
+    },
+    /// A password in a node's `sasl.jaas.config`.
+    Jaas,
+}
+
+/// Why a correct credential does not log in, or no longer does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LoginEnded {
+    /// The user is deleted.
+    #[error("the user is deleted")]
+    Deleted,
+    /// The credential may belong to an earlier user with this name.
+    #[error("the credential is not newer than the deletion of a user with this name")]
+    Inherited,
+    /// The password was replaced or removed, or the token or the key was revoked.
+    #[error("the credential is revoked")]
+    Revoked,
+}
+
+impl From<LoginEnded> for Invalid {
+    fn from(_: LoginEnded) -> Invalid {
+        Invalid::Value("The caller's login has ended.".to_owned())
+    }
 }
 
 impl Login {
+    /// Finds the user that a verified credential for the name `user` belongs to.
+    pub fn new(policy: &Policy, user: &str, method: Method) -> Result<Login, LoginEnded> {
+        let id = policy.user_id(user).ok_or(LoginEnded::Deleted)?;
+        if let Some(deletion) = policy.deletions().get(user)
+            && !method.is_newer_than(deletion.at_ms)
+        {
+            return Err(LoginEnded::Inherited);
+        }
+
+        let login = Login { user: user.to_owned(), id, method };
+        login.check(policy)?;
+        Ok(login)
+    }
+
     /// Fails if `policy` has ended this login.
-    pub fn check(&self, policy: &Policy) -> Result<(), Invalid> {
-        let is_valid = match self {
-            Login::Password { user, incarnation } => policy.incarnation(user) == Some(*incarnation),
-            Login::Token(id) => policy.tokens().contains_key(id),
-            Login::Certificate(key_id) => !policy.revoked_keys().contains_key(key_id),
+    pub fn check(&self, policy: &Policy) -> Result<(), LoginEnded> {
+        if policy.user_id(&self.user) != Some(self.id) {
+            return Err(LoginEnded::Deleted);
+        }
+
+        let is_valid = match &self.method {
+            Method::Password(incarnation) => policy.incarnation(&self.user) == Some(*incarnation),
+            Method::Token(id) => policy.tokens().contains_key(id),
+            Method::Certificate { key_id, .. } => !policy.revoked_keys().contains_key(key_id),
+            Method::Bearer { .. } | Method::Jaas => true,
         };
-        if is_valid {
-            Ok(())
-        } else {
-            Err(Invalid::Value("The caller's login has ended.".to_owned()))
+        if is_valid { Ok(()) } else { Err(LoginEnded::Revoked) }
+    }
+
+    /// The user's name.
+    #[must_use]
+    pub fn user(&self) -> &str {
+        &self.user
+    }
+
+    /// The user's id.
+    #[must_use]
+    pub fn id(&self) -> UserId {
+        self.id
+    }
+
+    /// The credential.
+    #[must_use]
+    pub fn method(&self) -> &Method {
+        &self.method
+    }
+}
+
+impl Method {
+    /// Whether the credential is known to be newer than a deletion of its name.
+    fn is_newer_than(&self, deleted_ms: i64) -> bool {
+        match *self {
+            // The deletion has removed the older ones.
+            Method::Password(_) | Method::Token(_) => true,
+            Method::Certificate { issued_ms, .. }
+            | Method::Bearer { issued_ms: Some(issued_ms) } => issued_ms > deleted_ms,
+            Method::Bearer { issued_ms: None } | Method::Jaas => false,
         }
     }
 }

@@ -2,6 +2,8 @@
 //!
 //! [`Policy::check`] decides whether a change may be made. [`Policy::apply`] never fails.
 
+mod identity;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
@@ -9,6 +11,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::identity::{Deletion, UserId};
 use crate::acl::{Acl, Acls};
 use crate::admin_passwords::{AdminPassword, AdminPasswords};
 use crate::limits::{
@@ -26,19 +29,21 @@ use crate::scram::{Credential, Hash};
 pub struct Policy {
     users: Arc<BTreeMap<String, BTreeMap<Hash, Credential>>>,
     incarnations: Arc<BTreeMap<String, Incarnation>>,
+    deletions: Arc<BTreeMap<String, Deletion>>,
     acls: Arc<Acls>,
     quotas: Arc<BTreeMap<Entity, BTreeMap<QuotaKind, Rate>>>,
     tokens: Arc<BTreeMap<String, Token>>,
     revoked_keys: Arc<BTreeMap<String, String>>,
+    node_keys: Arc<BTreeMap<i32, String>>,
     is_secured: bool,
     admin_passwords: Arc<AdminPasswords>,
 }
 
-/// Distinguishes a user from earlier users with the same name, and its current logins from revoked ones. Both numbers are 0 for a user
-/// of an earlier release.
+/// Tells the current logins with a stored password from ended ones. Both numbers are 0 for a user
+/// of an earlier release. The user itself has a [`UserId`], which outlasts its password.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnation {
-    /// A random number, chosen when the user is created.
+    /// A random number, chosen when a user without a password gets one.
     pub birth: u64,
     /// A random number, chosen anew whenever the user's logins are revoked.
     pub logins: u64,
@@ -64,11 +69,19 @@ pub struct Token {
 }
 
 impl Token {
-    /// The id of a new token. `key_id` is the key of the requester's certificate, if it has logged in with one. The key is part of the id,
-    /// because the stored record has no field for it.
+    /// The id of a new token. If the requester has logged in with a certificate, `key_id` is its
+    /// key, and `authorities` are the keys of the CAs that it relies on. They are part of the id,
+    /// because the stored record has no field for them.
     #[must_use]
-    pub fn new_id(random: &str, key_id: Option<&str>) -> String {
-        key_id.map_or_else(|| random.to_owned(), |key_id| format!("{random}-{key_id}"))
+    pub fn new_id(random: &str, key_id: Option<&str>, authorities: &[String]) -> String {
+        let Some(key_id) = key_id else { return random.to_owned() };
+        let authorities = String::from_iter(authorities.iter().flat_map(|id| [".", id]));
+        format!("{random}{authorities}-{key_id}")
+    }
+
+    /// The keys of the CAs that the token ends with.
+    pub fn authorities(&self) -> impl Iterator<Item = &str> {
+        self.id.split('-').next().unwrap_or_default().split('.').skip(1)
     }
 
     /// The key of the certificate that asked for the token. `None` after another kind of login, and for a token of an earlier release.
@@ -96,8 +109,8 @@ pub enum Change {
     AddAcl(Acl),
     /// Removes an ACL.
     RemoveAcl(Acl),
-    /// Sets or removes a credential. Removing a user's last credential removes the user and its tokens. A SCRAM credential replaces an
-    /// imported one.
+    /// Sets or removes a credential. Removing a user's last credential also removes its tokens,
+    /// but not its ACLs, as in Kafka. A SCRAM credential replaces an imported one.
     SetCredential {
         /// The user's name.
         user: String,
@@ -147,6 +160,20 @@ pub enum Change {
     },
     /// Records a node's value of `admin.password`, or a former credential of its user. This kind needs cluster version 9.
     RecordAdminPassword(AdminPassword),
+    /// Ends a user with all its logins, credentials, tokens, ACLs and quotas. The user needs no
+    /// stored password.
+    DeleteUser {
+        /// The user's name.
+        user: String,
+        /// The current time.
+        at_ms: i64,
+        /// A random id for the next user with the name.
+        successor: UserId,
+    },
+    /// Sets or forgets the latest deletion for a name. Only the controller writes it.
+    SetDeletion(String, Option<Deletion>),
+    /// Sets or forgets the id of the key that the cluster's CA has certified for a node.
+    SetNodeKey(i32, Option<String>),
 }
 
 impl Change {
@@ -209,6 +236,10 @@ impl fmt::Display for Change {
                 Some(node) => write!(f, "remember the admin.password of node {node}"),
                 None => f.write_str("remember a former password"),
             },
+            Change::DeleteUser { user, .. } => write!(f, "delete the user {user}"),
+            Change::SetDeletion(user, _) => write!(f, "update the deletion of {user}"),
+            Change::SetNodeKey(node, Some(id)) => write!(f, "note the key {id} of node {node}"),
+            Change::SetNodeKey(node, None) => write!(f, "forget the key of node {node}"),
             Change::SetBirth(user, _) => write!(f, "create the user {user}"),
             Change::EndLogins(user, _) => write!(f, "end the logins and tokens of {user}"),
         }
@@ -236,6 +267,14 @@ impl Policy {
         &self.users
     }
 
+    /// Whether the user has credentials, and all of them are those of `password`. This is slow.
+    #[must_use]
+    pub fn has_password(&self, user: &str, password: &[u8]) -> bool {
+        self.users.get(user).is_some_and(|credentials| {
+            credentials.iter().all(|(hash, credential)| credential.accepts(*hash, password))
+        })
+    }
+
     /// The current incarnation of a user. `None` if there is no such user.
     #[must_use]
     pub fn incarnation(&self, user: &str) -> Option<Incarnation> {
@@ -244,7 +283,7 @@ impl Policy {
     }
 
     /// Whether a login that the `earlier` policy accepted may be invalid under this one, or expire sooner: a user was removed,
-    /// recreated or had its logins revoked, or a token was removed or shortened.
+    /// recreated or had its logins revoked, a token was removed or shortened, or a key was revoked.
     #[must_use]
     pub fn ends_logins_of(&self, earlier: &Policy) -> bool {
         let keeps_users = (Arc::ptr_eq(&self.users, &earlier.users)
@@ -255,7 +294,10 @@ impl Policy {
         };
         let keeps_tokens =
             Arc::ptr_eq(&self.tokens, &earlier.tokens) || earlier.tokens.values().all(lasts);
-        !(keeps_users && keeps_tokens)
+        let keeps_others = Arc::ptr_eq(&self.deletions, &earlier.deletions)
+            && Arc::ptr_eq(&self.revoked_keys, &earlier.revoked_keys);
+        let has_others = !self.deletions.is_empty() || !self.revoked_keys.is_empty();
+        !keeps_users || !keeps_tokens || (has_others && !keeps_others)
     }
 
     /// Whether a node of the cluster has ever demanded logins.
@@ -299,6 +341,12 @@ impl Policy {
         &self.revoked_keys
     }
 
+    /// The id of each node's key, if the cluster's own CA has certified it.
+    #[must_use]
+    pub fn node_keys(&self) -> &BTreeMap<i32, String> {
+        &self.node_keys
+    }
+
     /// Finds the most specific quota of this kind for a client. Returns the entity whose clients share the quota, and the rate.
     /// `client` has everything that is known of the client.
     #[must_use]
@@ -324,6 +372,7 @@ impl Policy {
             Change::RemoveAcl(_)
             | Change::MarkSecured
             | Change::AddCopy { .. }
+            | Change::SetNodeKey(..)
             | Change::RecordAdminPassword(_) => Ok(()),
             Change::SetCredential { user, hash, credential: None } => {
                 exists(self.users.get(user).is_some_and(|all| all.contains_key(hash)))
@@ -356,6 +405,8 @@ impl Policy {
                     token.key_id().is_none_or(|it| !self.revoked_keys.contains_key(it)),
                     "The key of the requester's certificate is revoked.",
                 )?;
+                let owner = token.owner.strip_prefix("User:").unwrap_or_default();
+                require(self.user_id(owner).is_some(), "The token's owner is deleted.")?;
                 require(
                     token.renewers.len() <= RENEWERS_MAX,
                     &format!("A token has at most {RENEWERS_MAX} renewers."),
@@ -374,7 +425,10 @@ impl Policy {
                     self.revoked_keys.len() - usize::from(self.revoked_keys.contains_key(id));
                 room(others, ENTRIES_MAX)
             }
-            Change::SetBirth(..) => require(false, "Only the controller creates a user."),
+            Change::SetBirth(..) | Change::SetDeletion(..) => {
+                require(false, "Only the controller creates a user.")
+            }
+            Change::DeleteUser { user, .. } => self.check_deletion(user),
             Change::EndLogins(user, _) => exists(self.users.contains_key(user)),
         }
     }
@@ -403,6 +457,15 @@ impl Policy {
             }
             Change::RecordAdminPassword(value) => {
                 Arc::make_mut(&mut self.admin_passwords).record(value.clone());
+            }
+            Change::DeleteUser { user, at_ms, successor } => {
+                self.delete_user(user, *at_ms, *successor);
+            }
+            Change::SetDeletion(user, deletion) => self.set_deletion(user, *deletion),
+            Change::SetNodeKey(node, key_id) => {
+                let keys = Arc::make_mut(&mut self.node_keys);
+                keys.remove(node);
+                keys.extend(key_id.clone().map(|key_id| (*node, key_id)));
             }
             Change::MarkSecured => self.is_secured = true,
             Change::RevokeKey { id, subject } => {
@@ -473,6 +536,10 @@ impl Policy {
             .revoked_keys
             .iter()
             .map(|(id, subject)| Change::RevokeKey { id: id.clone(), subject: subject.clone() });
+        let deletions = (self.deletions.iter())
+            .map(|(user, deletion)| Change::SetDeletion(user.clone(), Some(*deletion)));
+        let node_keys =
+            self.node_keys.iter().map(|(node, id)| Change::SetNodeKey(*node, Some(id.clone())));
         let secured = self.is_secured.then_some(Change::MarkSecured);
         // These have to follow the users, whose credentials would withdraw them.
         let admin_passwords = self.admin_passwords.iter().cloned().map(Change::RecordAdminPassword);
@@ -480,6 +547,8 @@ impl Policy {
         // Incarnations and revocations come before the tokens, because applying one searches all tokens.
         incarnations
             .chain(revocations)
+            .chain(deletions)
+            .chain(node_keys)
             .chain(users)
             .chain(quotas)
             .chain(acls)
@@ -589,5 +658,7 @@ fn check_quota(entity: &Entity, kind: QuotaKind, rate: Option<Rate>) -> Result<(
     )
 }
 
+#[cfg(test)]
+mod identity_tests;
 #[cfg(test)]
 mod tests;

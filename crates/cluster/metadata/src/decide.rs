@@ -20,6 +20,7 @@ mod mirrors;
 mod moves;
 mod mutant;
 mod partitions;
+mod policy;
 pub(crate) mod recovery;
 mod restore;
 mod steer;
@@ -156,15 +157,13 @@ pub fn decide(
         Operation::ChangeDirectory(change) => Outcome::DirectoryChanged(
             moves::change_directory(image, change).map(|records| draft.write(records)),
         ),
-        Operation::ChangePolicy(changes) => Outcome::PolicyChanged(
-            draft.each(changes, |image, it| change_policy(image, it, random)),
-        ),
-        Operation::ChangePolicyAs { login, changes } => {
-            let checked = login.check(&image.policy);
-            Outcome::PolicyChanged(draft.each(changes, |image, it| {
-                checked.clone()?;
-                change_policy(image, it, random)
-            }))
+        Operation::ChangePolicy(changes) => {
+            Outcome::PolicyChanged(policy::change_each(&mut draft, changes, random))
+        }
+        Operation::ChangePolicyAs { login, administrators, changes } => {
+            let (login, administrators) = (login.as_ref(), administrators.as_ref());
+            let results = policy::change_as(&mut draft, login, administrators, changes, random);
+            Outcome::PolicyChanged(results)
         }
         Operation::Tend => {
             draft.write(tend::tend(view));
@@ -320,51 +319,6 @@ fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord>
         records.push(MetadataRecord::Level(to));
     }
     records
-}
-
-/// The records for a change of users, ACLs, quotas or tokens. A new user also gets a random number that tells it from an earlier
-/// user of the same name.
-fn change_policy(
-    image: &Image,
-    change: &access::Change,
-    random: &dyn Random,
-) -> Result<(Vec<MetadataRecord>, ()), access::Invalid> {
-    image.policy.check(change)?;
-    let birth = match change {
-        access::Change::SetCredential { user, .. }
-            if image.policy.incarnation(user).is_none() && image.knows(Level::CONTRACT) =>
-        {
-            Some(access::Change::SetBirth(user.clone(), random.next_u64()))
-        }
-        _ => None,
-    };
-    let changes = birth.into_iter().chain([change.clone()]).chain(renewer_removals(image, change));
-    Ok((changes.map(|it| MetadataRecord::Policy(Box::new(it))).collect(), ()))
-}
-
-/// Removes the tokens that a user may renew, if `change` deletes the user or ends its logins. Whoever had the password could read
-/// their secrets.
-///
-/// These are records of their own, because earlier releases keep such tokens when they apply `change`.
-fn renewer_removals(image: &Image, change: &access::Change) -> Vec<access::Change> {
-    let is_last_credential = |user: &str, hash: &access::Hash| {
-        image.policy.users().get(user).is_some_and(|credentials| credentials.keys().eq([hash]))
-    };
-    let user = match change {
-        access::Change::EndLogins(user, _) => user,
-        access::Change::SetCredential { user, hash, credential: None }
-            if is_last_credential(user, hash) =>
-        {
-            user
-        }
-        _ => return Vec::new(),
-    };
-
-    let principal = access::principal_of(user);
-    let renewed = image.policy.tokens().values().filter(|it| it.renewers.contains(&principal));
-    renewed
-        .map(|it| access::Change::SetTokenExpiry { id: it.id.clone(), expires_ms: None })
-        .collect()
 }
 
 /// Allocates the next `count` producer ids to `node`.

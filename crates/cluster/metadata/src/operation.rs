@@ -212,10 +212,13 @@ pub enum Operation {
         /// The user who asks.
         author: crate::topology::model::Author,
     },
-    /// [`Operation::ChangePolicy`], unless the author's login has ended. From [`Level::STREAMS`] on.
+    /// [`Operation::ChangePolicy`], unless the author's login has ended, or the cluster would lose
+    /// its last administrator.
     ChangePolicyAs {
-        /// How the author has logged in.
-        login: access::Login,
+        /// How the author has logged in, if it is a user.
+        login: Option<access::Login>,
+        /// `None` if the node checks no permissions.
+        administrators: Option<access::Administrators>,
         /// The changes. They may end that login themselves.
         changes: Vec<access::Change>,
     },

@@ -169,7 +169,7 @@ impl Authority {
                 "'{user}' cannot be the name in a client's certificate"
             )));
         }
-        self.issue(parameters(env, user, days))
+        self.issue(env, parameters(env, user, days))
     }
 
     /// A key and certificates for a node, in PEM.
@@ -179,16 +179,18 @@ impl Authority {
             .map_err(because("a host does not fit into a certificate"))?;
         wanted.subject_alt_names = named.subject_alt_names;
         wanted.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-        self.issue(wanted)
+        self.issue(env, wanted)
     }
 
-    fn issue(&self, mut wanted: CertificateParams) -> Result<Secret, SetupError> {
+    fn issue(&self, env: &Env, mut wanted: CertificateParams) -> Result<Secret, SetupError> {
         wanted.is_ca = IsCa::ExplicitNoCa;
         wanted.use_authority_key_identifier_extension = true;
         wanted.key_usages.push(KeyUsagePurpose::DigitalSignature);
         wanted.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
 
         let key = KeyPair::generate().map_err(because("cannot create a key"))?;
+        let serial = certificate::serial_number(env.clock.wall_ms(), key.public_key_raw());
+        wanted.serial_number = Some(serial.into());
         let issuer = Issuer::from_ca_cert_der(&self.certificate, self.signer()?)
             .map_err(because("cannot sign"))?;
         let certificate = wanted.signed_by(&key, &issuer).map_err(because("cannot sign"))?;

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use access::{Hash, Incarnation, Login, principal_of};
+use access::{Hash, Login, LoginEnded, Method, Policy, UserId, principal_of};
 
 /// A client or another node, as far as it has proved who it is. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -20,24 +20,27 @@ pub(crate) enum Proof {
     None,
     /// It is a node of this cluster.
     Node,
-    /// With a password in the settings, which the cluster does not store.
-    External,
-    /// With a certificate whose key has this id.
-    Certificate(Arc<str>),
-    /// With a bearer token that expires at this time.
-    Bearer(i64),
-    /// With a password that the cluster stores.
-    Password(Arc<Password>),
-    /// With the delegation token that has this id.
-    Token(Arc<str>),
+    /// It has logged in as a user. Only [`Caller::of_user`] makes this.
+    User(Arc<(Login, Detail)>),
 }
 
-/// Identifies the stored password that a user has logged in with, so that a later change or deletion can be detected.
+/// What only the node of a login needs to know about its credential.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Password {
-    pub hash: Hash,
-    pub salt: Vec<u8>,
-    pub incarnation: Incarnation,
+pub(crate) enum Detail {
+    None,
+    /// The stored password, so that a later change can be detected.
+    Password {
+        hash: Hash,
+        salt: Vec<u8>,
+    },
+    /// The time at which the bearer token expires.
+    Bearer {
+        expires_ms: i64,
+    },
+    /// The issuer of each certificate in the client's chain.
+    Certificate {
+        issuers: Vec<String>,
+    },
 }
 
 impl Caller {
@@ -48,6 +51,18 @@ impl Caller {
             proof,
             expires_ms: None,
         }
+    }
+
+    /// The caller that a verified credential for the name `user` proves. Every login ends here.
+    pub(crate) fn of_user(
+        policy: &Policy,
+        user: &str,
+        address: IpAddr,
+        method: Method,
+        detail: Detail,
+    ) -> Result<Caller, LoginEnded> {
+        let login = Login::new(policy, user, method)?;
+        Ok(Caller::new(user, address, Proof::User(Arc::new((login, detail)))))
     }
 
     /// `User:NAME`.
@@ -83,31 +98,32 @@ impl Caller {
     /// Whether it may use the requests for delegation tokens. A token must not prolong itself.
     #[must_use]
     pub fn may_manage_tokens(&self) -> bool {
-        matches!(
-            self.proof,
-            Proof::External | Proof::Certificate(_) | Proof::Bearer(_) | Proof::Password(..)
-        )
+        self.login().is_some_and(|login| !matches!(login.method(), Method::Token(_)))
     }
 
     /// The id of its certificate's key, if it is a client that has logged in with a certificate.
     #[must_use]
     pub fn key_id(&self) -> Option<&str> {
-        let Proof::Certificate(key_id) = &self.proof else { return None };
-        Some(&**key_id)
+        let Method::Certificate { key_id, .. } = self.login()?.method() else { return None };
+        Some(key_id)
     }
 
-    /// Its login, if a change of the policy can end it.
+    /// Its login, if it has logged in as a user.
     #[must_use]
-    pub fn login(&self) -> Option<Login> {
-        match &self.proof {
-            Proof::None | Proof::Node | Proof::External | Proof::Bearer(_) => None,
-            Proof::Certificate(key_id) => Some(Login::Certificate(key_id.to_string())),
-            Proof::Token(id) => Some(Login::Token(id.to_string())),
-            Proof::Password(password) => Some(Login::Password {
-                user: self.name().to_owned(),
-                incarnation: password.incarnation,
-            }),
-        }
+    pub fn login(&self) -> Option<&Login> {
+        let Proof::User(proof) = &self.proof else { return None };
+        Some(&proof.0)
+    }
+
+    /// Tells its user from other users with the same name, if it has logged in as a user.
+    #[must_use]
+    pub fn user_id(&self) -> Option<UserId> {
+        self.login().map(Login::id)
+    }
+
+    pub(crate) fn detail(&self) -> &Detail {
+        let Proof::User(proof) = &self.proof else { return &Detail::None };
+        &proof.1
     }
 
     /// Whether it has logged in as a user.

@@ -11,7 +11,11 @@ use ring::digest;
 use x509_parser::prelude::{AttributeTypeAndValue, GeneralName, X509Name};
 
 use crate::error::{SetupError, because};
+use crate::limits::DAY_MS;
 use crate::store::Contents;
+
+/// Marks a [`serial_number`]. Its first bit is 0, because a serial number has to be positive.
+const SERIAL_PREFIX: &[u8] = b"WALS";
 
 /// A description of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -28,6 +32,8 @@ pub struct Certificate {
     pub is_for_clients: bool,
     /// When it becomes valid.
     pub begins_ms: i64,
+    /// When it was issued. For a certificate from another CA, this is the start of its validity.
+    pub issued_ms: i64,
     /// When it expires.
     pub expires_ms: i64,
     /// Whether it may sign other certificates.
@@ -69,6 +75,7 @@ impl Certificate {
                 .extended_key_usage()
                 .is_ok_and(|it| it.is_none_or(|it| it.value.client_auth)),
             begins_ms: parsed.validity().not_before.timestamp().saturating_mul(1000),
+            issued_ms: issued_ms(parsed.raw_serial(), parsed.validity().not_before.timestamp()),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
             is_authority: parsed.is_ca(),
             key_id: hex(digest::digest(&digest::SHA256, parsed.public_key().raw).as_ref())
@@ -77,6 +84,24 @@ impl Certificate {
                 .collect(),
         })
     }
+}
+
+/// The serial number of a certificate that the cluster's CA issues at `issued_ms`.
+///
+/// Its validity begins a day earlier, for peers whose clocks are behind. So the serial number has
+/// the real time, which tells whether the certificate is newer than the deletion of a user.
+pub(crate) fn serial_number(issued_ms: i64, public_key: &[u8]) -> Vec<u8> {
+    let unique = public_key.last_chunk::<8>().copied().unwrap_or_default();
+    [SERIAL_PREFIX, &issued_ms.to_be_bytes(), &unique].concat()
+}
+
+/// The time in a [`serial_number`], or else the start of the validity.
+fn issued_ms(serial: &[u8], not_before_seconds: i64) -> i64 {
+    let not_before_ms = not_before_seconds.saturating_mul(1000);
+    let plausible = not_before_ms..not_before_ms.saturating_add(DAY_MS + 60_000);
+    let stamp = serial.strip_prefix(SERIAL_PREFIX).and_then(<[u8]>::first_chunk);
+    let stamp_ms = stamp.map(|bytes| i64::from_be_bytes(*bytes));
+    stamp_ms.filter(|stamp_ms| plausible.contains(stamp_ms)).unwrap_or(not_before_ms)
 }
 
 /// The DNS name or IP address in a subject alternative name. `None` for other kinds of names.

@@ -56,6 +56,20 @@ impl Folder {
         self.0.join("revoked-keys")
     }
 
+    /// Exists from the node's removal from its cluster until it joins one again.
+    pub(crate) fn removal_note(&self) -> PathBuf {
+        self.0.join("removed")
+    }
+
+    /// Deletes a file of the folder durably, if it exists.
+    pub(crate) fn remove(&self, env: &Env, path: &Path) -> Result<(), SetupError> {
+        if !env.disk.exists(path) {
+            return Ok(());
+        }
+        let removed = env.disk.remove_file(path).and_then(|()| env.disk.sync_dir(&self.0));
+        removed.map_err(because(format!("cannot delete {}", path.display())))
+    }
+
     pub(crate) fn create(&self, env: &Env) -> Result<(), SetupError> {
         let created = env.disk.create_dir_all(&self.0);
         let synced = created.and_then(|()| env.disk.sync_dir(self.0.parent().unwrap_or(&self.0)));

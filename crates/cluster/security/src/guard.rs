@@ -14,6 +14,7 @@ mod letters;
 pub(crate) mod login;
 pub(crate) mod logout;
 mod members;
+mod node_key;
 mod nodes;
 pub(crate) mod permissions;
 mod quotas;
@@ -21,12 +22,14 @@ mod revocations;
 mod routes;
 pub(crate) mod sasl;
 pub(crate) mod strangers;
+mod token_authorities;
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use access::{Entity, Policy, QuotaKind, Secret};
+use access::{Administrators, Entity, Policy, QuotaKind, Secret};
 use activity::drops::DropDetails;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use config::{BrokerConfig, ListenerSecurity, SecurityConfig};
@@ -60,6 +63,8 @@ pub struct Guard {
     /// `None` unless the node issues the certificate of a listener itself.
     authority: ArcSwapOption<Authority>,
     revoked_keys: Arc<RevokedKeys>,
+    /// The keys of the CAs that the listeners trust.
+    trusted_authorities: ArcSwap<BTreeSet<String>>,
     last_certificate_pass: Mutex<LastPass>,
     /// What the node's certificate has to name.
     hosts: Vec<String>,
@@ -149,6 +154,7 @@ impl Guard {
                 std::thread::available_parallelism().map_or(1, |it| it.get().div_ceil(2)),
             ),
             decoy_key: ArcSwap::from_pointee(decoy_key),
+            trusted_authorities: ArcSwap::from_pointee(trusted_keys(&gates)),
             config,
             gates,
             folder,
@@ -198,7 +204,9 @@ impl Guard {
         }
         let Some(authority) = authority else { return Ok(()) };
 
+        self.end_removal()?;
         self.store_authority(&authority)?;
+        self.folder.remove(&self.env, &self.folder.removal_note())?;
         self.follow_authority()?;
         self.update_folder()?;
         folder::update(&self.env, &self.folder.address(), address.as_bytes(), Readers::Everybody)?;
@@ -209,6 +217,7 @@ impl Guard {
                 keyring.reload(&self.env, authority.as_deref(), self.audience(gate))?;
             }
         }
+        self.review_token_authorities();
         Ok(())
     }
 
@@ -252,6 +261,27 @@ impl Guard {
             self.revoked_keys.0.store(policy.revoked_keys().clone());
         }
         self.has_quotas.store(!policy.quotas().is_empty(), Ordering::Release);
+    }
+
+    /// The settings that decide who can manage users. `None` if everybody may do everything.
+    #[must_use]
+    pub fn administrators(&self) -> Option<Administrators> {
+        if self.is_open() {
+            return None;
+        }
+
+        let listeners = &self.config.listeners;
+        let names = self.config.super_users.iter().filter_map(|user| user.strip_prefix("User:"));
+        let in_jaas = listeners.iter().flat_map(|listener| listener.plain_users.keys().cloned());
+        let admits_anonymous = listeners.iter().any(|listener| !listener.has_login());
+        Some(Administrators {
+            super_users: names.map(str::to_owned).collect(),
+            listed_users: in_jaas.chain(admits_anonymous.then(|| "ANONYMOUS".to_owned())).collect(),
+            trusts_issuers: listeners.iter().any(|listener| {
+                listener.oauth.is_some() || (listener.has_login() && !listener.protocol.has_sasl())
+            }),
+            allows_without_acl: self.config.allows_without_acl,
+        })
     }
 
     /// A caller that has not logged in.
@@ -329,6 +359,17 @@ async fn find_authority(
         )));
     }
 
+    if env.disk.exists(&folder.removal_note()) {
+        let Some(token) = &config.security.join_token else {
+            return Err(SetupError(
+                "this node was removed from its cluster, and has deleted its keys; to join again, \
+                 run 'walser cluster token' on a member, and pass its output to --join"
+                    .to_owned(),
+            ));
+        };
+        return Authority::fetch(env, token, &config.cluster_join).await;
+    }
+
     match (Authority::in_folder(env, folder)?, &config.security.join_token) {
         (Some(authority), token) => {
             // This is no error, because a member may still have the token from before its authority was replaced.
@@ -360,4 +401,14 @@ fn hosts(config: &BrokerConfig) -> Vec<String> {
     hosts.sort();
     hosts.dedup();
     hosts
+}
+
+/// The keys of the CAs that any listener trusts for clients.
+fn trusted_keys(gates: &[Arc<Gate>]) -> BTreeSet<String> {
+    trusted_certificates(gates).map(|trusted| trusted.key_id).collect()
+}
+
+fn trusted_certificates(gates: &[Arc<Gate>]) -> impl Iterator<Item = Certificate> {
+    let keyrings = gates.iter().filter_map(|gate| gate.keyring.as_ref());
+    keyrings.flat_map(|keyring| keyring.current.load().material.trusted_certificates())
 }

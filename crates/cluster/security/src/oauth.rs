@@ -16,6 +16,7 @@ use config::{Listener, OauthSettings, TlsSettings};
 use env::Env;
 use hyper::{Method, Uri};
 
+pub(crate) use self::token::Claims;
 use self::token::{Keys, Rejected};
 use crate::error::{SetupError, because};
 use crate::limits::{FETCH_WITHIN, KEYS_READ_PAUSE, REDIRECTS_MAX, STORE_BYTES_MAX};
@@ -78,9 +79,9 @@ impl Issuer {
         Ok(issuer)
     }
 
-    /// Checks a token, and returns its user and its expiry in milliseconds. If no known key has signed it, reads the keys again and
+    /// Checks a token, and returns its claims. If no known key has signed it, reads the keys again and
     /// retries, because the issuer may have a new one.
-    pub(crate) async fn check(&self, token: &str) -> Result<(String, i64), Rejected> {
+    pub(crate) async fn check(&self, token: &str) -> Result<Claims, Rejected> {
         let check = || self.keys.load().check(token, &self.settings, self.env.clock.wall_ms());
         // While another login reads the keys, the known ones will do.
         if let Ok(mut read_at) = self.read_at.try_lock() {

@@ -83,6 +83,7 @@ impl Gateway {
         self.administer::<Accounts>();
         self.administer::<BackupRequest>();
         self.administer::<CertificateRequest>();
+        self.administer::<crate::UserRequest>();
 
         let link = Arc::downgrade(&self.router.link);
         let gateway = Arc::downgrade(self);
@@ -174,9 +175,6 @@ impl AdminRequest for CertificateRequest {
             }
             CertificateRequest::ListRevoked => json(&agent.revoked_keys()),
             CertificateRequest::RevokeTokens { user } => json(&agent.revoke_tokens(user).await),
-            CertificateRequest::DeleteUser { user } => {
-                json(&agent.delete_user(&user, Vec::new()).await)
-            }
         }
     }
 }

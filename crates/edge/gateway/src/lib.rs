@@ -44,6 +44,7 @@ pub use operations::groups::CommittedOffsets;
 pub use operations::letters::{DeadLetterCursor, LetterQueues};
 pub use operations::queues::{LeaseOptions, ProducerDecision};
 pub use operations::settings::SettingsOf;
+pub use operations::users::{PasswordSalt, UserRequest};
 pub use operations::writing::{Deferral, IdempotencyKey};
 pub use peers::{END, Offsets, OwnClients, START, insist};
 pub use producer::{Producer, join};

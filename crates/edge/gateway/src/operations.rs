@@ -13,4 +13,5 @@ mod origins;
 pub(crate) mod queues;
 pub(crate) mod settings;
 mod topics;
+pub(crate) mod users;
 pub(crate) mod writing;

@@ -36,12 +36,11 @@ async fn a_deletion_removes_a_credential_that_the_node_has_not_seen_yet() {
     let late = credentials.split_off(1);
     agent.change_policy(credentials).await.unwrap();
 
-    let (set, deleted) =
-        tokio::join!(biased; agent.change_policy(late), agent.delete_user("ops", Vec::new()));
+    let (set, deleted) = tokio::join!(biased; agent.change_policy(late), agent.delete_user("ops"));
     set.unwrap();
     deleted.unwrap();
     assert!(agent.gateway().guard().policy().users().is_empty());
 
-    let again = agent.delete_user("ops", Vec::new()).await.unwrap_err();
+    let again = agent.delete_user("ops").await.unwrap_err();
     assert_eq!(again.message, "There is no user 'ops'.");
 }

@@ -1,4 +1,4 @@
-//! What stays in force for a user name without its password, and which ACLs reach a topic through copies.
+//! What the deletion of a user ends and leaves, and which ACLs reach a topic through copies.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,20 @@ use crate::backlog;
 use crate::nodes::{NodeReply, NodeRequest, ask_all};
 use crate::protocol::Backlog;
 
-/// What remains after a user is deleted, and applies to a new user with that name. Each entry is a human-readable line.
+/// What the deletion of a user ends, and what it leaves. Each entry is a human-readable line.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct UserRemains {
-    /// The ACLs that name the user, and its entry in `super.users`.
+    /// Why the deletion would be refused, such as for the last administrator.
+    #[serde(default)]
+    pub refusal: Option<String>,
+    /// The user's ACLs and quotas. They are removed with the user.
     pub rights: Vec<String>,
-    /// The user's other ways to authenticate, its routes, and the messages that it may have scheduled.
+    /// The ways to authenticate without a stored password. They end with the user.
+    #[serde(default)]
+    pub logins: Vec<String>,
+    /// What stays: the user's entry in `super.users`, its routes, and the messages that it may have
+    /// scheduled.
     pub effects: Vec<String>,
     /// The user's sessions that have waiting messages. They are deleted with the user.
     pub sessions: Vec<Backlog>,
@@ -38,13 +45,21 @@ pub fn rights_of(agent: &Agent, user: &str) -> Result<Vec<String>> {
     Ok(all.into_iter().chain(acls).collect())
 }
 
-/// Lists what stays in force after a user is deleted, and the sessions and tokens that end with it.
+/// Lists what stays in force after a user is deleted, and what ends with it.
 #[env::boxed]
 pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
-    let rights = rights_of(agent, user)?;
+    agent.require(Action::Describe, Resource::CLUSTER)?;
+    let refusal = agent.check_user_deletion(user).await.err().map(|error| error.message);
     let principal = principal_of(user);
 
-    let mut effects = other_logins(agent, user);
+    let policy = agent.gateway().guard().policy();
+    let acls = policy.acls_of(user).map(ToString::to_string);
+    let quotas = policy.quota_entities_of(user).map(|entity| format!("the quotas of {entity}"));
+    let rights = acls.chain(quotas).collect();
+
+    let mut effects = Vec::from_iter(agent.is_super_user(user).then(|| {
+        format!("super.users has {principal}, so a new user with this name is a super user")
+    }));
     let image = agent.gateway().image();
     let own = image.topology().authors().filter(|(_, author)| *author.principal == principal);
     effects.extend(own.map(|(route, _)| match route {
@@ -58,7 +73,15 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
     effects.extend(scheduled(agent, &principal).await?);
 
     let tokens = tokens(agent, &principal);
-    Ok(UserRemains { rights, effects, sessions: sessions(agent, principal).await, tokens })
+    let sessions = sessions(agent, principal).await;
+    Ok(UserRemains {
+        refusal,
+        rights,
+        logins: other_logins(agent, user),
+        effects,
+        sessions,
+        tokens,
+    })
 }
 
 /// Describes the tokens that belong to `principal`. Only a caller that may revoke tokens sees them.
@@ -88,7 +111,7 @@ async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
     backlog::joined(parts).into_iter().map(|it| it.backlog).collect()
 }
 
-/// Describes each way in which `user` could still authenticate without its stored password.
+/// Describes each way in which `user` can authenticate without its stored password.
 fn other_logins(agent: &Agent, user: &str) -> Vec<String> {
     let mut logins = Vec::new();
     for listener in &agent.gateway().config().security.listeners {

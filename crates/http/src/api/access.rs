@@ -25,9 +25,9 @@ pub(crate) struct User {
 pub(crate) struct Password {
     #[schemars(length(min = 1))]
     password: String,
-    /// Also closes the user's connections and revokes the user's delegation tokens.
-    #[serde(default)]
-    disconnect: bool,
+    /// Whether to close the connections that have used an earlier password, and to revoke the
+    /// user's tokens. By default, that happens if the password changes.
+    disconnect: Option<bool>,
 }
 
 #[derive(Serialize, Deserialize, JsonSchema)]
@@ -154,7 +154,7 @@ pub(crate) async fn users(call: Call, (): ()) -> Result<Json<List<User>>> {
     Ok(Json(List { items: users.collect() }))
 }
 
-/// Creates a user or sets its password. With `disconnect`, also ends the user's connections and tokens.
+/// Creates a user or sets its password. A new password ends the user's connections and tokens.
 pub(crate) async fn set_user(
     call: Call,
     Json(Password { password, disconnect }): Json<Password>,
@@ -164,10 +164,18 @@ pub(crate) async fn set_user(
     }
     let user = call.name("user").to_owned();
     let salt = call.gateway().env().random.id();
-    let ending =
-        disconnect.then(|| Change::EndLogins(user.clone(), call.gateway().env().random.next_u64()));
-    let mut changes = call.app.work(move || Ok(Change::password(&user, &password, salt))).await?;
-    changes.extend(ending);
+    let ending = Change::EndLogins(user.clone(), call.gateway().env().random.next_u64());
+    let policy = call.gateway().guard().policy();
+    let hashing = move || {
+        // A tool that sets the same password at each run must not disconnect the user each time.
+        let is_replaced = || {
+            policy.users().contains_key(&user) && !policy.has_password(&user, password.as_bytes())
+        };
+        let mut changes = Change::password(&user, &password, salt);
+        changes.extend(disconnect.unwrap_or_else(is_replaced).then_some(ending));
+        Ok(changes)
+    };
+    let changes = call.app.work(hashing).await?;
     apply(&call, changes).await
 }
 
@@ -175,9 +183,8 @@ pub(crate) async fn user_remains(call: Call, (): ()) -> Result<Json<insight::acc
     Ok(Json(insight::access::remains_of(&call.agent, call.name("user")).await?))
 }
 
-/// Deletes a user by removing its credentials for every mechanism.
 pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
-    Ok(call.agent.delete_user(call.name("user"), Vec::new()).await?)
+    Ok(call.agent.delete_user(call.name("user")).await?)
 }
 
 /// Lists all ACLs.

@@ -199,6 +199,7 @@ impl Broker {
         let Applier { node, replicas, observer, upkeep, .. } = &*self.applier;
         tasks.spawn(self.clone().follow_metadata(changes));
         tasks.spawn(self.guard.clone().watch_certificates());
+        tasks.spawn(self.accounts.clone().tend_node_keys());
         tasks.spawn(replicas.clone().report_in_sync());
         tasks.spawn(self.marks.clone().report_disputes());
         tasks.spawn(self.marks.clone().keep_high_watermarks());
@@ -274,6 +275,11 @@ impl Broker {
             let closing = env::blocking(move || {
                 self.marks.save_high_watermarks();
                 self.guard.close();
+                if self.membership.is_removed()
+                    && let Err(error) = self.guard.delete_keys()
+                {
+                    tracing::error!(%error, "this removed node still has the cluster's keys");
+                }
                 self.applier.moves.stop();
                 self.replicas.cleaners.stop();
                 self.scrub.stop(self.log_dirs().dirs());

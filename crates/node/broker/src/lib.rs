@@ -14,6 +14,7 @@ mod disk_probes;
 mod inbox;
 mod membership;
 mod messages;
+mod node_keys;
 mod policy;
 pub mod questions;
 mod recovery;

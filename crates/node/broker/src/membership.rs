@@ -96,16 +96,18 @@ impl Membership {
         self.node.quorum.halted().await.to_string()
     }
 
+    /// Whether the cluster goes on without this node.
+    pub(crate) fn is_removed(&self) -> bool {
+        let image = self.node.image();
+        image.broker(self.node.id).is_none() && image.brokers().next().is_some()
+    }
+
     /// Returns when a person has removed this node from a cluster that goes on without it.
     pub async fn removed(&self) {
         let mut applied = self.node.applied.subscribe();
-        let is_removed = |_: &u64| {
-            self.node.image().broker(self.node.id).is_none()
-                && self.node.image().brokers().next().is_some()
-        };
 
         // The sender lives as long as `self`.
-        let _ = applied.wait_for(is_removed).await.map(drop);
+        let _ = applied.wait_for(|_| self.is_removed()).await.map(drop);
         loop {
             // The request that removed it may still wait for its answer here.
             env::clock::sleep(REMOVAL_ANSWERED_AFTER).await;

@@ -70,16 +70,9 @@ impl Accounts {
                 Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
                 Err(error) => Err(QuorumUnavailable(error.to_string())),
             };
-            let has_changed = outcome.as_ref().is_ok_and(|all| all.iter().any(Result::is_ok));
             for (at, change) in changes.iter().enumerate() {
                 let result = match outcome.as_ref().map(|results| results.get(at)) {
                     Ok(Some(Ok(()))) => "done".to_owned(),
-                    // The deletion of a user also removes the kinds of credential that the user does not have.
-                    Ok(Some(Err(Invalid::NotFound)))
-                        if has_changed && matches!(change, Change::SetCredential { .. }) =>
-                    {
-                        continue;
-                    }
                     Ok(Some(Err(invalid))) => invalid.to_string(),
                     Ok(None) | Err(_) => "unknown".to_owned(),
                 };
@@ -92,16 +85,17 @@ impl Accounts {
         Ok(results)
     }
 
-    /// The operation that makes `changes`, unless the caller's login has ended before they reach the controller.
+    /// The operation that makes `changes`, unless the caller's login has ended before they reach
+    /// the controller, or they would leave no administrator.
     ///
-    /// Revocations are exempt. They take several operations, and an early one may end the caller's own login.
+    /// Revocations are exempt. They take several operations, and an early one may end the caller's
+    /// own login.
     fn operation_for(&self, caller: &Caller, changes: Vec<Change>) -> Operation {
-        let is_checked = self.node.image().knows(metadata::Level::STREAMS)
-            && !changes.iter().all(Change::is_revocation);
-        match caller.login() {
-            Some(login) if is_checked => Operation::ChangePolicyAs { login, changes },
-            _ => Operation::ChangePolicy(changes),
+        if changes.iter().all(Change::is_revocation) {
+            return Operation::ChangePolicy(changes);
         }
+        let login = caller.login().cloned();
+        Operation::ChangePolicyAs { login, administrators: self.guard.administrators(), changes }
     }
 
     /// The policy with every change that the cluster has made so far.
@@ -134,7 +128,10 @@ impl Accounts {
         let is_stored = |it: &String| {
             it.strip_prefix("User:").is_some_and(|name| policy.users().contains_key(name))
         };
+        let is_replaced = policy.user_id(admin).is_none()
+            && self.guard.administrators().is_some_and(|all| all.has_one_with_password(&policy));
         let has_others = config.security.super_users.iter().any(is_stored)
+            || is_replaced
             || listeners.iter().any(|it| !it.plain_users.is_empty());
         if has_others || !config.cluster_join.is_empty() {
             return Ok(None);
@@ -153,7 +150,7 @@ impl Accounts {
         given: &Secret,
     ) -> Result<(), QuorumUnavailable> {
         let image = self.node.image();
-        let is_in_force = has_password(image.policy(), admin, given);
+        let is_in_force = image.policy().has_password(admin, given.expose());
         if !image.knows(metadata::Level::STREAMS) {
             if !is_in_force {
                 let salt = self.node.env.random.id();
@@ -182,7 +179,11 @@ impl Accounts {
                 "admin.password is ignored, because another node has started with a newer value; give all nodes the same value"
             );
         } else {
-            self.change_at_start(Change::admin_password(&self.value_of(admin, given))).await?;
+            let mut changes = Change::admin_password(&self.value_of(admin, given));
+            if image.policy().users().contains_key(admin) {
+                changes.push(Change::EndLogins(admin.to_owned(), self.node.env.random.next_u64()));
+            }
+            self.change_at_start(changes).await?;
             tracing::info!(user = admin, "applied a new value of admin.password");
         }
         Ok(())
@@ -205,7 +206,7 @@ impl Accounts {
         loop {
             // The value was in force after this node's start. If it no longer is, a command may have replaced it.
             let mut value = self.value_of(admin, given);
-            value.is_withdrawn = !has_password(self.node.image().policy(), admin, given);
+            value.is_withdrawn = !self.node.image().policy().has_password(admin, given.expose());
             if self.change_at_start(vec![Change::RecordAdminPassword(value)]).await.is_ok() {
                 return;
             }
@@ -226,10 +227,4 @@ impl Accounts {
             .collect::<Result<(), _>>()
             .map_err(|invalid| QuorumUnavailable(invalid.to_string()))
     }
-}
-
-/// Whether the user exists, and all its credentials are those of `password`.
-fn has_password(policy: &Policy, user: &str, password: &Secret) -> bool {
-    let credentials = policy.users().get(user);
-    credentials.is_some_and(|all| all.iter().all(|(hash, it)| it.accepts(*hash, password.expose())))
 }

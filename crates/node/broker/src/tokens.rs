@@ -14,7 +14,7 @@ const REMOVALS_MAX: usize = 500;
 /// Why a request about tokens is refused.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenRefusal {
-    /// The caller has not logged in, or has done so with a token or with a key that is now revoked.
+    /// The caller has not logged in, has done so with a token, or its login has ended.
     #[error("tokens need authentication with something other than a token")]
     NotAllowed,
     /// `delegation.token.secret.key` is not set.
@@ -47,7 +47,9 @@ impl Accounts {
         renewers: Vec<String>,
         lifetime_ms: Option<i64>,
     ) -> Result<(Token, Secret), TokenRefusal> {
-        let id = Token::new_id(&security::random_text(&self.node.env), caller.key_id());
+        let authorities = self.guard.authorities_of(caller).ok_or(TokenRefusal::NotAllowed)?;
+        let random = security::random_text(&self.node.env);
+        let id = Token::new_id(&random, caller.key_id(), &authorities);
         let secret = self.token_secret(caller, &id)?;
         if !renewers.iter().chain([&owner]).all(|it| it.starts_with("User:")) {
             return Err(TokenRefusal::NotUser);
@@ -112,7 +114,8 @@ impl Accounts {
         let now_ms = self.node.env.clock.wall_ms();
         let may =
             |action, kind, name: &str| self.guard.permits(caller, action, Resource { kind, name });
-        let valid = policy.tokens().values().filter(|it| now_ms < it.expires_ms);
+        let valid = (policy.tokens().values())
+            .filter(|token| now_ms < token.expires_ms && self.guard.trusts_token(token));
         let shown = valid.filter_map(|token| {
             let is_own = token.belongs_to(caller.principal());
             let secret = if is_own { self.guard.token_secret(&token.id) } else { None };
@@ -202,10 +205,7 @@ impl Accounts {
 
     /// The secret for an id, if the caller may use tokens at all.
     fn token_secret(&self, caller: &Caller, id: &str) -> Result<Secret, TokenRefusal> {
-        // The connections of a revoked key stay open for a few seconds.
-        let policy = self.guard.policy();
-        let is_revoked = caller.key_id().is_some_and(|it| policy.revoked_keys().contains_key(it));
-        if is_revoked || !caller.may_manage_tokens() {
+        if self.guard.is_revoked(caller) || !caller.may_manage_tokens() {
             return Err(TokenRefusal::NotAllowed);
         }
         self.guard.token_secret(id).ok_or(TokenRefusal::Disabled)

@@ -66,7 +66,8 @@ impl Rights {
         }
 
         let peer = session.peer(broker).clone();
-        session.is_changing_users = key == ApiKey::AlterUserScramCredentials;
+        session.is_changing_users =
+            matches!(key, ApiKey::AlterUserScramCredentials | ApiKey::Envelope);
 
         let is_login = matches!(key, ApiKey::SaslHandshake | ApiKey::SaslAuthenticate);
         let login_state = peer.login_state.lock().clone();

@@ -23,7 +23,7 @@ pub(crate) struct Session {
     peer: Option<Arc<Peer>>,
     pause: Option<Timer>,
     logout: Logout,
-    /// The last request changes credentials. It gets its answer even if it ends the connection's own login.
+    /// The last request may change users. It gets its answer even if it ends the connection's own login.
     pub(crate) is_changing_users: bool,
 }
 

@@ -14,21 +14,26 @@ use crate::units;
 pub(crate) enum UserVerb {
     /// Create a user. The user has no permissions until 'walser acl allow' grants them.
     Create(PasswordArgs),
-    /// Change a user's password. Open connections stay open unless you pass --disconnect.
+    /// Change a user's password. A new password closes the connections that have used an earlier
+    /// one, on all nodes, and revokes the user's tokens.
     Password {
-        /// Close the user's connections on all nodes, and revoke the user's delegation tokens. Use this option if the old password
-        /// has leaked.
+        /// Leave the connections and tokens alone, for a planned rotation. Do not use this option
+        /// if the old password has leaked.
+        #[arg(long, conflicts_with = "disconnect")]
+        keep_connections: bool,
+        /// Close the connections and revoke the tokens even if the password stays the same.
         #[arg(long)]
         disconnect: bool,
         /// Create the user if it is missing.
-        #[arg(long, conflicts_with = "disconnect")]
+        #[arg(long)]
         create: bool,
         #[command(flatten)]
         args: PasswordArgs,
     },
     /// List the users.
     List(Remote),
-    /// Delete a user and the tokens that it owns, has requested or may renew, and close its connections. Its ACLs and quotas are kept.
+    /// Delete a user with its ACLs, quotas and tokens, and close its connections. This also works
+    /// for a user that logs in with a certificate or with OAuth.
     Delete(super::preview::WithDryRun<UserArgs>),
     /// Revoke the delegation tokens that a user owns, has requested or may renew, and close their connections. This also works for a user
     /// that logs in with a certificate or with OAuth.

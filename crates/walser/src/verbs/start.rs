@@ -123,7 +123,10 @@ pub(crate) async fn until_stopped(
 /// Logs that this node was removed from its cluster, and creates the file `marker`, which keeps a restart from joining it again.
 fn note_removal(marker: Option<&Path>) {
     let Some(marker) = marker else {
-        tracing::warn!("this node was removed from its cluster; starting it again joins it anew");
+        tracing::warn!(
+            "this node was removed from its cluster; starting it again joins it anew, which needs a \
+             join token if it had the cluster's CA in its data directory"
+        );
         return;
     };
 

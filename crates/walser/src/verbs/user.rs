@@ -3,10 +3,10 @@
 use std::io::BufRead;
 
 use broker::access::scram::Mechanism;
-use broker::access::{Hash, Secret};
+use broker::access::{Credential, Hash, Secret};
 use broker::security::random_text;
 use client::{Admin, ClientOptions, Cluster, Login};
-use gateway::CertificateRequest;
+use gateway::{CertificateRequest, PasswordSalt, UserRequest};
 use insight::access::UserRemains;
 use insight::request::InsightRequest;
 use serde_json::json;
@@ -30,14 +30,24 @@ enum Expected {
     Either,
 }
 
+/// When setting a password ends the user's connections and tokens.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Disconnect {
+    Never,
+    IfChanged,
+    Always,
+}
+
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
     match verb {
-        UserVerb::Create(args) => {
-            let disconnect = false;
-            set_password(&args, Expected::New, disconnect).await
-        }
-        UserVerb::Password { args, disconnect, create } => {
+        UserVerb::Create(args) => set_password(&args, Expected::New, Disconnect::Never).await,
+        UserVerb::Password { args, keep_connections, disconnect, create } => {
+            let disconnect = match (keep_connections, disconnect) {
+                (true, _) => Disconnect::Never,
+                (false, false) => Disconnect::IfChanged,
+                (false, true) => Disconnect::Always,
+            };
             let expected = if create { Expected::Either } else { Expected::Existing };
             set_password(&args, expected, disconnect).await
         }
@@ -51,11 +61,10 @@ pub(crate) async fn run(verb: UserVerb) -> Result<(), Failure> {
 }
 
 /// Creates a user or changes its password. Generates and prints a password unless the operator gives one.
-/// With `disconnects`, it also ends the user's connections.
 async fn set_password(
     args: &PasswordArgs,
     expected: Expected,
-    disconnects: bool,
+    disconnect: Disconnect,
 ) -> Result<(), Failure> {
     let UserArgs { name, remote } = &args.of;
     let given = given_password(args)?;
@@ -83,6 +92,11 @@ async fn set_password(
     }
 
     let password = given.unwrap_or_else(|| Secret::new(random_text(cluster.env())));
+    let disconnects = match disconnect {
+        Disconnect::Never => false,
+        Disconnect::IfChanged => !is_new && replaces_password(name, &password, remote).await?,
+        Disconnect::Always => true,
+    };
     let has_disconnected = disconnects && admin.replace_logins(name, &password).await?;
     if !disconnects {
         for hash in Hash::ALL {
@@ -108,6 +122,33 @@ async fn set_password(
     }
 }
 
+/// Whether `password` differs from the one of an existing user. A script that sets the same
+/// password at each run must not disconnect the user each time.
+///
+/// Also false for a broker that is no Walser, because that cannot end connections.
+async fn replaces_password(
+    name: &str,
+    password: &Secret,
+    remote: &Remote,
+) -> Result<bool, Failure> {
+    let node = Node::reach(remote).await?;
+    let salts: Option<Vec<PasswordSalt>> =
+        node.administer_if_known(UserRequest::Salt(name.to_owned())).await?;
+    let Some(salts) = salts else { return Ok(false) };
+
+    for PasswordSalt { hash, salt, iterations } in &salts {
+        let salted = hash.salted(password.expose(), salt, *iterations);
+        let credential = Credential::new(*hash, &salted, salt, *iterations);
+        let request = UserRequest::HasCredential(name.to_owned(), *hash, credential);
+        if !node.administer::<bool>(request).await? {
+            return Ok(true);
+        }
+    }
+
+    // An imported hash cannot be compared without sending the password.
+    Ok(salts.is_empty())
+}
+
 async fn list(remote: &Remote) -> Result<(), Failure> {
     let mut rows = Rows::new(&["user", "mechanisms"]);
     for (user, hashes) in Admin::new(&connect(remote).await?).users().await? {
@@ -116,52 +157,41 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
     Ok(rows.print(remote.output)?)
 }
 
-/// Deletes a user's credentials, after warnings about the sessions and tokens that this ends and the permissions that remain.
+/// Deletes a user, after warnings about what this ends and what it leaves.
 async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(), Failure> {
-    let admin = Admin::new(&connect(remote).await?);
-    let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
+    let node = Node::reach(remote).await?;
+    let checked: Option<()> =
+        node.administer_if_known(UserRequest::CheckDeletion(name.clone())).await?;
+    if checked.is_none() {
+        // Kafka knows only passwords, and removes them one by one.
+        let admin = Admin::new(&connect(remote).await?);
+        let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
+        if waiting::ends_as_dry_run(dry_run) {
+            return Ok(());
+        }
+        for hash in hashes {
+            admin.set_password(name, hash, None).await?;
+        }
+        return report_deletion(name, remote);
+    }
 
-    // Asks for what the user leaves behind before the deletion, because users can delete themselves.
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
     waiting::Backlogs(remains.sessions).warn("this drops the messages of");
     waiting::warn("this revokes these delegation tokens", remains.tokens);
-    waiting::warn(
-        "these permissions stay for a new user with this name; 'walser acl remove' removes ACLs",
-        remains.rights,
-    );
-    waiting::warn("these still act for the user", remains.effects);
+    waiting::warn("this removes these permissions and quotas", remains.rights);
+    waiting::warn("this ends", remains.logins);
+    waiting::warn("these stay", remains.effects);
     if waiting::ends_as_dry_run(dry_run) {
         return Ok(());
     }
 
-    remove_credentials(&admin, name, hashes, remote).await?;
-    report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
+    node.administer::<()>(UserRequest::Delete(name.clone())).await?;
+    report_deletion(name, remote)
 }
 
-/// Removes all credentials of a user in one step. Kafka and earlier releases can only remove `hashes` one by one, and the user can set
-/// another credential in between.
-async fn remove_credentials(
-    admin: &Admin,
-    name: &str,
-    hashes: Vec<Hash>,
-    remote: &Remote,
-) -> Result<(), Failure> {
-    // The broker would close the connection of a user that deletes itself in one step, before it has answered.
-    let (_, login) = credentials::resolve(&remote.credentials, credentials::password())?;
-    let is_own = login.is_some_and(|it| it.user == name);
-    if !is_own {
-        let request = CertificateRequest::DeleteUser { user: name.to_owned() };
-        let deleted: Option<()> = Node::reach(remote).await?.administer_if_known(request).await?;
-        if deleted.is_some() {
-            return Ok(());
-        }
-    }
-
-    for hash in hashes {
-        admin.set_password(name, hash, None).await?;
-    }
-    Ok(())
+fn report_deletion(name: &str, remote: &Remote) -> Result<(), Failure> {
+    report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
 }
 
 /// Revokes the delegation tokens of a user, or of all users for `None`.

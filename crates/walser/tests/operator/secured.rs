@@ -152,8 +152,9 @@ fn a_restart_does_not_bring_back_a_withdrawn_admin_password() {
     let node = site.restart(node, 1, "leaked");
     assert!(site.accepts(&node, "reset"));
 
-    // The deletion closes the command's own connection, so the command may miss the answer.
-    site.run(&node, "reset", "user delete admin", "");
+    assert!(site.run(&node, "reset", "user create ops", ""));
+    assert!(site.run(&node, "reset", "acl allow ops --cluster --action alter", ""));
+    assert!(site.run(&node, "reset", "user delete admin", ""));
     assert!(!site.accepts(&node, "reset"));
     let node = site.restart(node, 1, "reset");
     assert!(!site.accepts(&node, "reset"));

@@ -99,7 +99,7 @@ fn a_revoked_key_loses_its_tokens_and_gets_no_new_one() {
     let other = "b".repeat(KEY_ID_DIGITS);
     let add_token = |random: &str, key_id: Option<&str>| {
         Change::AddToken(Token {
-            id: Token::new_id(random, key_id),
+            id: Token::new_id(random, key_id, &["c".repeat(KEY_ID_DIGITS)]),
             owner: "User:u".to_owned(),
             requester: "User:admin".to_owned(),
             renewers: Vec::new(),

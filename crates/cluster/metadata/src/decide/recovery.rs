@@ -56,6 +56,13 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
 
     records.extend(crate::shared_settings::outlast(image, survives));
     let gone = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
-    records.extend(gone.map(|node| MetadataRecord::UnregisterBroker { node }));
+    for node in gone {
+        records.push(MetadataRecord::UnregisterBroker { node });
+        // The key is not revoked, because a lost node that comes back has to learn of the recovery.
+        if image.policy.node_keys().contains_key(&node.0) {
+            let forgetting = access::Change::SetNodeKey(node.0, None);
+            records.push(MetadataRecord::Policy(Box::new(forgetting)));
+        }
+    }
     records
 }

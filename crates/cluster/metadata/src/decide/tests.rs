@@ -709,30 +709,63 @@ fn a_deleted_user_loses_the_tokens_that_it_may_renew() {
 
 #[test]
 fn a_change_needs_a_login_that_has_not_ended() {
-    use access::{Change, Login};
+    use access::{Change, Login, Method, UserId};
 
     let key_id = "0".repeat(32);
     let revocation = Change::RevokeKey { id: key_id.clone(), subject: String::new() };
     let removal = Change::SetTokenExpiry { id: "other".to_owned(), expires_ms: None };
     let disconnection = Change::EndLogins("app".to_owned(), 1);
 
-    for ending in [revocation, removal, disconnection] {
+    let deletion = Change::DeleteUser { user: "app".to_owned(), at_ms: 1, successor: UserId(1) };
+
+    for ending in [revocation, removal, disconnection, deletion] {
         let mut cluster = cluster_with_renewers();
-        let login = match &ending {
-            Change::RevokeKey { .. } => Login::Certificate(key_id.clone()),
-            Change::SetTokenExpiry { .. } => Login::Token("other".to_owned()),
-            _ => Login::Password {
-                user: "app".to_owned(),
-                incarnation: cluster.image.policy().incarnation("app").unwrap(),
-            },
+        let policy = cluster.image.policy();
+        let method = match &ending {
+            Change::RevokeKey { .. } => {
+                Method::Certificate { key_id: key_id.clone(), issued_ms: 0 }
+            }
+            Change::SetTokenExpiry { .. } => Method::Token("other".to_owned()),
+            Change::DeleteUser { .. } => Method::Jaas,
+            _ => Method::Password(policy.incarnation("app").unwrap()),
         };
+        let login = Login::new(policy, "app", method).ok();
 
-        let changes = [vec![ending], Change::password("early", "secret", b"salt")].concat();
-        cluster.run(&Operation::ChangePolicyAs { login: login.clone(), changes });
-        let changes = Change::password("late", "secret", b"salt");
-        cluster.run(&Operation::ChangePolicyAs { login: login.clone(), changes });
+        let early = [vec![ending], Change::password("early", "secret", b"salt")].concat();
+        for changes in [early, Change::password("late", "secret", b"salt")] {
+            let login = login.clone();
+            cluster.run(&Operation::ChangePolicyAs { login, administrators: None, changes });
+        }
 
-        let users = Vec::from_iter(cluster.image.policy().users().keys());
-        assert_eq!(users, ["app", "early"], "{login:?}");
+        let users = cluster.image.policy().users();
+        assert!(users.contains_key("early") && !users.contains_key("late"), "{login:?}");
     }
+}
+
+#[test]
+fn a_deleted_users_limits_end_and_its_routes_keep_its_denials() {
+    use access::{Acl, Action, Change, Resource, UserId};
+
+    use crate::topology::{self, Author, Limit, Name, Parameter, Route};
+
+    let mut cluster = cluster_with_renewers();
+    let route = Route::Exchange(Name { host: "/".into(), local: "orders".into() });
+    let author = Author { principal: "User:app".into(), address: [10, 0, 0, 1].into() };
+    let limit = Limit::UserChannels("app".into());
+    let changes = [
+        topology::Change::SetAuthor(route.clone(), Some(author)),
+        topology::Change::SetParameter(Parameter::Limit(limit.clone(), Some(1))),
+    ];
+    cluster.image.extend(&changes.map(|change| MetadataRecord::Topology(Box::new(change))));
+
+    let pay = Resource::topic("pay");
+    let denial = Acl { allows: false, ..Acl::allowing("User:app", Action::Write, pay) };
+    let deletion = Change::DeleteUser { user: "app".to_owned(), at_ms: 1, successor: UserId(1) };
+    cluster.run(&Operation::ChangePolicy(vec![Change::AddAcl(denial), deletion]));
+
+    let (policy, topology) = (cluster.image.policy(), cluster.image.topology());
+    let (former, address) = topology.author(&route).unwrap().who();
+    assert!(policy.acls().denying(former, address, Action::Write, pay).is_some());
+    assert!(!policy.mentions("app"));
+    assert_eq!(topology.parameters().limit(&limit), None);
 }

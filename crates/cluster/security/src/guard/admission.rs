@@ -10,6 +10,7 @@ use env::net::Stream;
 use super::{Gate, Guard};
 use crate::audit::Event;
 use crate::caller::{Caller, Proof};
+use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::keyring::Keyring;
 use crate::tls::{self, Incoming, PeerRole};
@@ -88,7 +89,9 @@ impl Guard {
             Some(nodes) => (&nodes.accepting, PeerRole::Node),
             None => (&keys.for_clients, PeerRole::Client),
         };
-        let (stream, certificate) = keyring.admit(incoming.accept(config.clone()).await?, role)?;
+        let connection = incoming.accept(config.clone()).await?;
+        let chain = connection.peer_chain();
+        let (stream, certificate) = keyring.admit(connection, role)?;
         let needs_login = gate.settings.protocol.has_sasl() && for_nodes.is_none();
         // With SASL, a certificate is no login.
         let Some(certificate) = certificate.filter(|_| !needs_login) else {
@@ -97,16 +100,17 @@ impl Guard {
 
         let subject = &certificate.subject;
         let user = keyring.mapping.user(&certificate.subject);
-        let proof = Proof::Certificate(certificate.key_id.as_str().into());
-        let mut caller = Caller::new(user.as_ref().unwrap_or(subject), address, proof);
-        if for_nodes.is_some() {
+        let caller = if for_nodes.is_some() {
             self.admit_node(gate, keyring, &certificate).map_err(invalid)?;
-            caller.proof = Proof::Node;
-        } else if user.is_none() {
-            return Err(invalid(format!(
-                "no rule in ssl.principal.mapping.rules matches '{subject}'"
-            )));
-        }
+            Caller::new(user.as_ref().unwrap_or(subject), address, Proof::Node)
+        } else {
+            let user = user.ok_or_else(|| {
+                invalid(format!("no rule in ssl.principal.mapping.rules matches '{subject}'"))
+            })?;
+            let chain = chain.iter().filter_map(|der| Certificate::parse(der).ok());
+            let issuers = chain.map(|link| link.issuer).collect();
+            self.check_certificate(&user, &certificate, issuers, address)?
+        };
 
         self.record_certificate(&caller, &gate.settings.name, &certificate);
         Ok(Some(Admitted { stream, caller, needs_login }))

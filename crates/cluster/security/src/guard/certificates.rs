@@ -99,6 +99,9 @@ impl Guard {
         }
 
         let is_reloaded = self.reload_keyrings();
+        if is_reloaded {
+            self.review_token_authorities();
+        }
         if is_reloaded || has_revocations {
             let closed: usize = self.keyrings().map(|keyring| keyring.close_untrusted()).sum();
             if closed > 0 {

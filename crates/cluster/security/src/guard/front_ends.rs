@@ -8,8 +8,9 @@ use config::{ClientAuth, FrontEnd, Store, TlsSettings};
 use env::net::Stream;
 
 use super::Guard;
+use crate::audit::Event;
 use crate::authority::Authority;
-use crate::caller::{Caller, Proof};
+use crate::caller::Caller;
 use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::keyring::Keyring;
@@ -74,13 +75,22 @@ impl Guard {
         let (stream, certificate) = self.shake_hands(Some(keyring), stream, alpn, entrance).await?;
         let Some(certificate) = certificate else { return Ok((stream, None)) };
 
-        let user = keyring.mapping.user(&certificate.subject);
-        let proof = Proof::Certificate(certificate.key_id.as_str().into());
-        let caller = user.map(|user| Caller::new(&user, entrance.address, proof));
-        if let Some(caller) = &caller {
-            self.record_certificate(caller, "", &certificate);
+        let Some(user) = keyring.mapping.user(&certificate.subject) else {
+            return Ok((stream, None));
+        };
+
+        // Only delegation tokens need the issuers, and only Kafka's listeners create those.
+        match self.check_certificate(&user, &certificate, Vec::new(), entrance.address) {
+            Ok(caller) => {
+                self.record_certificate(&caller, "", &certificate);
+                Ok((stream, Some(caller)))
+            }
+            Err(error) => {
+                let stranger = self.anonymous(entrance.address);
+                self.record(Event::LoginFailed, &stranger, ["TLS", "", &error.to_string()]);
+                Err(error)
+            }
         }
-        Ok((stream, caller))
     }
 
     /// Runs the server's side of TLS, and returns the client's certificate if there is one. `demanding` has the keys of the listener that

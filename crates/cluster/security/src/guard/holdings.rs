@@ -11,17 +11,13 @@ use tokio::runtime::Handle;
 
 use super::Guard;
 use super::holding_table::{Holding, Table};
-use crate::caller::{Caller, Proof};
+use crate::caller::Caller;
 
 /// The most holdings on a node. A typical one takes less than a kilobyte.
 const HOLDINGS_MAX: usize = 100_000;
 const HOLDINGS_OF_USER_MAX: usize = 10_000;
 /// How often expired holdings are removed.
 const SWEEP_PERIOD: Duration = Duration::from_secs(60);
-
-fn is_revocable(caller: &Caller) -> bool {
-    matches!(caller.proof, Proof::Password(_) | Proof::Token(_))
-}
 
 impl Guard {
     /// Registers that the caller holds `what`, such as a transaction. Runs `release` if the caller's login is revoked within `lasts`.
@@ -35,7 +31,7 @@ impl Guard {
         lasts: Duration,
         release: impl FnOnce() -> F,
     ) {
-        if !is_revocable(caller) {
+        if !caller.is_user() {
             return;
         }
 
@@ -76,7 +72,7 @@ impl Guard {
 
     /// Undoes [`Guard::hold`] without running its `release`.
     pub fn let_go(&self, caller: &Caller, what: impl Hash) {
-        if is_revocable(caller) {
+        if caller.is_user() {
             let all = &mut self.holdings.0.lock().all;
             let key = all.hasher().hash_one(what);
             all.get_mut(caller.principal()).and_then(|of_user| of_user.remove(&key));

@@ -4,18 +4,21 @@
 //! credential, so that neither the answer nor its time tells which users exist.
 
 use config::FrontEnd;
+use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::limits::ITERATIONS;
-use access::{Credential, Hash, Secret};
+use access::{Credential, Hash, Method, Secret};
 use ring::hmac;
 
 use super::front_ends::{Entrance, TooWeak};
 use super::{Gate, Guard};
 use crate::audit::Event;
-use crate::caller::{Caller, Password, Proof};
+use crate::caller::{Caller, Detail, Proof};
+use crate::certificate::Certificate;
 use crate::limits::FAILED_LOGIN_DELAY_MAX;
+use crate::oauth::Claims;
 
 /// A login failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -85,7 +88,7 @@ impl Guard {
         let fallback = if is_exempt { issuing.clone().next() } else { None };
         let gate =
             issuing.find(|it| demands.issuer.as_ref() == Some(&it.settings.name)).or(fallback);
-        let checked = check_bearer(gate.map(Arc::as_ref), token, address).await;
+        let checked = self.check_bearer(gate.map(Arc::as_ref), token, address).await;
         Ok(self.conclude("bearer token", "", address, checked).await?)
     }
 
@@ -132,9 +135,9 @@ impl Guard {
         let Some(found) = policy.users().get(user).and_then(|all| all.get(&hash)) else {
             return (decoy, None);
         };
-        let incarnation = policy.incarnation(user).unwrap_or_default();
-        let password = Arc::new(Password { hash, salt: found.salt.clone(), incarnation });
-        (found.clone(), Some(Caller::new(user, address, Proof::Password(password))))
+        let method = Method::Password(policy.incarnation(user).unwrap_or_default());
+        let detail = Detail::Password { hash, salt: found.salt.clone() };
+        (found.clone(), Caller::of_user(&policy, user, address, method, detail).ok())
     }
 
     /// Makes up a credential for an unknown user. Its salt is the same at each attempt, like that of a real one.
@@ -153,8 +156,13 @@ impl Guard {
         address: IpAddr,
     ) -> Result<Caller, Refused> {
         let in_settings = gate.and_then(|gate| gate.settings.plain_users.get(user));
+        let mut ended_entry = None;
         if in_settings.is_some_and(|known| known.matches(password.as_bytes())) {
-            return Ok(Caller::new(user, address, Proof::External));
+            match Caller::of_user(&self.policy.load(), user, address, Method::Jaas, Detail::None) {
+                Ok(caller) => return Ok(caller),
+                // A new user with this name may have the same password.
+                Err(ended) => ended_entry = Some(Refused::new(user, ended)),
+            }
         }
 
         let strongest =
@@ -163,7 +171,46 @@ impl Guard {
         let (credential, caller) = self.look_up(user, hash, address);
         let password = Secret::new(password);
         let is_right = env::blocking(move || credential.accepts(hash, password.expose())).await;
-        judge(user, caller, is_right.unwrap_or(false))
+        judge(user, caller, is_right.unwrap_or(false)).map_err(|why| ended_entry.unwrap_or(why))
+    }
+
+    /// Checks a bearer token with the issuer of the listener `gate`. The returned caller expires
+    /// with the token.
+    pub(super) async fn check_bearer(
+        &self,
+        gate: Option<&Gate>,
+        token: &str,
+        address: IpAddr,
+    ) -> Result<Caller, Refused> {
+        let issuer = gate.and_then(|gate| gate.issuer.as_ref());
+        let issuer = issuer.ok_or_else(|| Refused::new("", "OAUTHBEARER is off"))?;
+        let Claims { user, issued_ms, expires_ms } =
+            issuer.check(token).await.map_err(|why| Refused::new("", why))?;
+
+        let (method, detail) = (Method::Bearer { issued_ms }, Detail::Bearer { expires_ms });
+        let mut caller = Caller::of_user(&self.policy.load(), &user, address, method, detail)
+            .map_err(|ended| Refused::new(&user, ended))?;
+        caller.expires_ms = Some(expires_ms);
+        Ok(caller)
+    }
+
+    /// The caller that a verified certificate with the name `user` proves. `issuers` has the issuer
+    /// of each certificate in its chain.
+    pub(super) fn check_certificate(
+        &self,
+        user: &str,
+        certificate: &Certificate,
+        issuers: Vec<String>,
+        address: IpAddr,
+    ) -> io::Result<Caller> {
+        let key_id = certificate.key_id.clone();
+        let method = Method::Certificate { key_id, issued_ms: certificate.issued_ms };
+        let detail = Detail::Certificate { issuers };
+        Caller::of_user(&self.policy.load(), user, address, method, detail).map_err(|ended| {
+            let reason =
+                format!("the certificate of '{}' is refused: {ended}", certificate.subject);
+            io::Error::new(io::ErrorKind::InvalidData, reason)
+        })
     }
 
     /// Writes the outcome of a login to the audit log. Delays a failure, twice as long for each recent failure from that address.
@@ -201,18 +248,4 @@ impl Guard {
 pub(super) fn judge(user: &str, caller: Option<Caller>, is_right: bool) -> Result<Caller, Refused> {
     let caller = caller.ok_or_else(|| Refused::new(user, "no such user or token"))?;
     is_right.then_some(caller).ok_or_else(|| Refused::new(user, "wrong password"))
-}
-
-/// Checks a bearer token with the issuer of the listener `gate`. The returned caller expires with the token.
-pub(super) async fn check_bearer(
-    gate: Option<&Gate>,
-    token: &str,
-    address: IpAddr,
-) -> Result<Caller, Refused> {
-    let issuer = gate.and_then(|gate| gate.issuer.as_ref());
-    let issuer = issuer.ok_or_else(|| Refused::new("", "OAUTHBEARER is off"))?;
-    let (user, expires_ms) = issuer.check(token).await.map_err(|why| Refused::new("", why))?;
-    let mut caller = Caller::new(&user, address, Proof::Bearer(expires_ms));
-    caller.expires_ms = Some(expires_ms);
-    Ok(caller)
 }

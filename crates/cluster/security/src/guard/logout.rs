@@ -9,12 +9,13 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use access::Method;
 use env::clock::{Deadline, Timer};
 use tokio::sync::futures::OwnedNotified;
 
 use super::Guard;
 use super::revocations::Revocations;
-use crate::caller::{Caller, Proof};
+use crate::caller::{Caller, Detail};
 
 /// A timer does not follow a wall clock that jumps, so it runs at most this long.
 const TIMER_MAX: Duration = Duration::from_secs(60);
@@ -36,17 +37,19 @@ impl Guard {
     /// The time at which a login expires. `i64::MIN` if it is revoked, and `None` if it has no end. `connections.max.reauth.ms` does not
     /// count.
     pub(super) fn end_ms(&self, caller: &Caller) -> Option<i64> {
-        match &caller.proof {
-            Proof::None | Proof::Node | Proof::External | Proof::Certificate(_) => None,
-            Proof::Bearer(expires_ms) => Some(*expires_ms),
-            Proof::Password(password) => {
-                let incarnation = self.policy.load().incarnation(caller.name());
-                let is_revoked = incarnation != Some(password.incarnation);
-                is_revoked.then_some(i64::MIN)
+        let login = caller.login()?;
+        let policy = self.policy.load();
+        if login.check(&policy).is_err() {
+            return Some(i64::MIN);
+        }
+
+        match (login.method(), caller.detail()) {
+            (Method::Token(id), _) => {
+                let token = policy.tokens().get(id).filter(|token| self.trusts_token(token));
+                Some(token.map_or(i64::MIN, |token| token.expires_ms))
             }
-            Proof::Token(id) => {
-                Some(self.policy.load().tokens().get(&**id).map_or(i64::MIN, |it| it.expires_ms))
-            }
+            (_, Detail::Bearer { expires_ms }) => Some(*expires_ms),
+            _ => None,
         }
     }
 
@@ -66,10 +69,10 @@ impl Guard {
     /// Like [`Guard::is_valid`], and the user's password is still the same.
     #[must_use]
     pub fn is_current(&self, caller: &Caller) -> bool {
-        let Proof::Password(password) = &caller.proof else { return self.is_valid(caller) };
+        let Detail::Password { hash, salt } = caller.detail() else { return self.is_valid(caller) };
         let policy = self.policy.load();
-        let credential = policy.users().get(caller.name()).and_then(|all| all.get(&password.hash));
-        credential.is_some_and(|it| it.salt == password.salt) && self.is_valid(caller)
+        let credential = policy.users().get(caller.name()).and_then(|all| all.get(hash));
+        credential.is_some_and(|it| it.salt == *salt) && self.is_valid(caller)
     }
 }
 
@@ -102,8 +105,7 @@ impl Logout {
     #[must_use]
     pub fn covers(&self, caller: &Caller) -> bool {
         let mut known = self.0.iter().flat_map(|it| &it.callers);
-        matches!(caller.proof, Proof::None | Proof::Node | Proof::External | Proof::Certificate(_))
-            || known.any(|it| it.proof == caller.proof && it.principal() == caller.principal())
+        !caller.is_user() || known.any(|watched| watched.proof == caller.proof)
     }
 
     /// Ready once one of the watched logins has ended. Writes that to the audit log.

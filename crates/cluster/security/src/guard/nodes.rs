@@ -142,6 +142,7 @@ mod tests {
             hosts: list(hosts),
             is_for_clients: true,
             begins_ms: 0,
+            issued_ms: 0,
             expires_ms: 0,
             is_authority: false,
             key_id: String::new(),

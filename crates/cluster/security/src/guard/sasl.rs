@@ -4,13 +4,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::scram::{Mechanism, ScramClientFirst, split_header};
-use access::{Credential, Hash};
+use access::{Credential, Hash, Method};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::login::{LoginFailed, Refused, check_bearer, judge};
+use super::login::{LoginFailed, Refused, judge};
 use super::{Gate, Guard};
-use crate::caller::{Caller, Proof};
+use crate::caller::{Caller, Detail};
 use crate::random::random_text;
 
 /// A login that waits for the client's next message.
@@ -114,7 +114,7 @@ impl Login {
         let (_, token) = given
             .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("Bearer"))
             .ok_or_else(malformed)?;
-        let caller = check_bearer(Some(&self.gate), token.trim(), self.address).await?;
+        let caller = self.guard.check_bearer(Some(&self.gate), token.trim(), self.address).await?;
 
         match acts_as {
             Some(other) if other != caller.name() => {
@@ -144,9 +144,15 @@ impl Login {
         let policy = self.guard.policy();
         let token =
             policy.tokens().get(id).filter(|it| self.guard.env.clock.wall_ms() < it.expires_ms)?;
+        if !self.guard.trusts_token(token) {
+            return None;
+        }
+
         let password = STANDARD.encode(self.guard.token_secret(id)?.expose());
+        let owner = token.owner.strip_prefix("User:")?;
+        let method = Method::Token(id.to_owned());
         let mut caller =
-            Caller::new(token.owner.strip_prefix("User:")?, self.address, Proof::Token(id.into()));
+            Caller::of_user(&policy, owner, self.address, method, Detail::None).ok()?;
         caller.expires_ms = Some(token.expires_ms);
         Some((
             Credential::of_password(hash, password.as_bytes(), &self.guard.decoy(id, hash).salt),

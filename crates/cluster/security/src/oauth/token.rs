@@ -29,6 +29,16 @@ pub(crate) enum Rejected {
     User,
 }
 
+/// What a valid token says.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Claims {
+    pub(crate) user: String,
+    /// `None` without the claim `iat`.
+    pub(crate) issued_ms: Option<i64>,
+    /// The time from which the token is rejected.
+    pub(crate) expires_ms: i64,
+}
+
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct Keys {
     keys: Vec<Value>,
@@ -39,13 +49,13 @@ impl Keys {
         self.keys.is_empty()
     }
 
-    /// Checks a token's signature, times, issuer and audience. Returns its user, and the time from which it is rejected.
+    /// Checks a token's signature, times, issuer and audience.
     pub(super) fn check(
         &self,
         token: &str,
         expected: &OauthSettings,
         now_ms: i64,
-    ) -> Result<(String, i64), Rejected> {
+    ) -> Result<Claims, Rejected> {
         let object = |part| serde_json::from_slice(&decode(part)?).ok().filter(Value::is_object);
         let (signed, signature) = token.rsplit_once('.').ok_or(Rejected::Malformed)?;
         let (header, claims) = signed.split_once('.').ok_or(Rejected::Malformed)?;
@@ -81,7 +91,8 @@ impl Keys {
             return Err(Rejected::Audience);
         }
         let user = claims[&expected.user_claim].as_str().filter(|it| !it.is_empty());
-        Ok((user.ok_or(Rejected::User)?.to_owned(), expires_ms))
+        let user = user.ok_or(Rejected::User)?.to_owned();
+        Ok(Claims { user, issued_ms: ms("iat", 0), expires_ms })
     }
 }
 

@@ -26,11 +26,6 @@ pub enum CertificateRequest {
         /// The user's name. `None` stands for all users.
         user: Option<String>,
     },
-    /// [`Agent::delete_user`]
-    DeleteUser {
-        /// The user's name.
-        user: String,
-    },
 }
 
 impl Agent {

@@ -1,10 +1,10 @@
 //! Users, ACLs, quotas, elections and metrics.
 
-use broker::access::{Acl, Action, Change, Hash, Invalid, Resource};
+use broker::access::{Action, Change, Invalid, Resource};
 use monitor::metrics::{Scrape, View};
 
 use crate::agent::Agent;
-use crate::error::{Kind, Result, no_such};
+use crate::error::{Kind, Result};
 
 impl Agent {
     /// Changes users, ACLs or quotas. The broker writes these changes to the audit log.
@@ -21,29 +21,6 @@ impl Agent {
         match outcomes.into_iter().find_map(|it| it.err()) {
             None => Ok(()),
             Some(refusal @ Invalid::NotFound) => Err(Kind::NotFound.because(refusal)),
-            Some(refusal) => Err(Kind::Invalid.because(refusal)),
-        }
-    }
-
-    /// Deletes a user, and removes the ACLs `acls` in the same step.
-    ///
-    /// It removes every kind of credential, because the user may set another one before the controller decides.
-    #[env::boxed]
-    pub async fn delete_user(&self, name: &str, acls: Vec<Acl>) -> Result<()> {
-        self.require_for_cluster(Action::Alter)?;
-        let imported = self.gateway.image().knows(broker::Level::FRAMES).then_some(Hash::Imported);
-        let removal =
-            |hash| Change::SetCredential { user: name.to_owned(), hash, credential: None };
-        let mut changes = Vec::from_iter(imported.into_iter().chain(Hash::ALL).map(removal));
-        let count = changes.len();
-        changes.extend(acls.into_iter().map(Change::RemoveAcl));
-
-        let outcomes = self.gateway.broker.accounts().change_policy(self.caller(), changes).await?;
-        if outcomes.iter().take(count).any(|it| it.is_ok()) {
-            return Ok(());
-        }
-        match outcomes.into_iter().find_map(|it| it.err()) {
-            None | Some(Invalid::NotFound) => Err(no_such("user", name)),
             Some(refusal) => Err(Kind::Invalid.because(refusal)),
         }
     }

@@ -1,7 +1,7 @@
 //! Users, their tags and their permissions.
 
 use axum::response::Response;
-use broker::access::{Acl, Action, Change, Credential, Hash, Resource, principal_of};
+use broker::access::{Acl, Action, Change, Credential, Hash, Resource};
 use gateway::Accounts;
 use http::error::{Result, invalid, no_such};
 use serde_json::json;
@@ -143,16 +143,7 @@ impl Request {
         self.agent.require(Action::Alter, Resource::CLUSTER)?;
         let policy = self.agent.gateway().guard().policy();
         policy.users().get(name).ok_or_else(|| no_such("user", name))?;
-        let principal = principal_of(name);
-        let rules = self
-            .agent
-            .acls_of_tags(name)
-            .into_iter()
-            .chain(policy.acls().amqp_of(&principal).cloned());
-        let rules =
-            std::collections::BTreeSet::from_iter(rules.filter(|it| policy.acls().contains(it)));
-        self.agent.delete_user(name, rules.into_iter().collect()).await?;
-        self.remove_parameters_of(name).await?;
+        self.agent.delete_user(name).await?;
         Ok(done(false))
     }
 }

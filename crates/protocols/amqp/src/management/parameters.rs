@@ -148,8 +148,8 @@ impl Request {
         Ok(())
     }
 
-    /// Removes topic permissions of a deleted user or virtual host. A topic permission stays if it restricts an ACL that would apply to a
-    /// new user or virtual host of the same name.
+    /// Removes topic permissions of a deleted virtual host. A topic permission stays if it restricts
+    /// an ACL that would apply to a new virtual host of the same name.
     pub(super) async fn remove_unneeded_topic_permissions(
         &self,
         mut all: Vec<TopicPermissionDefinition>,
@@ -173,16 +173,5 @@ impl Request {
 
         all.retain(|permission| !is_needed(permission));
         self.remove_topic_permissions(all).await
-    }
-
-    /// Removes the limits and the topic permissions of a user who is gone.
-    pub(super) async fn remove_parameters_of(&self, user: &str) -> Result<()> {
-        let image = self.agent.gateway().image();
-        for limit in LimitScope::User.limits(user) {
-            if image.topology().parameters().limit(&limit).is_some() {
-                self.agent.set_parameter(Parameter::Limit(limit, None)).await?;
-            }
-        }
-        self.remove_unneeded_topic_permissions(self.topic_permissions_of("users", user)?).await
     }
 }

@@ -168,9 +168,7 @@ impl SessionTable {
             }
             _ => self.take(client),
         };
-        if expiry_seconds > 0 {
-            self.owners.review_one(&peer.principal, changes);
-        }
+        self.owners.admit(&peer.principal, expiry_seconds, changes);
 
         let birth = holder.token;
         let holder = Some(holder);

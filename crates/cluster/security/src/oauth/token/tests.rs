@@ -20,7 +20,7 @@ fn unsigned(header: &Value, changes: &Value) -> String {
     [header, &claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".")
 }
 
-fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<(String, i64), Rejected> {
+fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<Claims, Rejected> {
     let expected = OauthSettings {
         issuer: Some("idp".to_owned()),
         audiences: vec!["walser".to_owned()],
@@ -34,10 +34,11 @@ fn check(signed: &str, signature: impl AsRef<[u8]>) -> Result<(String, i64), Rej
 
 #[test]
 fn every_claim_is_checked() {
-    let accepted = |until_ms| Ok(("app".to_owned(), until_ms));
+    let accepted =
+        |issued_ms, expires_ms| Ok(Claims { user: "app".to_owned(), issued_ms, expires_ms });
     for (changes, expected) in [
-        (json!({"aud": ["other", "walser"]}), accepted(2_030_000)),
-        (json!({"exp": 980, "nbf": 1020}), accepted(1_010_000)),
+        (json!({"aud": ["other", "walser"], "iat": 900}), accepted(Some(900_000), 2_030_000)),
+        (json!({"exp": 980, "nbf": 1020}), accepted(None, 1_010_000)),
         (json!({"exp": 970}), Err(Rejected::Time)),
         (json!({"exp": null}), Err(Rejected::Time)),
         (json!({"nbf": 1031}), Err(Rejected::Time)),

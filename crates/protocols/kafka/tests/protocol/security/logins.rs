@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use base64::Engine;
-use broker::access::{Change, Hash, Secret};
+use broker::access::{Change, Hash, Secret, UserId};
 use broker::config::{BrokerConfig, FrontEnd, Settings, Store, TlsSettings};
 use broker::security::limits::{
     LOGIN_REQUEST_BYTES_MAX, LOGIN_REQUESTS_MAX, LOGIN_WITHIN, STRANGERS_PER_ADDRESS_MAX,
@@ -20,6 +20,8 @@ use crate::node::{Client, Node, batch, fetch_request, produce_request, values};
 
 const FAILED: i16 = ErrorCode::SaslAuthenticationFailed.number();
 const WITH_TLS: &str = "listener.security.protocol.map=PLAINTEXT:SASL_SSL";
+const WITH_CERTIFICATES: [&str; 2] =
+    ["listener.security.protocol.map=PLAINTEXT:SSL", "ssl.client.auth=required"];
 
 impl Client {
     async fn is_served(&mut self) -> bool {
@@ -252,6 +254,90 @@ async fn a_certificate_names_the_user_if_it_is_ours_and_valid() {
     for (what, keys) in [("none", None), ("foreign", foreign), ("expired", own)] {
         assert!(!node.connect_with_tls(keys).await.is_served().await, "{what}");
     }
+}
+
+fn deletion(node: &Node, user: &str) -> Vec<Change> {
+    let at_ms = node.sim.env().clock.wall_ms();
+    vec![Change::DeleteUser { user: user.to_owned(), at_ms, successor: UserId(1) }]
+}
+
+#[tokio::test]
+async fn a_deletion_closes_the_connection_of_a_certificate() {
+    let node = Node::secured(&WITH_CERTIFICATES).await;
+    let issue = || node.authority().issue_for_client(&node.sim.env(), "app", 1).ok();
+    let old = issue();
+    let mut idle = node.connect_with_tls(old.clone()).await;
+    assert!(idle.is_served().await);
+
+    node.change([deletion(&node, "app"), Change::password("app", PASSWORD, b"new")].concat()).await;
+    idle.expect_closed("after the deletion").await;
+    assert!(!node.connect_with_tls(old).await.is_served().await);
+
+    node.sim.clock.advance(Duration::from_millis(1));
+    assert!(node.connect_with_tls(issue()).await.is_served().await);
+}
+
+#[tokio::test]
+async fn a_deletion_ends_an_entry_in_the_jaas_settings() {
+    let jaas = r#"listener.name.plaintext.plain.sasl.jaas.config=M required user_old="listed";"#;
+    let node = Node::secured(&[WITH_TLS, jaas]).await;
+    let log_in = async |password: &str| {
+        let mut client = node.connect_with_tls(None).await;
+        let response = client.sasl("PLAIN", format!("\0old\0{password}")).await;
+        (response.error_code == 0).then_some(client)
+    };
+    let mut idle = log_in("listed").await.expect("a login");
+
+    node.change(deletion(&node, "old")).await;
+    idle.expect_closed("after the deletion").await;
+    assert!(log_in("listed").await.is_none());
+
+    node.change(Change::password("old", PASSWORD, b"salt")).await;
+    assert!(log_in("listed").await.is_none() && log_in(PASSWORD).await.is_some());
+}
+
+#[tokio::test]
+async fn the_last_administrator_keeps_both_credentials() {
+    let node = Node::secured(&[]).await;
+    let deletions = Hash::ALL.map(|hash| alter_user_scram_credentials::ScramCredentialDeletion {
+        name: "admin".into(),
+        mechanism: hash as i8,
+    });
+    let request =
+        AlterUserScramCredentialsRequest { deletions: deletions.into(), ..Default::default() };
+
+    let before = node.broker.guard().policy();
+    let response = node.connect_as("admin").await.call(0, &request).await;
+    let message = response.results[0].error_message.as_deref().unwrap_or_default();
+    assert!(message.contains("last administrator"), "{response:?}");
+    assert_eq!(node.broker.guard().policy().users(), before.users());
+}
+
+#[tokio::test]
+async fn a_token_ends_with_the_authority_of_the_certificate_that_asked_for_it() {
+    let node = Node::secured(&WITH_CERTIFICATES).await;
+    let (env, guard) = (node.sim.env(), node.broker.guard());
+    let folder = Folder::of(Path::new("/data"));
+    let old = node.authority();
+    let new = Authority::create(&env).unwrap();
+    let put_in_force = |authority: Authority| {
+        authority.save(&env, &folder).unwrap();
+        guard.settle("localhost:1").unwrap();
+    };
+
+    put_in_force(new.trusting(&old));
+    let mut ids = Vec::new();
+    for authority in [&old, &new] {
+        let mut client =
+            node.connect_with_tls(authority.issue_for_client(&env, "app", 1).ok()).await;
+        ids.push(client.call(3, &CreateDelegationTokenRequest::default()).await.token_id);
+    }
+    let policy = guard.policy();
+    let valid = || Vec::from_iter(ids.iter().map(|id| guard.trusts_token(&policy.tokens()[&**id])));
+    assert_eq!(valid(), [true, true]);
+
+    put_in_force(new.alone());
+    assert_eq!(valid(), [false, true]);
 }
 
 #[tokio::test]

@@ -1,0 +1,145 @@
+//! Which user a name stands for, and the deletion that ends a user.
+//!
+//! A user needs no entry in the policy: a certificate or a bearer token is enough. So the policy
+//! stores the ends of users instead. Each deletion gives the name a new [`UserId`], and closes it
+//! until an operator creates the next user with a password or an ACL.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Change, Invalid, Policy, check_name, require};
+use crate::acl::{Acl, WILDCARD};
+use crate::limits::ENTRIES_MAX;
+use crate::principal::{ANONYMOUS, principal_of};
+use crate::quota::{Entity, Name};
+
+/// Tells a user from the earlier and later users with its name. The first one has the default id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct UserId(pub u64);
+
+/// The latest deletion of a user with some name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Deletion {
+    /// When it happened. Certificates and bearer tokens that are not newer never log in again.
+    pub at_ms: i64,
+    /// The id of the next user with the name. It is random.
+    pub successor: UserId,
+    /// Whether that user has been created. Until then, nobody logs in with the name.
+    pub has_successor: bool,
+}
+
+impl Policy {
+    /// The id of the user that has this name now. `None` if it is deleted.
+    #[must_use]
+    pub fn user_id(&self, user: &str) -> Option<UserId> {
+        match self.deletions.get(user) {
+            None => Some(UserId::default()),
+            Some(deletion) => deletion.has_successor.then_some(deletion.successor),
+        }
+    }
+
+    /// The latest deletion for each name.
+    #[must_use]
+    pub fn deletions(&self) -> &BTreeMap<String, Deletion> {
+        &self.deletions
+    }
+
+    /// The ACLs that end with a user.
+    pub fn acls_of(&self, user: &str) -> impl Iterator<Item = &Acl> {
+        let principal = (!is_shared(user)).then(|| principal_of(user));
+        self.acls.iter().filter(move |acl| Some(&acl.principal) == principal.as_ref())
+    }
+
+    /// The entities whose quotas end with a user.
+    pub fn quota_entities_of(&self, user: &str) -> impl Iterator<Item = &Entity> {
+        let name = Name::Named(user.into());
+        self.quotas.keys().filter(move |entity| entity.user.as_ref() == Some(&name))
+    }
+
+    /// Whether a password, an ACL, a quota or a delegation token names the user.
+    #[must_use]
+    pub fn mentions(&self, user: &str) -> bool {
+        let principal = principal_of(user);
+        self.users.contains_key(user)
+            || self.acls_of(user).next().is_some()
+            || self.quota_entities_of(user).next().is_some()
+            || self.tokens.values().any(|token| token.belongs_to(&principal))
+    }
+
+    /// The change of the deletions that has to precede `change`, if any.
+    ///
+    /// A password or an allowing ACL for a deleted name creates the next user. At the limit, a
+    /// deletion replaces the oldest one whose name is unused, so that it is never refused.
+    #[must_use]
+    pub fn deletion_update_for(&self, change: &Change) -> Option<Change> {
+        let user = match change {
+            Change::SetCredential { user, credential: Some(_), .. } => user,
+            Change::AddAcl(acl) if acl.allows => acl.principal.strip_prefix("User:")?,
+            Change::DeleteUser { user, .. } => {
+                if self.deletions.len() < ENTRIES_MAX || self.deletions.contains_key(user) {
+                    return None;
+                }
+                let unused = self.deletions.iter().filter(|(_, deletion)| !deletion.has_successor);
+                let (oldest, _) = unused.min_by_key(|(_, deletion)| deletion.at_ms)?;
+                return Some(Change::SetDeletion(oldest.clone(), None));
+            }
+            _ => return None,
+        };
+
+        let closed = self.deletions.get(user).filter(|deletion| !deletion.has_successor)?;
+        let reopened = Deletion { has_successor: true, ..*closed };
+        Some(Change::SetDeletion(user.to_owned(), Some(reopened)))
+    }
+
+    pub(super) fn check_deletion(&self, user: &str) -> Result<(), Invalid> {
+        check_name("A user's name", user.as_bytes())?;
+        require(
+            !is_shared(user) || self.users.contains_key(user),
+            &format!("'{user}' is no user, so it cannot be deleted. Remove its ACLs instead."),
+        )?;
+        if self.user_id(user).is_none() && !self.mentions(user) {
+            return Err(Invalid::NotFound);
+        }
+        Ok(())
+    }
+
+    pub(super) fn delete_user(&mut self, user: &str, at_ms: i64, successor: UserId) {
+        let credentials = self.users.get(user).cloned().unwrap_or_default();
+        for hash in credentials.into_keys() {
+            self.apply(&Change::SetCredential { user: user.to_owned(), hash, credential: None });
+        }
+        if is_shared(user) {
+            return;
+        }
+
+        for acl in Vec::from_iter(self.acls_of(user).cloned()) {
+            Arc::make_mut(&mut self.acls).remove(&acl);
+        }
+        for entity in Vec::from_iter(self.quota_entities_of(user).cloned()) {
+            Arc::make_mut(&mut self.quotas).remove(&entity);
+        }
+
+        // A renewer could read a token's secret.
+        let principal = principal_of(user);
+        Arc::make_mut(&mut self.tokens).retain(|_, token| !token.belongs_to(&principal));
+
+        // The clock of the deleting node may be behind that of an earlier deletion.
+        let at_ms = self.deletions.get(user).map_or(at_ms, |earlier| earlier.at_ms.max(at_ms));
+        self.set_deletion(user, Some(Deletion { at_ms, successor, has_successor: false }));
+    }
+
+    pub(super) fn set_deletion(&mut self, user: &str, deletion: Option<Deletion>) {
+        let deletions = Arc::make_mut(&mut self.deletions);
+        match deletion {
+            Some(deletion) => deletions.insert(user.to_owned(), deletion),
+            None => deletions.remove(user),
+        };
+    }
+}
+
+/// Whether ACLs use this name for many clients. Kafka's API can still give it a password.
+fn is_shared(user: &str) -> bool {
+    user == WILDCARD || principal_of(user) == ANONYMOUS
+}

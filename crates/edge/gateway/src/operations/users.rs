@@ -1,0 +1,125 @@
+//! Deletes users, and tells whether a password is new.
+
+use broker::access::{Action, Change, Credential, Hash, Invalid, Policy, UserId};
+use serde::{Deserialize, Serialize};
+
+use crate::admin::{AdminRequest, json};
+use crate::agent::Agent;
+use crate::error::{Error, Kind, Result, no_such};
+
+/// A request of `walser user` that Kafka's protocol lacks.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum UserRequest {
+    /// [`Agent::delete_user`]
+    Delete(String),
+    /// [`Agent::check_user_deletion`]
+    CheckDeletion(String),
+    /// [`Agent::password_salt`]
+    Salt(String),
+    /// [`Agent::has_credential`]
+    HasCredential(String, Hash, Credential),
+}
+
+/// What a client needs to derive a user's stored credential from a password.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct PasswordSalt {
+    /// The mechanism.
+    pub hash: Hash,
+    /// The salt.
+    pub salt: Vec<u8>,
+    /// The iterations.
+    pub iterations: u32,
+}
+
+impl AdminRequest for UserRequest {
+    const NAME: &'static str = "users";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        match self {
+            UserRequest::Delete(user) => json(&agent.delete_user(&user).await),
+            UserRequest::CheckDeletion(user) => json(&agent.check_user_deletion(&user).await),
+            UserRequest::Salt(user) => json(&agent.password_salt(&user)),
+            UserRequest::HasCredential(user, hash, credential) => {
+                json(&agent.has_credential(&user, hash, &credential))
+            }
+        }
+    }
+}
+
+impl Agent {
+    /// Deletes a user with its logins, tokens, ACLs and quotas. It needs no stored password.
+    #[env::boxed]
+    pub async fn delete_user(&self, name: &str) -> Result<()> {
+        self.require_for_cluster(Action::Alter)?;
+        let accounts = self.gateway.accounts();
+        self.require_user(&*accounts.newest_policy().await?, name)?;
+
+        let mut outcomes = accounts.change_policy(self.caller(), vec![self.deletion(name)]).await?;
+        outcomes.pop().unwrap_or(Ok(())).map_err(|invalid| deletion_error(name, invalid))
+    }
+
+    /// Fails as [`Agent::delete_user`] would, and changes nothing. The caller only has to be
+    /// allowed to see the users.
+    #[env::boxed]
+    pub async fn check_user_deletion(&self, name: &str) -> Result<()> {
+        self.require_for_cluster(Action::Describe)?;
+        let before = self.gateway.accounts().newest_policy().await?;
+        self.require_user(&before, name)?;
+
+        let deletion = self.deletion(name);
+        before.check(&deletion).map_err(|invalid| deletion_error(name, invalid))?;
+        let Some(administrators) = self.gateway.guard().administrators() else { return Ok(()) };
+
+        let mut after = Policy::clone(&before);
+        after.apply(&deletion);
+        let checked = administrators.check_change(&before, &after, self.caller().login());
+        checked.map_err(|invalid| deletion_error(name, invalid))
+    }
+
+    /// The salts of a user's SCRAM credentials. SCRAM shows them to every client.
+    pub fn password_salt(&self, name: &str) -> Result<Vec<PasswordSalt>> {
+        self.require_for_cluster(Action::Alter)?;
+        let policy = self.gateway.guard().policy();
+        let credentials = policy.users().get(name).into_iter().flatten();
+        let salts =
+            credentials.filter(|(hash, _)| **hash != Hash::Imported).map(|(hash, stored)| {
+                PasswordSalt {
+                    hash: *hash,
+                    salt: stored.salt.clone(),
+                    iterations: stored.iterations,
+                }
+            });
+        Ok(salts.collect())
+    }
+
+    /// Whether a user has this credential. So a client learns whether a password is the current one
+    /// without sending it.
+    pub fn has_credential(&self, name: &str, hash: Hash, credential: &Credential) -> Result<bool> {
+        self.require_for_cluster(Action::Alter)?;
+        let policy = self.gateway.guard().policy();
+        Ok(policy.users().get(name).and_then(|all| all.get(&hash)) == Some(credential))
+    }
+
+    fn deletion(&self, name: &str) -> Change {
+        let env = self.gateway.env();
+        let successor = UserId(env.random.next_u64());
+        Change::DeleteUser { user: name.to_owned(), at_ms: env.clock.wall_ms(), successor }
+    }
+
+    /// Fails if there can be no user with this name. Where a certificate or a bearer token is a
+    /// login, any name may have one.
+    fn require_user(&self, policy: &Policy, name: &str) -> Result<()> {
+        let may_log_in = self.gateway.guard().administrators().is_some_and(|settings| {
+            settings.trusts_issuers || settings.listed_users.iter().any(|user| user == name)
+        });
+        if may_log_in || policy.mentions(name) { Ok(()) } else { Err(no_such("user", name)) }
+    }
+}
+
+fn deletion_error(name: &str, invalid: Invalid) -> Error {
+    match invalid {
+        Invalid::NotFound => no_such("user", name),
+        other => Kind::Invalid.because(other),
+    }
+}

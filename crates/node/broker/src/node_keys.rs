@@ -1,0 +1,60 @@
+//! Ends a node's key with its membership: each node records its own key in the metadata, and the
+//! quorum's leader revokes the keys of the nodes that have left.
+
+use access::Change;
+use metadata::NodeId;
+use security::limits::RELOAD_EVERY;
+
+use crate::policy::Accounts;
+
+impl Accounts {
+    /// Runs until the future is dropped. Returns at once unless the cluster issues the node's key.
+    pub(crate) async fn tend_node_keys(self) {
+        while self.guard.has_managed_key() {
+            let changes = [self.own_key_update(), self.revocations_of_former_nodes()].concat();
+            // The next round repeats what has failed.
+            let _ = self.change_policy(&self.guard.own_node(), changes).await;
+            env::clock::sleep(RELOAD_EVERY).await;
+        }
+    }
+
+    fn own_key_update(&self) -> Vec<Change> {
+        let image = self.node.image();
+        let key_id = self.guard.managed_key_id();
+        let is_recorded = image.policy().node_keys().get(&self.node.id.0) == key_id.as_ref();
+        if is_recorded || image.broker(self.node.id).is_none() {
+            return Vec::new();
+        }
+        vec![Change::SetNodeKey(self.node.id.0, key_id)]
+    }
+
+    fn revocations_of_former_nodes(&self) -> Vec<Change> {
+        let image = self.node.image();
+        let quorum = self.node.quorum_status();
+        if quorum.leader != Some(self.node.id) {
+            return Vec::new();
+        }
+
+        // The quorum may need a removed node's own vote to go on without it, so the key outlasts
+        // the vote.
+        let is_member = |node: NodeId| {
+            let mut in_quorum = quorum.voters.iter().chain(&quorum.observers);
+            image.broker(node).is_some() || in_quorum.any(|member| member.node == node)
+        };
+        let keys = image.policy().node_keys();
+
+        let mut changes = Vec::new();
+        for (&node, key_id) in keys.iter().filter(|(node, _)| !is_member(NodeId(**node))) {
+            // A restored cluster has the keys of nodes that were never its own. And a node that has
+            // joined with a copy of another's folder has that node's key.
+            let was_member = !image.directories(NodeId(node)).is_empty();
+            let is_in_use =
+                keys.iter().any(|(other, id)| id == key_id && is_member(NodeId(*other)));
+            if was_member && !is_in_use {
+                changes.push(Change::RevokeKey { id: key_id.clone(), subject: String::new() });
+            }
+            changes.push(Change::SetNodeKey(node, None));
+        }
+        changes
+    }
+}

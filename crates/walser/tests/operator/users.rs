@@ -1,0 +1,222 @@
+//! The end of a user and of a password, the last administrator, and the keys of a removed node.
+
+use std::io::{Read, Write};
+use std::process::Command;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde_json::Value;
+
+use crate::operator::fleet::until;
+use crate::support::{Broker, Refusal, Sandbox, disk, finished, walser};
+
+const PASSWORD: &str = "correct-horse";
+
+/// Nodes with passwords on port 19092, certificates on 19093, HTTP on 19094, and RabbitMQ's
+/// management API on 19095. Commands run in the sandbox, where `1` is the data directory of node 1.
+struct Site {
+    sandbox: Sandbox,
+    net: String,
+}
+
+impl Site {
+    fn new(subnet: u8) -> Site {
+        let net = format!("127.{}.{subnet}", 16 + std::process::id() % 200);
+        Site { sandbox: Sandbox::new("users"), net }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = walser();
+        command.args(line.split_whitespace()).current_dir(self.sandbox.path(""));
+        command
+    }
+
+    fn start_command(&self, node: u8, more: &str) -> Command {
+        let host = format!("{}.{node}", self.net);
+        self.command(&format!(
+            "start --data-dir {node} --set listeners=SASL_SSL://{host}:19092,SSL://{host}:19093 \
+             --set ssl.client.auth=required --set admin.password={PASSWORD} \
+             --set http.listeners={host}:19094 --set amqp.management.listeners={host}:19095 \
+             --set rocketmq.listeners= {more}"
+        ))
+    }
+
+    fn start(&self, node: u8, more: &str) -> Broker {
+        Broker::launch(self.start_command(node, more)).for_long_test().ready()
+    }
+
+    /// Runs a command as `user`, with `input` on its standard input.
+    fn run_as(&self, user: &str, line: &str, input: &str) -> Refusal {
+        let login = format!("-b {}.1:19092 --ca 1/security/ca.pem --user {user}", self.net);
+        let mut command = self.command(&format!("{line} {login}"));
+        command.env("WALSER_PASSWORD", PASSWORD);
+        finished(command, input)
+    }
+
+    #[track_caller]
+    fn as_admin(&self, line: &str) -> String {
+        let done = self.run_as("admin", line, &format!("{PASSWORD}\n"));
+        assert_eq!(done.code, 0, "{line}: {done:?}");
+        done.out
+    }
+
+    #[track_caller]
+    fn local(&self, line: &str) -> String {
+        let done = finished(self.command(line), "");
+        assert_eq!(done.code, 0, "{line}: {done:?}");
+        done.out
+    }
+
+    fn admits(&self, certificate: &str) -> bool {
+        let login = format!("-b {}.1:19093 --ca 1/security/ca.pem --cert {certificate}", self.net);
+        finished(self.command(&format!("topic list {login}")), "").code == 0
+    }
+
+    fn has(&self, file: &str) -> bool {
+        disk().exists(&self.sandbox.path(file))
+    }
+
+    /// Sends a request such as `GET /api/users`, and returns the status and the body.
+    fn http(&self, request: &str, authorization: &str, body: &str) -> (u16, Value) {
+        let port = if request.contains("/api/v1/") { 19094 } else { 19095 };
+        let mut stream = std::net::TcpStream::connect(format!("{}.1:{port}", self.net)).unwrap();
+        let text = format!(
+            "{request} HTTP/1.0\r\nhost: localhost\r\nauthorization: {authorization}\r\n\
+             content-type: application/json\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(text.as_bytes()).unwrap();
+
+        let mut response = String::new();
+        stream.read_to_string(&mut response).unwrap();
+        let (head, body) = response.split_once("\r\n\r\n").unwrap();
+        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+        (status, serde_json::from_str(body).unwrap_or_default())
+    }
+}
+
+fn basic(user: &str, password: &str) -> String {
+    format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
+}
+
+#[test]
+fn a_new_user_gets_nothing_of_a_deleted_one() {
+    let site = Site::new(230);
+    let node = site.start(1, "");
+    site.local("cert issue app old.pem --data-dir 1");
+    site.as_admin("acl allow app --read --topic orders");
+    site.as_admin("quota set app --produce 1MB/s");
+    assert!(site.admits("old.pem"));
+
+    let preview = site.run_as("admin", "user delete app --dry-run", "");
+    assert!(preview.err.contains("allow User:app read on topic orders"), "{preview:?}");
+    site.as_admin("user delete app");
+    assert!(!site.admits("old.pem"));
+    assert_eq!(site.run_as("admin", "user delete app", "").code, 5);
+
+    assert_eq!(node.stop(), Some(0));
+    let _node = site.start(1, "");
+    site.local("cert issue app new.pem --data-dir 1");
+    assert!(!site.admits("new.pem"), "nobody has created the next user");
+
+    site.as_admin("user create app --password-stdin");
+    assert!(site.admits("new.pem") && !site.admits("old.pem"));
+    assert!(!site.as_admin("acl list").contains("app"));
+    assert!(!site.as_admin("quota list").contains("app"));
+}
+
+#[test]
+fn the_last_administrator_stays() {
+    let site = Site::new(231);
+    // The management API demands TLS if all of Kafka's listeners do.
+    let host = format!("{}.1", site.net);
+    let listeners = format!("SASL_SSL://{host}:19092,SASL_PLAINTEXT://{host}:19096");
+    let _node = site.start(1, &format!("--set listeners={listeners}"));
+    let admin = basic("admin", PASSWORD);
+    let reason = "'admin' is the last administrator";
+
+    for line in ["user delete admin --dry-run", "user delete admin"] {
+        let refused = site.run_as("admin", line, "");
+        assert!(refused.code != 0 && refused.err.contains(reason), "{line}: {refused:?}");
+    }
+    let (_, remains) = site.http("GET /api/v1/users/admin/remains", &admin, "");
+    assert!(remains["refusal"].to_string().contains(reason), "{remains}");
+    for request in ["DELETE /api/v1/users/admin", "DELETE /api/users/admin"] {
+        let (status, body) = site.http(request, &admin, "");
+        assert!(status == 400 && body.to_string().contains(reason), "{request}: {status} {body}");
+    }
+
+    site.as_admin("user create ops --password-stdin");
+    site.as_admin("acl allow ops --cluster --action alter");
+    site.as_admin("user delete admin");
+    let refused = site.run_as("ops", "acl remove ops", "");
+    assert!(refused.err.contains("'ops' is the last administrator"), "{refused:?}");
+    let (status, body) = site.http("PUT /api/users/ops", &basic("ops", PASSWORD), r#"{"tags":""}"#);
+    assert_eq!(site.run_as("ops", "user create next", "").code, 0, "after {status} {body}");
+}
+
+#[test]
+fn a_notification_token_ends_with_the_login_that_made_it() {
+    let site = Site::new(232);
+    let _node = site.start(1, "");
+    let admin = basic("admin", PASSWORD);
+    let template = r#"{"title": "Soon", "fields": [{"name": "thing1", "label": "Course"}]}"#;
+    let (status, _) = site.http("PUT /api/v1/notify/apps/school/templates/soon", &admin, template);
+    assert!(status < 300);
+    site.as_admin("user create server --password-stdin");
+    site.as_admin("acl allow server --read --write --notify school");
+
+    let token_from = |login: &str| {
+        let (_, made) =
+            site.http("POST /api/v1/notify/apps/school/tokens", login, r#"{"user":"ada"}"#);
+        format!("Bearer {}", made["token"].as_str().unwrap())
+    };
+    let works = |token: &str| site.http("GET /api/v1/notify/me", token, "").0 == 200;
+    let set_by_command = |options: &str, password: &str| {
+        let line = format!("user password server --password-stdin {options}");
+        assert_eq!(site.run_as("admin", &line, password).code, 0);
+    };
+    let set_by_http = |body| assert!(site.http("PUT /api/v1/users/server", &admin, body).0 < 300);
+    let of_admin = token_from(&admin);
+
+    let token = token_from(&basic("server", PASSWORD));
+    set_by_command("", PASSWORD);
+    set_by_command("--keep-connections", "second");
+    set_by_http(r#"{"password": "second"}"#);
+    set_by_http(r#"{"password": "third", "disconnect": false}"#);
+    assert!(works(&token), "the same password, or a planned rotation");
+    set_by_command("", "fourth");
+    assert!(!works(&token), "a new password by command");
+
+    let token = token_from(&basic("server", "fourth"));
+    set_by_http(r#"{"password": "fifth"}"#);
+    assert!(!works(&token), "a new password over HTTP");
+
+    let token = token_from(&basic("server", "fifth"));
+    site.as_admin("user delete server");
+    site.as_admin("user create server --password-stdin");
+    assert!(!works(&token) && works(&of_admin));
+}
+
+#[test]
+fn a_removed_node_loses_its_keys() {
+    let site = Site::new(233);
+    let _first = site.start(1, "");
+    let join = format!("--join {}", site.local("cluster token --data-dir 1"));
+    let second = site.start(2, &join);
+
+    let pem = disk().read(&site.sandbox.path("2/security/node.pem"), 1 << 20).unwrap();
+    site.sandbox.write("copied.pem", &String::from_utf8(pem).unwrap());
+    assert!(site.admits("copied.pem"));
+
+    site.as_admin("cluster remove 2");
+    assert_eq!(second.ended(), Some(0));
+    assert!(!site.has("2/security/node.pem") && !site.has("2/security/ca-key.pem"));
+    until("the cluster refuses the node's key", || !site.admits("copied.pem"));
+
+    let refused = finished(site.start_command(2, ""), "");
+    assert!(refused.code != 0 && refused.err.contains("walser cluster token"), "{refused:?}");
+    let second = site.start(2, &join);
+    assert_eq!(second.stop(), Some(0));
+    assert!(site.has("2/security/ca-key.pem") && !site.has("2/security/removed"));
+}
