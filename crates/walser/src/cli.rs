@@ -39,8 +39,8 @@ use std::path::PathBuf;
 use clap::Args;
 
 pub(crate) use access::{
-    AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RuleArgs, SetQuotaArgs, TestAclArgs, UserArgs,
-    UserVerb,
+    AclVerb, ListAclsArgs, PasswordArgs, QuotaVerb, RemoveAclsArgs, RuleArgs, SetQuotaArgs,
+    TestAclArgs, UserArgs, UserVerb,
 };
 pub(crate) use cert::{AuthorityVerb, CertVerb, IssueCertArgs, Local, ReplaceAuthorityArgs};
 pub(crate) use cluster::{

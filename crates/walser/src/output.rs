@@ -38,6 +38,15 @@ impl Rows {
         self.rows.push(cells.into());
     }
 
+    /// Leaves out the last column if no row has a value there.
+    pub(crate) fn drop_last_column_if_empty(&mut self) {
+        let is_empty = self.rows.iter().all(|row| row.last().is_some_and(Value::is_null));
+        if is_empty && let Some((_, columns)) = self.columns.split_last() {
+            self.columns = columns;
+            self.rows.iter_mut().for_each(|row| row.truncate(columns.len()));
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }

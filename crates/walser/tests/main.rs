@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
+mod acls;
 mod backups;
 mod cluster;
 mod full_disk;

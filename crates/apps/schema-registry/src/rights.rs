@@ -1,11 +1,7 @@
-//! The permissions on subjects.
-//!
-//! The ACLs on `@schema:SUBJECT` decide. Where none applies, the permissions on a topic count for its two usual subjects: consumers and
-//! producers read them, and producers register.
+//! The permissions that the calls of the registry need.
 
 use crate::agent::RegistryAgent;
 use broker::access::{Action, Resource, SCHEMAS};
-use broker::security::Decision;
 use registry::limits::SUBJECT_BYTES_MAX;
 use registry::{Code, Refusal};
 
@@ -14,34 +10,10 @@ use crate::driver::client::refusal;
 impl RegistryAgent {
     /// Whether the caller may do `action` on a subject, by the subject's ACLs or else by those of its topic.
     pub(crate) fn may_subject(&self, action: Action, subject: &str) -> bool {
-        let name = format!("{SCHEMAS}{subject}");
-        let topic = subject.strip_suffix("-value").or_else(|| subject.strip_suffix("-key"));
-        // A client could name the resource of another protocol in this way.
-        let topic = topic.filter(|it| broker::check_topic_name(it).is_ok()).map(Resource::topic);
-        let on_topic = match action {
-            Action::Describe | Action::DescribeConfigs | Action::Read => {
-                &[Action::Read, Action::Write][..]
-            }
-            Action::Write => &[Action::Write],
-            _ => &[],
-        };
-
         let guard = self.gateway().guard();
         let caller = self.caller();
-        let of_subject =
-            || guard.explain(caller.principal(), caller.address(), action, Resource::topic(&name));
-        match (of_subject(), topic) {
-            // `allow.everyone.if.no.acl.found` must not open the subjects of a topic that has ACLs.
-            (Decision::NoRule | Decision::Uncovered, Some(topic)) if !on_topic.is_empty() => {
-                on_topic.iter().any(|it| self.may(*it, topic))
-            }
-            // An ACL for all topics must not open them either, if another ACL denies this topic.
-            (Decision::Rule(rule), Some(topic)) if rule.allows && !rule.name.starts_with('@') => {
-                on_topic.iter().chain([&action]).any(|it| self.may(*it, topic))
-            }
-            (Decision::Uncovered, Some(topic)) => self.may(action, topic),
-            _ => self.may(action, Resource::topic(&name)),
-        }
+        guard
+            .permits_if(caller, || guard.explain_schema(caller.who(), action, subject).is_allowed())
     }
 
     /// Fails unless the subject's name is valid and the caller may do `action` on it. A denial goes to the audit log.

@@ -77,7 +77,8 @@ impl Acl {
     }
 
     /// Whether the ACL's pattern matches a resource name.
-    fn covers(&self, name: &str) -> bool {
+    #[must_use]
+    pub fn covers(&self, name: &str) -> bool {
         if self.is_prefix {
             name.starts_with(&self.name)
         } else {
@@ -85,9 +86,14 @@ impl Acl {
         }
     }
 
-    fn applies(&self, principal: &str, address: IpAddr, action: Action) -> bool {
+    /// Whether the ACL is about an action, by naming it or by allowing one that implies it.
+    pub(crate) fn has_action(&self, action: Action) -> bool {
         let is_named = self.action == action || self.action == Action::All;
-        (is_named || (self.allows && self.action.implies(action)))
+        is_named || (self.allows && self.action.implies(action))
+    }
+
+    fn applies(&self, principal: &str, address: IpAddr, action: Action) -> bool {
+        self.has_action(action)
             && (self.principal == principal || self.principal == EVERY_PRINCIPAL)
             && self.has_host(address) == Some(true)
     }

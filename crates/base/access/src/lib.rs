@@ -9,6 +9,7 @@ mod acl;
 mod admin_passwords;
 mod administrators;
 mod copies;
+mod defect;
 mod imported;
 pub mod limits;
 mod login;
@@ -26,14 +27,15 @@ pub use acl::{Acl, AclFilter, Acls, NameFilter, WILDCARD, is_in_network};
 pub use admin_passwords::{AdminPassword, AdminPasswords};
 pub use administrators::Administrators;
 pub use copies::Copies;
+pub use defect::{DEFAULT_ENTITY, Defect, typed_principal};
 pub use login::{Login, LoginEnded, Method};
 pub use policy::{Change, Deletion, Incarnation, Invalid, Policy, Token, UserId};
 pub use principal::{ANONYMOUS, principal_of};
 pub use quota::{Entity, Name, QuotaKind, Rate};
 pub use regex::Regex;
 pub use resource::{
-    AMQP, APPS, Action, MANAGEMENT, NAMES, PURGES, RETRY_PREFIX, Resource, ResourceKind, SCHEMAS,
-    SUBJECTS, TRACE_TOPIC,
+    AMQP, APPS, Action, COPIES, MANAGEMENT, NAMES, PURGES, RETRY_PREFIX, Resource, ResourceKind,
+    SCHEMAS, SUBJECTS, TRACE_TOPIC,
 };
 pub use scram::{Credential, Hash};
 pub use secret::Secret;

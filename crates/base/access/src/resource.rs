@@ -147,7 +147,7 @@ pub const SCHEMAS: &str = "@schema:";
 /// A denial of reading the topic `@purge:TOPIC` keeps a reader of that queue from purging it.
 pub const PURGES: &str = "@purge:";
 /// Allowing a user to read `@copies:TOPIC` exempts it from the denials that the topic has from the sources of its copies.
-pub(crate) const COPIES: &str = "@copies:";
+pub const COPIES: &str = "@copies:";
 
 /// Describing this topic opens RabbitMQ's management API. Altering it allows policies where the user has an [`AMQP`] ACL.
 pub const MANAGEMENT: &str = "@management";
@@ -205,6 +205,14 @@ impl<'a> Resource<'a> {
     #[must_use]
     pub fn subjects(self) -> Option<&'a str> {
         self.name.strip_prefix(SUBJECTS).filter(|_| self.kind == ResourceKind::Topic)
+    }
+
+    /// The escaped virtual host and the name of an AMQP exchange, if it stands for one.
+    #[must_use]
+    pub fn exchange(self) -> Option<(&'a str, &'a str)> {
+        let (host, name) = self.name.strip_prefix('@')?.split_once('/')?;
+        // A subject of the schema registry may have a slash too.
+        (self.kind == ResourceKind::Topic && !host.contains(':')).then_some((host, name))
     }
 
     /// Whether the action reads an internal topic or changes its settings. Such a topic holds the data of all users, so access to it

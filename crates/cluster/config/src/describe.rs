@@ -77,6 +77,30 @@ pub struct DescribedSynonym {
     pub source: Source,
 }
 
+/// Whether Kafka's clients are told that they cannot change a setting.
+fn is_shown_read_only(key: &ConfigKey) -> bool {
+    match key.scope {
+        Scope::Broker => key.update == Update::Restart,
+        // MirrorMaker copies what is not read-only to clusters that know Kafka's settings alone,
+        // and loses all settings of a topic when one is unknown there. It can be changed anyway.
+        Scope::Topic => !key.in_kafka,
+        Scope::Group => false,
+    }
+}
+
+/// The settings that a client cannot read and write back, because it sees them as read-only or
+/// without their values. If such a client leaves one out, that does not mean "reset it".
+#[must_use]
+pub fn keys_not_written_back(scope: Scope) -> Vec<String> {
+    let keys = match scope {
+        Scope::Broker => BROKER_KEYS.iter().collect::<Vec<_>>(),
+        Scope::Topic => TOPIC_KEYS.iter().collect(),
+        Scope::Group => GROUP_KEYS.iter().collect(),
+    };
+    let hidden = keys.into_iter().filter(|key| is_shown_read_only(key) || key.is_sensitive());
+    hidden.map(|key| key.name.to_owned()).collect()
+}
+
 impl BrokerConfig {
     /// Describes every setting of a topic with `overrides`. Ignores unknown keys and invalid values in the
     /// map; they cannot have been set.
@@ -114,7 +138,7 @@ impl BrokerConfig {
                     value: strongest.and_then(|synonym| synonym.value.clone()),
                     is_default: self.settings().explicit(key.name).is_empty(),
                     source: strongest.map_or(Source::Default, |synonym| synonym.source.clone()),
-                    read_only: key.update == Update::Restart,
+                    read_only: is_shown_read_only(key),
                     sensitive: key.is_sensitive(),
                     value_type: key.value_type,
                     documentation: key.doc,
@@ -139,7 +163,7 @@ impl BrokerConfig {
                     value: value.clone(),
                     is_default: false,
                     source: source.clone(),
-                    read_only: key.update == Update::Restart,
+                    read_only: is_shown_read_only(key),
                     sensitive: key.is_sensitive(),
                     value_type: key.value_type,
                     documentation: key.doc,
@@ -189,9 +213,7 @@ impl BrokerConfig {
             value: Some(value),
             is_default: source == Source::Default,
             source,
-            // MirrorMaker copies what is not read-only to clusters that know Kafka's settings alone, and
-            // loses all settings of a topic when one is unknown there. The setting can be changed anyway.
-            read_only: key.scope == Scope::Topic && !key.in_kafka,
+            read_only: is_shown_read_only(key),
             sensitive: key.is_sensitive(),
             value_type: key.value_type,
             documentation: key.doc,

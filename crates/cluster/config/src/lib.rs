@@ -60,7 +60,7 @@ pub use balance::{BalanceConfig, ThrottledReplicas};
 pub use broker::{BrokerConfig, StateTopic};
 pub use broker_keys::BROKER_KEYS;
 pub use demands::{Demands, FrontEnd};
-pub use describe::{DescribedConfig, DescribedSynonym};
+pub use describe::{DescribedConfig, DescribedSynonym, keys_not_written_back};
 pub use environment::RESERVED_VARIABLES;
 pub use error::ConfigError;
 pub use file::{Format, read_properties};
@@ -88,7 +88,7 @@ pub use source::Source;
 pub use tables::{lookup, nearest};
 pub use tls::{Store, TlsSettings, jaas_options};
 pub use topic::{TopicConfig, acknowledgement, default_min_in_sync};
-pub use topic_keys::TOPIC_KEYS;
+pub use topic_keys::{AMQP_ONLY, TOPIC_KEYS};
 
 use error::At;
 

@@ -455,6 +455,7 @@ fn a_setting_that_kafka_does_not_know_is_shown_so_that_mirrormaker_leaves_it_out
     let described = BrokerConfig::default().describe_topic(&map(&[("durability", "relaxed")]));
     for config in described {
         let is_ours = [
+            "amqp.only",
             "confluent.key.schema.validation",
             "confluent.value.schema.validation",
             "delivery.delay",

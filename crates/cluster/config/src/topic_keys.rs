@@ -18,8 +18,21 @@ const fn times(name: &'static str, factor: i64) -> Synonym {
     Synonym { name, factor }
 }
 
+/// The topic setting that keeps other protocols out of the topic of an AMQP queue.
+pub const AMQP_ONLY: &str = "amqp.only";
+
 /// Every topic setting, sorted by name.
 pub static TOPIC_KEYS: &[ConfigKey] = &[
+    ConfigKey::topic(
+        AMQP_ONLY,
+        Boolean,
+        Any,
+        &[],
+        "Whether only AMQP and STOMP may read and write the topic of a queue, on a broker with authentication. Super users can still read it. The broker sets this if the user who declares the queue has only a RabbitMQ permission pattern for it, and may not create the topic.",
+    )
+    .with_default("false")
+    .low()
+    .not_in_kafka("Kafka has no AMQP queues"),
     ConfigKey::topic(
         "cleanup.policy",
         List,

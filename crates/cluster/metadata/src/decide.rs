@@ -247,6 +247,7 @@ pub fn decide(
         }
     };
 
+    mirrors::keep_acls_off_new_topics(&mut draft);
     let mut records = if operation.is_validation() { Vec::new() } else { draft.records };
     match operation {
         Operation::CreateTopics { directories, .. }
@@ -270,7 +271,8 @@ fn may_lower_min_in_sync(alteration: &ConfigAlteration) -> bool {
         crate::operation::ConfigChange::Incremental(edits) => {
             edits.iter().any(|(key, _)| key == defaults::MIN_IN_SYNC)
         }
-        crate::operation::ConfigChange::Replace(_) => true,
+        crate::operation::ConfigChange::Replace(_)
+        | crate::operation::ConfigChange::ReplaceExcept { .. } => true,
     };
     is_named && !matches!(alteration.resource, ConfigResource::Group(_))
 }

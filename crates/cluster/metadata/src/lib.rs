@@ -27,6 +27,7 @@ pub mod internal;
 mod latencies;
 mod level;
 pub mod limits;
+pub mod mirror_scope;
 pub mod mirrors;
 mod new_topic;
 mod node_list;

@@ -339,6 +339,13 @@ pub enum ConfigChange {
     Incremental(Vec<(String, ConfigEdit)>),
     /// Replaces all overrides with these.
     Replace(BTreeMap<String, String>),
+    /// Replaces the overrides, but keeps some.
+    ReplaceExcept {
+        /// The new overrides.
+        named: BTreeMap<String, String>,
+        /// The keys whose overrides stay, unless `named` has them.
+        kept: Vec<String>,
+    },
 }
 
 /// An edit of one configuration key.

@@ -17,10 +17,12 @@ mod members;
 mod node_key;
 mod nodes;
 pub(crate) mod permissions;
+mod queues;
 mod quotas;
 mod revocations;
 mod routes;
 pub(crate) mod sasl;
+mod schemas;
 pub(crate) mod strangers;
 mod token_authorities;
 
@@ -74,6 +76,8 @@ pub struct Guard {
     /// For front ends that speak TLS on a node without a certificate.
     throwaway: OnceLock<Result<Arc<rustls::ServerConfig>, SetupError>>,
     policy: ArcSwap<Policy>,
+    /// The newest metadata, which tells whose topics belong to queues.
+    image: ArcSwap<metadata::Image>,
     revocations: Revocations,
     holdings: Holdings,
     has_quotas: AtomicBool,
@@ -144,6 +148,7 @@ impl Guard {
             has_public_mqtt: broker.public_addresses().iter().any(|it| it.starts_with("mqtt ")),
             throwaway: OnceLock::new(),
             policy: ArcSwap::default(),
+            image: ArcSwap::default(),
             revocations: Revocations::default(),
             holdings: Holdings::default(),
             has_quotas: AtomicBool::new(false),

@@ -3,6 +3,7 @@
 pub(crate) mod local;
 mod mirrors;
 mod outdated;
+mod policy;
 mod queues;
 mod stopping;
 
@@ -292,6 +293,16 @@ const CERTIFICATE: Problem = Problem {
 };
 
 impl Findings {
+    /// Puts the most severe finding first, and returns the status that it gives the cluster.
+    fn sort_for_status(&mut self) -> &'static str {
+        self.all.sort_by_key(|finding| finding.severity);
+        match self.all.first().map(|finding| finding.severity) {
+            Some(Critical) => "critical",
+            Some(Warning) => "warning",
+            Some(Info) | None => "ok",
+        }
+    }
+
     /// Adds a finding, unless there are `ALIKE_MAX` of its kind already.
     fn add(&mut self, problem: Problem, summary: String) {
         let Problem { id, severity, fix, command } = problem;
@@ -336,15 +347,16 @@ pub async fn show(agent: &Agent) -> Result<Health> {
         health.passed.push(QUEUES_CHECK);
     }
 
-    // These findings have the lowest severity, so they change neither the order nor the status.
     let mut findings = Findings { all: health.findings };
     for summary in idle.summaries {
         findings.add(QUEUE_IDLE, summary);
     }
-    Ok(Health { findings: findings.all, ..health })
+    policy::report(agent, &mut findings);
+    Ok(Health { status: findings.sort_for_status(), findings: findings.all, ..health })
 }
 
-/// Runs all checks but the one for idle queues. Probes use this, because counting all queues is costly and finds nothing critical.
+/// Runs all checks but those for idle queues and for ACLs. Probes use this, because these two are
+/// costly and find nothing critical.
 #[env::boxed]
 async fn without_queues(agent: &Agent) -> Result<Health> {
     agent.require(Action::Describe, Resource::CLUSTER)?;
@@ -384,14 +396,8 @@ async fn without_queues(agent: &Agent) -> Result<Health> {
         _ => true,
     });
 
-    findings.all.sort_by_key(|it| it.severity);
-    let status = match findings.all.first().map(|it| it.severity) {
-        Some(Critical) => "critical",
-        Some(Warning) => "warning",
-        Some(Info) | None => "ok",
-    };
     Ok(Health {
-        status,
+        status: findings.sort_for_status(),
         checks: CHECKS.map(|check| check.name).into(),
         passed,
         findings: findings.all,

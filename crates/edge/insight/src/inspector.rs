@@ -21,6 +21,7 @@ use crate::limits::{
     TRANSACTION_AGE_MS, expiry,
 };
 use crate::nodes::{Head, NodeReply, NodeRequest};
+use crate::permission::query::{PermissionQuery, Verdict};
 use crate::protocol::{
     DeliveryStatus, MessageLocation, Pending, Question, Reader, RoutePlan, ScanResult,
 };
@@ -62,6 +63,12 @@ pub trait Inspect: Send + Sync {
 
     /// Explains where the protocol would send a message, as far as the caller may see. `None` if the message is for another protocol.
     fn route(&self, _: &Agent, _: &Question) -> Option<Result<RoutePlan>> {
+        None
+    }
+
+    /// Decides about a request with the code that decides about real ones. `None` if the resource
+    /// is not one of this protocol.
+    fn authorize(&self, _: &Gateway, _: &PermissionQuery) -> Option<Verdict> {
         None
     }
 }

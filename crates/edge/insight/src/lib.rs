@@ -18,6 +18,7 @@ mod limits;
 mod metrics;
 mod nodes;
 pub mod peek;
+pub mod permission;
 mod protocol;
 pub mod request;
 pub mod route;

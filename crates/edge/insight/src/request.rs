@@ -4,6 +4,7 @@ use gateway::Agent;
 use gateway::admin::{AdminRequest, json};
 use serde::{Deserialize, Serialize};
 
+use crate::permission::{self, PermissionQuery};
 use crate::protocol::Question;
 use crate::{access, backlog, connections, drops, health, peek, route, subscriptions, trace};
 
@@ -35,6 +36,10 @@ pub enum InsightRequest {
     Rights(String),
     /// [`access::remains_of`]
     Remains(String),
+    /// [`permission::test`]
+    TestPermission(PermissionQuery),
+    /// [`permission::super_users`]
+    SuperUsers,
     /// [`access::copies`]
     Copies,
     /// [`health::can_restart`]
@@ -59,6 +64,8 @@ impl AdminRequest for InsightRequest {
             InsightRequest::Drops(query) => json(&drops::list(&agent, query).await),
             InsightRequest::Rights(user) => json(&access::rights_of(&agent, &user)),
             InsightRequest::Remains(user) => json(&access::remains_of(&agent, &user).await),
+            InsightRequest::TestPermission(query) => json(&permission::test(&agent, &query)),
+            InsightRequest::SuperUsers => json(&permission::super_users(&agent)),
             InsightRequest::Copies => json(&access::copies(&agent)),
             InsightRequest::Check => json(&health::check(&agent).await),
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),

@@ -13,6 +13,7 @@ use gateway::{Agent, Kind, Result, no_such, unavailable};
 use metadata::mirrors::{Choice, Mirror, MirrorChange, MirroredPartition, Phase, Reversal, Stage};
 
 use crate::following::checklist::{self, Check};
+use crate::following::scope::Scope;
 use crate::following::{rules, schemas};
 use crate::limits::{DOUBT, RETRY_PAUSE, SOURCE_WAIT};
 use crate::mirrors::Mirrors;
@@ -424,13 +425,23 @@ impl MirrorAdmin {
         }
 
         if is_meant {
-            let mirror = Mirror {
+            let mut mirror = Mirror {
                 source,
                 cluster_id: other.id(),
                 choice: checked(choice)?,
                 stage: Stage::Copying,
-                acls,
+                acls: BTreeSet::new(),
             };
+
+            // An ACL that also covers topics that are not mirrored stays this cluster's own.
+            let config = self.mirrors.node().config();
+            let mut scope = Scope::new(&image, &config.mqtt, &mirror);
+            for topic in reversals.iter().filter_map(|reversal| image.topic_by_id(reversal.topic)) {
+                scope.add_reversed_topic(&topic.name);
+            }
+            let tracked = scope.confine(&acls).intersection(&acls).cloned().collect();
+            mirror.acls = tracked;
+
             self.change("ReverseMirror", name, async {
                 Ok(MirrorChange::Create(Box::new(mirror), reversals))
             })

@@ -7,6 +7,7 @@ mod revocations;
 mod round;
 pub(crate) mod rules;
 pub(crate) mod schemas;
+pub(crate) mod scope;
 pub(crate) mod settings;
 mod topics;
 

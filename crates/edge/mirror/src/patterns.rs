@@ -16,6 +16,22 @@ pub(crate) fn has_topic(choice: &Choice, name: &str) -> bool {
     !name.starts_with("__") && matches(&choice.topics, name) && !matches(&choice.excluded, name)
 }
 
+/// Whether a mirror copies every topic whose name begins with `prefix`. In doubt, it does not.
+pub(crate) fn has_all_with_prefix(choice: &Choice, prefix: &str) -> bool {
+    let includes_all =
+        |pattern: &String| pattern.ends_with('*') && matches(std::slice::from_ref(pattern), prefix);
+    let may_exclude_some = |pattern: &String| {
+        let glob = pattern.replace(".*", "*");
+        match glob.split_once('*') {
+            Some((head, _)) => head.starts_with(prefix) || prefix.starts_with(head),
+            None => glob.starts_with(prefix),
+        }
+    };
+    !prefix.starts_with("__")
+        && choice.topics.iter().any(includes_all)
+        && !choice.excluded.iter().any(may_exclude_some)
+}
+
 /// The patterns that match none of these names. A bare `*` is never among them.
 pub(crate) fn unmatched<'a>(patterns: &'a [String], names: &[&str]) -> Vec<&'a String> {
     let is_used = |pattern: &String| {

@@ -37,7 +37,7 @@ test("a user sees and does only what the rules allow", async ({ start, user, con
   await user.fill({ User: "ada", Name: "shop.orders" }, "Check");
   await user.sees("No:");
   await user.press("Add ACL");
-  await user.fill({ User: "ada", Name: "shop.", "The name is": "a prefix" }, "Add");
+  await user.fill({ User: "ada", Name: "shop.*" }, "Add");
   await user.sees("topics that begin with shop.");
   await user.press("Check");
   await user.sees(/Yes:.*shop\./);

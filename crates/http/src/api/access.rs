@@ -2,7 +2,10 @@
 
 use std::net::IpAddr;
 
-use broker::access::{self, Action, Change, Entity, Name, QuotaKind, Rate, Resource, ResourceKind};
+use broker::access::{
+    self, Action, Change, DEFAULT_ENTITY, Entity, Name, QuotaKind, Rate, Resource, ResourceKind,
+};
+use insight::permission::{self, PermissionQuery, Verdict};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -10,9 +13,6 @@ use super::page::List;
 use crate::call::Call;
 use crate::error::{Result, invalid, no_such};
 use crate::exchange::{Json, Query};
-
-/// Kafka's tools show the default entity under this name.
-const DEFAULT: &str = "<default>";
 
 #[derive(Serialize, JsonSchema)]
 pub(crate) struct User {
@@ -45,6 +45,9 @@ pub(crate) struct Acl {
     /// Ignored for the cluster.
     name: String,
     pattern: Pattern,
+    /// Why a stored ACL does not do what it seems to do. Ignored in requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 #[derive(PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -77,13 +80,7 @@ pub(crate) struct Question {
     client_id: Option<String>,
 }
 
-#[derive(Serialize, JsonSchema)]
-pub(crate) struct Decision {
-    allowed: bool,
-    reason: String,
-}
-
-/// The name `<default>` stands for everyone without a quota of their own.
+/// The name `<default>` stands for everyone without a quota of their own. A request may also write `*`.
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Quota {
@@ -97,6 +94,10 @@ pub(crate) struct Quota {
     kind: String,
     /// Null removes the quota.
     value: Option<f64>,
+    /// Why a stored quota misses the clients that it seems to be for. In a removal, any text here
+    /// makes `<default>` an ordinary name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    problem: Option<String>,
 }
 
 fn snake_case(name: &str) -> String {
@@ -190,6 +191,7 @@ pub(crate) async fn delete_user(call: Call, (): ()) -> Result<()> {
 /// Lists all ACLs.
 pub(crate) async fn acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
     let policy = call.gateway().guard().policy();
+    let config = call.gateway().config();
     let acls = policy.acls().iter().map(|rule| Acl {
         principal: rule.principal.clone(),
         host: rule.host.clone(),
@@ -198,12 +200,19 @@ pub(crate) async fn acls(call: Call, (): ()) -> Result<Json<List<Acl>>> {
         resource_type: snake_case(rule.kind.name()),
         name: rule.name.clone(),
         pattern: if rule.is_prefix { Pattern::Prefixed } else { Pattern::Literal },
+        problem: rule.defect(&config.security.super_users).map(|defect| defect.to_string()),
     });
     Ok(Json(List { items: acls.collect() }))
 }
 
+/// Adds an ACL, unless it would not work.
 pub(crate) async fn add_acl(call: Call, Json(acl): Json<Acl>) -> Result<()> {
-    apply(&call, vec![Change::AddAcl(acl.into_rule()?)]).await
+    let rule = acl.into_rule()?;
+    let defect = rule.defect(&call.gateway().config().security.super_users);
+    if let Some(refusal) = defect.and_then(|defect| defect.refusal_of(&rule)) {
+        return Err(invalid(refusal));
+    }
+    apply(&call, vec![Change::AddAcl(rule)]).await
 }
 
 pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()> {
@@ -214,39 +223,27 @@ pub(crate) async fn remove_acl(call: Call, Query(acl): Query<Acl>) -> Result<()>
     apply(&call, vec![Change::RemoveAcl(rule)]).await
 }
 
-/// Explains whether the ACLs let a principal perform an action on a resource, an MQTT topic or a NATS subject.
-pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Json<Decision>> {
-    let (action, resource) = parse(&asked.action, &asked.resource_type, &asked.name)?;
-    if !asked.principal.contains(':') {
-        return Err(invalid("A principal has the form User:NAME."));
-    }
-
-    let guard = call.gateway().guard();
-    let config = call.gateway().config();
-    let address = asked.host.unwrap_or(call.peer.entrance.address);
-    let decision = match resource.names() {
-        Some(name) => {
-            let who = (&*asked.principal, address, asked.client_id.as_deref().unwrap_or_default());
-            guard.explain_names(who, action, (name, &config.mqtt.rule_for(name).topic))
-        }
-        None if let Some(subject) = resource.subjects() => {
-            let image = call.gateway().image();
-            guard.explain_subjects(
-                (&asked.principal, address),
-                action,
-                (subject, image.services().topic_of(subject)),
-            )
-        }
-        None => guard.explain(&asked.principal, address, action, resource),
+/// Tells whether this node would allow a request, and why.
+pub(crate) async fn test(call: Call, Query(asked): Query<Question>) -> Result<Json<Verdict>> {
+    let (action, Resource { kind, name }) =
+        parse(&asked.action, &asked.resource_type, &asked.name)?;
+    let query = PermissionQuery {
+        principal: asked.principal,
+        address: asked.host.unwrap_or(call.peer.entrance.address),
+        client_id: asked.client_id.unwrap_or_default(),
+        action,
+        kind,
+        name: name.to_owned(),
     };
-    Ok(Json(Decision { allowed: decision.is_allowed(), reason: decision.to_string() }))
+    Ok(Json(permission::test(&call.agent, &query)?))
 }
 
 /// Lists all quotas, with an item for each entity and kind.
 pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
     let policy = call.gateway().guard().policy();
-    let text =
-        |name: &Option<Name>| name.as_ref().map(|it| it.text().unwrap_or(DEFAULT).to_owned());
+    let text = |name: &Option<Name>| {
+        name.as_ref().map(|it| it.text().unwrap_or(DEFAULT_ENTITY).to_owned())
+    };
     let quotas = policy.quotas().iter().flat_map(|(entity, rates)| {
         rates.iter().map(|(kind, rate)| Quota {
             user: text(&entity.user),
@@ -254,6 +251,7 @@ pub(crate) async fn quotas(call: Call, (): ()) -> Result<Json<List<Quota>>> {
             ip: text(&entity.ip),
             kind: kind.name().to_owned(),
             value: Some(rate.get()),
+            problem: entity.defect().map(|defect| defect.to_string()),
         })
     });
     Ok(Json(List { items: quotas.collect() }))
@@ -265,8 +263,18 @@ pub(crate) async fn set_quota(call: Call, Json(quota): Json<Quota>) -> Result<()
     let kind = QuotaKind::named(&quota.kind)
         .ok_or_else(|| invalid(format!("The kind must be one of {}.", kinds())))?;
     let parts = [("user", &quota.user), ("client-id", &quota.client_id), ("ip", &quota.ip)];
-    let parts =
-        parts.map(|(part, name)| Some((part, Some(name.as_deref()?).filter(|it| *it != DEFAULT))));
-    let entity = Entity::from_parts(parts.into_iter().flatten()).unwrap_or_default();
+    let is_name = |name: &&str| *name != DEFAULT_ENTITY || quota.problem.is_some();
+    let parts = parts.map(|(part, name)| Some((part, Some(name.as_deref()?).filter(is_name))));
+    let written = Entity::from_parts(parts.into_iter().flatten()).unwrap_or_default();
+
+    let entity = if quota.value.is_some() {
+        written.to_effective().map_err(invalid)?
+    } else {
+        // A stored quota is removed by the name that the list shows, however odd that is.
+        let policy = call.gateway().guard().policy();
+        let is_stored =
+            policy.quotas().get(&written).is_some_and(|rates| rates.contains_key(&kind));
+        if is_stored || quota.problem.is_some() { written } else { written.as_meant() }
+    };
     apply(&call, vec![Change::SetQuota { entity, kind, rate: quota.value.map(Rate::new) }]).await
 }

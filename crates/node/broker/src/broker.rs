@@ -126,6 +126,7 @@ impl Broker {
         let applier = broker.applier.clone();
         applier.take_over_configuration(&image);
         broker.guard.set_policy(image.policy());
+        broker.guard.follow_queues(&node.quorum);
         let opened = env::blocking(move || {
             applier.open_all(&image, &known_before);
             applier.moves.resume();

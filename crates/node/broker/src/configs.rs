@@ -12,8 +12,8 @@ use metadata::{
 
 use config::{
     BrokerConfig, ConfigError, DescribedConfig, GroupSettings, Scope, Source, TopicConfig,
-    ValueType, default_min_in_sync, is_of_other_release, is_without_effect, lookup,
-    validate_broker_override, validate_group_override, validate_topic_override,
+    ValueType, default_min_in_sync, is_of_other_release, is_without_effect, keys_not_written_back,
+    lookup, validate_broker_override, validate_group_override, validate_topic_override,
 };
 use replicas::Node;
 use replicas::error::QuorumUnavailable;
@@ -34,7 +34,7 @@ pub struct AlterRequest {
 pub enum RequestedChange {
     /// Change these keys and keep the others.
     Incremental(Vec<(String, RequestedEdit)>),
-    /// Replace all overrides.
+    /// Replace the overrides. One that clients cannot write back stays, unless it is named.
     Replace(BTreeMap<String, String>),
 }
 
@@ -140,13 +140,20 @@ impl Settings {
             image.config(&request.resource).map(|all| (**all).clone()).unwrap_or_default();
         let change = match &request.change {
             RequestedChange::Replace(all) => {
-                after.clear();
+                let kept = keys_not_written_back(match request.resource {
+                    ConfigResource::Topic(_) => Scope::Topic,
+                    ConfigResource::Group(_) => Scope::Group,
+                    _ => Scope::Broker,
+                });
+                let mut named = BTreeMap::new();
                 for (key, value) in
                     all.iter().filter(|(key, value)| is_stored(&request.resource, key, Some(value)))
                 {
-                    after.insert(key.clone(), validate(key, value)?);
+                    named.insert(key.clone(), validate(key, value)?);
                 }
-                ConfigChange::Replace(after.clone())
+                after.retain(|key, _| kept.contains(key));
+                after.extend(named.clone());
+                ConfigChange::ReplaceExcept { named, kept }
             }
             RequestedChange::Incremental(edits) => {
                 let mut checked = Vec::with_capacity(edits.len());

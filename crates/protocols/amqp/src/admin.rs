@@ -30,7 +30,8 @@ use serde::{Deserialize, Serialize};
 
 use self::definitions::{BindingDefinition, ExchangeDefinition, QueueDefinition};
 use crate::driver::rpc::{Depth, QueueRequest};
-use crate::naming::{exchange_resource, topic_of};
+use crate::naming::topic_of;
+use crate::permissions::Protected;
 use crate::session::connection::HostConnection;
 
 /// The most queues in one answer. It also bounds how many queues are counted concurrently.
@@ -77,11 +78,11 @@ impl AmqpAgent {
     }
 
     pub(crate) fn sees_queue(&self, host: &str, name: &str) -> bool {
-        self.may_use(Action::Describe, host, name, topic_of)
+        self.may_use(Action::Describe, &Protected::queue(host, name))
     }
 
     pub(crate) fn sees_exchange(&self, host: &str, name: &str) -> bool {
-        self.may_use(Action::Describe, host, name, exchange_resource)
+        self.may_use(Action::Describe, &Protected::exchange(host, name))
     }
 
     pub(crate) fn require_host(&self, host: Option<&str>) -> Result<()> {

@@ -17,6 +17,7 @@ pub mod management;
 pub mod message;
 mod metrics;
 pub mod naming;
+mod permissions;
 #[cfg(feature = "amqp")]
 mod server;
 pub mod session;

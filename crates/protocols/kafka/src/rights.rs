@@ -140,11 +140,7 @@ impl Rights {
 
     /// Checks that the caller may create a topic. `Create` on the cluster covers every topic.
     pub(crate) fn create(&self, name: &str) -> Allowed {
-        if !self.has(Action::Create, Resource::CLUSTER) {
-            return self.topic(Action::Create, name);
-        }
-        self.note_change(Resource::topic(name));
-        Ok(())
+        self.topic(Action::Create, name)
     }
 
     pub(crate) fn group(&self, action: Action, name: &str) -> Allowed {

@@ -4,7 +4,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::driver::fanout::Fanout;
-use crate::special::{is_system, split_delay};
+use crate::special::published_name;
 use broker::access::Action;
 use broker::config::MqttConfig;
 use broker::security::Decision;
@@ -42,8 +42,7 @@ impl MqttAgent {
 
     /// Fails unless the caller may publish to the MQTT topic `name`. For `$delayed/SECONDS/NAME`, it checks `NAME`.
     pub(crate) fn require_publishing(&self, config: &MqttConfig, name: &str) -> Result<()> {
-        let (_, name) = split_delay(name)?;
-        Kind::Denied.unless(!is_system(name), "Only the broker publishes below $SYS/broker.")?;
+        let name = published_name(name)?;
         self.require_name(Action::Write, name, &config.rule_for(name).topic)
     }
 

@@ -12,6 +12,13 @@ pub(crate) fn is_system(name: &str) -> bool {
     is_figure && !names::matches("$SYS/broker/connection/+/state", name)
 }
 
+/// The name that a client needs the permission for, to publish to `text`. Fails if no client may.
+pub(crate) fn published_name(text: &str) -> Result<&str> {
+    let (_, name) = split_delay(text)?;
+    Kind::Denied.unless(!is_system(name), "Only the broker publishes below $SYS/broker.")?;
+    Ok(name)
+}
+
 /// Whether a denied message or will is dropped, instead of ending its connection. A bridge must get in without further rights.
 pub(crate) fn is_silent(config: &MqttConfig, name: &str) -> bool {
     config.drops_denied || name.starts_with("$SYS/")

@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 
-use broker::access::{APPS, Action, NAMES, ResourceKind, SCHEMAS, SUBJECTS};
+use broker::access::{APPS, Action, NAMES, ResourceKind, SCHEMAS, SUBJECTS, typed_principal};
 use clap::{ArgGroup, Args, Subcommand};
 
 use super::remote::Remote;
@@ -80,11 +80,29 @@ pub(crate) enum AclVerb {
     /// Deny actions for a user. A deny ACL overrides every allow ACL.
     Deny(RuleArgs),
     /// Remove all ACLs of a user, or only the ACLs for some actions or resources.
-    Remove(RuleArgs),
+    Remove(RemoveAclsArgs),
     /// List the ACLs.
     List(ListAclsArgs),
     /// Test whether a user may perform an action, and show which ACL decides. Exits with 0 only if allowed.
     Test(TestAclArgs),
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct PrincipalArgs {
+    /// The user.
+    #[arg(value_name = "NAME", value_parser = principal)]
+    pub(crate) principal: String,
+    #[command(flatten)]
+    pub(crate) remote: Remote,
+}
+
+#[derive(Args, Debug)]
+pub(crate) struct RemoveAclsArgs {
+    /// Remove only ACLs for which 'acl list' shows a problem.
+    #[arg(long)]
+    pub(crate) ineffective: bool,
+    #[command(flatten)]
+    pub(crate) rule: RuleArgs,
 }
 
 #[derive(Args, Debug)]
@@ -142,14 +160,14 @@ pub(crate) struct RuleArgs {
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) host: Option<String>,
     #[command(flatten)]
-    pub(crate) of: UserArgs,
+    pub(crate) of: PrincipalArgs,
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct ListAclsArgs {
     /// Only the ACLs that apply to this user.
-    #[arg(value_parser = user)]
-    pub(crate) name: Option<String>,
+    #[arg(value_name = "NAME", value_parser = principal)]
+    pub(crate) principal: Option<String>,
     #[command(flatten)]
     pub(crate) remote: Remote,
 }
@@ -157,11 +175,11 @@ pub(crate) struct ListAclsArgs {
 #[derive(Args, Debug)]
 pub(crate) struct TestAclArgs {
     #[command(flatten)]
-    pub(crate) of: UserArgs,
+    pub(crate) of: PrincipalArgs,
     /// The action, such as read or write.
     #[arg(value_parser = action)]
     pub(crate) action: Action,
-    /// A topic, group:NAME, transactional-id:NAME, amqp:VHOST/NAME, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
+    /// A topic, group:NAME, transactional-id:NAME, amqp:VHOST/QUEUE, @VHOST/EXCHANGE, mqtt:NAME, nats:SUBJECT, notify:APP or schema:SUBJECT. Without it, the cluster.
     #[arg(value_parser = resource)]
     pub(crate) resource: Option<(ResourceKind, String)>,
     /// The address of the client. Without it, only ACLs that apply to every address are considered.
@@ -185,7 +203,7 @@ pub(crate) enum QuotaVerb {
 #[command(group(ArgGroup::new("limit").required(true).multiple(true)))]
 pub(crate) struct SetQuotaArgs {
     /// A user, or '*' for each user without a quota of its own.
-    #[arg(group = "whom", value_parser = user)]
+    #[arg(group = "whom")]
     pub(crate) name: Option<String>,
     /// A client id, or '*' for each.
     #[arg(long, group = "whom", value_name = "ID")]
@@ -241,6 +259,10 @@ fn limit(text: &str) -> Result<Limit, String> {
         .filter(|rate| *rate > 0.0)
         .ok_or("write a rate above 0, such as 10MB/s, 1.5MiB/s, 50% or 20, or none")?;
     Ok(Limit(Some(rate)))
+}
+
+fn principal(text: &str) -> Result<String, &'static str> {
+    user(text).map(|_| typed_principal(text))
 }
 
 fn action(text: &str) -> Result<Action, String> {

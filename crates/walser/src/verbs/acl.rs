@@ -3,19 +3,20 @@
 use std::net::Ipv4Addr;
 
 use broker::access::{
-    AMQP, APPS, Acl, Acls, Action, NAMES, Resource, ResourceKind, SCHEMAS, SUBJECTS, WILDCARD,
-    principal_of,
+    AMQP, APPS, Acl, Action, Defect, NAMES, Resource, ResourceKind, SCHEMAS, SUBJECTS, WILDCARD,
+    principal_of, typed_principal,
 };
-use broker::config::{BrokerConfig, SecurityConfig, Settings, Source};
-use broker::security::Decision;
-use client::{Admin, ClientError, ConfigResource};
+use client::{Admin, ClientError, Cluster};
+use insight::permission::{PermissionQuery, Verdict};
+use insight::request::InsightRequest;
 use serde_json::json;
 use wire::ErrorCode;
 
 use super::connect;
+use super::recover::Node;
 use super::user::report;
 use crate::cli::remote::Remote;
-use crate::cli::{AclVerb, ListAclsArgs, RuleArgs, TestAclArgs};
+use crate::cli::{AclVerb, ListAclsArgs, RemoveAclsArgs, RuleArgs, TestAclArgs};
 use crate::failure::{ExitMeaning, Failure};
 use crate::output::Rows;
 
@@ -46,7 +47,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
         if args.no_purge
             && let Some((kind, name, is_prefix)) = purge_pattern(kind, name, is_prefix)
         {
-            let principal = principal_of(&args.of.name);
+            let principal = args.of.principal.clone();
             let host = args.host.as_deref().unwrap_or(WILDCARD).to_owned();
             acls.push(Acl {
                 kind,
@@ -59,12 +60,14 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
             });
         }
 
-        let applying = actions
-            .iter()
-            .filter(|action| **action == Action::All || kind.actions().contains(action));
+        let resource = Resource { kind, name };
+        // Kafka needs some actions on its other resources that Walser does not.
+        let checked =
+            if kind == ResourceKind::Topic { resource.checked_actions() } else { kind.actions() };
+        let applying =
+            actions.iter().filter(|action| **action == Action::All || checked.contains(action));
         if applying.clone().next().is_none() {
-            let names: Vec<_> = kind.actions().iter().map(|it| it.name()).collect();
-            let resource = Resource { kind, name };
+            let names: Vec<_> = checked.iter().map(|it| it.name()).collect();
             return Err(Failure::usage(format!(
                 "name an action for {resource} with --action: all, {}",
                 names.join(", ")
@@ -75,7 +78,7 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
             kind,
             name: name.to_owned(),
             is_prefix,
-            principal: principal_of(&args.of.name),
+            principal: args.of.principal.clone(),
             host: args.host.as_deref().unwrap_or(WILDCARD).to_owned(),
             action: *action,
             allows,
@@ -88,8 +91,62 @@ async fn add(args: &RuleArgs, allows: bool) -> Result<(), Failure> {
         ));
     }
 
-    Admin::new(&connect(&args.of.remote).await?).add_acls(&acls).await.map_err(advise)?;
-    print(&acls, &args.of.remote, "added\n")
+    let cluster = connect(&args.of.remote).await?;
+    let authorizer = Authorizer::of(&cluster, &acls).await?;
+    for acl in &acls {
+        if let Some(refusal) = authorizer.defect(acl).and_then(|defect| defect.refusal_of(acl)) {
+            return Err(Failure::usage(refusal));
+        }
+    }
+
+    Admin::new(&cluster).add_acls(&acls).await.map_err(advise)?;
+    print(&acls, &authorizer, &args.of.remote, "added\n")
+}
+
+/// What decides whether an ACL works on the broker, which may be Kafka.
+enum Authorizer {
+    Walser { super_users: Vec<String> },
+    Kafka,
+}
+
+impl Authorizer {
+    /// Asks for the super users only if one of `acls` is a denial, which would not apply to them.
+    async fn of(cluster: &Cluster, acls: &[Acl]) -> Result<Authorizer, Failure> {
+        let connection = cluster.any().await?;
+        if connection.versions().feature(wire::WALSER).is_none() {
+            return Ok(Authorizer::Kafka);
+        }
+
+        let mut super_users = Vec::new();
+        if acls.iter().any(|acl| !acl.allows) {
+            // Without the permission to ask, the request for the ACLs gives the better error.
+            let answer = Node::from(connection).administer(InsightRequest::SuperUsers).await;
+            super_users = answer.unwrap_or_default();
+        }
+        Ok(Authorizer::Walser { super_users })
+    }
+
+    fn defect(&self, acl: &Acl) -> Option<Defect> {
+        match self {
+            Authorizer::Walser { super_users } => acl.defect(super_users),
+            // Kafka has more actions, and its authorizers may know groups of users.
+            Authorizer::Kafka => acl.defect(&[]).filter(|defect| {
+                !matches!(defect, Defect::UncheckedAction { .. } | Defect::NotAUser(_))
+            }),
+        }
+    }
+}
+
+/// Whether a person who types the user `typed` means the principal of a stored ACL. Earlier
+/// releases stored blanks, and `Group:x` as `User:Group:x`.
+fn is_of(acl: &Acl, typed: &str) -> bool {
+    let name = acl.principal.strip_prefix("User:").unwrap_or(&acl.principal);
+    acl.principal == typed || typed_principal(name) == typed
+}
+
+/// The name of a resource pattern as lists show it. A literal `a*` looks like the prefix `a`.
+fn shown_name(name: &str, is_prefix: bool) -> String {
+    format!("{name}{}", if is_prefix { "*" } else { "" })
 }
 
 /// Converts the pattern of some topics to the resource pattern that controls purging their queues. `None` for other resources.
@@ -104,7 +161,8 @@ fn purge_pattern(
 }
 
 /// Deletes the user's ACLs that match the arguments, and prints them. Without an action or a resource, all match.
-async fn remove(args: &RuleArgs) -> Result<(), Failure> {
+async fn remove(removal: &RemoveAclsArgs) -> Result<(), Failure> {
+    let args = &removal.rule;
     let actions = actions(args);
     let mut patterns = patterns(args)?;
     if args.no_purge {
@@ -120,15 +178,24 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
         patterns.retain(|_| !actions.is_empty());
         patterns.extend(purges);
     }
-    let admin = Admin::new(&connect(&args.of.remote).await?);
+    let cluster = connect(&args.of.remote).await?;
+    let admin = Admin::new(&cluster);
     let mut acls = admin.acls().await.map_err(advise)?;
-    let everybody_has_rights = args.of.name != WILDCARD
-        && acls.iter().any(|acl| acl.allows && acl.principal == principal_of(WILDCARD));
+    let authorizer = Authorizer::of(&cluster, &acls).await?;
+    let everybody = principal_of(WILDCARD);
+    let everybody_has_rights = args.of.principal != everybody
+        && acls.iter().any(|acl| acl.allows && acl.principal == everybody);
+    let is_named = |acl: &Acl| {
+        let stored = shown_name(&acl.name, acl.is_prefix);
+        patterns.iter().any(|(kind, name, is_prefix)| {
+            *kind == acl.kind && shown_name(name, *is_prefix) == stored
+        })
+    };
     acls.retain(|acl| {
-        acl.principal == principal_of(&args.of.name)
+        is_of(acl, &args.of.principal)
+            && (!removal.ineffective || authorizer.defect(acl).is_some())
             && (actions.is_empty() || args.all || actions.contains(&acl.action))
-            && (patterns.is_empty()
-                || patterns.contains(&(acl.kind, acl.name.clone(), acl.is_prefix)))
+            && (patterns.is_empty() || is_named(acl))
             && args.host.as_ref().is_none_or(|host| *host == acl.host)
             && (!patterns.is_empty() || args.vhost.as_ref().is_none_or(|it| is_pattern_in(it, acl)))
     });
@@ -137,7 +204,7 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
     }
 
     // Removing all ACLs of a user leaves its denials, or it would gain the permissions that all users have.
-    if patterns.is_empty() && everybody_has_rights {
+    if patterns.is_empty() && everybody_has_rights && !removal.ineffective {
         let denials = acls.extract_if(.., |acl| !acl.allows).map(|acl| acl.to_string()).collect();
         super::waiting::warn(
             "these denials stay, because ACLs for all users exist; name a resource to remove its denial",
@@ -148,126 +215,39 @@ async fn remove(args: &RuleArgs) -> Result<(), Failure> {
         return Err(Failure::not_found("nothing was removed"));
     }
     admin.remove_acls(&acls).await?;
-    print(&acls, &args.of.remote, "removed\n")
+    print(&acls, &authorizer, &args.of.remote, "removed\n")
 }
 
 async fn list(args: &ListAclsArgs) -> Result<(), Failure> {
-    let mut acls = Admin::new(&connect(&args.remote).await?).acls().await.map_err(advise)?;
-    if let Some(name) = &args.name {
-        acls.retain(|acl| [name, WILDCARD].map(principal_of).contains(&acl.principal));
+    let cluster = connect(&args.remote).await?;
+    let mut acls = Admin::new(&cluster).acls().await.map_err(advise)?;
+    if let Some(principal) = &args.principal {
+        acls.retain(|acl| is_of(acl, principal) || acl.principal == principal_of(WILDCARD));
     }
-    print(&acls, &args.remote, "")
+    print(&acls, &Authorizer::of(&cluster, &acls).await?, &args.remote, "")
 }
 
-/// Prints whether a user may perform an action, and fails with `Denied` if not. It fetches the cluster's ACLs and settings, and runs the
-/// broker's own authorizer on them.
+/// Prints whether a user may perform an action, and fails with `Denied` if not.
 async fn test(args: &TestAclArgs) -> Result<(), Failure> {
-    let cluster = connect(&args.of.remote).await?;
-    let admin = Admin::new(&cluster);
-    let mut config = BrokerConfig::default().security;
-    let mut acls = Acls::default();
-    let mut mqtt_settings = Settings::new();
-    match admin.acls().await {
-        Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {}
-        found => {
-            found?.into_iter().for_each(|acl| acls.insert(acl));
-            let node = cluster.info().brokers.first().map_or(0, |broker| broker.id);
-            let settings =
-                admin.describe_configs(&ConfigResource::broker(node), None, false).await?;
-            let value = |name| {
-                settings.iter().find(|it| it.name == name).and_then(|it| it.value.as_deref())
-            };
-
-            for (name, value) in
-                ["mqtt.rules", "mqtt.topic"].into_iter().filter_map(|it| Some((it, value(it)?)))
-            {
-                mqtt_settings
-                    .set(name, value, Source::DynamicBroker)
-                    .map_err(|error| Failure::settings(&[error]))?;
-            }
-
-            config = SecurityConfig {
-                is_enforced: true,
-                super_users: value("super.users")
-                    .unwrap_or_default()
-                    .split(';')
-                    .map(|it| it.trim().to_owned())
-                    .collect(),
-                allows_without_acl: value("allow.everyone.if.no.acl.found") == Some("true"),
-                ..config
-            };
-        }
-    }
-
-    let resource = args
-        .resource
-        .as_ref()
-        .map_or(Resource::CLUSTER, |(kind, name)| Resource { kind: *kind, name });
-    if args.action == Action::Read && resource.kind == ResourceKind::Topic {
-        let request = insight::request::InsightRequest::Copies;
-        let copies: insight::access::Copies =
-            super::waiting::ask(&args.of.remote, request).await.unwrap_or_default();
-        for (target, sources) in copies {
-            sources.iter().for_each(|source| acls.add_copy(source, &target));
-        }
-    }
-
-    let address = args.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
-    let principal = principal_of(&args.of.name);
-    let decision = match resource.names() {
-        Some(name) => {
-            let mqtt = BrokerConfig::from_settings(mqtt_settings)
-                .map_err(|errors| Failure::settings(&errors))?
-                .mqtt;
-            let who = (&*principal, address, &*args.client_id);
-            Decision::of_names(&config, &acls, who, args.action, (name, &mqtt.rule_for(name).topic))
-        }
-        None if let Some(subject) = resource.subjects() => {
-            #[cfg(feature = "nats")]
-            let topic = super::protocols::nats::topic_of(&args.of.remote, subject).await?;
-            #[cfg(not(feature = "nats"))]
-            let topic = String::new();
-            Decision::of_subjects(
-                &config,
-                &acls,
-                (&principal, address),
-                args.action,
-                (subject, &topic),
-            )
-        }
-        #[cfg(any(feature = "amqp", feature = "stomp"))]
-        None if let Some(text) = resource.name.strip_prefix(AMQP) => {
-            use amqp::naming::{escaped_host, exchange_resource, topic_of};
-            let (host, name) = text.split_once('/').ok_or_else(|| {
-                Failure::usage("write amqp:VHOST/NAME, or amqp:/NAME for the virtual host /")
-            })?;
-            let host = if host.is_empty() { "/" } else { host };
-            let who = (&*principal, address);
-            let found = [topic_of, exchange_resource].map(|it| {
-                Decision::of(&config, &acls, who, args.action, Resource::topic(&it(host, name)))
-            });
-            let denial = found.iter().find(|it| matches!(it, Decision::Rule(rule) if !rule.allows));
-            let pattern =
-                || acls.allowing_amqp(who, args.action, &escaped_host(host), name).cloned();
-            let direct = denial.or(found.iter().find(|it| it.is_allowed())).cloned();
-            direct.or_else(|| pattern().map(Decision::Rule)).unwrap_or(Decision::NoRule)
-        }
-        None => Decision::of(&config, &acls, (&principal, address), args.action, resource),
+    let cluster_resource = || (Resource::CLUSTER.kind, Resource::CLUSTER.name.to_owned());
+    let (kind, name) = args.resource.clone().unwrap_or_else(cluster_resource);
+    let query = PermissionQuery {
+        principal: args.of.principal.clone(),
+        address: args.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
+        client_id: args.client_id.clone(),
+        action: args.action,
+        kind,
+        name,
     };
 
-    if decision == Decision::NoRule
-        && !resource.name.contains(':')
-        && acls.amqp_of(&principal).next().is_some()
-    {
-        eprintln!(
-            "note: the user's patterns count only for AMQP and STOMP; test them with amqp:VHOST/NAME"
-        );
-    }
+    // Changes of ACLs go to the controller too, so its answer reflects those made before.
+    let cluster = connect(&args.of.remote).await?;
+    let node = Node::from(cluster.controller().await?);
+    let verdict: Verdict = node.administer(InsightRequest::TestPermission(query)).await?;
 
-    let answer = if decision.is_allowed() { "yes" } else { "no" };
-    let value = json!({"allowed": decision.is_allowed(), "reason": decision.to_string()});
-    report(&args.of.remote, &value, &format!("{answer}: {decision}\n"))?;
-    if decision.is_allowed() {
+    let answer = if verdict.allowed { "yes" } else { "no" };
+    report(&args.of.remote, &json!(verdict), &format!("{answer}: {}\n", verdict.reason))?;
+    if verdict.allowed {
         Ok(())
     } else {
         Err(Failure { meaning: ExitMeaning::Denied, lines: Vec::new() })
@@ -294,24 +274,13 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
     let ids = args.transactional_id.iter().map(|it| (ResourceKind::TransactionalId, it.as_str()));
     let cluster = args.cluster.then_some((ResourceKind::Cluster, Resource::CLUSTER.name));
     let patterns = topics.chain(groups).chain(ids).chain(cluster).map(|(kind, text)| {
-        // In a regular expression, stars and commas are ordinary.
-        let around_star = if text.starts_with(AMQP) { None } else { text.split_once('*') };
-        match around_star {
-            None | Some(("", "")) => Ok((kind, text.to_owned(), false)),
-            Some((prefix, "")) => Ok((kind, prefix.to_owned(), true)),
-            Some(_) => Err(Failure::usage(format!(
-                "'{text}' would match nothing: * can only be at the end of a name"
-            ))),
-        }
+        // Regular expressions and filters have wildcards of their own.
+        let has_own_syntax = [AMQP, NAMES, SUBJECTS].iter().any(|family| text.starts_with(family));
+        let prefix = text.strip_suffix('*').filter(|_| text != WILDCARD && !has_own_syntax);
+        Ok((kind, prefix.unwrap_or(text).to_owned(), prefix.is_some()))
     });
 
-    let names = args.mqtt.iter().map(|it| {
-        if it.ends_with('*') {
-            Err(Failure::usage(format!("'{it}' has no wildcard: those of MQTT are + and #")))
-        } else {
-            Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false))
-        }
-    });
+    let names = args.mqtt.iter().map(|it| Ok((ResourceKind::Topic, format!("{NAMES}{it}"), false)));
     let routed = of_queues(args);
     let subjects =
         args.subject.iter().map(|it| Ok((ResourceKind::Topic, format!("{SUBJECTS}{it}"), false)));
@@ -324,16 +293,25 @@ fn patterns(args: &RuleArgs) -> Result<Vec<(ResourceKind, String, bool)>, Failur
 }
 
 /// Prints ACLs as JSON, or as a table below `title`.
-fn print(acls: &[Acl], remote: &Remote, title: &str) -> Result<(), Failure> {
-    let mut rows = Rows::new(&["effect", "principal", "action", "kind", "name", "host"]);
+fn print(
+    acls: &[Acl],
+    authorizer: &Authorizer,
+    remote: &Remote,
+    title: &str,
+) -> Result<(), Failure> {
+    let mut rows = Rows::new(&["effect", "principal", "action", "kind", "name", "host", "problem"]);
     for acl in acls {
-        let effect = if acl.allows { "allow" } else { "deny" };
-        let name = format!("{}{}", acl.name, if acl.is_prefix { "*" } else { "" });
-        rows.push(
-            [effect, &acl.principal, acl.action.name(), acl.kind.name(), &name, &acl.host]
-                .map(Into::into),
-        );
+        rows.push([
+            json!(if acl.allows { "allow" } else { "deny" }),
+            json!(acl.principal),
+            json!(acl.action.name()),
+            json!(acl.kind.name()),
+            json!(shown_name(&acl.name, acl.is_prefix)),
+            json!(acl.host),
+            json!(authorizer.defect(acl).map(|defect| defect.to_string())),
+        ]);
     }
+    rows.drop_last_column_if_empty();
     report(remote, &rows.json(), &format!("{title}{}", rows.table()))
 }
 

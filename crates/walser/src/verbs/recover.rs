@@ -28,6 +28,12 @@ const CONDITION_WITHIN: Duration = Duration::from_secs(5);
 /// A connection to one node, for requests outside Kafka's protocol. The node may still wait for its cluster.
 pub(super) struct Node(Connection);
 
+impl From<Connection> for Node {
+    fn from(connection: Connection) -> Node {
+        Node(connection)
+    }
+}
+
 impl Node {
     /// Connects to the first node of `--bootstrap-server` that answers.
     pub(super) async fn reach(remote: &Remote) -> Result<Node, Failure> {

@@ -41,13 +41,17 @@ pub(super) fn alter(
     let before: Overrides = image.config(resource).map(|all| (**all).clone()).unwrap_or_default();
     let mut after = match &alteration.change {
         ConfigChange::Replace(all) => all.clone(),
+        ConfigChange::ReplaceExcept { named, kept } => {
+            let staying = before.iter().filter(|(key, _)| kept.contains(key));
+            staying.chain(named).map(|(key, value)| (key.clone(), value.clone())).collect()
+        }
         ConfigChange::Incremental(edits) => edit_all(&before, edits)?,
     };
     check_config_values(&after)?;
 
     if let ConfigResource::Topic(name) = resource {
         if let Some(row) = image.topic(name).and_then(|topic| InternalTopic::of(topic)) {
-            row.check(&before, &after, matches!(alteration.change, ConfigChange::Replace(_)))?;
+            row.check(&before, &after, !matches!(alteration.change, ConfigChange::Incremental(_)))?;
             row.enforce(&mut after);
         }
         let is_internal = image.topic(name).is_some_and(|topic| topic.internal);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use access::{Acl, Change};
+use access::{Acl, Change, Resource};
 use env::Random;
 
 use super::changes::View;
@@ -13,6 +13,7 @@ use super::topics;
 use crate::image::Image;
 use crate::level::Level;
 use crate::limits::MIRRORS_MAX;
+use crate::mirror_scope::{MirrorScope, literal};
 use crate::mirrors::{
     Adoption, Mirror, MirrorChange, MirroredPartition, MirroredTopic, Mirroring, Phase, Reversal,
     Stage,
@@ -180,7 +181,7 @@ fn check_no_overlap(image: &Image, name: &str, mirror: &Mirror) -> Result<(), Re
 
 /// The records that delete a mirror and leave its topics as ordinary ones. Refuses while one of them is read-only.
 fn delete(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
-    find(image, name)?;
+    let mirror = find(image, name)?;
     if image.mirrored(name).any(|it| it.1.is_read_only()) {
         return Err(invalid(format!(
             "The mirror '{name}' has read-only topics. Promote it, or delete those topics while it is paused."
@@ -192,7 +193,7 @@ fn delete(image: &Image, name: &str) -> Result<Vec<MetadataRecord>, Refusal> {
         .topics_of_mirror(name)
         .map(|it| MetadataRecord::MirroredTopic { topic: it.id, mirror: None });
     let end = MetadataRecord::Mirror { name: name.to_owned(), mirror: None };
-    Ok(partitions.chain(topics).chain([end]).collect())
+    Ok(partitions.chain(topics).chain(hand_over_acls(image, name, mirror)).chain([end]).collect())
 }
 
 /// The records that make the ACLs copied by mirror `name` equal to `wanted`. The mirror owns only the ACLs that it added, so it
@@ -203,6 +204,73 @@ fn copy_acls(
     wanted: &BTreeSet<Acl>,
 ) -> Result<Vec<MetadataRecord>, Refusal> {
     let mirror = following(image, name)?;
+    // The cluster may have got a topic of its own since the mirror has looked.
+    let wanted = MirrorScope::new(image, &mirror.cluster_id).confine(wanted, |_| false);
+    let records = replace_acls(image, name, mirror, &wanted);
+
+    // All changes or none, because an ACL that denies may be among them.
+    let mut next = (**image.policy()).clone();
+    for record in &records {
+        if let MetadataRecord::Policy(change) = record {
+            next.check(change).map_err(|error| invalid(format!("Cannot {change}: {error}")))?;
+            next.apply(change);
+        }
+    }
+    Ok(records)
+}
+
+/// Narrows the ACLs of mirrors that would cover a topic that `draft` creates, in the same step.
+pub(super) fn keep_acls_off_new_topics(draft: &mut Draft) {
+    let has_acls = |mirror: &Mirror| {
+        !mirror.acls.is_empty() && !matches!(mirror.stage, Stage::Opening | Stage::Promoted)
+    };
+    let creates_topic = |record: &MetadataRecord| matches!(record, MetadataRecord::Topic { .. });
+    if !draft.image.mirrors().any(|(_, mirror)| has_acls(mirror))
+        || !draft.records.iter().any(creates_topic)
+    {
+        return;
+    }
+
+    let image = draft.image().clone();
+    for (name, mirror) in image.mirrors().filter(|(_, mirror)| has_acls(mirror)) {
+        let wanted = MirrorScope::new(&image, &mirror.cluster_id).confine(&mirror.acls, |_| false);
+        let records = replace_acls(draft.image(), name, mirror, &wanted);
+        draft.write(records);
+    }
+}
+
+/// The records that make the ACLs for the topics of the mirror `name` this cluster's own, if another
+/// mirror of the same source has copied them. That one would remove them once `name` is deleted.
+fn hand_over_acls(image: &Image, name: &str, deleted: &Mirror) -> Vec<MetadataRecord> {
+    let is_sibling = |(other, mirror): &(&str, &Mirror)| {
+        *other != name && mirror.cluster_id == deleted.cluster_id && mirror.stage != Stage::Promoted
+    };
+
+    let mut records = Vec::new();
+    for (sibling, mirror) in image.mirrors().filter(is_sibling) {
+        let mut acls = mirror.acls.clone();
+        for topic in image.topics_of_mirror(name) {
+            let covering = image.policy().acls().covering(Resource::topic(&topic.name));
+            for acl in covering.filter(|acl| mirror.acls.contains(acl)) {
+                let part = literal(acl, &topic.name);
+                acls.remove(&part);
+                records.push(MetadataRecord::Policy(Box::new(Change::AddAcl(part))));
+            }
+        }
+        if acls != mirror.acls {
+            records.push(record(sibling, Mirror { acls, ..mirror.clone() }));
+        }
+    }
+    records
+}
+
+/// The records that replace the ACLs of a mirror with `wanted`.
+fn replace_acls(
+    image: &Image,
+    name: &str,
+    mirror: &Mirror,
+    wanted: &BTreeSet<Acl>,
+) -> Vec<MetadataRecord> {
     let policy = image.policy();
     let mut owned = BTreeSet::from_iter(mirror.acls.intersection(wanted).cloned());
     let mut changes = Vec::from_iter(
@@ -219,16 +287,9 @@ fn copy_acls(
         owned.insert(acl.clone());
     }
 
-    // All changes or none, because an ACL that denies may be among them.
-    let mut next = (**policy).clone();
-    for change in &changes {
-        next.check(change).map_err(|error| invalid(format!("Cannot {change}: {error}")))?;
-        next.apply(change);
-    }
-
     let mirror_record =
         (owned != mirror.acls).then(|| record(name, Mirror { acls: owned, ..mirror.clone() }));
-    Ok(changes.into_iter().map(Box::new).map(MetadataRecord::Policy).chain(mirror_record).collect())
+    changes.into_iter().map(Box::new).map(MetadataRecord::Policy).chain(mirror_record).collect()
 }
 
 /// Creates a mirrored topic, or adds the partitions that its source has gained. The new partitions are read-only from the start.

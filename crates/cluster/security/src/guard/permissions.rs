@@ -5,7 +5,7 @@ use std::net::IpAddr;
 
 use access::{Acl, Acls, Action, Resource, ResourceKind};
 use activity::drops::DropDetails;
-use config::SecurityConfig;
+use config::{AMQP_ONLY, SecurityConfig};
 
 use super::Guard;
 use crate::audit::Event;
@@ -24,6 +24,30 @@ pub enum Decision {
     Uncovered,
     /// No ACL allows it.
     NoRule,
+    /// The topic is that of an exclusive queue.
+    ExclusiveQueue,
+    /// The topic is that of a queue, and has the setting [`AMQP_ONLY`].
+    AmqpOnly,
+}
+
+/// The ACL that decides. `Err` is no failure: it has the decision if no ACL makes it. Unlike a
+/// [`Decision`], this costs no clone of the ACL.
+type Found<'a> = Result<&'a Acl, Decision>;
+
+fn is_allowed(found: &Found<'_>) -> bool {
+    found.as_ref().map_or_else(Decision::is_allowed, |rule| rule.allows)
+}
+
+fn to_decision(found: Found<'_>) -> Decision {
+    found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
+}
+
+/// Whether a decision about a topic also holds for all MQTT topics and NATS subjects in it.
+fn is_final(of_topic: &Found<'_>) -> bool {
+    match of_topic {
+        Ok(rule) => !rule.allows,
+        Err(other) => !matches!(other, Decision::Uncovered | Decision::NoRule),
+    }
 }
 
 impl Decision {
@@ -36,36 +60,20 @@ impl Decision {
         action: Action,
         resource: Resource<'_>,
     ) -> Decision {
-        let found = decide(config, acls, (principal, address), action, resource);
-        found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
+        to_decision(decide(config, acls, (principal, address), action, resource))
     }
 
-    /// Decides about an MQTT topic or filter whose records are in `topic`. An ACL for MQTT topics can allow it, and so can an ACL for
-    /// `topic`. A denial of either kind wins. `who` is the principal, its address and its client id.
-    #[must_use]
-    pub fn of_names(
-        config: &SecurityConfig,
-        acls: &Acls,
-        who: (&str, IpAddr, &str),
-        action: Action,
-        (filter, topic): (&str, &str),
-    ) -> Decision {
-        let found = decide_names(config, acls, who, action, (filter, topic));
-        found.map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
-    }
-
-    /// Decides about a NATS subject or filter. `what` is that subject and the topic that stores its messages, which is empty if there is
-    /// none. `who` is the principal and its address.
-    #[must_use]
-    pub fn of_subjects(
-        config: &SecurityConfig,
-        acls: &Acls,
-        who: (&str, IpAddr),
-        action: Action,
-        what: (&str, &str),
-    ) -> Decision {
-        decide_subjects(config, acls, who, action, what)
-            .map_or_else(|other| other, |rule| Decision::Rule(rule.clone()))
+    /// For a request that any of several permissions allows: the first decision that allows it, or
+    /// else the first refusal.
+    pub(super) fn first_allowed(decisions: impl Iterator<Item = Decision>) -> Decision {
+        let mut refusal = None;
+        for decision in decisions {
+            if decision.is_allowed() {
+                return decision;
+            }
+            refusal.get_or_insert(decision);
+        }
+        refusal.unwrap_or(Decision::NoRule)
     }
 
     /// Whether a principal may publish to or read at least one MQTT topic.
@@ -88,7 +96,7 @@ impl Decision {
         match self {
             Decision::Open | Decision::SuperUser | Decision::Uncovered => true,
             Decision::Rule(rule) => rule.allows,
-            Decision::NoRule => false,
+            Decision::NoRule | Decision::ExclusiveQueue | Decision::AmqpOnly => false,
         }
     }
 }
@@ -105,18 +113,24 @@ impl fmt::Display for Decision {
                 f.write_str("no rule covers it, and allow.everyone.if.no.acl.found is set")
             }
             Decision::NoRule => f.write_str("no rule allows it"),
+            Decision::ExclusiveQueue => {
+                f.write_str("it is an exclusive queue, which only its own connection may use")
+            }
+            Decision::AmqpOnly => {
+                write!(f, "the topic belongs to an AMQP queue, and has {AMQP_ONLY}=true")
+            }
         }
     }
 }
 
-/// Like [`Decision::of`], without cloning the deciding ACL. `Err` is no failure: it has the decision if no ACL makes it.
+/// What the ACLs on a resource say.
 fn decide<'a>(
     config: &SecurityConfig,
     acls: &'a Acls,
     (principal, address): (&str, IpAddr),
     action: Action,
     resource: Resource<'_>,
-) -> Result<&'a Acl, Decision> {
+) -> Found<'a> {
     if !config.is_enforced {
         return Err(Decision::Open);
     }
@@ -146,44 +160,66 @@ fn decide<'a>(
     })
 }
 
-/// Like [`Decision::of_names`], without cloning the deciding ACL. `Err` has the decision if no ACL makes it.
-fn decide_names<'a>(
-    config: &SecurityConfig,
-    acls: &'a Acls,
-    who @ (principal, address, _): (&str, IpAddr, &str),
-    action: Action,
-    (filter, topic): (&str, &str),
-) -> Result<&'a Acl, Decision> {
-    match decide(config, acls, (principal, address), action, Resource::topic(topic)) {
-        of_topic @ (Err(Decision::Open | Decision::SuperUser) | Ok(Acl { allows: false, .. })) => {
-            of_topic
+impl Guard {
+    /// Decides about a request on one resource.
+    fn decide<'a>(
+        &self,
+        acls: &'a Acls,
+        who: (&str, IpAddr),
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Found<'a> {
+        let by_acls = decide(&self.config, acls, who, action, resource);
+        if resource.kind != ResourceKind::Topic {
+            return by_acls;
         }
-        of_topic => acls.deciding_names(who, action, filter).map_or(of_topic, Ok),
-    }
-}
 
-/// Like [`Decision::of_subjects`], without cloning the deciding ACL. `Err` has the decision if no ACL makes it. An empty `topic` is covered
-/// only by an ACL for all topics.
-fn decide_subjects<'a>(
-    config: &SecurityConfig,
-    acls: &'a Acls,
-    who: (&str, IpAddr),
-    action: Action,
-    (filter, topic): (&str, &str),
-) -> Result<&'a Acl, Decision> {
-    let (principal, address) = who;
-    let of_topic = match decide(config, acls, who, action, Resource::topic(topic)) {
-        of_topic @ (Err(Decision::Open | Decision::SuperUser) | Ok(Acl { allows: false, .. })) => {
+        // As in Kafka, this permission on the cluster covers every topic, even a denied one.
+        if action == Action::Create && !is_allowed(&by_acls) {
+            let on_cluster = decide(&self.config, acls, who, action, Resource::CLUSTER);
+            return if is_allowed(&on_cluster) { on_cluster } else { by_acls };
+        }
+        if matches!(by_acls, Ok(Acl { allows: false, .. }) | Err(Decision::Open)) {
+            return by_acls;
+        }
+        self.refusal_by_queue(who.0, action, resource.name).map_or(by_acls, Err)
+    }
+
+    /// Decides about an MQTT topic or filter whose records are in `topic`. An ACL for MQTT topics
+    /// can allow it, and so can an ACL for `topic`. A denial of either kind wins. `who` is the
+    /// principal, its address and its client id.
+    fn decide_names<'a>(
+        &self,
+        acls: &'a Acls,
+        who @ (principal, address, _): (&str, IpAddr, &str),
+        action: Action,
+        (filter, topic): (&str, &str),
+    ) -> Found<'a> {
+        let of_topic = self.decide(acls, (principal, address), action, Resource::topic(topic));
+        if is_final(&of_topic) {
             return of_topic;
         }
-        Err(Decision::Uncovered) if acls.cover_subjects(filter) => Err(Decision::NoRule),
-        of_topic => of_topic,
-    };
-    acls.deciding_subjects(principal, address, action, filter).map_or(of_topic, Ok)
-}
+        acls.deciding_names(who, action, filter).map_or(of_topic, Ok)
+    }
 
-impl Guard {
-    /// Whether a principal may publish or read a subject, given its address: [`Decision::of_subjects`].
+    /// Decides about a NATS subject or filter whose messages are stored in `topic`. That is empty
+    /// if there is none, and then only an ACL for all topics covers it.
+    fn decide_subjects<'a>(
+        &self,
+        acls: &'a Acls,
+        who @ (principal, address): (&str, IpAddr),
+        action: Action,
+        (filter, topic): (&str, &str),
+    ) -> Found<'a> {
+        let of_topic = match self.decide(acls, who, action, Resource::topic(topic)) {
+            of_topic if is_final(&of_topic) => return of_topic,
+            Err(Decision::Uncovered) if acls.cover_subjects(filter) => Err(Decision::NoRule),
+            of_topic => of_topic,
+        };
+        acls.deciding_subjects(principal, address, action, filter).map_or(of_topic, Ok)
+    }
+
+    /// Whether a principal may publish or read a subject, given its address.
     #[must_use]
     pub fn permits_subjects(
         &self,
@@ -191,11 +227,8 @@ impl Guard {
         action: Action,
         what: (&str, &str),
     ) -> bool {
-        self.is_open() || {
-            let policy = self.policy.load();
-            let found = decide_subjects(&self.config, policy.acls(), who, action, what);
-            found.map_or_else(|other| other.is_allowed(), |rule| rule.allows)
-        }
+        self.is_open()
+            || is_allowed(&self.decide_subjects(self.policy.load().acls(), who, action, what))
     }
 
     /// Decides whether a principal may publish or read a subject, and gives the reason.
@@ -206,10 +239,10 @@ impl Guard {
         action: Action,
         what: (&str, &str),
     ) -> Decision {
-        Decision::of_subjects(&self.config, self.policy.load().acls(), who, action, what)
+        to_decision(self.decide_subjects(self.policy.load().acls(), who, action, what))
     }
 
-    /// Whether a principal may publish or read an MQTT topic, given its address and client id: [`Decision::of_names`].
+    /// Whether a principal may publish or read an MQTT topic, given its address and client id.
     #[must_use]
     pub fn permits_names(
         &self,
@@ -217,11 +250,8 @@ impl Guard {
         action: Action,
         what: (&str, &str),
     ) -> bool {
-        self.is_open() || {
-            let policy = self.policy.load();
-            let found = decide_names(&self.config, policy.acls(), who, action, what);
-            found.map_or_else(|other| other.is_allowed(), |rule| rule.allows)
-        }
+        self.is_open()
+            || is_allowed(&self.decide_names(self.policy.load().acls(), who, action, what))
     }
 
     /// [`Acls::hide_name`], unless the principal is a super user.
@@ -235,32 +265,47 @@ impl Guard {
     pub fn allows(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
         let is_allowed = self.permits(caller, action, resource);
         if !is_allowed {
-            let reason = if self.is_revoked(caller) {
-                "the login has ended".to_owned()
-            } else {
-                self.explain(caller.principal(), caller.address, action, resource).to_string()
-            };
-            let topic = (resource.kind == ResourceKind::Topic).then_some(resource.name);
-            self.deny(caller, topic, [action.name(), &resource.to_string(), &reason]);
+            let decision = self.explain(caller.principal(), caller.address, action, resource);
+            self.refuse(caller, action, resource, &decision);
         }
         is_allowed
+    }
+
+    /// Writes to the audit log that a caller was refused an action, for which its principal has
+    /// got `decision`.
+    pub fn refuse(
+        &self,
+        caller: &Caller,
+        action: Action,
+        resource: Resource<'_>,
+        decision: &Decision,
+    ) {
+        let reason = if self.is_revoked(caller) {
+            "the login has ended".to_owned()
+        } else {
+            decision.to_string()
+        };
+        let topic = (resource.kind == ResourceKind::Topic).then_some(resource.name);
+        self.deny(caller, topic, [action.name(), &resource.to_string(), &reason]);
     }
 
     /// Like [`Guard::allows`], but writes nothing to the audit log. Use it to filter lists.
     #[must_use]
     pub fn permits(&self, caller: &Caller, action: Action, resource: Resource<'_>) -> bool {
-        self.is_open()
-            || caller.is_node()
-            || (self.permits_to((caller.principal(), caller.address), action, resource)
-                && !self.is_revoked(caller))
+        self.permits_if(caller, || self.permits_to(caller.who(), action, resource))
+    }
+
+    /// Whether a caller may do something, given whether its principal may. A node may do anything,
+    /// and a caller whose login has ended nothing.
+    #[must_use]
+    pub fn permits_if(&self, caller: &Caller, principal_may: impl FnOnce() -> bool) -> bool {
+        self.is_open() || caller.is_node() || (principal_may() && !self.is_revoked(caller))
     }
 
     /// Whether a principal at an address has a permission. The principal may be a caller of another node.
     #[must_use]
     pub fn permits_to(&self, who: (&str, IpAddr), action: Action, resource: Resource<'_>) -> bool {
-        let policy = self.policy.load();
-        decide(&self.config, policy.acls(), who, action, resource)
-            .map_or_else(|other| other.is_allowed(), |rule| rule.allows)
+        is_allowed(&self.decide(self.policy.load().acls(), who, action, resource))
     }
 
     /// Whether any denying ACL applies to a principal. Most have none, so the steps of their AMQP routes need no checks.
@@ -308,13 +353,19 @@ impl Guard {
         action: Action,
         resource: Resource<'_>,
     ) -> Decision {
-        Decision::of(
-            &self.config,
-            self.policy.load().acls(),
-            (principal, address),
-            action,
-            resource,
-        )
+        to_decision(self.decide(self.policy.load().acls(), (principal, address), action, resource))
+    }
+
+    /// What the ACLs on a resource say, for a request that does not use it as a topic: one on the
+    /// topic's queue, or on its schemas.
+    #[must_use]
+    pub fn explain_acls(
+        &self,
+        who: (&str, IpAddr),
+        action: Action,
+        resource: Resource<'_>,
+    ) -> Decision {
+        Decision::of(&self.config, self.policy.load().acls(), who, action, resource)
     }
 
     /// Decides whether a principal may publish or read an MQTT topic, and gives the reason.
@@ -325,7 +376,7 @@ impl Guard {
         action: Action,
         what: (&str, &str),
     ) -> Decision {
-        Decision::of_names(&self.config, self.policy.load().acls(), who, action, what)
+        to_decision(self.decide_names(self.policy.load().acls(), who, action, what))
     }
 
     /// Writes a refusal to the audit log.

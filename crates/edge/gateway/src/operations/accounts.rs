@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use broker::access::{ANONYMOUS, Acl, Action, Change, Credential, Hash, WILDCARD, principal_of};
+use broker::access::{
+    ANONYMOUS, Acl, Action, Change, Credential, Defect, Hash, WILDCARD, principal_of,
+};
 use serde::{Deserialize, Serialize};
 
 use crate::agent::Agent;
@@ -39,6 +41,9 @@ pub struct ImportedAccounts {
     pub changed: Vec<String>,
     /// The ACLs that are removed.
     pub replaced: Vec<String>,
+    /// The ACLs that are left out because they could match nothing, each with the reason.
+    #[serde(default)]
+    pub ineffective: Vec<String>,
     /// Whether the broker requires no authentication, so that the users and ACLs have no effect yet.
     pub is_idle: bool,
 }
@@ -56,7 +61,11 @@ impl ImportedAccounts {
         let idle =
             "this broker has no authentication, so users and ACLs count only once that is on";
         let replaced = self.replaced.iter().map(|it| format!("the file replaces the ACL '{it}'"));
-        kept.chain(changed).chain(replaced).chain(self.is_idle.then(|| idle.to_owned()))
+        let ineffective = self.ineffective.iter().cloned();
+        kept.chain(changed)
+            .chain(replaced)
+            .chain(ineffective)
+            .chain(self.is_idle.then(|| idle.to_owned()))
     }
 }
 
@@ -119,6 +128,14 @@ impl Agent {
         rules.retain(|it| !skipped_principals.contains(&it.principal));
         rules.sort_unstable_by(|one, other| (one.allows, one).cmp(&(other.allows, other)));
         rules.dedup();
+        // The other broker's names are exact, so an odd one is no mistake here.
+        let config = self.gateway.config();
+        rules.retain(|acl| {
+            let defect = acl.defect(&config.security.super_users).filter(Defect::matches_nothing);
+            let Some(defect) = defect else { return true };
+            report.ineffective.push(format!("the ACL '{acl}' is left out: {defect}"));
+            false
+        });
         count += rules.len();
 
         let wanted = BTreeSet::from_iter(&rules);

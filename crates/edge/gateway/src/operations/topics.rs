@@ -16,9 +16,7 @@ use crate::peers::insist;
 
 impl Agent {
     fn require_creation(&self, name: &str) -> Result<()> {
-        if !self.may(Action::Create, Resource::CLUSTER) {
-            self.require(Action::Create, Resource::topic(name))?;
-        }
+        self.require(Action::Create, Resource::topic(name))?;
         refuse_internal(name)
     }
 

@@ -1,6 +1,7 @@
 //! Follows the source's ACLs on topics, groups and transactional ids.
 //!
 //! ACLs on the cluster are not copied: with them, the source could make anybody an administrator here.
+//! Those on topics are narrowed to the mirrored ones; see [`super::scope`].
 
 use std::collections::BTreeSet;
 
@@ -9,6 +10,7 @@ use metadata::mirrors::MirrorChange;
 
 use super::revocations;
 use super::round::{ErrorAsText, Round};
+use super::scope::Scope;
 use crate::copy_sources;
 
 pub(crate) fn is_copied(rule: &Acl) -> bool {
@@ -50,10 +52,17 @@ pub(super) async fn follow(round: &Round<'_>, is_last: bool) -> Result<Vec<Strin
         }
         let mut problems = [not_revoked.postponed, not_revoked.refused].concat();
 
+        let source_topics = round.source.cluster.topics().await.text()?;
         let image = round.image();
+        let config = round.mirrors.node().config();
+        let mut scope = Scope::new(&image, &config.mqtt, round.mirror);
+        for topic in source_topics.iter().filter(|topic| !topic.is_internal) {
+            scope.add_source_topic(&topic.name);
+        }
+
         let guard = &round.mirrors.remote.guard;
         let own = &image.mirror(round.name).unwrap_or(round.mirror).acls;
-        let (wanted, refused) = usable(theirs, own, image.policy());
+        let (wanted, refused) = usable(scope.confine(&theirs), own, image.policy());
         let removed = own.difference(&wanted).map(|it| format!("remove the rule: {it}"));
         let added = wanted
             .iter()

@@ -29,11 +29,20 @@ const ACTIONS: Acl["action"][] = [
 const RESOURCES: Acl["resource_type"][] = ["topic", "group", "cluster", "transactional_id", "delegation_token", "user"];
 const REQUEST = { principal: "", action: "read", resource_type: "topic", name: "", host: "" };
 
-/** Fills in what the form lets people leave out. */
+/** Fills in what the form lets people leave out. Like the command line, it leaves `Group:x` for the broker to refuse. */
 function complete<T extends typeof REQUEST>(form: T): T {
   const user = form.principal.trim();
-  const name = form.resource_type === "cluster" ? "kafka-cluster" : form.name;
-  return { ...form, principal: user.includes(":") ? user : `User:${user}`, name, host: form.host.trim() };
+  const principal = /^(user|group|role):/i.test(user) ? user : `User:${user}`;
+  const name = form.resource_type === "cluster" ? "kafka-cluster" : form.name.trim();
+  return { ...form, principal, name, host: form.host.trim() };
+}
+
+/** Reads a star as the command line does: alone it is every name, and at the end it makes a prefix. */
+function patternOf(name: string, chosen: string): { name: string; pattern: string } {
+  if (name === "*") return { name, pattern: "literal" };
+  const hasOwnWildcards = /^(mqtt|nats|amqp):/.test(name);
+  if (name.endsWith("*") && !hasOwnWildcards) return { name: name.slice(0, -1), pattern: "prefixed" };
+  return { name, pattern: chosen };
 }
 
 function resource({ resource_type, name, pattern }: Acl): string {
@@ -45,11 +54,30 @@ function resource({ resource_type, name, pattern }: Acl): string {
 
 const sentence = (acl: Acl) => `${acl.permission} ${acl.principal} ${words(acl.action)} on ${resource(acl)}`;
 
+/** Marks a stored ACL or quota that does not do what it seems to do. */
+export function Ineffective({ problem }: { problem?: string | null | undefined }) {
+  if (!problem) return null;
+  return (
+    <div>
+      <Badge tone="warning">ineffective</Badge> <small>{problem}</small>
+    </div>
+  );
+}
+
 const COLUMNS: Column<Acl>[] = [
   { name: "Principal", class: "wrap", cell: (it) => it.principal },
   { name: "Effect", cell: (it) => <Badge tone={it.permission === "allow" ? "ok" : "critical"}>{it.permission}</Badge> },
   { name: "Action", cell: (it) => words(it.action) },
-  { name: "On", class: "wrap", cell: resource },
+  {
+    name: "On",
+    class: "wrap",
+    cell: (it) => (
+      <>
+        {resource(it)}
+        <Ineffective problem={it.problem} />
+      </>
+    ),
+  },
   { name: "From", cell: (it) => (it.host === "*" ? "anywhere" : it.host) },
   {
     name: "Change",
@@ -113,7 +141,7 @@ function RequestFields({ bind }: { bind(name: keyof typeof REQUEST): Binding }) 
 }
 
 function Question({ rules }: { rules: Acl[] }) {
-  const [form, bind] = useFields(REQUEST);
+  const [form, bind] = useFields({ ...REQUEST, client_id: "" });
   const [decision, setDecision] = useAnswerTo<Decision>([form, rules]);
   return (
     <section class="card padded stack">
@@ -124,6 +152,7 @@ function Question({ rules }: { rules: Acl[] }) {
         onSubmit={() => get<Decision>(withQuery("acls/test", complete(form))).then(setDecision)}
       >
         <RequestFields bind={bind} />
+        {form.name.startsWith("mqtt:") && <Field label="Client id" placeholder="optional" {...bind("client_id")} />}
       </Form>
       {decision && (
         <Notice tone={decision.allowed ? "ok" : "warning"}>
@@ -139,7 +168,8 @@ function AddRule() {
   const hasName = form.resource_type !== "cluster";
   const run = async () => {
     const rule = complete(form);
-    await send("POST", "acls", { ...rule, host: rule.host || "*", pattern: hasName ? rule.pattern : "literal" });
+    const pattern = patternOf(rule.name, hasName ? rule.pattern : "literal");
+    await send("POST", "acls", { ...rule, ...pattern, host: rule.host || "*" });
     return "Added the ACL.";
   };
   return (
@@ -160,7 +190,10 @@ function AddRule() {
           />
         )}
       </div>
-      <small>Deny overrides allow. A consumer needs read permission on its topic and its group.</small>
+      <small>
+        A name such as orders* is a prefix. Deny overrides allow. A consumer needs read permission on its topic and its
+        group.
+      </small>
     </ActionForm>
   );
 }

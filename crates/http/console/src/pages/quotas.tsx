@@ -8,6 +8,7 @@ import { Loaded, Section } from "../ui/basics";
 import { Action, ActionForm } from "../ui/dialog";
 import { Field, Select, useFields } from "../ui/form";
 import { type Column, Table } from "../ui/table";
+import { Ineffective } from "./permissions";
 
 const KINDS: Record<Quota["kind"], string> = {
   producer_byte_rate: "Bytes written per second",
@@ -17,13 +18,24 @@ const KINDS: Record<Quota["kind"], string> = {
   connection_creation_rate: "New connections per second",
 };
 
-function who({ user, client_id: client, ip: address }: Quota): string {
+function who({ user, client_id: client, ip: address, problem }: Quota): string {
   const parts = Object.entries({ user, client, address }).filter(([, name]) => typeof name === "string");
-  return parts.map(([kind, name]) => (name === "<default>" ? `each ${kind}` : `${kind} ${name}`)).join(", ");
+  return parts
+    .map(([kind, name]) => (name === "<default>" && !problem ? `each ${kind}` : `${kind} ${name}`))
+    .join(", ");
 }
 
 const COLUMNS: Column<Quota>[] = [
-  { name: "Who", class: "wrap", cell: who },
+  {
+    name: "Who",
+    class: "wrap",
+    cell: (it) => (
+      <>
+        {who(it)}
+        <Ineffective problem={it.problem} />
+      </>
+    ),
+  },
   { name: "What", class: "wrap", cell: (it) => KINDS[it.kind] },
   { name: "Limit", class: "num", cell: (it) => number(it.value ?? null) },
   {
@@ -87,7 +99,7 @@ function SetQuota() {
           <Field label="Client id" {...bind("client")} />
         </div>
       )}
-      <small>The name {"<default>"} gives the limit to everyone without a quota of their own.</small>
+      <small>The name * gives the limit to everyone without a quota of their own.</small>
     </ActionForm>
   );
 }

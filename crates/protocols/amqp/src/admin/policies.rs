@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::definitions::{Arguments, arguments_of, default_host, table_of};
 use crate::agent::AmqpAgent;
-use crate::naming::exchange_resource;
+use crate::permissions::Protected;
 
 /// A policy.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -76,8 +76,7 @@ impl AmqpAgent {
     /// Fails unless the caller is an administrator, or a policymaker with a permission in the virtual host. The check is strict because a
     /// policy can redirect the messages of all queues there.
     fn require_policymaker(&self, host: &str) -> Result<()> {
-        let is_member =
-            self.may_by_pattern(Action::Describe, host, "", &exchange_resource(host, ""));
+        let is_member = self.may_by_pattern(Action::Describe, &Protected::exchange(host, ""));
         if is_member && self.may(Action::Alter, Resource::topic(MANAGEMENT)) {
             Ok(())
         } else {

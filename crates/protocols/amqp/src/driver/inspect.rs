@@ -15,7 +15,8 @@ use env::clock::timeout;
 use fields::{Properties, TableBuilder, Value};
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use gateway::{Agent, Kind, PartitionId, Result};
+use gateway::{Agent, Gateway, Kind, PartitionId, Result};
+use insight::permission::{PermissionQuery, Verdict};
 use insight::{
     DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
     RoutePlan, Selector, State, Step,
@@ -105,6 +106,10 @@ impl Inspect for QueueInspector {
         Some(Box::new(move |record| {
             queue.rules.level_of(DispatchInfo::of(record).priority) == level
         }))
+    }
+
+    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
+        crate::permissions::test(gateway, query)
     }
 
     fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {

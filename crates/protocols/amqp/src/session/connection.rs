@@ -376,7 +376,12 @@ impl HostConnection {
         let topic = topic_of(self.host(), &name);
         let may_adopt = self.agent().may(Action::Read, Resource::topic(&topic));
         let id = gateway.env().random.next_u64();
-        let request = self.routing().request_for(declared, id, may_adopt)?;
+        let mut request = self.routing().request_for(declared, id, may_adopt)?;
+        if let TopologyRequest::DeclareQueue { topic, .. } = &mut request
+            && self.takes_topic_name(&name)
+        {
+            topic.configs.insert(broker::config::AMQP_ONLY.to_owned(), "true".to_owned());
+        }
         self.change_as_of(&image, "DeclareQueue", &name, request).await?;
         let queue = self.queue(&name, Action::Create)?;
         let is_new = queue.id == id;

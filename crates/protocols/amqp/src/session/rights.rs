@@ -1,72 +1,39 @@
-//! What a client may do with queues and exchanges.
-//!
-//! An ACL on the topic of a queue, or on the resource of an exchange, decides first. Without one, an ACL with a pattern can allow the
-//! action, as a permission of RabbitMQ does. A pattern never applies to a topic that is used by anything but its queue.
+//! Which permissions the requests of a client need. [`crate::permissions`] decides who has them.
 
-use broker::access::{Acl, Action, PURGES, Resource};
-use broker::security::Decision;
+use broker::access::{Action, PURGES, Resource};
 use broker::topology::{Name, Policy};
 use fields::Value;
 use gateway::{Kind, Result};
 
 use super::connection::{GENERATED, HostConnection};
 use crate::agent::AmqpAgent;
-use crate::naming::{DEFAULT_EXCHANGE, escaped_host, exchange_resource, topic_of};
+use crate::naming::{exchange_resource, topic_of};
+use crate::permissions::{Permissions, Protected, is_foreign};
 
 impl AmqpAgent {
+    fn rights(&self) -> Permissions<'_> {
+        Permissions { gateway: self.gateway(), who: self.caller().who() }
+    }
+
     /// Whether an ACL on a resource explicitly denies the caller the action.
     fn is_denied(&self, action: Action, resource: &str) -> bool {
-        let principal = self.caller().principal();
-        let address = self.caller().address();
-        let found =
-            self.gateway().guard().explain(principal, address, action, Resource::topic(resource));
-        matches!(found, Decision::Rule(rule) if !rule.allows)
+        self.rights().is_denied(action, resource)
     }
 
     /// Whether a topic has, or will have, the records of another protocol.
     pub(crate) fn is_foreign(&self, topic: &str) -> bool {
-        let image = self.gateway().image();
-        let is_queue = |id| image.topology().queue_of(id).is_some_and(|it| it.owns_topic);
-        image.topic(topic).is_some_and(|it| !is_queue(it.id))
-            || self.gateway().config().mqtt.rules().any(|it| *it.topic == *topic)
+        is_foreign(self.gateway(), topic)
     }
 
-    /// Whether an ACL with a pattern allows an action on the queue or the exchange `name`. `resource` is its name in ordinary ACLs: the
-    /// pattern does not apply if that is denied, or belongs to another protocol.
-    pub(crate) fn may_by_pattern(
-        &self,
-        action: Action,
-        host: &str,
-        name: &str,
-        resource: &str,
-    ) -> bool {
-        let guard = self.gateway().guard();
-        let caller = self.caller();
-        let who = (caller.principal(), caller.address());
-        guard.policy().acls().allowing_amqp(who, action, &escaped_host(host), name).is_some()
-            && !guard.is_revoked(caller)
-            && !self.is_denied(action, resource)
-            && !self.is_foreign(resource)
+    /// Whether an ACL with a pattern allows an action on a queue or an exchange.
+    pub(crate) fn may_by_pattern(&self, action: Action, target: &Protected<'_>) -> bool {
+        self.rights().pattern_for(action, target).is_some()
+            && !self.gateway().guard().is_revoked(self.caller())
     }
 
-    /// Whether the caller may connect to a virtual host. As in RabbitMQ, a user who has only ACLs with patterns needs one for that virtual
-    /// host. Users with other ACLs may enter any.
+    /// Whether the caller may connect to a virtual host.
     pub(crate) fn may_enter(&self, host: &str) -> bool {
-        let policy = self.gateway().guard().policy();
-        let principal = self.caller().principal();
-        let is_other = |it: &Acl| {
-            it.allows
-                && it.amqp().is_none()
-                && it.names().or(it.subjects()).is_none()
-                && (it.principal == principal || it.principal == "User:*")
-                && matches!(it.action, Action::All | Action::Read | Action::Write | Action::Create)
-        };
-
-        policy.acls().amqp_of(principal).next().is_none()
-            || self.may_by_pattern(Action::Describe, host, "", &exchange_resource(host, ""))
-            || self.is_super_user(self.caller().name())
-            || self.gateway().guard().is_open()
-            || policy.acls().iter().any(is_other)
+        self.rights().may_enter(host)
     }
 
     /// Fails if a policy would pass messages on to an exchange or a queue that the caller may not write.
@@ -107,55 +74,45 @@ impl AmqpAgent {
     }
 
     /// Whether an ACL on the resource, or one with a pattern, allows an action on a queue or an exchange.
-    pub(crate) fn may_use(
-        &self,
-        action: Action,
-        host: &str,
-        name: &str,
-        resource: fn(&str, &str) -> String,
-    ) -> bool {
-        self.gateway().guard().is_open() || {
-            let resource = resource(host, name);
-            self.may(action, Resource::topic(&resource))
-                || self.may_by_pattern(action, host, name, &resource)
-        }
+    pub(crate) fn may_use(&self, action: Action, target: &Protected<'_>) -> bool {
+        let by_acls = || self.rights().by_acls(action, &target.resource).is_allowed();
+        self.gateway().guard().permits_if(self.caller(), by_acls)
+            || self.may_by_pattern(action, target)
     }
 }
 
 impl HostConnection {
-    /// Fails unless the client may perform an action on the queue or the exchange `name`. `what` says which of the two it is, `matched` is
-    /// the name that patterns are tried on, and `resource` gives its name in ACLs.
-    fn require(
+    /// Fails unless the client may perform an action on the queue or the exchange `name`. `what`
+    /// says which of the two it is, and `protected` gives its names in ACLs.
+    fn require<'a>(
         &self,
         action: Action,
         what: &str,
-        name: &str,
-        matched: &str,
-        resource: fn(&str, &str) -> String,
+        name: &'a str,
+        protected: fn(&str, &'a str) -> Protected<'a>,
     ) -> Result<()> {
         let agent = self.agent();
-        let caller = self.agent().caller();
-        if agent.gateway().guard().is_open() {
+        let caller = agent.caller();
+        let guard = agent.gateway().guard();
+        if guard.is_open() {
             return Ok(());
         }
 
-        let resource = resource(self.host(), name);
-        let is_allowed = agent.may(action, Resource::topic(&resource))
-            || (action == Action::Create && agent.may(action, Resource::CLUSTER))
-            || (action == Action::Describe && agent.may(Action::Create, Resource::topic(&resource)))
-            || agent.may_by_pattern(action, self.host(), matched, &resource)
-            // This writes the refusal to the audit log.
-            || agent.gateway().guard().allows(caller, action, Resource::topic(&resource));
+        let target = protected(self.host(), name);
+        let decision = agent.rights().decide(action, &target);
+        if guard.permits_if(caller, || decision.is_allowed()) {
+            return Ok(());
+        }
+        let resource = target.resource;
+        guard.refuse(caller, action, Resource::topic(&resource), &decision);
 
         let verb = match action {
             Action::Read => "read",
             Action::Write => "write",
             _ => "configure",
         };
-        let is_inherited = !is_allowed
-            && what == "queue"
-            && action == Action::Read
-            && self.has_denied_dead_letters(name);
+        let is_inherited =
+            what == "queue" && action == Action::Read && self.has_denied_dead_letters(name);
         let cause = if is_inherited {
             ", which has dead letters of a queue that the user is denied"
         } else {
@@ -163,14 +120,13 @@ impl HostConnection {
         };
         let user = caller.name();
         let action = action.name();
-        Kind::Denied.unless(
-            is_allowed,
-            format_args!("{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}{cause}", self.name(name)),
-        )
+        Err(Kind::Denied.because(format_args!(
+            "{verb} access to {what} {} refused for user '{user}': it lacks '{action}' on topic {resource}{cause}",
+            self.name(name)
+        )))
     }
 
     /// Whether `name` is an exclusive queue of this connection with a name that the broker has generated. Such a queue needs no ACL.
-    /// Otherwise users would need an ACL for all generated names, and could read the queues of others as topics.
     fn owns_generated_queue(&self, name: &str) -> bool {
         name.starts_with(GENERATED) && {
             let image = self.agent().gateway().image();
@@ -200,23 +156,22 @@ impl HostConnection {
         {
             Ok(())
         } else {
-            self.require(action, "queue", name, name, topic_of)
+            self.require(action, "queue", name, Protected::queue)
         }
     }
 
-    /// Fails unless the client may publish to a queue through the default exchange. For patterns, that exchange counts.
+    /// Fails unless the client may publish to a queue through the default exchange.
     pub fn require_sending_to(&self, queue: &str) -> Result<()> {
         if self.owns_generated_queue(queue) {
             Ok(())
         } else {
-            self.require(Action::Write, "queue", queue, DEFAULT_EXCHANGE, topic_of)
+            self.require(Action::Write, "queue", queue, Protected::queue_as_destination)
         }
     }
 
     /// Fails unless the client has a permission on the exchange with this name.
     pub fn require_on_exchange(&self, action: Action, name: &str) -> Result<()> {
-        let matched = if name.is_empty() { DEFAULT_EXCHANGE } else { name };
-        self.require(action, "exchange", name, matched, exchange_resource)
+        self.require(action, "exchange", name, Protected::exchange)
     }
 
     /// Fails unless the client may have the broker pass messages on to an exchange, as dead letters or as to an alternate exchange. The
@@ -248,24 +203,24 @@ impl HostConnection {
 
     /// Fails if an ACL about purging denies the client the purge of a queue. Otherwise reading includes purging, as in RabbitMQ.
     pub(super) fn require_purging(&self, name: &str) -> Result<()> {
-        let guard = self.agent().gateway().guard();
+        let topic = topic_of(self.host(), name);
+        let Some(rule) = self.agent().rights().purge_denial(&topic) else { return Ok(()) };
+
         let caller = self.agent().caller();
-        let resource = format!("{PURGES}{}", topic_of(self.host(), name));
-        match guard.explain(
-            caller.principal(),
-            caller.address(),
-            Action::Read,
-            Resource::topic(&resource),
-        ) {
-            Decision::Rule(rule) if !rule.allows && rule.name.starts_with(PURGES) => {
-                guard.denied(caller, "purge", &resource, &rule.to_string());
-                Err(Kind::Denied.because(format_args!(
-                    "purge of queue {} refused for user '{}': {rule}",
-                    self.name(name),
-                    caller.name()
-                )))
-            }
-            _ => Ok(()),
-        }
+        let guard = self.agent().gateway().guard();
+        guard.denied(caller, "purge", &format!("{PURGES}{topic}"), &rule.to_string());
+        Err(Kind::Denied.because(format_args!(
+            "purge of queue {} refused for user '{}': {rule}",
+            self.name(name),
+            caller.name()
+        )))
+    }
+
+    /// Whether a new queue would take a name that its user may not take as a topic. Other
+    /// protocols must then stay out of its topic: their clients may mean another topic of that name.
+    pub(super) fn takes_topic_name(&self, queue: &str) -> bool {
+        let topic = topic_of(self.host(), queue);
+        let is_ordinary_name = topic == queue && !queue.starts_with(GENERATED);
+        is_ordinary_name && !self.agent().may(Action::Create, Resource::topic(&topic))
     }
 }

@@ -7,7 +7,7 @@ use broker::access::{Action, Resource, share};
 use broker::topology::{Binding, Name, Target, TopologyRequest};
 use gateway::{Kind, Result};
 
-use crate::naming::{exchange_resource, topic_of};
+use crate::permissions::Protected;
 
 impl AmqpAgent {
     /// Fails if a request would add a queue, an exchange or a binding beyond the caller's per-user limit.
@@ -20,15 +20,15 @@ impl AmqpAgent {
         let topology = image.topology();
         let [queues, exchanges, bindings] = image.topology().usage();
         let creates_all = self.may(Action::Create, Resource::CLUSTER);
-        let creates = |it: &Name, resource: fn(&str, &str) -> String| {
-            creates_all || self.may_use(Action::Create, &it.host, &it.local, resource)
-        };
+        let creates = |target: Protected<'_>| creates_all || self.may_use(Action::Create, &target);
+        let creates_queue = |name: &Name| creates(Protected::queue(&name.host, &name.local));
+        let creates_exchange = |name: &Name| creates(Protected::exchange(&name.host, &name.local));
         let binds = |it: &Binding| match &it.target {
             Target::Queue(name) => [Action::Write, Action::Create]
                 .into_iter()
-                .any(|action| self.may_use(action, &it.source.host, name, topic_of)),
+                .any(|action| self.may_use(action, &Protected::queue(&it.source.host, name))),
             Target::Exchange(name) => {
-                self.may_use(Action::Write, &it.source.host, name, exchange_resource)
+                self.may_use(Action::Write, &Protected::exchange(&it.source.host, name))
             }
         };
 
@@ -37,14 +37,14 @@ impl AmqpAgent {
                 if topology.queue(&it.name.host, &it.name.local).is_none() =>
             {
                 ("queues", queues, &|| {
-                    topology.queues().filter(|it| creates(&it.declared.name, topic_of)).count()
+                    topology.queues().filter(|it| creates_queue(&it.declared.name)).count()
                 })
             }
             TopologyRequest::DeclareExchange(it)
                 if topology.exchange(&it.name.host, &it.name.local).is_none() =>
             {
                 ("exchanges", exchanges, &|| {
-                    topology.exchanges().filter(|it| creates(&it.name, exchange_resource)).count()
+                    topology.exchanges().filter(|it| creates_exchange(&it.name)).count()
                 })
             }
             TopologyRequest::Bind(new)

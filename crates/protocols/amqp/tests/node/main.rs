@@ -3,6 +3,7 @@
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
 mod expiry;
+mod permissions;
 
 use gateway::transactions::Transactor;
 use gateway::{Agent, Error, Gateway, Kind};

@@ -1,6 +1,7 @@
 //! AlterConfigs (33), versions 0 to 2: replaces all settings of a resource. Old clients only.
 //!
-//! Settings that the request does not name go back to their defaults. Everything else works as in
+//! Settings that the request does not name go back to their defaults, except those that
+//! DescribeConfigs shows as read-only or secret. Everything else works as in
 //! [`super::incremental_alter_configs`].
 
 use std::collections::BTreeMap;

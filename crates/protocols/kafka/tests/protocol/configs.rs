@@ -361,6 +361,7 @@ async fn mirrormaker_is_shown_only_what_kafka_knows() {
     assert_eq!(
         read_only,
         [
+            "amqp.only",
             "confluent.key.schema.validation",
             "confluent.value.schema.validation",
             "delivery.delay",
@@ -420,6 +421,57 @@ async fn all_settings_of_a_topic_are_replaced() {
     assert_eq!(answer.responses[0].error_code, ErrorCode::InvalidRequest.number());
     let answer = client.call(2, &replace("nope", Some("1"))).await;
     assert_eq!(answer.responses[0].error_code, ErrorCode::UnknownTopicOrPartition.number());
+}
+
+#[tokio::test]
+async fn a_client_that_writes_back_what_it_has_read_loses_no_setting() {
+    let node = Node::start().await;
+    let mut client = node.connect().await;
+    client.create("t", 1).await;
+    let here = node.broker.node().0.to_string();
+    let of_topic = [
+        ("segment.ms", "3600000"),
+        ("durability", "relaxed"),
+        ("confluent.value.schema.validation", "true"),
+        ("journal.enable", "false"),
+        ("key.index.enable", "true"),
+        ("delivery.delay", "true"),
+    ];
+    let of_broker = [("log.retention.ms", "3600000"), ("log.durability", "relaxed")];
+    let of_group = [("share.auto.offset.reset", "earliest"), ("share.delivery.count.limit", "3")];
+
+    for (resource_type, name, settings) in [
+        (TOPIC, "t", &of_topic[..]),
+        (BROKER, "", &of_broker),
+        (BROKER, &*here, &of_broker),
+        (GROUP, "g", &of_group),
+    ] {
+        let sets = Vec::from_iter(settings.iter().map(|(key, value)| (*key, SET, Some(*value))));
+        let told = alter(&mut client, vec![edits(resource_type, name, &sets)]).await;
+        assert_eq!(told, [(0, String::new())], "{resource_type} {name}");
+
+        let before = describe(&mut client, 4, resource_type, name, None).await.configs;
+        let source = before.iter().find(|config| config.name == settings[0].0).expect("the key");
+        let writable = before
+            .iter()
+            .filter(|config| config.config_source == source.config_source && !config.read_only);
+        let configs = writable.map(|config| alter_configs::AlterableConfig {
+            name: config.name.clone(),
+            value: config.value.clone(),
+        });
+        let resources = vec![alter_configs::AlterConfigsResource {
+            resource_type,
+            resource_name: Str::from(name),
+            configs: configs.collect(),
+        }];
+        let answer = client.call(2, &AlterConfigsRequest { resources, validate_only: false }).await;
+        assert_eq!(answer.responses[0].error_code, 0, "{:?}", answer.responses[0].error_message);
+
+        for (key, expected) in settings {
+            let found = value(&mut client, resource_type, name, key).await;
+            assert_eq!(found.as_deref(), Some(*expected), "{key} of {resource_type} {name}");
+        }
+    }
 }
 
 #[tokio::test]

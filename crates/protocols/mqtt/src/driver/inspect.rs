@@ -10,7 +10,8 @@ use broker::queues::anchored;
 use env::clock::timeout;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
-use gateway::{Agent, Kind, PartitionId, Result};
+use gateway::{Agent, Gateway, Kind, PartitionId, Result};
+use insight::permission::{PermissionQuery, Verdict};
 use insight::{
     DeliveryStatus, Inspect, Inspector, MessageLocation, Need, Pending, Progress, Question, Reader,
     RoutePlan, Selector, State, Step,
@@ -162,6 +163,25 @@ impl Inspect for Sessions {
             pending.selector.iter().any(|it| names::matches(it, &name))
                 && (kind == "share" || !has_qos_0(record))
         }))
+    }
+
+    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
+        let mut name = query.resource().names()?;
+        if query.action == Action::Write {
+            name = match special::published_name(name) {
+                Ok(name) => name,
+                Err(error) => return Some(Verdict::refused(error.message)),
+            };
+        } else if let Some(shared) = name.strip_prefix("$share/") {
+            name = shared.split_once('/').map_or(name, |(_, filter)| filter);
+        } else if let Some(filter) = name.strip_prefix("$queue/") {
+            name = filter;
+        }
+
+        let config = gateway.config();
+        let who = (&*query.principal, query.address, &*query.client_id);
+        let topic = &config.mqtt.rule_for(name).topic;
+        Some(gateway.guard().explain_names(who, query.action, (name, topic)).into())
     }
 
     fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use broker::access::{Action, Resource};
 use futures_util::future::BoxFuture;
-use gateway::{Agent, Kind, Result};
+use gateway::{Agent, Gateway, Kind, Result};
+use insight::permission::{PermissionQuery, Verdict};
 use insight::{Inspect, Inspector, Need, Question, Reader, RoutePlan, Step};
 use subjects::service::Mode;
 
 use crate::driver::router::SubjectRouter;
+use crate::driver::routing::needs_no_read_permission;
 use crate::driver::shards::HostedActors;
 use crate::driver::table::Member;
 
@@ -48,6 +50,20 @@ impl Inspect for Subjects {
             });
             services.into_values().collect()
         })
+    }
+
+    fn authorize(&self, gateway: &Gateway, query: &PermissionQuery) -> Option<Verdict> {
+        let subject = query.resource().subjects()?;
+        if query.action == Action::Read && needs_no_read_permission(subject) {
+            let reason = "inboxes and notices need no ACL, and reach only their own user".into();
+            return Some(Verdict { allowed: true, reason });
+        }
+
+        let image = gateway.image();
+        // A worker's permission is about the service, and not about the topic of its events.
+        let is_work = query.action == Action::Alter;
+        let topic = if is_work { "" } else { image.services().topic_of(subject) };
+        Some(gateway.guard().explain_subjects(query.who(), query.action, (subject, topic)).into())
     }
 
     fn route(&self, agent: &Agent, question: &Question) -> Option<Result<RoutePlan>> {

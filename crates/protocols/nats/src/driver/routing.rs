@@ -46,14 +46,16 @@ struct Eligibility {
     is_work: bool,
 }
 
+/// Inboxes and notices need no ACL, because they are checked in other ways.
+pub(crate) fn needs_no_read_permission(subject: &str) -> bool {
+    subjects::inbox_of(subject).is_some() || subject.starts_with(NOTICES)
+}
+
 impl SubjectRouter {
     /// Whether a user may receive a message on `subject`. `topic` is the topic of a stored event, or else empty.
-    ///
-    /// Inboxes and notices are always allowed, because they are checked in other ways.
     pub(crate) fn may_read(&self, who: &Identity, subject: &str, topic: &str) -> bool {
         self.guard().is_open()
-            || subjects::inbox_of(subject).is_some()
-            || subject.starts_with(NOTICES)
+            || needs_no_read_permission(subject)
             || self.guard().permits_subjects(
                 (&who.principal, who.address),
                 Action::Read,

@@ -73,13 +73,6 @@ pub(crate) async fn run(verb: NatsVerb) -> Result<(), Failure> {
     }
 }
 
-/// The topic that stores all subjects of `filter`. Empty if no declaration binds them to a topic.
-pub(crate) async fn topic_of(remote: &Remote, filter: &str) -> Result<String, Failure> {
-    let all = Node::reach(remote).await?.administer::<Vec<Service>>(NatsRequest::List).await?;
-    let mode = all.into_iter().find(|it| subjects::covers(&it.pattern, filter)).map(|it| it.mode);
-    Ok(if let Some(Mode::Bound(topic)) = mode { topic.to_string() } else { String::new() })
-}
-
 /// Converts the flags of `walser service declare` to the service's mode: bound to a topic, timed, or with actors.
 fn mode_of(args: &DeclareArgs) -> Mode {
     let ms = |it: Duration| it.as_millis().try_into().unwrap_or(u64::MAX);

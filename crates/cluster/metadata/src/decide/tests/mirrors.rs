@@ -1,5 +1,7 @@
 //! The way of a mirrored partition from its adoption to its promotion.
 
+use access::{Acl, Action, Resource};
+
 use super::*;
 use crate::mirrors::{Adoption, Choice, Mirror, MirrorChange, Mirroring, Phase, Stage, Step};
 use crate::{Level, PartitionAtEpoch};
@@ -95,4 +97,27 @@ fn records_that_are_lost_after_the_release_count_as_missing() {
     step(&mut cluster, Step::Unseal);
     let (_, phase) = step(&mut cluster, Step::Seal(9, 9, 700));
     assert!(matches!(phase, Phase::Sealed(it) if (it.end, it.source_end) == (9, 12)), "{phase:?}");
+}
+
+#[test]
+fn the_acls_of_a_mirror_never_cover_a_topic_of_the_cluster_itself() {
+    let mut cluster = mirrored();
+    let everything = Acl::allowing("User:a", Action::Read, Resource::topic("*"));
+    let readable = |cluster: &Cluster| {
+        let acls = cluster.image.policy().acls();
+        let is_covered = |topic: &&str| acls.cover(Resource::topic(topic));
+        Vec::from_iter(["t", "own"].into_iter().filter(is_covered))
+    };
+    let copy = MirrorChange::Rules([everything.clone()].into());
+    assert!(change(&mut cluster, copy.clone()));
+    assert!(cluster.image.policy().acls().contains(&everything), "a standby keeps the pattern");
+
+    cluster.create(spread("own", 1, 3)).unwrap();
+    assert_eq!(readable(&cluster), ["t"], "the source's users must not get the new topic");
+
+    assert!(change(&mut cluster, copy));
+    assert_eq!(readable(&cluster), ["t"], "a late round must not bring the pattern back");
+
+    assert!(change(&mut cluster, MirrorChange::Rules(Default::default())));
+    assert!(readable(&cluster).is_empty(), "a revocation must reach the narrowed ACL");
 }

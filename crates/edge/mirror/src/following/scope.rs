@@ -1,0 +1,152 @@
+//! Narrows the source's ACLs to what the mirrors of that source copy.
+//!
+//! [`MirrorScope`] knows the topics that exist. This file adds what the mirrors will copy, and the
+//! ACLs that reach topics without naming them: those for MQTT, NATS and AMQP.
+
+use std::collections::BTreeSet;
+
+use broker::Image;
+use broker::access::{Acl, COPIES, Resource, SCHEMAS, WILDCARD};
+use broker::config::MqttConfig;
+use metadata::mirror_scope::MirrorScope;
+use metadata::mirrors::{Choice, Mirror};
+
+use crate::patterns::{has_all_with_prefix, has_topic};
+
+/// What one source's ACLs may cover in this cluster.
+pub(crate) struct Scope<'a> {
+    image: &'a Image,
+    mqtt: &'a MqttConfig,
+    /// What each mirror of the source copies.
+    choices: Vec<&'a Choice>,
+    topics: MirrorScope<'a>,
+}
+
+impl<'a> Scope<'a> {
+    pub(crate) fn new(image: &'a Image, mqtt: &'a MqttConfig, mirror: &'a Mirror) -> Scope<'a> {
+        let mirrors = image.mirrors().map(|(_, other)| other).chain([mirror]);
+        let of_source = mirrors.filter(|other| other.cluster_id == mirror.cluster_id);
+        let choices = of_source.map(|other| &other.choice).collect();
+        Scope { image, mqtt, choices, topics: MirrorScope::new(image, &mirror.cluster_id) }
+    }
+
+    /// Adds a topic that the source has, so that its denials are in force before its copy exists.
+    pub(crate) fn add_source_topic(&mut self, topic: &'a str) {
+        if self.image.topic(topic).is_some() {
+            return;
+        }
+        if self.has_topic(topic) {
+            self.topics.mirrored.insert(topic);
+        } else {
+            self.topics.sources.insert(topic);
+        }
+    }
+
+    /// Adds a topic of this cluster that is about to follow the source.
+    pub(crate) fn add_reversed_topic(&mut self, topic: &'a str) {
+        self.topics.local.remove(topic);
+        self.topics.mirrored.insert(topic);
+    }
+
+    /// The ACLs that this cluster gets for those of the source.
+    pub(crate) fn confine(&self, acls: &BTreeSet<Acl>) -> BTreeSet<Acl> {
+        self.topics.confine(acls, |acl| acl.allows && !self.contains(acl))
+    }
+
+    /// Whether everything that an ACL on topics could open, now or later, comes from the source.
+    fn contains(&self, acl: &Acl) -> bool {
+        let name = acl.name.as_str();
+        let is_standby = self.choices.iter().any(|choice| {
+            choice.topics.iter().any(|pattern| matches!(pattern.as_str(), "*" | ".*"))
+        });
+        let is_local = |topic: &str| self.topics.local.contains(topic);
+
+        if let Some(filter) = acl.names() {
+            // A filter with wildcards also reaches the topics of narrower mappings.
+            let fixed = filter.split(['+', '#', '%']).next().unwrap_or_default();
+            let narrower = self.mqtt.rules().filter(|rule| rule.prefix.starts_with(fixed));
+            let mut rules = narrower.chain([self.mqtt.rule_for(filter)]);
+            rules.all(|rule| self.has_topic(&rule.topic))
+        } else if acl.subjects().is_some() {
+            let services = self.image.services();
+            is_standby && !services.iter().any(|(pattern, _)| is_local(services.topic_of(pattern)))
+        } else if acl.amqp().is_some() || Resource::topic(name).exchange().is_some() {
+            let is_local_queue =
+                |topic| self.image.topic_by_id(topic).is_some_and(|topic| is_local(&topic.name));
+            is_standby && !self.image.topology().queues().any(|queue| is_local_queue(queue.topic))
+        } else if name.starts_with(SCHEMAS) {
+            is_standby || self.choices.iter().any(|choice| choice.schemas)
+        } else if let Some(topic) = name.strip_prefix(COPIES) {
+            self.has_pattern(&Acl { name: topic.to_owned(), ..acl.clone() })
+        } else if name.starts_with('@') {
+            is_standby
+        } else {
+            self.has_pattern(acl)
+        }
+    }
+
+    fn has_pattern(&self, acl: &Acl) -> bool {
+        let prefix = match &*acl.name {
+            name if acl.is_prefix => name,
+            WILDCARD => "",
+            topic => return self.has_topic(topic),
+        };
+        self.choices.iter().any(|choice| has_all_with_prefix(choice, prefix))
+    }
+
+    fn has_topic(&self, topic: &str) -> bool {
+        let is_chosen = || self.choices.iter().any(|choice| has_topic(choice, topic));
+        self.topics.mirrored.contains(topic) || (!self.topics.local.contains(topic) && is_chosen())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use broker::access::Action;
+    use broker::config::BrokerConfig;
+    use metadata::mirrors::Stage;
+
+    use super::*;
+
+    /// `-` makes a denial, and `…` a prefix.
+    fn acls(text: &str) -> BTreeSet<Acl> {
+        let acl = |word: &str| {
+            let name = word.trim_start_matches('-').trim_end_matches('…');
+            let allowing = Acl::allowing("User:a", Action::Read, Resource::topic(name));
+            Acl { allows: !word.starts_with('-'), is_prefix: word.ends_with('…'), ..allowing }
+        };
+        text.split_whitespace().map(acl).collect()
+    }
+
+    #[test]
+    fn a_copied_acl_opens_only_what_the_mirror_copies() {
+        let image = Image::default();
+        let config = BrokerConfig::default();
+        for (topics, excluded, theirs, expected) in [
+            ("orders*", "", "* pay -pay ord…", "orders orders.eu -pay"),
+            ("orders*", "", "orders.… orders.us", "orders.… orders.us"),
+            ("orders*", "*.eu", "orders…", "orders"),
+            ("orders*", "", "mqtt:# nats:> amqp:/.* @/x @notify:a @schema:s", ""),
+            ("mqtt", "", "mqtt:#", "mqtt:#"),
+            ("*", "", "* mqtt:# nats:> amqp:/.* @/x", "* mqtt:# nats:> amqp:/.* @/x"),
+        ] {
+            let list = |text: &str| text.split_whitespace().map(str::to_owned).collect();
+            let mirror = Mirror {
+                source: "main".to_owned(),
+                cluster_id: "id".to_owned(),
+                choice: Choice {
+                    topics: list(topics),
+                    excluded: list(excluded),
+                    ..Choice::default()
+                },
+                stage: Stage::Copying,
+                acls: BTreeSet::new(),
+            };
+            let mut scope = Scope::new(&image, &config.mqtt, &mirror);
+            for topic in ["orders", "orders.eu", "pay"] {
+                scope.add_source_topic(topic);
+            }
+            assert_eq!(scope.confine(&acls(theirs)), acls(expected), "{topics}: {theirs}");
+        }
+    }
+}
