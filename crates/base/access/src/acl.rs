@@ -342,6 +342,19 @@ impl Acls {
         (!self.exempt_from_sources(principal, address, target)).then_some(denial)
     }
 
+    /// Whether the ACLs on `target` itself let a principal read it, but one of its sources is denied.
+    /// Never true of a retry topic, because a consumer that skipped a retry would lose it.
+    #[must_use]
+    pub fn denies_only_sources(&self, principal: &str, address: IpAddr, target: &str) -> bool {
+        let resource = Resource::topic(target);
+        let is_allowing = |acl: &Acl| acl.allows && acl.applies(principal, address, Action::Read);
+        self.denying_source(principal, address, target).is_some()
+            && !resource.reveals_copies(Action::Read)
+            && !resource.is_personal(Action::Read)
+            && self.denying(principal, address, Action::Read, resource).is_none()
+            && self.covering(resource).any(is_allowing)
+    }
+
     /// Whether an ACL on `@copies:TOPIC` lets a principal read the copies in a topic, whatever their sources allow.
     #[must_use]
     pub fn exempt_from_sources(&self, principal: &str, address: IpAddr, topic: &str) -> bool {

@@ -18,7 +18,7 @@ use crate::log::{Log, Writer};
 use crate::names;
 use crate::producers::Admission;
 use crate::segment::{BatchSummary, Segment, is_time};
-use crate::validate::{self, Origin, PreparedBatches, marker_of};
+use crate::validate::{self, Intake, Origin, PreparedBatches, marker_of};
 
 /// The result of an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,18 @@ impl Log {
         epoch: LeaderEpoch,
         origin: Origin,
     ) -> Result<AppendInfo, AppendError> {
-        self.append_checked(batches, epoch, origin, 0)
+        self.append_from_client(batches, epoch, origin, Intake::default())
+    }
+
+    /// Like [`Log::append_as_leader`], and removes the stamps that are not true of the client.
+    pub fn append_from_client(
+        &self,
+        batches: &[u8],
+        epoch: LeaderEpoch,
+        origin: Origin,
+        intake: Intake<'_>,
+    ) -> Result<AppendInfo, AppendError> {
+        self.append_checked(batches, epoch, origin, intake, 0)
     }
 
     /// Implements [`Log::append_as_leader`]. If the batch is a transaction marker, `version` is the version of the transaction
@@ -78,6 +89,7 @@ impl Log {
         batches: &[u8],
         epoch: LeaderEpoch,
         origin: Origin,
+        intake: Intake<'_>,
         version: i8,
     ) -> Result<AppendInfo, AppendError> {
         self.take_room(batches.len(), origin)?;
@@ -86,8 +98,13 @@ impl Log {
         let now = Timestamp(self.env.clock.latest_ms());
         let limits_age = config.timestamp_before_max_ms < i64::MAX.unsigned_abs();
         let earliest = if limits_age { Timestamp(self.env.clock.wall_ms()) } else { now };
-        let mut prepared =
-            validate::prepare(batches, origin, &config, validate::Now { earliest, latest: now })?;
+        let mut prepared = validate::prepare(
+            batches,
+            origin,
+            intake,
+            &config,
+            validate::Now { earliest, latest: now },
+        )?;
         let marker = sole_marker(batches, &prepared);
         let size = block_size(&prepared, origin, &config)?;
 

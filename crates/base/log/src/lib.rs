@@ -99,4 +99,4 @@ pub use scrub::Scrubber;
 pub use slice::{Slice, Wait};
 pub use sync::{Notifier, SyncResults, Syncer, ThreadError};
 pub use transactions::{AbortedTransaction, Marker};
-pub use validate::Origin;
+pub use validate::{Intake, Origin};

@@ -91,7 +91,7 @@ impl Log {
         let end = EndTxnMarker { committed, coordinator_epoch };
         let batch = BatchBuilder::end_txn(end, marker.producer_id, marker.epoch, now);
         let batch = batch.map_err(|error| AppendError::invalid(error.to_string()))?;
-        self.append_checked(&batch, epoch, Origin::Coordinator, version)
+        self.append_checked(&batch, epoch, Origin::Coordinator, crate::Intake::default(), version)
     }
 
     /// The first offset of the earliest open transaction.

@@ -1,10 +1,10 @@
 //! The checks that a leader makes before it appends, and the form in which a batch is written.
 //!
 //! These checks run outside the append lock, on the bytes as they were received. Nothing is copied
-//! unless the topic uses another codec or a record needs a mark ([`reuse`]): only the header
-//! changes, and the record section stays where it is. The records are read once, because only they
-//! show whether the header is right. For this, a compressed batch is decompressed, up to a size
-//! limit.
+//! unless the topic uses another codec, or a record has a false stamp or needs a mark ([`reuse`]):
+//! only the header changes, and the record section stays where it is. The records are read once,
+//! because only they show whether the header is right. For this, a compressed batch is
+//! decompressed, up to a size limit.
 //!
 //! Deliberately not here: sequence numbers, because checking them needs the state of the log.
 
@@ -13,6 +13,7 @@ mod reuse;
 use std::borrow::Cow;
 use std::io::IoSlice;
 
+use records::stamps::{Claimant, remove_false_claims};
 use records::{
     Batch, BatchHeader, Codec, EndTxnMarker, HEADER_LEN, LeaderEpoch, Offset, PREFIX_LEN, Record,
     RecordError, RecordsSummary, Timestamp, TimestampType, batches, check_records, patched_header,
@@ -59,6 +60,15 @@ impl Origin {
             Origin::Client | Origin::Coordinator | Origin::Internal | Origin::Delay => None,
         }
     }
+}
+
+/// What the log has to know about a client's batch, beyond its [`Origin`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Intake<'a> {
+    /// The client whose stamps have to be checked. `None` keeps all stamps.
+    pub claimant: Option<Claimant<'a>>,
+    /// The bytes that the broker has added to the batch. They do not count against its size limit.
+    pub added_bytes: usize,
 }
 
 /// Most records that an error lists. This keeps the reply small, and a client with more invalid
@@ -110,6 +120,7 @@ impl<'a> Prepared<'a> {
 pub(crate) fn prepare<'a>(
     bytes: &'a [u8],
     origin: Origin,
+    intake: Intake<'_>,
     config: &LogConfig,
     now: Now,
 ) -> Result<PreparedBatches<'a>, AppendError> {
@@ -128,7 +139,7 @@ pub(crate) fn prepare<'a>(
                 ));
             }
         }
-        prepared.push(prepare_one(&batch, origin, config, now)?);
+        prepared.push(prepare_one(&batch, origin, intake, config, now)?);
     }
 
     if prepared.is_empty() {
@@ -142,10 +153,11 @@ pub(crate) fn prepare<'a>(
 fn prepare_one<'a>(
     batch: &Batch<'a>,
     origin: Origin,
+    intake: Intake<'_>,
     config: &LogConfig,
     now: Now,
 ) -> Result<Prepared<'a>, AppendError> {
-    check_size(batch.bytes.len(), origin, config)?;
+    check_size(batch.bytes.len().saturating_sub(intake.added_bytes), origin, config)?;
     batch.check_crc()?;
     let header = &batch.header;
     check_header(header, origin)?;
@@ -160,7 +172,8 @@ fn prepare_one<'a>(
     };
 
     let mut section = None;
-    let mut marked_section = None;
+    let mut corrected = None;
+    let mut marked = None;
     let max_timestamp = if origin.is_client() {
         if create_time && header.attributes.timestamp_type() == TimestampType::LogAppendTime {
             return Err(AppendError::InvalidTimestamp {
@@ -176,31 +189,44 @@ fn prepare_one<'a>(
         }
 
         check_decompressed(batch, section, config)?;
+        if summary.has_stamps
+            && let Some(claimant) = intake.claimant
+        {
+            corrected = remove_false_claims(batch.records(section), claimant);
+        }
         if create_time {
             check_timestamps(batch, section, &summary, config, now)?;
-            marked_section = reuse::marked_section(batch, section, &summary, config, now)?;
+            let section = corrected.as_deref().unwrap_or(section);
+            marked =
+                reuse::marked_section(batch, section, &summary, config, now.earliest..=now.latest)?;
         }
         summary.max_timestamp
     } else {
         header.max_timestamp
     };
 
-    let mut out = match target {
-        None => Prepared::verbatim(batch),
-        Some((codec, level)) => {
+    let mut out = match (corrected, target) {
+        (None, None) => Prepared::verbatim(batch),
+        (Some(corrected), _) => {
+            let (codec, level) = target.unwrap_or((header.codec(), None));
+            recompress(batch, codec, level, &corrected)?
+        }
+        (None, Some((codec, level))) => {
             let section = match section {
                 Some(section) => section,
                 None => decompressed(batch, config)?,
             };
-            let recompressed = recompress(batch, codec, level, &section)?;
-            check_size(recompressed.len(), origin, config)?;
-            recompressed
+            recompress(batch, codec, level, &section)?
         }
     };
+    // Another codec can make the batch larger.
+    if target.is_some() {
+        check_size(out.len().saturating_sub(intake.added_bytes), origin, config)?;
+    }
     // After the checks of size, because the broker's marks do not count against the topic's limit.
-    if let Some(section) = marked_section {
+    if let Some(marked) = marked {
         let (codec, level) = target.unwrap_or((header.codec(), None));
-        out = recompress(batch, codec, level, &section)?;
+        out = recompress(batch, codec, level, &marked)?;
     }
 
     let attributes = out.header.attributes.with_timestamp_type(config.timestamp_type);

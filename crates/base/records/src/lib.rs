@@ -26,6 +26,7 @@ pub mod patch;
 pub mod recompress;
 pub mod record;
 pub mod sequence;
+pub mod stamps;
 pub mod varint;
 
 pub use batch::{Batch, Batches, batches};

@@ -8,6 +8,7 @@
 
 use crate::header::{BatchHeader, TimestampType};
 use crate::ids::Timestamp;
+use crate::stamps::table::rule_for;
 use crate::varint;
 use thiserror::Error;
 
@@ -286,6 +287,8 @@ pub struct RecordsSummary {
     pub offset_delta_of_max: i32,
     /// The number of records without a key, which compacted topics refuse.
     pub without_key: i32,
+    /// Whether a record has one of the [`stamps`](crate::stamps).
+    pub has_stamps: bool,
 }
 
 /// Checks the uncompressed record section of a batch sent by a producer.
@@ -301,6 +304,7 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
         max_timestamp: Timestamp::NONE,
         offset_delta_of_max: 0,
         without_key: 0,
+        has_stamps: false,
     };
 
     let mut records = Records::new(bytes, count);
@@ -317,6 +321,7 @@ pub fn check_records(bytes: &[u8], header: &BatchHeader) -> Result<RecordsSummar
             summary.offset_delta_of_max = record.offset_delta;
         }
         summary.without_key += i32::from(record.key.is_none());
+        summary.has_stamps |= { record.headers }.any(|(name, _)| rule_for(name).is_some());
     }
 
     if count == 0 {

@@ -218,12 +218,6 @@ impl BrokerConfig {
         format!("{}{group}", self.dead_letter_topic_prefix)
     }
 
-    /// Whether a topic mapping of MQTT stores its messages in `topic`.
-    #[must_use]
-    pub fn maps_names_to(&self, topic: &str) -> bool {
-        self.mqtt.rules().any(|it| *it.topic == *topic)
-    }
-
     /// Whether `logging.format` is `json`.
     #[must_use]
     pub fn logs_json(&self) -> bool {

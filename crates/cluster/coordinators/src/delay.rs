@@ -28,6 +28,6 @@ pub use self::pending::{End, Note, Pending};
 pub use self::round::{Purpose, Round, SelectedTimer};
 pub use self::stored::{
     Content, DELIVER_AFTER, DELIVER_AT, Hidden, Unreadable, each_hidden, has_hidden,
-    is_delayed_until, mark_batch, next_batch, note_batch, reveal, snapshot_batch, stand_in,
+    is_delayed_until, mark_batch, next_batch, note_batch, reveal, select, snapshot_batch, stand_in,
 };
 pub use self::timers::{Mark, Timer, Timers};

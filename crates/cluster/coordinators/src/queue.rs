@@ -31,8 +31,8 @@ pub use letters::DeadLetterBatch;
 pub use lines::Line;
 pub use shard::{StateEffects, StateRequest, StateShard};
 pub use terms::{
-    Allowance, Cause, DeadRange, Delivery, Extension, Holder, Lease, NotHeld, OpenRecordState,
-    QueueExcerpt, Rules, Settlement, Tally, Verdict,
+    Allowance, Cause, DeadRange, Delivery, Extension, Holder, LastAttempt, Lease, NotHeld,
+    OpenRecordState, QueueExcerpt, Rules, Settlement, Tally, Verdict,
 };
 
 #[cfg(test)]

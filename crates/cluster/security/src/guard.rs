@@ -23,6 +23,7 @@ mod revocations;
 mod routes;
 pub(crate) mod sasl;
 mod schemas;
+pub(crate) mod stamps;
 pub(crate) mod strangers;
 mod token_authorities;
 

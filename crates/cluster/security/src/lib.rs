@@ -6,6 +6,7 @@
 //! Deliberately absent: protocols, and which request needs which permission.
 
 mod audit;
+mod author;
 mod authority;
 mod caller;
 mod certificate;
@@ -25,6 +26,7 @@ mod store;
 mod tls;
 pub mod web;
 
+pub use author::{Author, Destination};
 pub use authority::Authority;
 pub use caller::Caller;
 pub use certificate::Certificate;
@@ -38,6 +40,7 @@ pub use guard::login::{LoginFailed, TurnedAway};
 pub use guard::logout::Logout;
 pub use guard::permissions::Decision;
 pub use guard::sasl::{Login, Step};
+pub use guard::stamps::SourceFilter;
 pub use guard::strangers::Stranger;
 pub use oauth::endpoint::{NoToken, OauthClient, TokenEndpoint};
 pub use pool::{Pool, Portion};

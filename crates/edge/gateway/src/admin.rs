@@ -78,7 +78,7 @@ impl Gateway {
     /// Starts to serve the requests of other nodes and of the command line. Attach all protocols before calling this.
     pub fn open(self: &Arc<Gateway>) {
         self.administer::<finding::FindRequest>();
-        self.administer::<dead_letters::Claim>();
+        self.administer::<GetStampPolicy>();
         self.administer::<ConsumedLetters>();
         self.administer::<Accounts>();
         self.administer::<BackupRequest>();
@@ -123,12 +123,15 @@ impl AdminRequest for finding::FindRequest {
     }
 }
 
-/// [`Agent::trust`]
-impl AdminRequest for dead_letters::Claim {
-    const NAME: &'static str = "trust";
+/// [`Agent::stamp_policy`]
+#[derive(Debug, Serialize, Deserialize)]
+pub struct GetStampPolicy;
+
+impl AdminRequest for GetStampPolicy {
+    const NAME: &'static str = "stamp_policy";
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
-        json(&Box::pin(agent.trust(&self)).await)
+        json(&Ok(agent.stamp_policy()))
     }
 }
 

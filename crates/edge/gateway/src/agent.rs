@@ -104,11 +104,23 @@ impl Agent {
 
     /// Fails if an ACL denies the caller writes to the dead-letter topic of a group that uses leases.
     pub fn require_dead_lettering(&self, group: &str) -> Result<()> {
+        self.require_not_denied(Action::Write, &self.dead_letter_topic_of(group))
+    }
+
+    /// Whether [`Agent::require_dead_lettering`] would succeed. Writes nothing to the audit log.
+    #[must_use]
+    pub fn may_dead_letter(&self, group: &str) -> bool {
+        let guard = self.gateway.guard();
+        !guard.has_denials(self.caller.principal())
+            || guard
+                .denial(self.caller.who(), Action::Write, &self.dead_letter_topic_of(group))
+                .is_none()
+    }
+
+    fn dead_letter_topic_of(&self, group: &str) -> Arc<str> {
         let group = broker::groups::queue::keyed::group_of(group);
         let configured = self.gateway.group_settings(group).leases.dead_letter_topic.clone();
-        let topic =
-            configured.unwrap_or_else(|| self.gateway.config().dead_letter_topic_of(group).into());
-        self.require_not_denied(Action::Write, &topic)
+        configured.unwrap_or_else(|| self.gateway.config().dead_letter_topic_of(group).into())
     }
 
     /// Whether the caller has the permission. Listings use this to omit resources silently.

@@ -12,6 +12,7 @@ mod writing;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::groups::queue::{LastAttempt, Lease};
 use broker::{Drivers, Node, Partition, Replicas, TopicImage, TopicRef};
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
@@ -112,8 +113,19 @@ impl Leader {
                 self.recall(place, offset, ExpectedMessage { id: message_id, owner }, due).boxed()
             }
             Request::Taken => std::future::ready(Err(unserved())).boxed(),
-            Request::Lease { source, token, time, is_sequential, count, filter } => {
-                self.lease(source, token, time, is_sequential, count, filter).boxed()
+            Request::Lease {
+                source,
+                token,
+                time,
+                is_sequential,
+                may_dead_letter,
+                count,
+                filter,
+            } => {
+                let last_attempt =
+                    if may_dead_letter { LastAttempt::Counts } else { LastAttempt::Repeats };
+                let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
+                self.lease(source, lease.with_last_attempt(last_attempt), count, filter).boxed()
             }
             Request::Repeat { source, token } => self.repeat(source, token).boxed(),
             Request::Wait { source } if source.lite_topics.is_some() => {

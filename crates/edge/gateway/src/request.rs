@@ -61,6 +61,8 @@ pub(crate) enum Request {
         token: i64,
         time: Duration,
         is_sequential: bool,
+        /// No ACL denies the consumer writing to the group's dead-letter topic.
+        may_dead_letter: bool,
         count: usize,
         filter: Expression,
     },

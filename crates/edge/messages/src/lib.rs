@@ -41,7 +41,7 @@ pub const TRACE_HEADER: &str = "rocketmq.trace";
 /// The priority.
 pub const PRIORITY_HEADER: &str = "rocketmq.priority";
 /// The sender of a half or delayed message, on a broker that requires authentication; see [`owner_of`].
-pub const OWNER_HEADER: &str = "rocketmq.owner";
+pub const OWNER_HEADER: &str = records::stamps::ROCKETMQ_OWNER;
 /// Marks a message of a lite topic. It has no value.
 pub const LITE_HEADER: &str = "rocketmq.lite";
 /// Marks a compressed body. It has no value.
@@ -54,7 +54,7 @@ pub const PRODUCER_GROUP_HEADER: &str = "rocketmq.producer.group";
 /// A number of the application, which the Remoting protocol calls the flag.
 pub const FLAG_HEADER: &str = "rocketmq.flag";
 /// In a retry topic: the failures and the original position of a message.
-pub const RETRY_HEADER: &str = "rocketmq.retry";
+pub const RETRY_HEADER: &str = records::stamps::ROCKETMQ_RETRY;
 
 /// This prefix and a topic name form the name of a pseudo-group, whose dead letters are that topic's unresolved transactions.
 pub const UNRESOLVED: &str = "unresolved.";

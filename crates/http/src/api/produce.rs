@@ -38,6 +38,8 @@ const BATCH_OVERHEAD: usize = 61;
 const RECORD_OVERHEAD: usize = 36;
 /// The most bytes that the format adds to a header.
 const HEADER_OVERHEAD: usize = 10;
+/// Room for the header with which the gateway names the author of a delayed record.
+const AUTHOR_OVERHEAD: usize = 512;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -188,7 +190,9 @@ fn size_max(draft: &Draft) -> usize {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     let headers: usize =
         draft.headers.iter().map(|it| HEADER_OVERHEAD + it.0.len() + len(it.1)).sum();
-    RECORD_OVERHEAD + len(draft.key.as_deref()) + len(draft.value.as_deref()) + headers
+    let is_delayed = draft.headers.iter().any(|(name, _)| name.starts_with("walser-deliver-"));
+    let author = if is_delayed { AUTHOR_OVERHEAD } else { 0 };
+    RECORD_OVERHEAD + len(draft.key.as_deref()) + len(draft.value.as_deref()) + headers + author
 }
 
 pub(crate) async fn one(call: Call, draft: Draft) -> Result<Json<Stored>> {

@@ -65,6 +65,9 @@ pub enum AlterRefusal {
         /// The key.
         key: String,
     },
+    /// A group could not write to the dead-letter topic that it names.
+    #[error("the group could not write its dead letters: {0}")]
+    DeadLetterTopic(String),
     /// This kind of resource has no settings here.
     #[error("settings of this kind of resource cannot be changed")]
     UnknownResource,
@@ -210,7 +213,17 @@ impl Settings {
                 .map_err(|error| vec![error]),
             ConfigResource::Group(_) => {
                 let before = self.node.image().config(resource).cloned().unwrap_or_default();
-                return Ok(GroupSettings::check(self.node.config().settings(), &before, after)?);
+                GroupSettings::check(self.node.config().settings(), &before, after)?;
+
+                // A name that is stored already must not block changes of other settings.
+                let key = "errors.deadletterqueue.topic.name";
+                return match after.get(key) {
+                    Some(topic) if !topic.is_empty() && before.get(key) != Some(topic) => {
+                        replicas::check_dead_letter_topic(&self.node, topic)
+                            .map_err(AlterRefusal::DeadLetterTopic)
+                    }
+                    _ => Ok(()),
+                };
             }
             ConfigResource::Broker(_) => {
                 let for_all = self.node.image().config(&ConfigResource::ClusterDefault).cloned();

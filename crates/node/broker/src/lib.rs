@@ -60,7 +60,7 @@ pub use replicas::{
 };
 pub use replicas::{
     address, append, budget, entries, error, limits, offsets, pauses, read, refusals, schema_gate,
-    search, stored,
+    search, sources, stored,
 };
 pub use replication::{
     AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,

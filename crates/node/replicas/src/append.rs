@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 pub use log::Durability;
-use log::{AppendError, Origin, RecordFault, Verification};
+use log::{AppendError, Intake, Origin, RecordFault, Verification};
+use records::stamps::Claimant;
 use records::{LeaderEpoch, Offset};
 use replication::{AppendRefusal, Partition, WaiterKey, Waiters};
 pub use replication::{Appended, Unacknowledged};
+use security::{Author, Caller, Destination, Guard};
 
 /// Permission for the first records of a transaction in a partition. `None` if the transaction is open there.
 pub type Admission = Option<Verification>;
@@ -24,11 +26,47 @@ pub enum Acks {
     All,
 }
 
+/// What the stamps of a batch need to know about its sender. The default checks and adds nothing.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Sender<'a> {
+    /// The user of whom the stamps must be true. `None` if the sender may write any stamp.
+    pub claimant: Option<Claimant<'a>>,
+    /// The author of the delayed records. `None` if no denial can apply to the sender.
+    pub author: Option<Author<'a>>,
+}
+
+impl<'a> Sender<'a> {
+    /// Describes a caller who writes to a topic directly.
+    #[must_use]
+    pub fn of(guard: &Guard, caller: &'a Caller) -> Sender<'a> {
+        if guard.is_open() || caller.is_node() {
+            return Sender::default();
+        }
+
+        let claimant = Claimant { user: caller.name(), owner: None };
+        Sender {
+            claimant: (!guard.may_write_stamps(caller)).then_some(claimant),
+            author: Some(Author::new(caller.who(), Destination::Topic)),
+        }
+    }
+}
+
+/// Like [`append_from`], for batches whose stamps the broker has written or checked.
+pub fn append(
+    partition: &Arc<Partition>,
+    batches: &[u8],
+    acks: Acks,
+    admission: Admission,
+) -> Result<Appended, AppendRefusal> {
+    append_from(Sender::default(), partition, batches, acks, admission)
+}
+
 /// Appends batches of a client, with their delayed records hidden from readers. Does not wait for the disk.
 ///
 /// `admission` is needed if the batch begins a transaction in the partition. The transaction's coordinator
 /// grants it.
-pub fn append(
+pub fn append_from(
+    sender: Sender<'_>,
     partition: &Arc<Partition>,
     batches: &[u8],
     acks: Acks,
@@ -41,17 +79,24 @@ pub fn append(
     let origin = admission.map_or(Origin::Client, Origin::Transaction);
     let count_traffic = |appended: &Appended| partition.count_in(&appended.info);
 
-    if partition.delays_delivery()
-        && let Some(rewritten) = hide_delayed(partition, batches)?
-    {
-        return partition.append(&rewritten, origin, replicas_min).inspect(count_traffic);
-    }
-    partition.append(batches, origin, replicas_min).inspect(count_traffic)
+    let rewritten = if partition.delays_delivery() {
+        hide_delayed(partition, batches, sender.author)?
+    } else {
+        None
+    };
+    let stored = rewritten.as_deref().unwrap_or(batches);
+    let added_bytes = stored.len().saturating_sub(batches.len());
+    let intake = Intake { claimant: sender.claimant, added_bytes };
+    partition.append_from_client(stored, origin, intake, replicas_min).inspect(count_traffic)
 }
 
 /// The batch with its delayed records hidden; `None` if it has none.
 #[cold]
-fn hide_delayed(partition: &Partition, batch: &[u8]) -> Result<Option<Vec<u8>>, AppendError> {
+fn hide_delayed(
+    partition: &Partition,
+    batch: &[u8],
+    author: Option<Author<'_>>,
+) -> Result<Option<Vec<u8>>, AppendError> {
     let config = partition.config();
     let size = batch.len();
     let max = config.max_message_bytes;
@@ -59,7 +104,10 @@ fn hide_delayed(partition: &Partition, batch: &[u8]) -> Result<Option<Vec<u8>>, 
         return Err(AppendError::BatchTooLarge { size, max });
     }
 
-    let held = coordinators::delay::hold(batch, partition.now(), config.decompressed_bytes_max);
+    let author = author.as_ref().map(Author::encode);
+    let author = author.as_ref().map(String::as_bytes);
+    let held =
+        coordinators::delay::hold(batch, partition.now(), config.decompressed_bytes_max, author);
     held.map_err(|(index, refusal)| {
         let records = vec![RecordFault { index, message: refusal.to_string() }];
         AppendError::InvalidRecord { message: refusal.to_string(), records }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use metadata::ConfigResource;
 
 use crate::append::{Acks, acknowledged, append};
+use crate::node::Node;
 use crate::replicas::Replicas;
 use crate::topic_table::{Topic, TopicRef};
 use crate::topics::CreateTopic;
@@ -18,6 +20,24 @@ const LETTER_BYTES_MAX: usize = 8 << 20;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+/// Fails with the reason if the topic `name` takes no dead letters. A missing topic passes, because
+/// it can still be created.
+pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
+    let config = node.config();
+    let prefix = &config.dead_letter_topic_prefix;
+    if !name.starts_with(prefix.as_str()) {
+        return Err(format!("the name of the dead-letter topic {name} has to begin with {prefix}"));
+    }
+
+    let image = node.image();
+    let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
+    let is_enabled = overrides.and_then(|all| all.get(ENABLE)).is_some_and(|value| value == "true");
+    if image.topic(name).is_some() && !is_enabled {
+        return Err(format!("set {ENABLE}=true on the topic {name}"));
+    }
+    Ok(())
+}
+
 impl Replicas {
     /// Returns the topic `name` if it accepts dead letters. Creates a missing topic if it `is_required`, or if the settings allow that.
     #[env::boxed]
@@ -27,13 +47,7 @@ impl Replicas {
         is_required: bool,
     ) -> Result<Arc<Topic>, Failure> {
         let config = self.node.config();
-        let prefix = &config.dead_letter_topic_prefix;
-        if !name.starts_with(prefix.as_str()) {
-            return Err(format!(
-                "the name of the dead-letter topic {name} has to begin with {prefix}"
-            )
-            .into());
-        }
+        check_dead_letter_topic(&self.node, name)?;
 
         if (is_required || config.dead_letter_auto_create)
             && self.node.image().topic(name).is_none()

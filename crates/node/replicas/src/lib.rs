@@ -39,6 +39,7 @@ mod replicas;
 pub mod schema_gate;
 pub mod scrub;
 pub mod search;
+pub mod sources;
 mod start_error;
 pub mod stored;
 pub mod tiers;
@@ -50,6 +51,7 @@ mod visible;
 pub mod watermarks;
 
 pub use cold_reads::ColdReads;
+pub use letters::check_dead_letter_topic;
 pub use node::{Node, address};
 pub use observer::Observer;
 pub use replicas::Replicas;

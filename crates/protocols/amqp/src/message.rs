@@ -25,7 +25,7 @@ const EXPIRES: &str = "amqp.expires";
 /// In decimal.
 const PRIORITY: &str = "amqp.priority";
 /// See [`Message::deaths`].
-const DEATHS: &str = "amqp.deaths";
+const DEATHS: &str = records::stamps::AMQP_DEATHS;
 /// See [`Message::blind_keys`].
 const BLIND_KEYS: &str = "amqp.bcc";
 /// See [`Jms`].
@@ -35,7 +35,7 @@ const CREATED: &str = "amqp.created";
 /// See [`Message::sections`].
 const SECTIONS: &str = "amqp.sections";
 /// As in a content header of AMQP 0-9-1. It is the last of these headers.
-const PROPERTIES: &str = "amqp.properties";
+const PROPERTIES: &str = records::stamps::AMQP_PROPERTIES;
 /// RabbitMQ's limit: ten years.
 const EXPIRATION_MS_MAX: i64 = 315_360_000_000;
 

@@ -299,7 +299,9 @@ impl HasErrorCode for AlterRefusal {
     fn code(&self) -> ErrorCode {
         match self {
             AlterRefusal::Config(error) => error.code(),
-            AlterRefusal::NotAList { .. } => ErrorCode::InvalidConfig,
+            AlterRefusal::NotAList { .. } | AlterRefusal::DeadLetterTopic(_) => {
+                ErrorCode::InvalidConfig
+            }
             AlterRefusal::UnknownResource | AlterRefusal::OtherBroker { .. } => {
                 ErrorCode::InvalidRequest
             }

@@ -77,6 +77,8 @@ pub(crate) struct RequestedPartition {
     pub(crate) bytes_max: i32,
     /// Why the client may not read it. This is decided anew for each request.
     pub(crate) denied: Option<ErrorCode>,
+    /// Set if the client may read only some of its dead letters. Also decided for each request.
+    pub(crate) filter: Option<Arc<broker::security::SourceFilter>>,
     reported: Option<ReportedState>,
 }
 
@@ -357,6 +359,7 @@ impl RequestedPartition {
             current_leader_epoch: partition.current_leader_epoch,
             bytes_max: partition.partition_max_bytes,
             denied: None,
+            filter: None,
             reported: None,
         }
     }

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use broker::access::{Action, Policy, QuotaKind, Resource, ResourceKind};
-use broker::security::{Caller, Guard};
+use broker::security::{Caller, Guard, SourceFilter};
 use broker::{Broker, TopicId};
 use parking_lot::Mutex;
 use uuid::Uuid;
@@ -136,6 +136,26 @@ impl Rights {
         }
         let image = self.broker().image();
         self.topic(action, &image.topic_by_id(TopicId(id)).ok_or(ErrorCode::UnknownTopicId)?.name)
+    }
+
+    /// Checks that the caller may read a topic, or at least the dead letters of some of its sources.
+    /// In that case, returns the filter that its records have to pass.
+    pub(crate) fn read_filtered(
+        &self,
+        name: &str,
+        id: Uuid,
+    ) -> Result<Option<SourceFilter>, ErrorCode> {
+        if self.guard().has_denials(self.caller.principal()) {
+            let image = self.broker().image();
+            let topic =
+                if id.is_nil() { image.topic(name) } else { image.topic_by_id(TopicId(id)) };
+            let filter =
+                topic.and_then(|topic| self.guard().source_filter(&self.caller, &topic.name));
+            if filter.is_some() {
+                return Ok(filter);
+            }
+        }
+        self.topic_or_id(Action::Read, name, id).map(|()| None)
     }
 
     /// Checks that the caller may create a topic. `Create` on the cluster covers every topic.

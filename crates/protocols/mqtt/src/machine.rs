@@ -41,5 +41,5 @@ pub use session::{
     Source, Subscription, Will,
 };
 pub use shard::SessionShard;
-pub use shares::Generation;
+pub use shares::{Generation, LastConnection, MemberLogin};
 pub use view::{RecordDelivery, SessionView};

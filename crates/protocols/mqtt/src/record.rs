@@ -47,14 +47,14 @@ fn escape_if_reserved(name: &str) -> Cow<'_, str> {
     if is_reserved(name) { format!("{ESCAPE}{name}").into() } else { name.into() }
 }
 
-/// Adds a message to a batch as a record. `more` is the name and value of one further header.
+/// Adds a message to a batch as a record. `more` has further headers, which come first.
 pub(crate) fn push(
     batch: &mut BatchBuilder,
     now: Timestamp,
     key: &[u8],
     message: &Message,
     publisher: &str,
-    more: Option<(&str, &str)>,
+    more: &[(&str, &str)],
 ) {
     let digit = |number: u8| -> &[u8] { [b"0", b"1", b"2"][usize::from(number.min(2))] };
     let none = Properties::default();
@@ -77,8 +77,8 @@ pub(crate) fn push(
         .zip(&properties.user)
         .map(|(name, (_, value))| (&**name, Some(value.as_bytes())));
     let headers: Vec<_> = more
-        .map(|(name, value)| (name, Some(value.as_bytes())))
-        .into_iter()
+        .iter()
+        .map(|(name, value)| (*name, Some(value.as_bytes())))
         .chain(broker_headers)
         .filter(|it| it.1.is_some())
         .chain(user)
@@ -86,7 +86,7 @@ pub(crate) fn push(
     batch.push(now, Some(key), Some(&message.payload), &headers);
 }
 
-/// Whether the first record of a batch from [`push`] has this as its further header.
+/// Whether the first record of a batch from [`push`] has this as its first header.
 pub(crate) fn begins_with(batch: &[u8], header: &str) -> bool {
     let first = Batch::parse(batch)
         .ok()
@@ -192,7 +192,7 @@ mod tests {
         };
 
         let mut batch = BatchBuilder::new(Codec::None);
-        push(&mut batch, Timestamp(1), key_of(&rule("a/"), &sent.name), &sent, "me", None);
+        push(&mut batch, Timestamp(1), key_of(&rule("a/"), &sent.name), &sent, "me", &[]);
         let bytes = batch.build().unwrap();
         assert!(bytes.len() <= size_of(&sent) + 64);
 

@@ -1,11 +1,12 @@
 //! Reads dead letters, and finds the original records that they refer to.
 
-use client::{ClientError, Cluster, ConsumedRecord, Isolation, TopicPartition};
+use client::{ClientError, Cluster, ConsumedRecord, TopicPartition};
 use records::Offset;
+use records::stamps::DEAD_LETTER_SOURCES;
 
 use crate::error::Error;
 use crate::ledger::Ledger;
-use crate::reader::{Extent, Reader, extents, extents_in};
+use crate::reader::{Extent, Reader, extents};
 
 /// The prefix of the headers that the broker adds to a dead letter.
 pub const PREFIX: &str = "__dlq.errors.";
@@ -53,6 +54,12 @@ impl DeadLetter {
         })
     }
 
+    /// Whether the broker has written the dead letter, and so vouches for its origin.
+    #[must_use]
+    pub fn is_stamped(&self) -> bool {
+        self.record.headers.iter().any(|header| header.name == DEAD_LETTER_SOURCES)
+    }
+
     /// Whether the letter has a copy of its record. Otherwise the record is read from its source.
     #[must_use]
     pub fn has_copy(&self) -> bool {
@@ -60,7 +67,7 @@ impl DeadLetter {
     }
 
     /// The copy of the original record, without the headers that the broker has added. `None` if the dead letter has no copy.
-    pub(crate) fn copy(&self) -> Option<ConsumedRecord> {
+    fn copy(&self) -> Option<ConsumedRecord> {
         let mut copy = self.has_copy().then(|| self.record.clone())?;
         copy.headers.retain(|header| !header.name.starts_with(PREFIX));
         Some(copy)
@@ -120,7 +127,6 @@ impl Letters {
 /// Finds the original records that dead letters refer to.
 pub struct Originals {
     cluster: Cluster,
-    isolation: Isolation,
     reader: Reader,
 }
 
@@ -128,12 +134,7 @@ impl Originals {
     /// Creates a finder that also sees uncommitted records. It reads nothing yet.
     #[must_use]
     pub fn new(cluster: &Cluster) -> Originals {
-        Originals::isolated(Isolation::ReadUncommitted, cluster)
-    }
-
-    pub(crate) fn isolated(isolation: Isolation, cluster: &Cluster) -> Originals {
-        let reader = Reader::isolated(isolation, cluster, Vec::new());
-        Originals { cluster: cluster.clone(), isolation, reader }
+        Originals { cluster: cluster.clone(), reader: Reader::new(cluster, Vec::new()) }
     }
 
     /// The original record of a dead letter: its copy, or else the record in the source partition. `None` if that is deleted.
@@ -142,11 +143,7 @@ impl Originals {
         if letter.has_copy() {
             return Ok(letter.copy());
         }
-        Ok(if let Source::Has(record) = self.in_source(letter).await? {
-            Some(record)
-        } else {
-            None
-        })
+        self.in_source(letter).await
     }
 
     /// Whether the source topic was deleted and created again since the dead letter was written.
@@ -159,26 +156,24 @@ impl Originals {
     }
 
     /// Looks up the record at the source partition and offset that a dead letter names.
-    pub(crate) async fn in_source(&mut self, letter: &DeadLetter) -> Result<Source, Error> {
+    async fn in_source(&mut self, letter: &DeadLetter) -> Result<Option<ConsumedRecord>, Error> {
         let DeadLetter { source, source_offset: offset, .. } = letter;
         if self.is_recreated(letter).await? {
-            return Ok(Source::Unknown);
+            return Ok(None);
         }
         if let Some(found) = self.reader.fetched(source, *offset) {
-            return Ok(Source::Has(found.clone()));
+            return Ok(Some(found.clone()));
         }
         if !has_partition(&self.cluster, source).await? {
-            return Ok(Source::Unknown);
+            return Ok(None);
         }
 
-        match extents_in(self.isolation, &self.cluster, std::slice::from_ref(source)).await?.pop() {
-            Some((_, held)) if *offset >= held.end => Ok(Source::NeverHad),
+        match extents(&self.cluster, std::slice::from_ref(source)).await?.pop() {
             Some((place, held)) if held.contains(offset) => {
                 self.reader.seek((place, *offset..held.end));
-                let found = self.reader.next().await?.filter(|found| found.offset == *offset);
-                Ok(found.map_or(Source::Unknown, Source::Has))
+                Ok(self.reader.next().await?.filter(|found| found.offset == *offset))
             }
-            _ => Ok(Source::Unknown),
+            _ => Ok(None),
         }
     }
 }
@@ -191,13 +186,4 @@ pub(crate) async fn has_partition(
         Err(ClientError::UnknownTopic { .. }) => Ok(false),
         found => Ok(found?.partition(place.partition).is_some()),
     }
-}
-
-/// What a source has at the offset that a letter names.
-pub(crate) enum Source {
-    Has(ConsumedRecord),
-    /// The record is deleted or hidden, or cannot be looked up.
-    Unknown,
-    /// The log has not reached the offset.
-    NeverHad,
 }

@@ -24,23 +24,15 @@ const STUCK_AFTER: Duration = Duration::from_secs(60);
 /// A partition and the offsets that it holds.
 pub type Extent = (TopicPartition, Range<Offset>);
 
+/// Asks for the start and end offset of each partition.
 pub(crate) async fn extents(
-    cluster: &Cluster,
-    places: &[TopicPartition],
-) -> Result<Vec<Extent>, Error> {
-    extents_in(Isolation::ReadUncommitted, cluster, places).await
-}
-
-/// Asks for the start and end offset of each partition. `isolation` decides which end counts.
-pub(crate) async fn extents_in(
-    isolation: Isolation,
     cluster: &Cluster,
     places: &[TopicPartition],
 ) -> Result<Vec<Extent>, Error> {
     let admin = Admin::new(cluster);
     let list = async |spec| {
         let wanted: Vec<_> = places.iter().map(|place| (place.clone(), spec)).collect();
-        admin.list_offsets(isolation, &wanted).await
+        admin.list_offsets(Isolation::ReadUncommitted, &wanted).await
     };
     let pairs = list(OffsetSpec::Earliest).await?.into_iter().zip(list(OffsetSpec::Latest).await?);
     let extents = pairs.filter_map(|(start, end)| Some((start.place, start.offset?..end.offset?)));
@@ -55,12 +47,8 @@ pub(crate) struct Reader {
 
 impl Reader {
     pub fn new(cluster: &Cluster, extents: Vec<Extent>) -> Reader {
-        Reader::isolated(Isolation::ReadUncommitted, cluster, extents)
-    }
-
-    pub fn isolated(isolation: Isolation, cluster: &Cluster, extents: Vec<Extent>) -> Reader {
         let options = ConsumerOptions {
-            isolation,
+            isolation: Isolation::ReadUncommitted,
             // Originals are looked up one by one.
             partition_max_bytes: 128 << 10,
             ..ConsumerOptions::default()

@@ -3,7 +3,7 @@
 //! Invariant: a dead letter enters the ledger only after its redriven record is acknowledged. So a failure can repeat a record, but
 //! never loses one.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 
 use client::{
     Cluster, ConsumedRecord, Delivery, NewRecord, Producer, ProducerOptions, RecordHeader,
@@ -11,16 +11,25 @@ use client::{
 };
 use records::Offset;
 use records::id::{FIRST_ID, derived_id, full_id, is_id};
+use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
 use crate::ledger::{Ledger, Ranges};
-use crate::letters::{DeadLetter, Letters, Originals, Source, has_partition};
-use crate::origin::{Claim, Trust};
+use crate::letters::{DeadLetter, Letters, Originals, has_partition};
 
 /// How many sent records are remembered, so that a record with several dead letters is sent only once.
 const REMEMBERED_MAX: usize = 500_000;
-/// How many verdicts on claims are remembered. A forger can make each letter claim something else.
-const CLAIMS_MAX: usize = 1_024;
+
+/// Whether a redrive to the source needs the broker's stamp on a dead letter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StampPolicy {
+    /// It does. A redrive has the operator's permissions, so a dead letter that a client has written
+    /// could put a record where that client may not.
+    Required,
+    /// The cluster checks no permissions, so such a client gains nothing.
+    Optional,
+}
 
 /// What happens to the dead letters.
 #[derive(Clone, Copy)]
@@ -51,20 +60,17 @@ pub struct Settlement<'a> {
     action: Action<'a>,
     cluster: Cluster,
     originals: Originals,
-    /// Finds the originals of dead letters that may be forged. It reads only committed records, so that a forgery cannot bring back the
-    /// record of an aborted transaction.
-    committed: Originals,
     producer: Producer,
     sent: HashSet<(TopicPartition, Offset)>,
-    trusts: HashMap<Claim, Trust>,
+    stamps: StampPolicy,
     /// Partition and offset of the letters that the ledger lacks, each with the record that was sent for it.
     unsaved: Vec<(i32, Offset, Option<Delivery>)>,
     /// The number of dead letters that this run has entered in the ledger.
     pub settled: u64,
     /// The number that stay unsettled, because their record or their source partition is deleted.
     pub skipped: u64,
-    /// The number that stay unsettled, because they may not come from the source that they name.
-    pub doubted: u64,
+    /// The number that stay unsettled, because they lack the broker's stamp.
+    pub unstamped: u64,
 }
 
 impl<'a> Settlement<'a> {
@@ -72,6 +78,7 @@ impl<'a> Settlement<'a> {
     pub async fn begin(
         cluster: &Cluster,
         action: Action<'a>,
+        stamps: StampPolicy,
         dry_run: bool,
     ) -> Result<Settlement<'a>, Error> {
         if !dry_run {
@@ -90,12 +97,11 @@ impl<'a> Settlement<'a> {
             producer: Producer::new(cluster, options),
             cluster: cluster.clone(),
             sent: HashSet::new(),
-            trusts: HashMap::new(),
-            committed: Originals::isolated(client::Isolation::ReadCommitted, cluster),
+            stamps,
             unsaved: Vec::new(),
             settled: 0,
             skipped: 0,
-            doubted: 0,
+            unstamped: 0,
         })
     }
 
@@ -105,60 +111,27 @@ impl<'a> Settlement<'a> {
         self.settled + self.unsaved.len() as u64
     }
 
-    /// The claim that a node has to judge before [`Settlement::take`] gets the letter. `None` if there is no need.
-    #[env::boxed]
-    pub async fn question(&self, letter: &DeadLetter) -> Result<Option<Claim>, Error> {
-        let claim = letter.claim();
-        let needs_verdict = matches!(self.action, Action::Redrive { to: None })
-            && !self.trusts.contains_key(&claim)
-            && has_partition(&self.cluster, &letter.source).await?;
-        Ok(needs_verdict.then_some(claim))
-    }
-
-    /// Caches a node's verdict on a claim from [`Settlement::question`].
-    pub fn learn(&mut self, claim: Claim, trust: Trust) {
-        if self.trusts.len() >= CLAIMS_MAX {
-            self.trusts.clear();
-        }
-        self.trusts.insert(claim, trust);
-    }
-
-    /// Finds the record to redrive for a dead letter. If there is none, it counts the dead letter as `skipped` or `doubted`.
-    /// `is_for_source` says that the record goes back to its source, which requires a trusted claim.
+    /// Finds the record to redrive for a dead letter. If there is none, counts the dead letter as
+    /// `skipped` or `unstamped`. `to` is the topic that the caller has named, if any.
     async fn record_of(
         &mut self,
         letter: &DeadLetter,
-        is_for_source: bool,
+        to: Option<&str>,
     ) -> Result<Option<ConsumedRecord>, Error> {
-        if is_for_source && !has_partition(&self.cluster, &letter.source).await? {
-            self.skipped += 1;
-            return Ok(None);
+        // Without `to`, the dead letter itself decides where its record goes.
+        if to.is_none() {
+            if self.stamps == StampPolicy::Required && !letter.is_stamped() {
+                self.unstamped += 1;
+                return Ok(None);
+            }
+            if !has_partition(&self.cluster, &letter.source).await? {
+                self.skipped += 1;
+                return Ok(None);
+            }
         }
 
-        // A caller who names the target topic needs no proof of the source.
-        let trust = if is_for_source {
-            self.trusts.get(&letter.claim()).copied()
-        } else {
-            Some(Trust::Open)
-        };
-        let (record, is_doubted) = match trust {
-            None | Some(Trust::Unrelated) => (None, true),
-            Some(Trust::Related { is_forgeable, may_compare }) => {
-                let is_forgeable = is_forgeable || letter.has_headers_of_publisher();
-                let originals =
-                    if is_forgeable { &mut self.committed } else { &mut self.originals };
-                let source = if may_compare || !letter.has_copy() {
-                    originals.in_source(letter).await?
-                } else {
-                    Source::Unknown
-                };
-                (letter.proven(source, is_forgeable), is_forgeable || letter.has_copy())
-            }
-            Some(Trust::Open) => (self.originals.of(letter).await?, false),
-        };
-
-        let counter = if is_doubted { &mut self.doubted } else { &mut self.skipped };
-        *counter += u64::from(record.is_none());
+        let record = self.originals.of(letter).await?;
+        self.skipped += u64::from(record.is_none());
         Ok(record)
     }
 
@@ -171,7 +144,7 @@ impl<'a> Settlement<'a> {
         if let Action::Redrive { to } = self.action
             && !self.sent.contains(&source)
         {
-            let Some(original) = self.record_of(&letter, to.is_none()).await? else {
+            let Some(original) = self.record_of(&letter, to).await? else {
                 return Ok(());
             };
 

@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::support::{Broker, Sandbox, finished, walser};
 
 #[test]
-fn a_redrive_reaches_only_what_a_letter_can_have_come_from() {
+fn a_redrive_acts_only_on_stamped_dead_letters() {
     let sandbox = Sandbox::new("letters");
     let address = format!("127.{}.251.1:19092", 16 + std::process::id() % 200);
     let mut start = walser();
@@ -13,67 +13,45 @@ fn a_redrive_reaches_only_what_a_letter_can_have_come_from() {
     start.args(["--set", "http.listeners=", "--set", "rocketmq.listeners="]);
     start.env("WALSER_ADMIN_PASSWORD", "correct-horse");
     let _broker = Broker::spawn(start);
-    let run = |line: &str, input: &str| {
+    let run = |user: &str, line: &str, input: &str| {
         let mut command = walser();
-        command.args(line.split(' ')).args(["-b", &address, "--user", "admin", "--ca"]);
+        command.args(line.split(' ')).args(["-b", &address, "--user", user, "--ca"]);
         command.arg(sandbox.path("data/security/ca.pem")).env("WALSER_PASSWORD", "correct-horse");
         finished(command, input)
     };
-    let out = |line: &str, input: &str| {
-        let done = run(line, input);
+    let out = |user: &str, line: &str, input: &str| {
+        let done = run(user, line, input);
         assert_eq!(done.code, 0, "{line}: {done:?}");
         done.out
     };
-    // Returns how many letters are sent, and how many stay open. It then discards those.
-    let redrive = |letters: &[(&str, i64, Option<&str>)]| {
-        let lines = letters.iter().map(|(source, offset, value)| {
-            let headers = json!({
-                "__dlq.errors.topic": source, "__dlq.errors.partition": "0",
-                "__dlq.errors.offset": offset.to_string(), "__dlq.errors.group": "workers",
-            });
-            json!({"key": value.map(|_| "of-letter"), "value": value, "headers": headers})
-                .to_string()
+    // The stamp of a super user stays, as in a restore.
+    let write_letter = |user: &str, source: &str, offset: i64, value: Option<&str>| {
+        let headers = json!({
+            "__dlq.errors.topic": source, "__dlq.errors.partition": "0",
+            "__dlq.errors.offset": offset.to_string(), "__dlq.errors.sources": source,
         });
-
-        out("topic produce dlq.workers --json", &Vec::from_iter(lines).join("\n"));
-        let done = run("dlq redrive dlq.workers -o json", "");
-        out("dlq discard dlq.workers", "");
-        let counts: serde_json::Value = serde_json::from_str(&done.out).unwrap();
-        assert_eq!(done.code, i32::from(counts["skipped"] != 0), "{done:?}");
-        [&counts["redriven"], &counts["skipped"]].map(|it| it.as_u64().unwrap())
+        let letter = json!({"value": value, "headers": headers}).to_string();
+        out(user, "topic produce dlq.workers --json", &letter);
     };
     for topic in ["jobs", "payments", "dlq.workers"] {
-        out(&format!("topic create {topic} -p 1"), "");
+        out("admin", &format!("topic create {topic} -p 1"), "");
     }
-    out("topic produce payments", "paid\n");
-    out("topic produce jobs", "expired\nkept\n");
-    out("topic consume jobs --group workers", "");
-    out("topic trim jobs --before 1 --yes", "");
+    out("admin", "topic produce jobs", "first\nsecond\n");
+    out("admin", "user create eve --password-stdin", "correct-horse");
+    out("admin", "acl allow eve --write --topic dlq.workers", "");
 
-    // Letters without an offset are about different records.
-    let unchecked =
-        [("jobs", 0, Some("expired")), ("jobs", -1, Some("x")), ("jobs", -1, Some("y"))];
-    assert_eq!(redrive(&unchecked), [3, 0]);
-    // Their writer may have lost its rights since.
-    let forged = [
-        ("payments", 0, None),
-        ("payments", 0, Some("paid")),
-        ("payments", -1, Some("forged")),
-        ("jobs", 1, Some("forged")),
-        ("jobs", 99, Some("forged")),
-    ];
-    assert_eq!(redrive(&forged), [0, 5]);
+    write_letter("eve", "payments", -1, Some("forged"));
+    write_letter("eve", "jobs", 0, None);
+    write_letter("eve", "jobs", 0, Some("first"));
+    write_letter("admin", "jobs", 1, None);
+    let done = run("admin", "dlq redrive dlq.workers -o json", "");
+    let counts: serde_json::Value = serde_json::from_str(&done.out).unwrap();
+    assert_eq!((done.code, &counts["redriven"], &counts["skipped"]), (1, &json!(1), &json!(3)));
+    assert_eq!(out("admin", "topic consume jobs", ""), "first\nsecond\nsecond\n");
+    assert_eq!(out("admin", "topic consume payments", ""), "");
 
-    out("acl allow reader --read --topic jobs --group workers", "");
-    assert_eq!(redrive(&[("jobs", -1, Some("forged"))]), [0, 1]);
-    out("acl allow eve --write --topic dlq.workers", "");
-    assert_eq!(redrive(&[("jobs", 0, Some("forged")), ("jobs", 1, Some("kept"))]), [1, 1]);
-    assert_eq!(out("topic consume jobs", ""), "kept\nexpired\nx\ny\nkept\n");
-    assert!(!out("topic consume jobs --from 5 -o json", "").contains("of-letter"));
-    assert_eq!(out("topic consume payments", ""), "paid\n");
-
-    out("dlq redrive dlq.workers --include-settled --from 0 --until 0 --to payments", "");
-    assert_eq!(out("topic consume payments", ""), "paid\nexpired\n");
+    out("admin", "dlq redrive dlq.workers --source payments --to payments", "");
+    assert_eq!(out("admin", "topic consume payments", ""), "forged\n");
 }
 
 #[test]

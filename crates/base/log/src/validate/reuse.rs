@@ -5,10 +5,12 @@
 //! timestamps itself can repeat them, so its records get the header [`REUSE_MARK`]. The header is
 //! stored because Kafka's consumers compute the id themselves, and see no topic id.
 
-use records::id::{REUSE_MARK, is_id};
-use records::{Batch, Record, RecordsSummary, Timestamp, varint};
+use std::ops::RangeInclusive;
 
-use super::Now;
+use records::id::{REUSE_MARK, is_id};
+use records::stamps::write_record;
+use records::{Batch, Record, RecordsSummary, Timestamp};
+
 use crate::config::LogConfig;
 use crate::error::AppendError;
 
@@ -21,12 +23,12 @@ pub(super) fn marked_section(
     section: &[u8],
     summary: &RecordsSummary,
     config: &LogConfig,
-    now: Now,
+    now: RangeInclusive<Timestamp>,
 ) -> Result<Option<Vec<u8>>, AppendError> {
     let Some(reused_at) = config.offsets_reused_at else { return Ok(None) };
     let future_ms_max = i64::try_from(config.timestamp_after_max_ms).unwrap_or(i64::MAX);
     let earlier_timestamp_max = reused_at.plus_ms(future_ms_max);
-    let current = now.earliest.plus_ms(-CLOCK_TOLERANCE_MS)..now.latest.plus_ms(CLOCK_TOLERANCE_MS);
+    let current = now.start().plus_ms(-CLOCK_TOLERANCE_MS)..now.end().plus_ms(CLOCK_TOLERANCE_MS);
     let is_current = |time: Timestamp| time > reused_at && current.contains(&time);
     if summary.min_timestamp > earlier_timestamp_max
         || (is_current(summary.min_timestamp) && is_current(summary.max_timestamp))
@@ -44,11 +46,11 @@ pub(super) fn marked_section(
 
     let mark = reused_at.0.to_string();
     let mut marked = Vec::with_capacity(section.len());
-    let mut body = Vec::new();
     for record in batch.records(section).flatten() {
-        body.clear();
-        write_body(&mut body, &record, needs_mark(&record).then_some(mark.as_bytes()));
-        write_bytes(&mut marked, Some(&body));
+        // The mark comes first, because the last header of a delayed record has a meaning, and some
+        // readers look only at the first 1,024.
+        let mark = needs_mark(&record).then_some((REUSE_MARK.as_bytes(), Some(mark.as_bytes())));
+        write_record(&mut marked, &record, mark.into_iter().chain(record.headers));
 
         // Readers decompress no more than this.
         if marked.len() > config.decompressed_bytes_max {
@@ -60,41 +62,12 @@ pub(super) fn marked_section(
     Ok(Some(marked))
 }
 
-/// Encodes a record without its length. The mark is the first header, because the last one of a
-/// delayed record has a meaning, and some readers look only at the first 1,024.
-fn write_body(out: &mut Vec<u8>, record: &Record<'_>, mark: Option<&[u8]>) {
-    let attributes = 0;
-    out.push(attributes);
-    varint::write_i64(out, record.timestamp_delta);
-    varint::write_i32(out, record.offset_delta);
-    write_bytes(out, record.key);
-    write_bytes(out, record.value);
-
-    let mark = mark.map(|value| (REUSE_MARK.as_bytes(), Some(value)));
-    let headers = mark.into_iter().chain(record.headers);
-    write_len(out, headers.clone().count());
-    for (name, value) in headers {
-        write_bytes(out, Some(name));
-        write_bytes(out, value);
-    }
-}
-
-fn write_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
-    let Some(bytes) = bytes else { return varint::write_i32(out, -1) };
-    write_len(out, bytes.len());
-    out.extend_from_slice(bytes);
-}
-
-fn write_len(out: &mut Vec<u8>, len: usize) {
-    varint::write_i32(out, i32::try_from(len).unwrap_or(i32::MAX));
-}
-
 #[cfg(test)]
 mod tests {
     use records::{BatchBuilder, Codec};
 
     use super::*;
-    use crate::validate::{Origin, prepare};
+    use crate::validate::{Intake, Now, Origin, prepare};
 
     const REUSED_AT: i64 = 1_800_000_000_000;
 
@@ -114,7 +87,7 @@ mod tests {
         let now = Timestamp(REUSED_AT + elapsed_ms);
         let now = Now { earliest: now, latest: now };
 
-        let prepared = prepare(&sent, Origin::Client, &config, now).unwrap();
+        let prepared = prepare(&sent, Origin::Client, Intake::default(), &config, now).unwrap();
         let bytes = prepared[0].parts().map(|part| part.to_vec()).concat();
         let batch = Batch::parse(&bytes).unwrap();
         batch.check_crc().unwrap();

@@ -42,6 +42,7 @@ fn summary_of_timestamps_and_keys() {
         max_timestamp: Timestamp(3000),
         offset_delta_of_max: 1,
         without_key: 1,
+        has_stamps: false,
     };
     assert_eq!(check_records(&bytes, &header), Ok(expected));
 }

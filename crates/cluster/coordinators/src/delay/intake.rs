@@ -4,11 +4,12 @@
 //! transactions as for any other batch.
 
 use records::id::FIRST_ID;
+use records::stamps::{AUTHOR, write_record};
 use records::{Batch, Record, Timestamp, check_records};
 
 use super::limits::{DELAY_MS_MAX, RECORD_BYTES_MAX};
 use super::stored::{
-    Content, DELIVER_AFTER, DELIVER_AT, HIDDEN, WAITING, assemble, has_hidden, label, with_bytes,
+    Content, DELIVER_AFTER, DELIVER_AT, HIDDEN, assemble, has_hidden, waiting_label, with_bytes,
 };
 
 /// Why a batch is refused.
@@ -40,10 +41,14 @@ pub enum HoldRefusal {
 ///
 /// `None` if no record has to wait. Also `None` if `bytes` is not one valid batch that unpacks to at most
 /// `section_bytes_max`: the log refuses that with its own errors.
+///
+/// A waiting record keeps its author: `batch_author`, or else its header [`AUTHOR`]. No record keeps
+/// that header.
 pub fn hold(
     bytes: &[u8],
     now: Timestamp,
     section_bytes_max: usize,
+    batch_author: Option<&[u8]>,
 ) -> Result<Option<Vec<u8>>, (i32, HoldRefusal)> {
     let is_whole =
         |batch: &Batch<'_>| batch.bytes.len() == bytes.len() && batch.check_crc().is_ok();
@@ -57,38 +62,53 @@ pub fn hold(
         return Ok(None);
     }
 
-    // Invariant: `stored` has the converted form of `section[..copied]`. It stays empty until a record has a delay.
+    // Invariant: `stored` has the converted form of `section[..copied]`. It stays empty until a
+    // record changes.
     let mut stored = Vec::new();
     let mut copied = 0;
     let mut position = 0;
+    let mut has_waiting = false;
     for (record, bytes) in with_bytes(&batch, &section).flatten() {
-        let index = record.offset_delta;
-        if let Some(due) = delay(&record, now).map_err(|refusal| (index, refusal))? {
-            if bytes.len() > RECORD_BYTES_MAX {
-                return Err((index, HoldRefusal::TooLarge));
-            }
-            if stored.is_empty() {
-                stored.reserve(section.len());
-            }
-
-            stored.extend_from_slice(section.get(copied..position).unwrap_or_default());
-            let label = label(WAITING, &[due.0]);
-            // Otherwise an inbox would skip a reminder that its consumer has scheduled again.
-            let removed: &[&str] = if has_id_of_delivery(&record, now) {
-                &[DELIVER_AT, DELIVER_AFTER, FIRST_ID]
-            } else {
-                &[DELIVER_AT, DELIVER_AFTER]
-            };
-            Content::without(&record, removed).write(
-                &mut stored,
-                record.timestamp_delta,
-                index,
-                HIDDEN,
-                &label,
-            );
-            copied = position + bytes.len();
-        }
+        let start = position;
         position += bytes.len();
+
+        let index = record.offset_delta;
+        let due = delay(&record, now).map_err(|refusal| (index, refusal))?;
+        let is_author = |name: &[u8]| name == AUTHOR.as_bytes();
+        let author_header = record.headers.filter(|(name, _)| is_author(name)).last();
+        if due.is_none() && author_header.is_none() {
+            continue;
+        }
+
+        if stored.is_empty() {
+            stored.reserve(section.len());
+        }
+        stored.extend_from_slice(section.get(copied..start).unwrap_or_default());
+        copied = position;
+
+        let Some(due) = due else {
+            write_record(&mut stored, &record, record.headers.filter(|(name, _)| !is_author(name)));
+            continue;
+        };
+        if bytes.len() > RECORD_BYTES_MAX {
+            return Err((index, HoldRefusal::TooLarge));
+        }
+
+        let author = batch_author.or(author_header.and_then(|(_, value)| value));
+        // Otherwise an inbox would skip a reminder that its consumer has scheduled again.
+        let removed: &[&str] = if has_id_of_delivery(&record, now) {
+            &[DELIVER_AT, DELIVER_AFTER, AUTHOR, FIRST_ID]
+        } else {
+            &[DELIVER_AT, DELIVER_AFTER, AUTHOR]
+        };
+        Content::without(&record, removed).write(
+            &mut stored,
+            record.timestamp_delta,
+            index,
+            HIDDEN,
+            &waiting_label(due, author),
+        );
+        has_waiting = true;
     }
 
     if stored.is_empty() {
@@ -96,8 +116,7 @@ pub fn hold(
     }
 
     stored.extend_from_slice(section.get(copied..).unwrap_or_default());
-    let has_hidden = true;
-    let built = assemble(batch.header, &stored, has_hidden);
+    let built = assemble(batch.header, &stored, has_waiting);
     built.map(Some).map_err(|error| (0, HoldRefusal::Unwritable(error.to_string())))
 }
 

@@ -18,12 +18,15 @@ use super::round::{Purpose, SelectedTimer};
 use super::timers::{Mark, Timer, Timers};
 use crate::schema::cursor::Reader;
 
-/// With its value, this header is no longer than the one it replaces. So a full batch still fits the topic.
+/// Without an author, this header is no longer than the one it replaces.
 pub(crate) const HIDDEN: &str = "walser-held";
 
 const HAS_HIDDEN: i16 = 1 << 14;
 
-pub(super) const WAITING: u8 = 0;
+/// A record whose author is denied waits for a second, and then twice as long each time, up to this.
+const POSTPONED_MS_MAX: i64 = 600_000;
+
+const WAITING: u8 = 0;
 const MOVED: u8 = 1;
 const MARK: u8 = 2;
 const SNAPSHOT: u8 = 3;
@@ -67,11 +70,20 @@ pub enum Hidden<'a> {
 pub struct Content {
     bytes: Vec<u8>,
     codec: Codec,
+    /// What follows the numbers in the label of a delayed record: nothing, or one byte that counts
+    /// how often the record was postponed, and then its author.
+    trailer: Vec<u8>,
+    /// The record waits until this time instead of being delivered.
+    postponed_until: Option<Timestamp>,
 }
 
 impl Content {
     /// Stands for a recalled record, which gets a mark but no copy.
-    pub const RECALLED: Content = Content { bytes: Vec::new(), codec: Codec::None };
+    pub const RECALLED: Content = Content::new(Vec::new());
+
+    const fn new(bytes: Vec<u8>) -> Content {
+        Content { bytes, codec: Codec::None, trailer: Vec::new(), postponed_until: None }
+    }
 
     /// Copies the delayed record at `offset` out of its batch. Also returns its size.
     ///
@@ -89,8 +101,34 @@ impl Content {
             full_id(&derived, [record.key, record.value], record.headers)
         });
         let content = Content::with_id(record, &[HIDDEN], id.as_deref());
-        let size = content.bytes.capacity();
-        (Content { codec: batch.codec(), ..content }, size)
+
+        let trailer = match label_of(record).and_then(<[u8]>::split_first) {
+            Some((&WAITING, rest)) => rest.get(size_of::<i64>()..),
+            Some((&MOVED, rest)) => rest.get(2 * size_of::<i64>()..),
+            _ => None,
+        };
+        let trailer = trailer.unwrap_or_default().to_vec();
+        let size = content.bytes.capacity() + trailer.len();
+        (Content { codec: batch.codec(), trailer, ..content }, size)
+    }
+
+    /// The encoded author of a delayed record, if it has one.
+    #[must_use]
+    pub fn author(&self) -> Option<&[u8]> {
+        self.trailer.get(1..)
+    }
+
+    /// Makes a due record that has an author wait again, instead of being delivered.
+    pub fn postpone(&mut self, now: Timestamp) {
+        let Some(postponements) = self.trailer.first_mut() else { return };
+        let wait_ms = 2_i64.saturating_pow(u32::from(*postponements)).saturating_mul(1_000);
+        self.postponed_until = Some(now.plus_ms(wait_ms.min(POSTPONED_MS_MAX)));
+        *postponements = postponements.saturating_add(1);
+    }
+
+    /// The label for a copy of the record that stays hidden.
+    fn label(&self, kind: u8, numbers: &[i64]) -> Vec<u8> {
+        [&label(kind, numbers)[..], &self.trailer].concat()
     }
 
     /// Copies a record without the headers of these names.
@@ -117,7 +155,7 @@ impl Content {
             put_bytes(&mut bytes, Some(name));
             put_bytes(&mut bytes, value);
         }
-        Content { bytes, codec: Codec::None }
+        Content::new(bytes)
     }
 
     /// Appends the record to the records section of a batch. `name` and `value` become its last header.
@@ -152,8 +190,19 @@ fn put_bytes(out: &mut Vec<u8>, bytes: Option<&[u8]>) {
 }
 
 /// Encodes the value of a [`HIDDEN`] header: the kind, then the numbers in big-endian order.
-pub(super) fn label(kind: u8, numbers: &[i64]) -> Vec<u8> {
+fn label(kind: u8, numbers: &[i64]) -> Vec<u8> {
     std::iter::once(kind).chain(numbers.iter().flat_map(|number| number.to_be_bytes())).collect()
+}
+
+/// The label of a record that begins to wait.
+pub(super) fn waiting_label(due: Timestamp, author: Option<&[u8]>) -> Vec<u8> {
+    let mut label = label(WAITING, &[due.0]);
+    if let Some(author) = author {
+        // It has not been postponed yet.
+        label.push(0);
+        label.extend_from_slice(author);
+    }
+    label
 }
 
 /// The value of a record's [`HIDDEN`] header. `None` if the record is visible.
@@ -243,7 +292,7 @@ fn parse_note(kind: u8, reader: &mut Reader<'_>) -> Option<Note> {
 /// Whether a record was stored with a delay that ends at this time.
 #[must_use]
 pub fn is_delayed_until(record: &Record<'_>, due: Timestamp) -> bool {
-    label_of(record).is_some_and(|it| it == label(WAITING, &[due.0]))
+    label_of(record).is_some_and(|stored| stored.starts_with(&label(WAITING, &[due.0])))
 }
 
 /// Builds a batch that begins with a note. For [`Note::Half`], `record` is the half record. After any other
@@ -277,6 +326,15 @@ pub fn note_batch(
 /// Rebuilds a batch with only its visible records at or after `from`, as if compaction had removed the others. The result is
 /// empty if no record is left. Also returns how many bytes had to be decompressed.
 pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unreadable> {
+    select(batch, from, |record| label_of(record).is_none())
+}
+
+/// Like [`reveal`], with `is_visible` choosing the records.
+pub fn select(
+    batch: &Batch<'_>,
+    from: Offset,
+    is_visible: impl Fn(&Record<'_>) -> bool,
+) -> Result<(Vec<u8>, usize), Unreadable> {
     // The result gets a new checksum, which must not vouch for damaged bytes.
     batch.check_crc()?;
     let section = batch.uncompressed_records(SECTION_BYTES_MAX)?;
@@ -285,7 +343,7 @@ pub fn reveal(batch: &Batch<'_>, from: Offset) -> Result<(Vec<u8>, usize), Unrea
     for found in with_bytes(batch, &section) {
         let (record, bytes) = found?;
         let offset = batch.header.base_offset.plus(record.offset_delta.into());
-        if offset >= from && label_of(&record).is_none() {
+        if offset >= from && is_visible(&record) {
             if record_count == 0 {
                 visible.reserve(section.len());
             }
@@ -329,7 +387,7 @@ pub fn next_batch(
     const OVERHEAD: usize = 48;
     let mut size = 0;
     let fitting = taken.iter().take_while(|next| {
-        size += next.content.bytes.len() + OVERHEAD;
+        size += next.content.bytes.len() + next.content.trailer.len() + OVERHEAD;
         size <= BATCH_BYTES
     });
     let records = taken.split_off(..fitting.count().max(1))?;
@@ -342,9 +400,10 @@ pub fn next_batch(
         records.iter().filter(|it| !it.content.bytes.is_empty())
     {
         let Key { due, origin } = timer.key;
-        let (name, value) = match purpose {
-            Purpose::Fire(_) => (DELIVER_AT, due.to_string().into_bytes()),
-            Purpose::Move(_) => (HIDDEN, label(MOVED, &[due.0, origin.0])),
+        let (name, value) = match (purpose, content.postponed_until) {
+            (Purpose::Fire(_), None) => (DELIVER_AT, due.to_string().into_bytes()),
+            (Purpose::Fire(_), Some(until)) => (HIDDEN, content.label(WAITING, &[until.0])),
+            (Purpose::Move(_), _) => (HIDDEN, content.label(MOVED, &[due.0, origin.0])),
         };
         last += 1;
         content.write(&mut section, 0, last, name, &value);

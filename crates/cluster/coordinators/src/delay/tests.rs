@@ -165,7 +165,7 @@ fn copy_at(stored: &[u8], purpose: Purpose, now: Timestamp) -> Vec<u8> {
 fn a_record_is_hidden_until_it_is_delivered_with_every_codec() {
     for codec in [Codec::None, Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
         let sent = produced(codec, &[(DELIVER_AT, "7"), (DELIVER_AFTER, "5"), ("own", "x")]);
-        let stored = hold(&sent, NOW, 1 << 20).unwrap().unwrap();
+        let stored = hold(&sent, NOW, 1 << 20, None).unwrap().unwrap();
         assert_eq!(seen(&stored), ["0 - before", "2 - after"]);
         let moved = copy(&stored, Purpose::Move(Offset::MAX));
         assert!(seen(&moved).is_empty());
@@ -173,7 +173,7 @@ fn a_record_is_hidden_until_it_is_delivered_with_every_codec() {
         let id = id_in(&delivered);
         let expected = format!("1 key - own=x walser-id={id} walser-deliver-at=1000005");
         assert_eq!(seen(&delivered), [expected]);
-        assert_eq!(hold(&stored, NOW, 1 << 20), Err((0, HoldRefusal::Reserved)));
+        assert_eq!(hold(&stored, NOW, 1 << 20, None), Err((0, HoldRefusal::Reserved)));
     }
 }
 
@@ -187,7 +187,7 @@ fn id_in(delivered: &[u8]) -> String {
 #[test]
 fn a_delayed_record_keeps_its_id_whenever_and_wherever_it_is_delivered() {
     let sent = produced(Codec::None, &[(DELIVER_AFTER, "5")]);
-    let stored = hold(&sent, NOW, 1 << 20).unwrap().unwrap();
+    let stored = hold(&sent, NOW, 1 << 20, None).unwrap().unwrap();
     let later = NOW.plus_ms(60_000);
     let moved = copy_at(&stored, Purpose::Move(Offset::MAX), later);
 
@@ -199,7 +199,7 @@ fn a_delayed_record_keeps_its_id_whenever_and_wherever_it_is_delivered() {
 #[test]
 fn a_delivered_record_that_is_scheduled_again_is_a_new_message() {
     let delivered_id = |headers: &[(&str, &str)]| {
-        let stored = hold(&produced(Codec::None, headers), NOW, 1 << 20).unwrap().unwrap();
+        let stored = hold(&produced(Codec::None, headers), NOW, 1 << 20, None).unwrap().unwrap();
         id_in(&copy(&stored, Purpose::Fire(NOW)))
     };
     let id = ("walser-id", "first");
@@ -209,10 +209,48 @@ fn a_delivered_record_that_is_scheduled_again_is_a_new_message() {
 }
 
 #[test]
+fn a_waiting_record_keeps_its_author_and_no_consumer_sees_it() {
+    let content_of = |stored: &[u8]| {
+        let mut found = None;
+        let batch = Batch::parse(stored).unwrap();
+        each_hidden(&batch, |hidden| {
+            if let Hidden::Waiting(timer, record) = hidden {
+                let (content, _) = Content::of(&record, &batch.header, ("t", 0), timer.offset);
+                found = Some((timer, content));
+            }
+        })
+        .unwrap();
+        found.unwrap()
+    };
+
+    let sent = produced(Codec::Lz4, &[(DELIVER_AFTER, "5"), (records::stamps::AUTHOR, "eve")]);
+    let of_batch = hold(&sent, NOW, 1 << 20, Some(b"ada")).unwrap().unwrap();
+    assert_eq!(content_of(&of_batch).1.author(), Some(&b"ada"[..]));
+
+    let mut stored = hold(&sent, NOW, 1 << 20, None).unwrap().unwrap();
+    for wait_ms in [1_000, 2_000] {
+        let (timer, mut content) = content_of(&copy(&stored, Purpose::Move(Offset::MAX)));
+        assert_eq!(content.author(), Some(&b"eve"[..]));
+        content.postpone(NOW);
+        let taken = [SelectedTimer { timer, content, mark: Mark::all_below(Offset::ZERO) }];
+        stored = next_batch(&mut taken.as_slice(), Purpose::Fire(NOW), NOW).unwrap().unwrap();
+        assert!(seen(&stored).is_empty());
+        assert_eq!(content_of(&stored).0.key.due, NOW.plus_ms(wait_ms));
+    }
+    let delivered = copy(&stored, Purpose::Fire(NOW));
+    let id = id_in(&delivered);
+    assert_eq!(seen(&delivered), [format!("1 key - walser-id={id} walser-deliver-at=1002000")]);
+
+    let due_already = produced(Codec::None, &[(records::stamps::AUTHOR, "eve"), (DELIVER_AT, "7")]);
+    let stored = hold(&due_already, NOW, 1 << 20, None).unwrap().unwrap();
+    assert_eq!(seen(&stored)[1], "1 key - walser-deliver-at=7");
+}
+
+#[test]
 fn headers_are_checked() {
     let check = |headers: &[(&str, &str)], expected: Result<bool, HoldRefusal>| {
         let sent = produced(Codec::None, headers);
-        let held = hold(&sent, NOW, 1 << 20);
+        let held = hold(&sent, NOW, 1 << 20, None);
         assert!(held.iter().flatten().all(|stored| stored.len() <= sent.len()), "the batch grew");
         assert_eq!(held.map(|it| it.is_some()), expected.map_err(|it| (1, it)), "{headers:?}");
     };
@@ -235,11 +273,11 @@ fn headers_are_checked() {
 #[test]
 fn damage_does_not_get_a_new_checksum() {
     let mut sent = produced(Codec::None, &[(DELIVER_AFTER, "5")]);
-    let mut stored = hold(&sent, NOW, 1 << 20).unwrap().unwrap();
+    let mut stored = hold(&sent, NOW, 1 << 20, None).unwrap().unwrap();
     for bytes in [&mut sent, &mut stored] {
         *bytes.iter_mut().nth_back(2).unwrap() ^= 1;
     }
-    assert_eq!(hold(&sent, NOW, 1 << 20), Ok(None));
+    assert_eq!(hold(&sent, NOW, 1 << 20, None), Ok(None));
     assert!(reveal(&Batch::parse(&stored).unwrap(), Offset::ZERO).is_err());
 }
 

@@ -172,7 +172,8 @@ impl Queue {
             let offsets = offsets.start..offsets.end.min(batch.end);
             let phase = Phase::Held { by: holder.clone(), until: now.saturating_add(rules.lock) };
             self.open.take(&offsets);
-            self.open.put(Run { offsets: offsets.clone(), deliveries: count, phase });
+            let counted = allowance.last_attempt.counted(count, rules);
+            self.open.put(Run { offsets: offsets.clone(), deliveries: counted, phase });
             self.end = self.end.max(offsets.end);
             allowance.left = (allowance.left - (offsets.end - offsets.start)).max(0);
             allowance.is_untouched = false;

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use records::batch::HEADER_LEN;
 use records::id::{FIRST_ID, derived_id, full_id, is_id};
+use records::stamps::{DEAD_LETTER_SOURCES, dead_letter_sources};
 use records::{Batch, BatchBuilder, BatchError, Codec, Offset, Record, Timestamp};
 
 use super::terms::{Cause, DeadRange};
@@ -32,6 +33,7 @@ pub struct DeadLetterBatch {
     /// The group, the topic and the partition.
     origin: (Arc<str>, Arc<str>, i32),
     topic_id: Option<String>,
+    is_stamped: bool,
     left: VecDeque<DeadRange>,
     written: Vec<DeadRange>,
     batch: BatchBuilder,
@@ -53,6 +55,7 @@ impl DeadLetterBatch {
         DeadLetterBatch {
             origin,
             topic_id: None,
+            is_stamped: true,
             left: dead.into(),
             written: Vec::new(),
             batch,
@@ -65,6 +68,12 @@ impl DeadLetterBatch {
     #[must_use]
     pub fn with_topic_id(self, id: String) -> DeadLetterBatch {
         DeadLetterBatch { topic_id: Some(id), ..self }
+    }
+
+    /// Leaves out the broker's stamp, because a client has supplied the records.
+    #[must_use]
+    pub fn without_stamp(self) -> DeadLetterBatch {
+        DeadLetterBatch { is_stamped: false, ..self }
     }
 
     /// The offset of the next record that needs a dead letter. `None` if the batch is complete.
@@ -142,6 +151,7 @@ impl DeadLetterBatch {
         ];
 
         let copied = original.into_iter().flat_map(|record| record.headers);
+        let sources = self.is_stamped.then(|| dead_letter_sources(topic, copied.clone()));
         let copied: Vec<_> = copied
             .filter(|(name, _)| !name.starts_with(PREFIX) && *name != HIDDEN.as_bytes())
             .map(|(name, value)| (String::from_utf8_lossy(name), value))
@@ -149,6 +159,7 @@ impl DeadLetterBatch {
         let mut headers: Vec<_> = copied.iter().map(|(name, value)| (&**name, *value)).collect();
         headers.extend(id.map(|it| (FIRST_ID, Some(it.as_bytes()))));
         headers.extend(dlq_headers.iter().map(|(name, value)| (*name, Some(value.as_bytes()))));
+        headers.extend(sources.as_ref().map(|list| (DEAD_LETTER_SOURCES, Some(list.as_bytes()))));
 
         let topic_id = if original.is_none() { self.topic_id.as_ref() } else { None };
         headers.extend(topic_id.map(|it| ("__dlq.errors.topic.id", Some(it.as_bytes()))));

@@ -48,19 +48,51 @@ impl Rules {
     }
 }
 
+/// Whether a record becomes a dead letter if a consumer fails its last attempt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LastAttempt {
+    /// It does.
+    Counts,
+    /// It is delivered again, because the consumer is denied writing to the dead-letter topic.
+    Repeats,
+}
+
+impl LastAttempt {
+    /// The deliveries that the queue counts for a record that is delivered for the `count`th time.
+    /// The count is stored, so a later leader need not know the consumer.
+    pub(super) fn counted(self, count: i16, rules: &Rules) -> i16 {
+        match self {
+            LastAttempt::Counts => count,
+            LastAttempt::Repeats => count.min(rules.deliveries_max - 1),
+        }
+    }
+}
+
 /// How many more records one fetch response may take, from all of its queues together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Allowance {
     pub(super) left: i64,
     pub(super) is_strict: bool,
     pub(super) is_untouched: bool,
+    pub(super) last_attempt: LastAttempt,
 }
 
 impl Allowance {
     /// Allows `records` records. Unless the limit is strict, the response also takes the rest of its last batch.
     #[must_use]
     pub fn new(records: i64, is_strict: bool) -> Allowance {
-        Allowance { left: records, is_strict, is_untouched: true }
+        Allowance {
+            left: records,
+            is_strict,
+            is_untouched: true,
+            last_attempt: LastAttempt::Counts,
+        }
+    }
+
+    /// Sets what a failed last attempt of this consumer leads to.
+    #[must_use]
+    pub fn with_last_attempt(self, last_attempt: LastAttempt) -> Allowance {
+        Allowance { last_attempt, ..self }
     }
 
     /// How many more records the answer takes.
@@ -182,6 +214,7 @@ pub struct Lease {
     pub(super) holder: Holder,
     pub(super) until: Duration,
     pub(super) is_sequential: bool,
+    pub(super) last_attempt: LastAttempt,
 }
 
 impl Lease {
@@ -189,7 +222,14 @@ impl Lease {
     /// response in order, so it may get several records with the same ordering key.
     #[must_use]
     pub fn new(token: i64, until: Duration, is_sequential: bool) -> Lease {
-        Lease { token, holder: Lease::holder_of(token), until, is_sequential }
+        let holder = Lease::holder_of(token);
+        Lease { token, holder, until, is_sequential, last_attempt: LastAttempt::Counts }
+    }
+
+    /// Sets what a failed last attempt of this consumer leads to.
+    #[must_use]
+    pub fn with_last_attempt(self, last_attempt: LastAttempt) -> Lease {
+        Lease { last_attempt, ..self }
     }
 
     /// Returns the holder of the lease with this token.

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use log::{AppendError, AppendInfo, Log, LogError, Origin};
+use log::{AppendError, AppendInfo, Intake, Log, LogError, Origin};
 use records::{LeaderEpoch, Offset};
 
 use super::{AppendRefusal, Appended, LeaderInfo, Partition, Unacknowledged, Writer};
@@ -19,6 +19,19 @@ impl Partition {
         replicas_min: usize,
     ) -> Result<Appended, AppendRefusal> {
         self.append_with(replicas_min, |log, epoch| log.append_as_leader(batches, epoch, origin))
+    }
+
+    /// Like [`Partition::append`], and removes the stamps that are not true of the client.
+    pub fn append_from_client(
+        self: &Arc<Partition>,
+        batches: &[u8],
+        origin: Origin,
+        intake: Intake<'_>,
+        replicas_min: usize,
+    ) -> Result<Appended, AppendRefusal> {
+        self.append_with(replicas_min, |log, epoch| {
+            log.append_from_client(batches, epoch, origin, intake)
+        })
     }
 
     /// Appends what `write` writes to the log in the leader's epoch.

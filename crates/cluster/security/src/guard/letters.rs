@@ -1,6 +1,5 @@
 //! Checks that dead-letter topics do not bypass ACLs, neither for reading a topic's records nor for writing to a denied topic.
 
-use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use access::{Acl, Acls, Action, Resource};
@@ -59,29 +58,6 @@ impl Decision {
             })
         })
     }
-
-    /// Whether some user may do `action` on `resource`, but may not write to the topic `source`.
-    #[must_use]
-    pub fn has_outsider(
-        config: &SecurityConfig,
-        acls: &Acls,
-        (action, resource): (Action, Resource<'_>),
-        source: &str,
-    ) -> bool {
-        let source = Resource::topic(source);
-        let covering = || acls.covering(resource).chain(acls.covering(source));
-        // `User:*` and `0.0.0.0` stand for the users and the addresses that no ACL names.
-        let principals = BTreeSet::from_iter(covering().map(|it| &*it.principal).chain(["User:*"]));
-        let addresses = BTreeSet::from_iter(covering().map(address_of).chain([[0; 4].into()]));
-        principals.into_iter().any(|principal| {
-            addresses.iter().any(|address| {
-                let may = |action, resource| {
-                    Decision::of(config, acls, (principal, *address), action, resource).is_allowed()
-                };
-                may(action, resource) && !may(Action::Write, source)
-            })
-        })
-    }
 }
 
 /// A sample address that an ACL applies to. `0.0.0.0` if it applies to any host.
@@ -94,36 +70,6 @@ mod tests {
     use access::ResourceKind;
 
     use super::*;
-
-    #[test]
-    fn a_writer_of_letters_is_an_outsider_unless_it_may_write_to_their_source() {
-        let mut config = config::BrokerConfig::default().security;
-        config.is_enforced = true;
-        let mut acls = Acls::default();
-        for (user, name, host, allows, has_outsider) in [
-            ("ada", "jobs", "*", true, false),
-            ("ada", "dlq.jobs", "*", true, false),
-            ("*", "dlq.jobs", "*", true, true),
-            ("*", "jobs", "*", true, false),
-            ("eve", "jobs", "10.0.0.0/8", false, true),
-        ] {
-            acls.insert(Acl {
-                kind: ResourceKind::Topic,
-                name: name.to_owned(),
-                is_prefix: false,
-                principal: format!("User:{user}"),
-                host: host.to_owned(),
-                action: Action::Write,
-                allows,
-            });
-            let way = (Action::Write, Resource::topic("dlq.jobs"));
-            assert_eq!(
-                Decision::has_outsider(&config, &acls, way, "jobs"),
-                has_outsider,
-                "{acls:?}"
-            );
-        }
-    }
 
     #[test]
     fn only_a_user_who_sets_the_topic_and_may_not_read_the_source_counts() {

@@ -254,6 +254,15 @@ impl Guard {
             || is_allowed(&self.decide_names(self.policy.load().acls(), who, action, what))
     }
 
+    /// Whether an ACL denies reading the MQTT topic `name` to a principal with this address and
+    /// client id.
+    #[must_use]
+    pub fn denies_name(&self, who @ (principal, ..): (&str, IpAddr, &str), name: &str) -> bool {
+        let policy = self.policy.load();
+        let deciding = policy.acls().deciding_names(who, Action::Read, name);
+        !self.is_super_user(principal) && deciding.is_some_and(|acl| !acl.allows)
+    }
+
     /// [`Acls::hide_name`], unless the principal is a super user.
     #[must_use]
     pub fn hides_name(&self, principal: &str, name: &str) -> bool {

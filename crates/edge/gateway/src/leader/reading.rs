@@ -2,7 +2,6 @@
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::Duration;
 
 use broker::TopicRef;
 use broker::config::ConsumeOrder;
@@ -51,18 +50,15 @@ impl Leader {
             .map_err(|error| Kind::Busy.because(error))
     }
 
-    /// Leases up to `count` messages under `token` for `time`. Does not wait for messages.
+    /// Leases up to `count` messages under `lease`. Does not wait for messages.
     pub(super) async fn lease(
         &self,
         source: Source,
-        token: i64,
-        time: Duration,
-        is_sequential: bool,
+        lease: Lease,
         count: usize,
         filter: Expression,
     ) -> Result<Response> {
         let order = self.node.group_settings(&source.group).consume_order;
-        let lease = Lease::new(token, self.now().saturating_add(time), is_sequential);
         let all_keys = order == ConsumeOrder::Fifo || source.lite_topics.is_some();
         let selection =
             Selection { topic: source.topic.clone(), filter: Filter::parse(&filter)?, all_keys };

@@ -1,12 +1,15 @@
 //! Reads, redrives and discards dead letters.
 //!
-//! Anyone who may write to a dead-letter topic can forge a dead letter. So the caller needs the permissions for the topic that a dead
-//! letter names, and a redrive to that topic checks the letter's origin.
+//! The cursor reads and writes with a node's rights, so it checks the caller's permissions itself:
+//! for the dead-letter topic, and for each topic that a dead letter names.
 
 use broker::TopicImage;
 use broker::access::{Action, Resource};
+use broker::security::SourceFilter;
 use client::{Cluster, ConsumedRecord};
-use dead_letters::{Consumed, DeadLetter, Extent, LEDGER, Letters, Originals, Settlement};
+use dead_letters::{
+    Consumed, DeadLetter, Extent, LEDGER, Letters, Originals, Settlement, StampPolicy,
+};
 use env::clock::timeout;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
@@ -27,6 +30,8 @@ pub struct DeadLetterCursor<'a> {
     topic: &'a TopicImage,
     cluster: Cluster,
     letters: Letters,
+    /// Set if the caller is denied some of the topic's sources.
+    filter: Option<SourceFilter>,
     originals: Originals,
     /// The redrive or discard in progress, with its action and whether it is a dry run.
     settlement: Option<(Settlement<'a>, dead_letters::Action<'a>, bool)>,
@@ -39,18 +44,42 @@ impl Agent {
         topic: &'a TopicImage,
         narrow: impl FnMut(Extent) -> Option<Extent>,
     ) -> Result<DeadLetterCursor<'a>> {
-        self.require(Action::Read, Resource::topic(&topic.name))?;
+        let filter = self.require_reading_letters(&topic.name)?;
         let cluster = self.gateway.peers.cluster().await?;
         let mut letters = Box::pin(Letters::open(&cluster, &topic.name, None, narrow)).await?;
         letters.pass_over(self.consumed_letters(&topic.name).await?);
         let originals = Originals::new(&cluster);
-        Ok(DeadLetterCursor { agent: self, topic, cluster, letters, originals, settlement: None })
+        Ok(DeadLetterCursor {
+            agent: self,
+            topic,
+            cluster,
+            letters,
+            filter,
+            originals,
+            settlement: None,
+        })
+    }
+
+    /// Fails unless the caller may read at least some dead letters of a topic. Returns the filter
+    /// for them, unless it may read all.
+    pub fn require_reading_letters(&self, topic: &str) -> Result<Option<SourceFilter>> {
+        let filter = self.gateway.guard().source_filter(self.caller(), topic);
+        if filter.is_none() {
+            self.require(Action::Read, Resource::topic(topic))?;
+        }
+        Ok(filter)
+    }
+
+    /// Whether a redrive to the source needs the broker's stamp on a dead letter.
+    #[must_use]
+    pub fn stamp_policy(&self) -> StampPolicy {
+        if self.gateway.guard().is_open() { StampPolicy::Optional } else { StampPolicy::Required }
     }
 
     /// The dead letters in a topic that a queue's consumer has already settled.
     #[env::boxed]
     pub async fn consumed_letters(&self, topic: &str) -> Result<Consumed> {
-        self.require(Action::Read, Resource::topic(topic))?;
+        self.require_reading_letters(topic)?;
         let topic = self.gateway.topic(topic)?;
         match self.gateway.find_part::<LetterQueues>() {
             Some(queues) => (queues.consumed)(self.clone(), topic).await,
@@ -113,10 +142,16 @@ pub struct LetterQueues {
 }
 
 impl<'a> DeadLetterCursor<'a> {
-    /// Reads one record. Returns `None` at the end, and `Some(None)` for a record that is not a dead letter.
+    /// Reads one record. Returns `None` at the end, and `Some(None)` for a record that is not a
+    /// dead letter, or that the caller may not see.
     #[env::boxed]
     pub async fn read(&mut self) -> Result<Option<Option<DeadLetter>>> {
-        Ok(self.letters.read().await?)
+        let is_visible = |letter: &DeadLetter| {
+            let headers = letter.record.headers.iter();
+            let headers = headers.map(|header| (header.name.as_bytes(), header.value.as_deref()));
+            self.filter.as_ref().is_none_or(|filter| broker::sources::is_visible(filter, headers))
+        };
+        Ok(self.letters.read().await?.map(|letter| letter.filter(is_visible)))
     }
 
     /// What has not been read yet, and about how many records that is.
@@ -140,8 +175,9 @@ impl<'a> DeadLetterCursor<'a> {
     #[env::boxed]
     pub async fn begin(&mut self, action: dead_letters::Action<'a>, dry_run: bool) -> Result<()> {
         self.agent.require(Action::Write, Resource::topic(LEDGER))?;
-        self.settlement =
-            Some((Settlement::begin(&self.cluster, action, dry_run).await?, action, dry_run));
+        let stamps = self.agent.stamp_policy();
+        let settlement = Settlement::begin(&self.cluster, action, stamps, dry_run).await?;
+        self.settlement = Some((settlement, action, dry_run));
         Ok(())
     }
 
@@ -155,24 +191,19 @@ impl<'a> DeadLetterCursor<'a> {
             }
             self.agent.require_change(Action::Write, to.unwrap_or(&letter.source.topic))?;
         }
-
-        if let Some(claim) = settlement.question(&letter).await? {
-            let trust = Box::pin(self.agent.trust(&claim)).await?;
-            settlement.learn(claim, trust);
-        }
         Ok(settlement.take(letter).await?)
     }
 
     /// Records the dead letters passed to [`DeadLetterCursor::take`] as settled, also after a `failure`, which is then returned.
     ///
-    /// Returns how many are settled, and how many stay open because their record is deleted or their origin is in doubt.
+    /// Returns how many are settled, and how many stay open because their record is deleted or they lack the stamp.
     #[env::boxed]
     pub async fn save(&mut self, failure: Option<crate::error::Error>) -> Result<(u64, u64)> {
         let (mut settlement, action, dry_run) = self.settlement.take().ok_or_else(not_begun)?;
         let saved = settlement.save(&mut self.letters).await.map_err(Into::into);
         let outcome = failure
             .map_or(saved, Err)
-            .map(|()| (settlement.settled, settlement.skipped + settlement.doubted));
+            .map(|()| (settlement.settled, settlement.skipped + settlement.unstamped));
         if dry_run {
             return outcome;
         }

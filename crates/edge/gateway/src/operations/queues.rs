@@ -85,7 +85,9 @@ impl Agent {
         let group = source.group.clone();
         let topic = source.topic.clone();
         let is_lite = source.lite_topics.is_some();
-        let task = Request::Lease { source, token, time, is_sequential, count, filter };
+        let may_dead_letter = self.may_dead_letter(&group);
+        let task =
+            Request::Lease { source, token, time, is_sequential, may_dead_letter, count, filter };
 
         // Each lite topic has a queue of its own. Their messages count once they are in an answer.
         if is_lite {

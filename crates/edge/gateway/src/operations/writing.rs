@@ -91,8 +91,12 @@ impl Agent {
             Box::pin(self.allow_hidden_records(topic)).await?;
         }
 
+        let owner = self.sender().filter(|_| hiding != Deferral::None).map(messages::owner_of);
+        let batch = self.without_false_claims(batch, owner.as_deref())?;
+
         let Deferral::Half { check_after_ms } = hiding else {
             let is_delayed = hiding == Deferral::Delayed;
+            let batch = if is_delayed { self.with_author(batch)? } else { batch };
             let producer = &gateway.remote().producer;
             let stored = producer.append((topic, partition), batch, is_delayed, deadlines).await?;
             return Ok(stored.offset);
@@ -164,7 +168,8 @@ impl Agent {
         Ok(confirmed)
     }
 
-    /// Appends a batch without checking a permission. An idempotency key comes with the batch's number in its request.
+    /// Checks the stamps of a batch and appends it, without checking a permission. An idempotency
+    /// key comes with the batch's number in its request.
     pub(crate) async fn append_one(
         &self,
         topic: &TopicImage,
@@ -172,6 +177,11 @@ impl Agent {
         batch: Bytes,
         key: Option<(&IdempotencyKey, usize)>,
     ) -> Result<Response> {
+        let mut batch = self.without_false_claims(batch, None)?;
+        if self.gateway.topic_config(topic.id).is_some_and(|config| config.delivery_delay) {
+            batch = self.with_author(batch)?;
+        }
+
         let router = &self.gateway.router;
         let retries_until = router.now() + RETRY_WAIT;
         let deadlines = RequestDeadlines {

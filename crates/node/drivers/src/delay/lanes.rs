@@ -16,6 +16,7 @@ use tokio::sync::{Notify, Semaphore};
 use super::refusal::ScheduleError;
 use super::schedule::Schedule;
 use crate::drops::Drops;
+use replicas::Node;
 use replicas::Replicas;
 use replicas::Topic;
 use replicas::error::PartitionError;
@@ -50,6 +51,7 @@ pub struct Delays {
 #[derive(Debug)]
 struct Shared {
     env: Env,
+    node: Arc<Node>,
     steps: Semaphore,
     /// Apart from `steps`, so that long loads do not make other partitions late.
     loads: Semaphore,
@@ -81,7 +83,12 @@ pub(super) struct Lane {
 impl Delays {
     pub(crate) fn new(replicas: Arc<Replicas>, drops: Arc<Drops>) -> Delays {
         let env = replicas.node.env.clone();
-        let shared = Shared { env, steps: Semaphore::new(AT_ONCE), loads: Semaphore::new(AT_ONCE) };
+        let shared = Shared {
+            env,
+            node: replicas.node.clone(),
+            steps: Semaphore::new(AT_ONCE),
+            loads: Semaphore::new(AT_ONCE),
+        };
         Delays { replicas, drops, shared: Arc::new(shared), lanes: Mutex::default() }
     }
 
@@ -287,7 +294,7 @@ impl Lane {
         let mut slot = self.schedule.lock();
         // After a failure, the schedule no longer matches the log and is not put back.
         let mut schedule = slot.take().ok_or(ScheduleError::Interrupted)?;
-        let due = schedule.step(self.now())?;
+        let due = schedule.step(&self.shared.node, self.now())?;
         self.publish(&schedule);
         let records = std::mem::take(&mut schedule.handled);
         *slot = Some(schedule);

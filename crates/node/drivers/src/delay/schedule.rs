@@ -9,12 +9,14 @@
 use std::sync::Arc;
 
 use coordinators::delay::{
-    Content, Hidden, Mark, Note, Purpose, Round, Timers, mark_batch, next_batch, note_batch,
-    snapshot_batch,
+    Content, Hidden, Mark, Note, Purpose, Round, SelectedTimer, Timers, mark_batch, next_batch,
+    note_batch, snapshot_batch,
 };
 use log::Origin;
 use records::{LeaderEpoch, Offset, Record, Timestamp};
+use replicas::Node;
 use replication::{AppendRefusal, Partition};
+use security::Author;
 
 use super::refusal::{PendingRefusal, ScheduleError};
 use super::walk;
@@ -229,7 +231,11 @@ impl Schedule {
 
     /// Delivers some of the records that are due, and moves some that block retention. Returns when to call again if the high watermark
     /// does not move before.
-    pub fn step(&mut self, now: Timestamp) -> Result<Option<Timestamp>, ScheduleError> {
+    pub fn step(
+        &mut self,
+        node: &Node,
+        now: Timestamp,
+    ) -> Result<Option<Timestamp>, ScheduleError> {
         if !self.catch_up()? {
             // A backlog is delivered no faster than the replicas store it.
             return Ok(None);
@@ -241,9 +247,9 @@ impl Schedule {
             self.bytes_since_snapshot = 0;
         }
 
-        self.round(Purpose::Fire(now))?;
+        self.round(node, Purpose::Fire(now))?;
         if self.has_to_move() {
-            self.round(Purpose::Move(self.move_below))?;
+            self.round(node, Purpose::Move(self.move_below))?;
         }
         if self.marked != marked {
             return Ok(None);
@@ -255,7 +261,7 @@ impl Schedule {
     }
 
     /// Reads up to `ROUND_BYTES` of the records that `purpose` selects, and appends them again: to deliver them, or to move them.
-    fn round(&mut self, purpose: Purpose) -> Result<(), ScheduleError> {
+    fn round(&mut self, node: &Node, purpose: Purpose) -> Result<(), ScheduleError> {
         let mut round = Round::new(&mut self.timers, purpose, ROUND_BYTES);
         let id = self.partition.id();
         let topic_partition = (&*id.topic, id.index);
@@ -270,7 +276,11 @@ impl Schedule {
             })?;
         }
 
-        let taken = round.finish();
+        let mut taken = round.finish();
+        if let Purpose::Fire(now) = purpose {
+            self.postpone_denied(node, &mut taken, now);
+        }
+
         self.handled += taken.len();
         self.in_flight += taken.len();
         let mut remaining = taken.as_slice();
@@ -278,6 +288,29 @@ impl Schedule {
             self.append(&batch?)?;
         }
         Ok(())
+    }
+
+    /// Makes the due records wait again whose authors are denied writing them by now. They were
+    /// acknowledged, so they are kept until the denial is removed.
+    fn postpone_denied(&self, node: &Node, due: &mut [SelectedTimer<Content>], now: Timestamp) {
+        let config = node.config();
+        let image = node.image();
+        let topic = &self.partition.id().topic;
+
+        let mut last_denial = None;
+        for SelectedTimer { content, .. } in due {
+            let Some(author) = content.author().and_then(Author::decode) else { continue };
+            if let Some(denial) = author.denial(&config.security, image.policy().acls(), topic) {
+                content.postpone(now);
+                last_denial = Some(denial);
+            }
+        }
+
+        if let Some(denial) = last_denial {
+            let reason =
+                format!("a delayed message of {topic} waits, because of the ACL '{denial}'");
+            replicas::refusals::note("kafka", &reason);
+        }
     }
 
     fn append(&mut self, batch: &[u8]) -> Result<(), ScheduleError> {

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use fields::{Properties, Table, TableBuilder, Value};
 use gateway::limits::PACKED_BYTES_MAX;
 use messages::{FIRST_ID, full_id_of};
+use records::stamps::{DEAD_LETTER_SOURCES, dead_letter_sources};
 use records::{Offset, Timestamp};
 
 use super::delays::Delay;
@@ -338,6 +339,9 @@ fn add(
         blind_keys,
         ..old.clone()
     };
+
+    let sources = dead_letter_sources(&topic_of(&name.host, &name.local), entry.record().headers);
+    let origin = &[origin, &[(DEAD_LETTER_SOURCES, sources)]].concat();
 
     // A dead letter is one record of the round. So it is delayed only if the delay applies to all its queues.
     let mut undelayed = targets.clone();

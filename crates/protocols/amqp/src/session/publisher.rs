@@ -12,6 +12,7 @@ use broker::Image;
 use broker::access::{Action, QuotaKind};
 use broker::activity::drops::DropDetails;
 use broker::security::Decision;
+use broker::security::{Author, Destination};
 use broker::topology::{
     DEFAULT_HOST, Declaration, Exchange, Queue, QueueArguments, SHARED_EXCHANGE, TopologyRefusal,
 };
@@ -198,6 +199,21 @@ impl Publisher {
     }
 }
 
+/// The header that names the publisher of a delayed message, whose denials count when it is due.
+fn author_header(
+    connection: &HostConnection,
+    message: &Message<'_>,
+) -> Option<(&'static str, String)> {
+    let caller = connection.agent().sender()?;
+    let exchange = crate::naming::exchange_resource(connection.host(), message.exchange);
+    let destination = if message.exchange.is_empty() {
+        Destination::Topic
+    } else {
+        Destination::Exchange(&exchange)
+    };
+    Some((records::stamps::AUTHOR, Author::new(caller.who(), destination).encode()))
+}
+
 /// Routes a message, and adds it to a round with its queues. `round` supplies that round, given the number of records that the message
 /// takes. Returns false if the message is unroutable, and does not call `round` then.
 pub(crate) fn route_into<'a>(
@@ -277,7 +293,8 @@ pub(crate) fn route_into<'a>(
     let now = Timestamp(gateway.env().clock.latest_ms());
 
     if has_undelayed_target {
-        let number = round.add(message, now, &properties, &[]);
+        let author = message.due_ms.and_then(|_| author_header(connection, message));
+        let number = round.add(message, now, &properties, author.as_slice());
         if let Some(address) = reply {
             round.reply_to(number, address);
         }
@@ -285,7 +302,7 @@ pub(crate) fn route_into<'a>(
     }
 
     if let Some(delay) = delay {
-        let number = delay.add(round, message, now, &[]);
+        let number = delay.add(round, message, now, author_header(connection, message).as_slice());
         round.send_to(number, &image, &delay.queues, message.key);
     }
 

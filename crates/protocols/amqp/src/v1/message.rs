@@ -262,7 +262,14 @@ pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> 
     ];
 
     Value::composite(HEADER, header).write(&mut out);
-    let (kind, sections) = message.sections.and_then(<[u8]>::split_first).unzip();
+    let (kind, sections) = message
+        .sections
+        .and_then(<[u8]>::split_first)
+        .filter(|(kind, head)| {
+            let encoded_body = if **kind == IS_ENCODED { message.body } else { &[] };
+            claims_only(properties.user_id, head, encoded_body) == Ok(true)
+        })
+        .unzip();
     match put_annotations(message, &properties, sections, &mut out) {
         Some(rest) => out.extend_from_slice(rest),
         None => derived_sections(&properties, &mut out),
@@ -276,6 +283,36 @@ pub fn head_of(message: &Message<'_>, failures: u32, is_first: bool) -> Vec<u8> 
 
     out.extend(u32::try_from(message.body.len()).unwrap_or(u32::MAX).to_be_bytes());
     out
+}
+
+/// Whether the stored sections name no other user than `user_id`, which the broker has checked. A
+/// client of another protocol can write any bytes as sections, and as an encoded body.
+fn claims_only(
+    user_id: Option<&[u8]>,
+    head: &[u8],
+    encoded_body: &[u8],
+) -> Result<bool, Malformed> {
+    for bytes in [head, encoded_body] {
+        let mut reader = Reader(bytes);
+        while !reader.0.is_empty() {
+            let mut section = Reader(reader.0);
+            let code = descriptor(&mut reader)?;
+            skip(&mut reader)?;
+            if code != PROPERTIES {
+                continue;
+            }
+
+            let is_checked = match *Value::read(&mut section)?.at(1) {
+                Value::Null | Value::Binary([]) => true,
+                Value::Binary(claimed) => Some(claimed) == user_id,
+                _ => false,
+            };
+            if !is_checked {
+                return Ok(false);
+            }
+        }
+    }
+    Ok(true)
 }
 
 /// The headers that have a value in AMQP 1.0, each once.
@@ -381,5 +418,40 @@ fn derived_sections(properties: &Properties<'_>, out: &mut Vec<u8>) {
     Value::composite(PROPERTIES, standard).write(out);
     if !application.is_empty() {
         Value::Described(APPLICATION, Box::new(Value::Map(application))).write(out);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The `user-id` that a consumer gets, if the checked properties name `shop`.
+    fn delivered_user(sections: &[u8], body: &[u8]) -> Vec<u8> {
+        let properties = Properties { user_id: Some(b"shop"), ..Properties::default() }.encode();
+        let message = Message {
+            properties: properties.into(),
+            sections: Some(sections),
+            body,
+            ..Message::default()
+        };
+        let payload = [&head_of(&message, 0, true)[..], body].concat();
+        Received::parse(&payload).unwrap().properties.at(1).binary().unwrap_or_default().to_vec()
+    }
+
+    fn properties_section(user_id: Value<'_>) -> Vec<u8> {
+        let mut section = Vec::new();
+        Value::composite(PROPERTIES, [Value::Null, user_id]).write(&mut section);
+        section
+    }
+
+    #[test]
+    fn stored_sections_cannot_name_another_user() {
+        let in_head = |user_id| [&[IS_DATA][..], &properties_section(user_id)].concat();
+        assert_eq!(delivered_user(&in_head(Value::Null), b"x"), b"", "the sections were dropped");
+        assert_eq!(delivered_user(&in_head(Value::Binary(b"admin")), b"x"), b"shop");
+        assert_eq!(delivered_user(&in_head(Value::Text("admin")), b"x"), b"shop");
+
+        let in_body = properties_section(Value::Binary(b"admin"));
+        assert_eq!(delivered_user(&[IS_ENCODED], &in_body), b"shop");
     }
 }

@@ -105,7 +105,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) ->
     };
     plan.rack = rack;
     if let Some(rights) = rights {
-        authorize(rights, &mut plan);
+        authorize(rights, &mut plan, limits.isolation);
     }
     note_reads(&broker, allowed_topics(&plan, limits));
 
@@ -152,12 +152,21 @@ fn limits_of(broker: &Broker, version: i16, request: &FetchRequest) -> Limits {
 }
 
 /// Marks the partitions that the caller may not read. Checks consecutive partitions of a topic once.
-fn authorize(rights: &Rights, plan: &mut Plan) {
+fn authorize(rights: &Rights, plan: &mut Plan, isolation: Isolation) {
     for partitions in plan.requested.chunk_by_mut(|a, b| a.topic == b.topic) {
         let Some(first) = partitions.first() else { continue };
-        let denied = rights.topic_or_id(Action::Read, &first.topic.name, first.topic.id).err();
+        let TopicKey { name, id } = &first.topic;
+        let allowed = match isolation {
+            // A mirror needs every record.
+            Isolation::Stored => rights.topic_or_id(Action::Read, name, *id).map(|()| None),
+            Isolation::Uncommitted | Isolation::Committed => rights.read_filtered(name, *id),
+        };
+
+        let denied = allowed.as_ref().err().copied();
+        let filter = allowed.ok().flatten().map(Arc::new);
         for partition in partitions {
             partition.denied = denied;
+            partition.filter.clone_from(&filter);
         }
     }
 }

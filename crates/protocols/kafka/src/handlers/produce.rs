@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use broker::append::{Acknowledgement, Acks, Admission, append};
+use broker::append::{Acknowledgement, Acks, Admission, Sender, append_from};
 use broker::error::PartitionError;
 use broker::{AppendError, AppendRefusal, Appended, Partition, Topic};
 use env::clock::{Deadline, Timer};
@@ -120,9 +120,11 @@ fn append_all(
     refusals: &Refusals,
 ) -> Reply {
     let is_cut_off = shared.broker.member().is_cut_off();
+    let sender = call.rights.as_ref().map(|rights| Sender::of(rights.guard(), &rights.caller));
     let mut appender = Appender {
         shared,
         call: &call,
+        sender: sender.unwrap_or_default(),
         acks,
         admissions,
         refusals,
@@ -183,6 +185,7 @@ fn append_all(
 struct Appender<'a> {
     shared: &'a Shared,
     call: &'a Call,
+    sender: Sender<'a>,
     acks: Acks,
     admissions: &'a Admissions,
     refusals: &'a Refusals,
@@ -259,7 +262,7 @@ impl Appender<'_> {
         if let Some(refusal) = new_producers.refusal(broker, self.call, partition, batches) {
             return Err(refusal);
         }
-        append(partition, batches, self.acks, admission)
+        append_from(self.sender, partition, batches, self.acks, admission)
     }
 }
 

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::access::Action;
+use broker::groups::queue::LastAttempt;
 use broker::limits::FETCH_WAIT_MAX;
 use broker::queues::{Acquired, Allowance, Consumer, Demand, Fetched};
 use records::delivery::QueueId;
@@ -38,7 +39,7 @@ const RECORD_LIMIT: i8 = 1;
 /// acquires none.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchRequest) -> Reply {
     let size = |bytes: i32| usize::try_from(bytes).unwrap_or_default();
-    let demand = Demand {
+    let mut demand = Demand {
         allowance: Allowance::new(
             request.max_records.into(),
             request.share_acquire_mode == RECORD_LIMIT,
@@ -64,6 +65,10 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: ShareFetchReques
         Ok(consumer) => consumer,
         Err(fault) => return refuse(call, fault, demand.wait),
     };
+    if super::share_fields::is_denied_dead_letter_topic(&shared.broker, &call, &consumer) {
+        demand.allowance = demand.allowance.with_last_attempt(LastAttempt::Repeats);
+    }
+
     let topics = request.topics.iter().map(|it| broker::TopicRef::Id(broker::TopicId(it.topic_id)));
     super::fetch::note_reads(&shared.broker, topics);
 

@@ -102,7 +102,11 @@ fn rejects(settlements: &[Settlement]) -> bool {
 }
 
 /// Whether an ACL explicitly denies the caller to write to the dead-letter topic of the consumer's group.
-fn is_denied_dead_letter_topic(broker: &Broker, call: &Call, consumer: &Consumer) -> bool {
+pub(super) fn is_denied_dead_letter_topic(
+    broker: &Broker,
+    call: &Call,
+    consumer: &Consumer,
+) -> bool {
     let settings = broker.member().group_settings(consumer.group());
     let Some(topic) = &settings.queue.dead_letter_topic else { return false };
     call.rights.as_ref().is_some_and(|rights| {

@@ -88,7 +88,7 @@ rows! {
     OffsetCommitRequest(it, may) => each!(
         after may.group(Read, &it.group_id),
         it.topics => topics,
-        |topic| may.topic_or_id(Read, &topic.name, topic.topic_id),
+        |topic| may.read_filtered(&topic.name, topic.topic_id).map(drop),
         refusal!([name, topic_id], partitions.partition_index => partitions.partition_index)
     );
     OffsetDeleteRequest(it, may) => whole!(may.group(Delete, &it.group_id)).and_then(|_| each!(

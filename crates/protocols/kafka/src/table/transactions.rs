@@ -27,7 +27,7 @@ rows! {
     TxnOffsetCommitRequest(it, may) => each!(
         after may.transaction(Write, &it.transactional_id).and_then(|()| may.group(Read, &it.group_id)),
         it.topics => topics,
-        |topic| may.topic_or_id(Read, &topic.name, topic.topic_id),
+        |topic| may.read_filtered(&topic.name, topic.topic_id).map(drop),
         refusal!([name, topic_id], partitions.partition_index => partitions.partition_index)
     );
     EndTxnRequest(it, may) => whole!(may.transaction(Write, &it.transactional_id));

@@ -191,6 +191,11 @@ async fn wrong_changes_are_refused_as_in_kafka() {
         (edits(BROKER_LOGGER, &here, &[("root", SET, Some("INFO"))]), 42, ""),
         (edits(GROUP, "g", &[("consumer.session.timeout.ms", SET, Some("1"))]), 40, ""),
         (edits(GROUP, "g", &[("errors.deadletterqueue.topic.name", SET, Some("__x"))]), 40, ""),
+        (
+            edits(GROUP, "g", &[("errors.deadletterqueue.topic.name", SET, Some("dead"))]),
+            40,
+            "the group could not write its dead letters: the name of the dead-letter topic dead has",
+        ),
         (edits(GROUP, "g", &[retention]), 40, ""),
         (edits(GROUP, "", &[retention]), 42, "Default group resources are not allowed."),
         (edits(GROUP, &"g".repeat(2000), &[("share.retry.backoff.ms", SET, Some("1"))]), 44, ""),

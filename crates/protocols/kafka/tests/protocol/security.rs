@@ -3,6 +3,7 @@
 mod logins;
 mod quotas;
 mod shares;
+mod stamps;
 mod table;
 mod visibility;
 

@@ -5,8 +5,7 @@
 //! - no member may read it: it is dropped and counted;
 //! - otherwise it is kept for a member that is away or hangs.
 //!
-//! The address and the client id of a member that is away are unknown. So only a denial that holds for all of them hides a
-//! message from it.
+//! For a member that is away, the denials count that would apply to its last connection.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,7 +22,7 @@ use super::client::ShardClient;
 use super::lease::{LeaseKey, OpenLeases, RETURN};
 use super::rpc::AskReadiness;
 use crate::limits::{SHARED_KEPT_TIME, SHARED_WAIT};
-use crate::machine::{Reply, Request};
+use crate::machine::{LastConnection, MemberLogin, Reply, Request};
 use crate::metrics::Dropped;
 
 /// If a node does not answer which messages its members take, each message is suspended this long per hidden message of its lease. That
@@ -191,15 +190,20 @@ impl SuspendedMessages {
         // The shard comes last, so a member that joins meanwhile counts as away.
         let request = Request::Members(share.clone());
         let Reply::Members(all) = remote.ask(share, request).await.ok()? else { return None };
-        let (away, users): (Vec<_>, BTreeSet<_>) =
+        let (away, users): (Vec<_>, Vec<_>) =
             all.into_iter().filter(|(member, _)| !connected.contains(member)).unzip();
         self.away.extend(away);
 
         for (name, reader) in
             readers.iter_mut().filter(|(_, reader)| **reader == ReaderState::Nobody)
         {
-            let hides = |user: &str| remote.guard.hides_name(user, name);
-            if !users.iter().all(|it| it.as_deref().is_some_and(hides)) {
+            let hides = |MemberLogin { principal, connection }: &MemberLogin| match connection {
+                Some(LastConnection { address, client }) => {
+                    remote.guard.denies_name((principal, *address, client), name)
+                }
+                None => remote.guard.hides_name(principal, name),
+            };
+            if !users.iter().all(|login| login.as_ref().is_some_and(hides)) {
                 *reader = ReaderState::Away;
             }
         }

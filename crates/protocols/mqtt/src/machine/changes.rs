@@ -22,6 +22,7 @@ pub(super) const RETIRED: u8 = 5;
 pub(super) const PROGRESS: u8 = 6;
 pub(super) const OWNER: u8 = 7;
 pub(super) const DELETED: u8 = 8;
+pub(super) const MEMBER: u8 = 9;
 
 /// Records to append, and work to begin once they are committed.
 #[derive(Debug, Default)]

@@ -9,7 +9,7 @@ use super::kept::RetainedMessage;
 use super::message::{Epochs, Marks};
 use super::retained::{Branch, Page};
 use super::session::{Holder, Membership, Peer, Progress, Subscription, Will};
-use super::shares::Generation;
+use super::shares::{Generation, MemberLogin};
 
 /// One shard's part of the cluster's limits.
 #[derive(Clone, Copy, Debug, Default)]
@@ -46,7 +46,7 @@ pub enum Request {
     },
     /// Adds a member to a shared subscription. If it is the first one, the subscription begins at these offsets.
     /// It then counts against the limit of the principal, on a broker with a login.
-    Join(Membership, Option<Box<str>>, Marks),
+    Join(Membership, Option<MemberLogin>, Marks),
     /// Removes a member from a shared subscription.
     Leave(Membership),
     /// Asks where a shared subscription begins.
@@ -173,7 +173,7 @@ pub enum Reply {
     /// For a [`Request::Dated`]: a claimed session that goes on, with [`Progress::epochs`].
     Dated(Epochs, Box<Resumed>),
     /// For [`Request::Members`].
-    Members(Vec<(u64, Option<Box<str>>)>),
+    Members(Vec<(u64, Option<MemberLogin>)>),
     /// From a node instead of a shard: its members of a shared subscription, and an entry for each MQTT topic that it was asked about.
     /// An entry is `None` if no member may read the topic. Otherwise it says whether a member that may read it takes messages.
     Takers(Vec<u64>, Vec<Option<bool>>),

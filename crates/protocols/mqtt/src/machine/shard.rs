@@ -8,7 +8,8 @@ use broker::coordinator::Accounts;
 use gateway::PartitionId;
 
 use super::changes::{
-    Changes, DELETED, FILTER, OWNER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE, Work,
+    Changes, DELETED, FILTER, MEMBER, OWNER, PROGRESS, RETAINED, RETIRED, SCANNED, SESSION, SHARE,
+    Work,
 };
 use super::index::{Prefixes, Retainable, ScanStart, ScannedRecord};
 use super::kept::RetainedMessage;
@@ -60,6 +61,7 @@ impl SessionShard {
             FILTER if names::is_filter(name) => self.table.index.replay_filter(name, value),
             SCANNED => self.table.index.replay_scanned(value),
             SHARE => self.shares.replay(name, value),
+            MEMBER => self.shares.replay_member(name, value),
             RETIRED => self.shares.replay_retired(name, value),
             _ => {}
         }
@@ -112,8 +114,8 @@ impl SessionShard {
             Request::List { prefix, after, count } => {
                 Reply::Listed(table.list(&prefix, &after, count))
             }
-            Request::Join(membership, founder, barrier) => shares
-                .join(&membership, founder, barrier, table.index.scanned(), changes)
+            Request::Join(membership, login, barrier) => shares
+                .join(&membership, login, barrier, table.index.scanned(), changes)
                 .map_or(Reply::Full, Reply::Joined),
             Request::Leave(membership) => {
                 shares.leave(&membership, changes);

@@ -3,13 +3,14 @@
 //! A share ends with its last member. One that begins again has another generation, and so gets no old messages.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
 
 use gateway::PartitionId;
 use serde::{Deserialize, Serialize};
 
-use super::changes::{Changes, RETIRED, SHARE, Work, decode, decode_with_trailer};
+use super::changes::{Changes, MEMBER, RETIRED, SHARE, Work, decode, decode_with_trailer};
 use super::message::{Marks, mark_of};
 use super::session::Membership;
 
@@ -27,6 +28,24 @@ pub struct Generation {
     pub id: u64,
     /// Where its queue begins in each partition. A start changes only if the log loses it, which makes another queue.
     pub starts: Marks,
+}
+
+/// The user of a member, on a broker with authentication.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberLogin {
+    /// `User:NAME`.
+    pub principal: Box<str>,
+    /// `None` if the member has not connected since a release that did not store this.
+    pub connection: Option<LastConnection>,
+}
+
+/// What ACLs need to know of a member's last connection, beyond its principal.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastConnection {
+    /// The client's address.
+    pub address: IpAddr,
+    /// Its client id.
+    pub client: Box<str>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,6 +76,8 @@ pub(super) struct Shares {
     by_name: BTreeMap<Arc<str>, Share>,
     /// Generations whose queues may still exist.
     retired: BTreeMap<u64, Marks>,
+    /// By member. Each is a record of its own, because every change rewrites a share's record.
+    connections: BTreeMap<u64, LastConnection>,
 }
 
 type ScannedOffsets = BTreeMap<PartitionId, Range<i64>>;
@@ -82,6 +103,13 @@ impl Shares {
         }
     }
 
+    pub(super) fn replay_member(&mut self, name: &str, value: Option<&[u8]>) {
+        if let Ok(member) = name.parse() {
+            self.connections.remove(&member);
+            self.connections.extend(value.and_then(decode).map(|connection| (member, connection)));
+        }
+    }
+
     pub(super) fn work(&self) -> impl Iterator<Item = Work> {
         self.retired.iter().map(|(id, starts)| Work::Retire(*id, starts.clone()))
     }
@@ -91,12 +119,13 @@ impl Shares {
     pub(super) fn join(
         &mut self,
         membership: &Membership,
-        founder: Option<Box<str>>,
+        login: Option<MemberLogin>,
         barrier: Marks,
         scanned: &ScannedOffsets,
         changes: &mut Changes,
     ) -> Option<Generation> {
         let Membership { share: name, member } = membership;
+        let (founder, connection) = login.map(|login| (login.principal, login.connection)).unzip();
         let founded = || {
             self.by_name.values().filter(|it| founder.is_some() && it.founder == founder).count()
         };
@@ -127,6 +156,13 @@ impl Shares {
         if share.members.insert(*member) || is_new_user {
             share.store(name, changes);
         }
+
+        if let Some(connection) = connection.flatten()
+            && self.connections.get(member) != Some(&connection)
+        {
+            changes.put(MEMBER, &member.to_string(), &connection);
+            self.connections.insert(*member, connection);
+        }
         self.generation(name, scanned, changes)
     }
 
@@ -134,13 +170,16 @@ impl Shares {
         self.by_name.iter().map(|(name, it)| (name, &it.generation))
     }
 
-    /// Each member, with its principal if that is known.
-    pub(super) fn members(&self, name: &str) -> Option<Vec<(u64, Option<Box<str>>)>> {
+    /// Each member, with its user if that is known.
+    pub(super) fn members(&self, name: &str) -> Option<Vec<(u64, Option<MemberLogin>)>> {
         let Share { members, users, .. } = self.by_name.get(name)?;
         let mut all: BTreeMap<_, _> = members.iter().map(|it| (*it, None)).collect();
-        all.extend(
-            users.iter().flat_map(|(user, own)| own.iter().map(|it| (*it, Some(user.clone())))),
-        );
+        for (principal, of_user) in users {
+            for member in of_user {
+                let connection = self.connections.get(member).cloned();
+                all.insert(*member, Some(MemberLogin { principal: principal.clone(), connection }));
+            }
+        }
         Some(all.into_iter().collect())
     }
 
@@ -198,6 +237,10 @@ impl Shares {
         Membership { share: name, member }: &Membership,
         changes: &mut Changes,
     ) {
+        if self.connections.remove(member).is_some() {
+            changes.delete(MEMBER, &member.to_string());
+        }
+
         let Some(share) = self.by_name.get_mut(name) else { return };
         share.users.retain(|_, members| !members.remove(member) || !members.is_empty());
         if share.members.remove(member) && !share.members.is_empty() {
@@ -236,7 +279,7 @@ mod tests {
         let mut shares = Shares { by_name: [("g/a".into(), share)].into(), ..Shares::default() };
         let mut joins = |member, user: Option<&str>| {
             let membership = Membership { share: "g/a".into(), member };
-            let founder = user.map(Into::into);
+            let founder = user.map(|user| MemberLogin { principal: user.into(), connection: None });
             let scanned = ScannedOffsets::new();
             shares
                 .join(&membership, founder, Vec::new(), &scanned, &mut Changes::default())

@@ -356,12 +356,33 @@ fn a_new_prefix_hides_the_records_before_it_and_a_new_partition_hides_none() {
 }
 
 #[test]
+fn the_next_coordinator_knows_the_last_connection_of_an_offline_member() {
+    let mut lab = Lab::new();
+    let membership = Membership { share: "g/a".into(), member: 1 };
+    for host in [1, 2] {
+        let connection = LastConnection { address: [10, 0, 0, host].into(), client: "pump".into() };
+        let login = MemberLogin { principal: "User:plant".into(), connection: Some(connection) };
+        lab.ask(Request::Join(membership.clone(), Some(login.clone()), Vec::new()));
+        lab.fail_over();
+
+        let Reply::Members(members) = lab.ask(Request::Members("g/a".into())) else {
+            panic!("no share")
+        };
+        assert_eq!(members, [(1, Some(login))]);
+    }
+}
+
+#[test]
 fn one_user_cannot_take_all_shares() {
     let mut lab = Lab::new();
     let mut join = |member: u64, user: &str| {
         let membership = Membership { share: format!("{member}/a").into(), member };
         matches!(
-            lab.ask(Request::Join(membership, Some(user.into()), Vec::new())),
+            lab.ask(Request::Join(
+                membership,
+                Some(MemberLogin { principal: user.into(), connection: None }),
+                Vec::new()
+            )),
             Reply::Joined(_)
         )
     };

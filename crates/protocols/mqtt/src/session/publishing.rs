@@ -7,12 +7,14 @@ use std::sync::Arc;
 use broker::access::QuotaKind;
 use broker::config::BrokerConfig;
 use broker::groups::delay::DELIVER_AT;
+use broker::security::{Author, Destination};
 use broker::topology::SHARED_EXCHANGE;
 use broker::{Image, TopicImage, TopicRef};
 use futures_util::future::join_all;
 use gateway::limits::{CALL_TIME_MAX, PACKED_BYTES_MAX};
 use gateway::{Flow, Kind, PartitionId, RecoveryCheck, Result};
 use messages::EXCHANGE;
+use records::stamps::AUTHOR;
 use records::{BatchBuilder, Codec, ProducerEpoch, ProducerId, Timestamp};
 use registry::Mark;
 
@@ -94,7 +96,11 @@ impl Packer<'_> {
     pub fn add(&mut self, message: &Message, id: Option<u16>) -> Result<Option<BatchIndexes>> {
         let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
-        let size = record::size_of(message) + batches.client.len();
+        let author = (seconds > 0 && !batches.remote.guard.is_open()).then(|| {
+            Author::new(*publisher, Destination::Mqtt { client: batches.client, name }).encode()
+        });
+        let author_bytes = author.as_ref().map_or(0, |author| AUTHOR.len() + author.len());
+        let size = record::size_of(message) + batches.client.len() + author_bytes;
         let rule = config.mqtt.rule_for(name);
         let shared = config.mqtt.routing_key_of(name);
         let shared_name = SharedName { guard: &batches.remote.guard, name, topic: &rule.topic };
@@ -137,17 +143,19 @@ impl Packer<'_> {
             .map(|it| batches.place(it, routing_key, message, size, is_copy_delayed));
         let Some(copies) = copies.collect::<Option<Box<[usize]>>>() else { return Ok(None) };
         for at in &copies {
-            batches.push(*at, routing_key, message, Some((EXCHANGE, SHARED_EXCHANGE)));
+            batches.push(*at, routing_key, message, &[(EXCHANGE, SHARED_EXCHANGE)]);
         }
 
         if seconds == 0 {
-            batches.push(own, key, message, None);
+            batches.push(own, key, message, &[]);
         } else {
             let ms = 1_000 * i64::from(seconds);
             let later =
                 Message { expires_ms: message.expires_ms.map(|it| it + ms), ..message.clone() };
             let due = batches.now.plus_ms(ms).0.to_string();
-            batches.push(own, key, &later, Some((DELIVER_AT, &due)));
+            let mut headers = vec![(DELIVER_AT, &*due)];
+            headers.extend(author.as_deref().map(|author| (AUTHOR, author)));
+            batches.push(own, key, &later, &headers);
         }
 
         batches.open[own].ids.extend(id);
@@ -242,8 +250,8 @@ impl Batches<'_> {
         at
     }
 
-    /// Adds a message to the batch at an index. `more` is the name and value of one further header.
-    fn push(&mut self, at: usize, key: &[u8], message: &Message, more: Option<(&str, &str)>) {
+    /// Adds a message to the batch at an index. `more` has further headers.
+    fn push(&mut self, at: usize, key: &[u8], message: &Message, more: &[(&str, &str)]) {
         let batch = &mut self.open[at].batch;
         let before = batch.size_estimate();
         record::push(batch, self.now, key, message, self.client, more);

@@ -15,8 +15,8 @@ use crate::driver::mapping::{self, MappedPartition};
 use crate::driver::sharing::Subscriber;
 use crate::limits::{FILTERS_BYTES_MAX, SUBSCRIPTIONS_FREE};
 use crate::machine::{
-    Backlog, Marks, Membership, PendingRetained, Progress, Reply, Request, Resumed, Subscription,
-    mark_of,
+    Backlog, LastConnection, Marks, MemberLogin, Membership, PendingRetained, Progress, Reply,
+    Request, Resumed, Subscription, mark_of,
 };
 
 /// How long a reconnecting client waits for the end offsets of its partitions. It can do without them.
@@ -252,9 +252,13 @@ impl Session {
 
             let partitions =
                 mapping::all(fanout.remote.node(), |prefix| names::reaches(filter, prefix));
-            let founder = self.agent.sender().map(|it| it.principal().into());
+            let login = self.agent.sender().map(|caller| {
+                let client = Box::from(&**self.agent.client());
+                let connection = Some(LastConnection { address: caller.address(), client });
+                MemberLogin { principal: caller.principal().into(), connection }
+            });
             let ends = fanout.remote.barrier(&partitions).await?;
-            let request = Request::Join((**membership).clone(), founder, ends);
+            let request = Request::Join((**membership).clone(), login, ends);
 
             match fanout.remote.ask(&membership.share, request).await? {
                 Reply::Joined(generation) => {

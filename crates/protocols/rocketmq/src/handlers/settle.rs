@@ -71,7 +71,10 @@ async fn extend_lease(call: &Call, request: &InvisibilityRequest) -> Result<Rece
     let disposition = match old.pushes {
         _ if request.suspends => Disposition::Suspend(asked),
         ..=0 => Disposition::Postpone(asked),
-        failed if failed >= settings.leases.delivery_count_limit => {
+        failed
+            if failed >= settings.leases.delivery_count_limit
+                && call.agent.may_dead_letter(&scope.group) =>
+        {
             Disposition::Postpone(Duration::ZERO)
         }
         failed => Disposition::Postpone(asked.max(retry_delay(&settings.leases, failed))),

@@ -36,6 +36,8 @@ pub struct Retry {
     pub offset: i64,
     /// The name of that first topic, as the consumer spells it.
     pub asked: String,
+    /// The message is in the caller's request, and was not read from a topic. This is not stored.
+    pub is_from_caller: bool,
 }
 
 impl Retry {
@@ -51,6 +53,7 @@ impl Retry {
             place: (topic.into(), partition),
             offset: words.next()?.parse().ok()?,
             asked: words.next()?.to_owned(),
+            is_from_caller: false,
         })
     }
 }
@@ -89,6 +92,7 @@ impl RocketAgent {
         }
 
         self.driver.remote.node().protect_copies(&retry.place.0, &name).await?;
+        let batch = self.with_author(batch)?;
         self.store_for_group((&topic, 0), batch, true, within).await
     }
 
@@ -143,6 +147,14 @@ impl RocketAgent {
             now,
             bytes_max,
         );
+        // Without an offset, a consumer has supplied the message. A redrive must not take it to a
+        // topic that this consumer could not write to.
+        let is_from_source = *offset >= 0;
+        let is_from_writer =
+            retry.is_from_caller && self.may(Action::Write, Resource::topic(source));
+        if !is_from_source && !is_from_writer {
+            letters = letters.without_stamp();
+        }
         letters.add(Some(record));
 
         let batch = letters.finish().0.build().map_err(|it| Kind::Invalid.because(it))?;

@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use client::Cluster;
-use dead_letters::{Action, Claim, Settlement, Trust};
+use dead_letters::{Action, Settlement, StampPolicy};
 use env::clock::Deadline;
+use gateway::admin::GetStampPolicy;
 use serde_json::json;
 
 use super::letters::Letters;
@@ -27,7 +28,6 @@ struct SettleRun<'a> {
     cluster: Cluster,
     letters: Letters<'a>,
     settlement: Settlement<'a>,
-    node: Node,
 }
 
 pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Failure> {
@@ -37,10 +37,20 @@ pub(super) async fn run(args: &SettleArgs, action: Action<'_>) -> Result<(), Fai
     }
     let node = Node::reach(&args.remote).await?;
     let letters = Letters::open(&cluster, &node, &args.target, &args.letters).await?;
-    let settlement = Settlement::begin(&cluster, action, args.dry_run).await?;
-    let mut run = SettleRun { args, action, cluster, letters, settlement, node };
+    let stamps = stamp_policy(&node, &args.remote.credentials).await?;
+    let settlement = Settlement::begin(&cluster, action, stamps, args.dry_run).await?;
+    let mut run = SettleRun { args, action, cluster, letters, settlement };
     let outcomes = [run.settle_all().await, run.save().await, run.report()];
     Failure::all(outcomes.into_iter().filter_map(Result::err).collect())
+}
+
+/// Asks the broker whether a dead letter needs its stamp. Another kind of broker cannot answer, and
+/// counts as checking permissions if the command has credentials.
+async fn stamp_policy(node: &Node, credentials: &Credentials) -> Result<StampPolicy, Failure> {
+    let Credentials { user, cert, command_config, .. } = credentials;
+    let has_credentials = user.is_some() || cert.is_some() || command_config.is_some();
+    let assumed = if has_credentials { StampPolicy::Required } else { StampPolicy::Optional };
+    Ok(node.administer_if_known(GetStampPolicy).await?.unwrap_or(assumed))
 }
 
 impl SettleRun<'_> {
@@ -68,11 +78,6 @@ impl SettleRun<'_> {
             }
 
             next_due = next_due.max(now.saturating_sub(BURST)) + interval;
-            if let Some(claim) = self.settlement.question(&letter).await? {
-                let trust = Box::pin(self.trust(&claim)).await?;
-                self.settlement.learn(claim, trust);
-            }
-
             self.settlement.take(letter).await?;
             if save_at.has_passed() {
                 self.save().await?;
@@ -87,20 +92,6 @@ impl SettleRun<'_> {
         Ok(())
     }
 
-    /// Asks the broker whether a dead letter can really come from the source that it names. A broker that cannot tell is trusted only if
-    /// the command has no credentials.
-    async fn trust(&mut self, claim: &Claim) -> Result<Trust, Failure> {
-        let Credentials { user, cert, command_config, .. } = &self.args.remote.credentials;
-        match self.node.administer_if_known(claim.clone()).await? {
-            Some(trust) => Ok(trust),
-            None if user.is_none() && cert.is_none() && command_config.is_none() => Ok(Trust::Open),
-            None => Err(Failure::failed(
-                "this broker cannot tell where a dead letter comes from; upgrade it, or name the target with \
-                 --source TOPIC --to TOPIC",
-            )),
-        }
-    }
-
     async fn save(&mut self) -> Result<(), Failure> {
         Ok(self.settlement.save(&mut self.letters.all).await?)
     }
@@ -111,18 +102,18 @@ impl SettleRun<'_> {
         format!("{} {noun} {would}{}", thousands(self.settlement.settled), self.action.outcome())
     }
 
-    /// Prints how many dead letters were settled. Fails if some stay open, because their record is deleted or their source is in doubt.
+    /// Prints how many dead letters were settled. Fails if some stay open, because their record is deleted or they lack the stamp.
     fn report(&self) -> Result<(), Failure> {
         match self.args.remote.output {
             OutputFormat::Table => output::print(&(self.summary() + "\n"))?,
             OutputFormat::Json => output::print_json(&json!({
                 self.action.outcome(): self.settlement.settled,
-                "skipped": self.settlement.skipped + self.settlement.doubted,
+                "skipped": self.settlement.skipped + self.settlement.unstamped,
                 "dry_run": self.args.dry_run,
             }))?,
         }
 
-        let Settlement { skipped, doubted, .. } = &self.settlement;
+        let Settlement { skipped, unstamped, .. } = &self.settlement;
         let topic = &self.args.target.topic;
         let deleted = (*skipped > 0).then(|| {
             format!(
@@ -132,13 +123,13 @@ impl SettleRun<'_> {
             )
         });
 
-        let forged = (*doubted > 0).then(|| {
+        let unproven = (*unstamped > 0).then(|| {
             format!(
-                "dead letters that may not come from the source that they name stay open: {}; look at them with \
+                "dead letters without the broker's stamp stay open: {}; look at them with \
                  'walser dlq show {topic}', and send those that you trust with --source TOPIC --to TOPIC",
-                thousands(*doubted)
+                thousands(*unstamped)
             )
         });
-        Failure::all(deleted.into_iter().chain(forged).map(Failure::failed).collect())
+        Failure::all(deleted.into_iter().chain(unproven).map(Failure::failed).collect())
     }
 }

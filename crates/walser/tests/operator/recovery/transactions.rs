@@ -366,39 +366,3 @@ fn the_commit_of_an_old_client_waits_for_the_leaders_of_its_partitions() {
         read.out == "committed\n"
     });
 }
-
-#[test]
-fn a_letter_that_may_be_forged_brings_back_no_aborted_record() {
-    use dead_letters::{Action, Letters, Settlement, Trust};
-
-    let fleet = cluster(1, &[]);
-    fleet.out(1, "topic create t --partitions 1");
-    let mut client = OldClient::new(&fleet);
-    for (value, committed) in [("aborted", false), ("committed", true)] {
-        client.write(&fleet, value, now());
-        client.end(&fleet, committed);
-    }
-    let read = || fleet.out(1, "topic consume t --from start --isolation-level read_committed");
-    until("the commit", || read() == "committed\n");
-    let letters = [0, 2].map(|offset| {
-        let headers = serde_json::json!({
-            "__dlq.errors.topic": "t", "__dlq.errors.partition": "0", "__dlq.errors.offset": offset.to_string(),
-        });
-        format!("{{\"value\": null, \"headers\": {headers}}}\n")
-    });
-    assert_eq!(fleet.run_with(1, "topic produce dlq --json", &letters.concat()).code, 0);
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let env = env::Env::system();
-        let options = client::ClientOptions::default();
-        let cluster = client::Cluster::connect(&env, &fleet.address(1), options).await.unwrap();
-        let mut letters = Letters::open(&cluster, "dlq", None, Some).await.unwrap();
-        let mut redrive =
-            Settlement::begin(&cluster, Action::Redrive { to: None }, false).await.unwrap();
-        while let Some(letter) = letters.read().await.unwrap().flatten() {
-            redrive.learn(letter.claim(), Trust::Related { is_forgeable: true, may_compare: true });
-            redrive.take(letter).await.unwrap();
-        }
-        redrive.save(&mut letters).await.unwrap();
-    });
-    assert_eq!(read(), "committed\ncommitted\n");
-}

@@ -53,16 +53,16 @@ impl Queue {
         }
 
         let phase = Phase::Held { by: lease.holder.clone(), until: lease.until };
-        let run = Run { offsets, deliveries: failed.saturating_add(1), phase };
+        let count = failed.saturating_add(1);
+        let run = Run { offsets, deliveries: lease.last_attempt.counted(count, rules), phase };
         if lets_next_follow(&run)
             && let Some(next) = self.lines.after(offset)
         {
             self.unblock(next);
         }
 
-        let count = run.deliveries;
         let hold = rules.hold(lease.token, lease.until);
-        self.changes.add(run.offsets.clone(), Progress::Failed(count, Some(hold)));
+        self.changes.add(run.offsets.clone(), Progress::Failed(run.deliveries, Some(hold)));
         self.open.put(run);
         Some(count)
     }

@@ -7,7 +7,7 @@ use records::Offset;
 
 use super::RULES;
 use crate::queue::limits::{OPEN_RECORDS_MAX, RANGES_MAX};
-use crate::queue::{Allowance, Queue, Rules, Verdict};
+use crate::queue::{Allowance, LastAttempt, Lease, Queue, Rules, Verdict};
 
 struct Bench {
     queue: Queue,
@@ -106,4 +106,34 @@ fn an_answer_that_has_records_already_passes_a_last_retry() {
     bench.settle(0..1, Verdict::Release);
     let allowance = Allowance { is_untouched: false, ..Allowance::new(5, false) };
     assert_eq!(bench.queue.next(Offset::ZERO, &allowance, &bench.rules), Some(Offset(1)));
+}
+
+#[test]
+fn a_consumer_that_is_denied_the_dead_letter_topic_uses_up_no_record() {
+    let mut bench = Bench::new(Rules {
+        backoff: Duration::ZERO,
+        deliveries_max: 2,
+        has_dead_letters: true,
+        ..RULES
+    });
+    for _ in 0..3 {
+        let allowance = &mut Allowance::new(1, false).with_last_attempt(LastAttempt::Repeats);
+        let when = (bench.now, &bench.rules);
+        let batch = Offset::ZERO..Offset(1);
+        assert!(bench.queue.acquire(&"a".into(), batch, allowance, &mut Vec::new(), when));
+        bench.settle(0..1, Verdict::Release);
+    }
+
+    // The next leader knows only the stored lease, and not its consumer.
+    let lease =
+        Lease::new(7, Duration::from_secs(1), false).with_last_attempt(LastAttempt::Repeats);
+    assert_eq!(bench.queue.lease(None, &lease, &bench.rules), Some(2));
+    let (start, stored) = bench.queue.take_changes();
+    bench.queue = Queue::restore(start, &stored, bench.now, &bench.rules);
+    bench.wait();
+    assert_eq!(bench.queue.dead().count(), 0);
+
+    assert_eq!(bench.acquire(1), [(0..1, 2)]);
+    bench.settle(0..1, Verdict::Release);
+    assert_eq!(bench.queue.dead().count(), 1, "another consumer's last attempt counts");
 }

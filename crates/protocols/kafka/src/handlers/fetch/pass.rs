@@ -12,6 +12,7 @@ use std::time::Duration;
 use broker::error::{Download, PartitionError, ReadRefusal};
 use broker::limits::{COLD_READ_BYTES, FETCH_LOADED_BYTES_MAX};
 use broker::read::{Fetched, Isolation, check_epoch, read};
+use broker::sources::{FILTERED_BYTES_MAX, filter_sources};
 use broker::{Broker, NodeId, Partition, Region, TopicId, TopicRef, Wait};
 use records::{LeaderEpoch, Offset};
 use smallvec::SmallVec;
@@ -257,6 +258,8 @@ fn read_partition(
         .then_some(LeaderEpoch(requested.current_leader_epoch));
     let bytes_left = limits.bytes_max.saturating_sub(bytes_used);
     let bytes_max = usize::try_from(requested.bytes_max).unwrap_or_default().min(bytes_left);
+    let bytes_max =
+        if requested.filter.is_some() { bytes_max.min(FILTERED_BYTES_MAX) } else { bytes_max };
     let at_least_one = bytes_used == 0;
 
     let mut download = None;
@@ -294,6 +297,15 @@ fn read_partition(
             outcome => outcome,
         }
     });
+
+    if let Some(filter) = &requested.filter {
+        fetched = fetched.and_then(|unfiltered| match wait {
+            _ if unfiltered.slice.is_empty() => Ok(unfiltered),
+            // Filtering takes too long for a thread that serves connections.
+            Wait::Never => Err(ReadRefusal::NotInMemory),
+            Wait::ForDisk => filter_sources(unfiltered, Offset(requested.fetch_offset), filter),
+        });
+    }
 
     // The client may have reached this offset under a newer leader. "Out of range" would make it reset its position.
     if matches!(fetched, Err(ReadRefusal::OutOfRange { asked, end, .. }) if asked > end)

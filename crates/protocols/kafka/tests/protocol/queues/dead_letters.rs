@@ -47,8 +47,8 @@ async fn rejected_and_exhausted_records_get_letters() {
     member.settle(1, 1, &[RELEASE]).await;
     bench.reaches(3).await;
     let expected = [
-        "- t 0 0 g 1 Offset rejected by client.",
-        "- t 0 1 g 2 Offset delivery count exceeded the threshold.",
+        "- t 0 0 g 1 Offset rejected by client. t",
+        "- t 0 1 g 2 Offset delivery count exceeded the threshold. t",
     ];
     assert_eq!(letters(&mut bench).await, expected);
 }
@@ -75,6 +75,6 @@ async fn dead_records_wait_for_their_topic_across_a_crash_and_block_nobody() {
     let expected = ["- t 0 0", "b t 0 1", "- t 0 2", "d t 0 3"];
     assert_eq!(
         letters(&mut bench).await,
-        expected.map(|it| format!("{it} g 1 Offset rejected by client."))
+        expected.map(|it| format!("{it} g 1 Offset rejected by client. t"))
     );
 }

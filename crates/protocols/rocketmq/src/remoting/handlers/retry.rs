@@ -63,8 +63,10 @@ pub(crate) async fn send_back(call: &Call) -> Result<Frame> {
     let earlier = earlier.unwrap_or_else(|| Retry {
         failures: 0,
         place: (first, place.1),
-        offset: stored.offset,
+        // A client has written such a record to the retry topic. It never was in the first topic.
+        offset: if position.is_retry { -1 } else { stored.offset },
         asked: asked.to_owned(),
+        is_from_caller: false,
     });
 
     let level = call.number::<i64>("delayLevel")?;
@@ -108,8 +110,15 @@ pub(crate) async fn send(call: &Call, message: &IncomingSend) -> Result<Frame> {
 
     // The client has supplied this message, and any member can make it a dead letter later.
     call.agent.require_dead_lettering(group)?;
-    let retry = Retry { failures, place: (first.name, 0), offset: -1, asked: asked.clone() };
-    let record = first_record(&message.batch)?;
+    let retry = Retry {
+        failures,
+        place: (first.name, 0),
+        offset: -1,
+        asked: asked.clone(),
+        is_from_caller: true,
+    };
+    let batch = call.agent.without_false_claims(message.batch.clone(), None)?;
+    let record = first_record(&batch)?;
     let id = property(properties, "UNIQ_KEY").unwrap_or_default();
     let delay_level = if is_dead { None } else { Some(level) };
     let offset = store(call, group, &record, id, &retry, delay_level).await?;

@@ -1,0 +1,134 @@
+//! The user for whom the broker writes a record later, such as a delayed message.
+//!
+//! The author is stored with the record, so that every later leader can check the user's denials.
+
+use std::net::IpAddr;
+
+use access::{Acl, Acls, Action, Resource};
+use config::SecurityConfig;
+
+/// The sender of a record, with what its permission to send was checked on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Author<'a> {
+    /// `User:NAME`.
+    pub principal: &'a str,
+    /// The address from which it sent the record.
+    pub address: IpAddr,
+    /// Where it sent the record.
+    pub destination: Destination<'a>,
+}
+
+/// Where an author has sent a record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination<'a> {
+    /// To the topic that stores it.
+    Topic,
+    /// To the AMQP exchange for which this pseudo-topic stands.
+    Exchange(&'a str),
+    /// To an MQTT topic.
+    Mqtt {
+        /// The publisher's client id.
+        client: &'a str,
+        /// The MQTT topic.
+        name: &'a str,
+    },
+}
+
+impl<'a> Author<'a> {
+    /// The author with this principal and address.
+    #[must_use]
+    pub fn new(
+        (principal, address): (&'a str, IpAddr),
+        destination: Destination<'a>,
+    ) -> Author<'a> {
+        Author { principal, address, destination }
+    }
+
+    /// The stored form: fields that are separated by NUL. Only the last one can contain a NUL that
+    /// a client has chosen.
+    #[must_use]
+    pub fn encode(&self) -> String {
+        let Author { principal, address, destination } = self;
+        match destination {
+            Destination::Topic => format!("{address}\0{principal}\0t"),
+            Destination::Exchange(exchange) => format!("{address}\0{principal}\0x\0{exchange}"),
+            Destination::Mqtt { client, name } => {
+                format!("{address}\0{principal}\0m\0{client}\0{name}")
+            }
+        }
+    }
+
+    /// The inverse of [`Author::encode`].
+    #[must_use]
+    pub fn decode(bytes: &'a [u8]) -> Option<Author<'a>> {
+        let mut fields = str::from_utf8(bytes).ok()?.splitn(4, '\0');
+        let address = fields.next()?.parse().ok()?;
+        let principal = fields.next()?;
+        let destination = match fields.next()? {
+            "x" => Destination::Exchange(fields.next()?),
+            "m" => {
+                let (client, name) = fields.next()?.split_once('\0')?;
+                Destination::Mqtt { client, name }
+            }
+            _ => Destination::Topic,
+        };
+        Some(Author { principal, address, destination })
+    }
+
+    /// The ACL that would now deny the author to send the record, which is stored in `topic`.
+    #[must_use]
+    pub fn denial<'p>(
+        &self,
+        config: &SecurityConfig,
+        acls: &'p Acls,
+        topic: &str,
+    ) -> Option<&'p Acl> {
+        let Author { principal, address, destination } = *self;
+        let is_super_user = || config.super_users.iter().any(|user| user == principal);
+        if !config.is_enforced || !acls.has_denials(principal) || is_super_user() {
+            return None;
+        }
+
+        let denying = |name| acls.denying(principal, address, Action::Write, Resource::topic(name));
+        match destination {
+            Destination::Topic => denying(topic),
+            Destination::Exchange(exchange) => denying(exchange),
+            Destination::Mqtt { client, name } => denying(topic).or_else(|| {
+                acls.deciding_names((principal, address, client), Action::Write, name)
+                    .filter(|acl| !acl.allows)
+            }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_author_is_denied_what_it_could_not_send_now() {
+        let mut config = config::BrokerConfig::default().security;
+        config.is_enforced = true;
+        let mut acls = Acls::default();
+        for name in ["pay", "@/late", "mqtt:plant/%c/#"] {
+            let acl = Acl::allowing("User:*", Action::Write, Resource::topic(name));
+            acls.insert(Acl { allows: false, host: "10.0.0.0/8".to_owned(), ..acl });
+        }
+
+        let valve = Destination::Mqtt { client: "valve", name: "plant/valve/set" };
+        let pump = Destination::Mqtt { client: "pump", name: "plant/valve/set" };
+        for (principal, network, destination, topic, is_denied) in [
+            ("User:eve", 10, Destination::Topic, "pay", true),
+            ("User:eve", 11, Destination::Topic, "pay", false),
+            ("User:admin", 10, Destination::Topic, "pay", false),
+            ("User:eve", 10, Destination::Exchange("@/late"), "jobs", true),
+            ("User:eve", 10, Destination::Exchange("@/other"), "jobs", false),
+            ("User:eve", 10, valve, "mqtt", true),
+            ("User:eve", 10, pump, "mqtt", false),
+        ] {
+            let author = Author::new((principal, [network, 0, 0, 1].into()), destination);
+            assert_eq!(Author::decode(author.encode().as_bytes()), Some(author));
+            assert_eq!(author.denial(&config, &acls, topic).is_some(), is_denied, "{author:?}");
+        }
+    }
+}

@@ -1,0 +1,49 @@
+//! Decides who may write the fields that the broker vouches for, and which dead letters a caller
+//! may read.
+
+use std::sync::Arc;
+
+use access::{Action, Policy, Resource};
+
+use super::Guard;
+use crate::caller::Caller;
+
+/// The denials of a caller who may read a dead-letter topic, but not all of its sources.
+#[derive(Clone, Debug)]
+pub struct SourceFilter {
+    policy: Arc<Policy>,
+    caller: Caller,
+}
+
+impl SourceFilter {
+    /// Whether the caller is denied the messages of the topic `source`.
+    #[must_use]
+    pub fn denies(&self, source: &str) -> bool {
+        let (principal, address) = self.caller.who();
+        let source = Resource::topic(source);
+        self.policy.acls().denying(principal, address, Action::Read, source).is_some()
+    }
+}
+
+impl Guard {
+    /// Whether a caller's records keep all their stamps, as a restore needs it. A caller who may
+    /// alter the cluster could log in as any user anyway.
+    #[must_use]
+    pub fn may_write_stamps(&self, caller: &Caller) -> bool {
+        self.permits(caller, Action::Alter, Resource::CLUSTER)
+    }
+
+    /// The filter for a caller who is denied reading `topic` only because of some dead letters in
+    /// it. [`Guard::permits`] refuses such a caller, so only code that applies the filter serves it.
+    #[must_use]
+    pub fn source_filter(&self, caller: &Caller, topic: &str) -> Option<SourceFilter> {
+        let (principal, address) = caller.who();
+        if caller.is_node() || !self.has_denials(principal) || self.is_revoked(caller) {
+            return None;
+        }
+
+        let policy = self.policy();
+        let is_filtered = policy.acls().denies_only_sources(principal, address, topic);
+        is_filtered.then(|| SourceFilter { policy, caller: caller.clone() })
+    }
+}
