@@ -20,6 +20,7 @@ mod regex;
 mod resource;
 pub mod scram;
 mod secret;
+mod user_id;
 
 pub use share;
 
@@ -29,7 +30,7 @@ pub use administrators::Administrators;
 pub use copies::Copies;
 pub use defect::{DEFAULT_ENTITY, Defect, typed_principal};
 pub use login::{Login, LoginEnded, Method};
-pub use policy::{Change, Deletion, Incarnation, Invalid, Policy, Token, UserId};
+pub use policy::{Change, Incarnation, Invalid, Policy, Token};
 pub use principal::{ANONYMOUS, principal_of};
 pub use quota::{Entity, Name, QuotaKind, Rate};
 pub use regex::Regex;
@@ -39,3 +40,4 @@ pub use resource::{
 };
 pub use scram::{Credential, Hash};
 pub use secret::Secret;
+pub use user_id::{Deletion, UserId};

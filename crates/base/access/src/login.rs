@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::policy::{Incarnation, Invalid, Policy, UserId};
+use crate::policy::{Incarnation, Invalid, Policy};
+use crate::user_id::UserId;
 
 /// Who has logged in, and how. Only [`Login::new`] resolves a name to a user.
 ///

@@ -11,7 +11,6 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::identity::{Deletion, UserId};
 use crate::acl::{Acl, Acls};
 use crate::admin_passwords::{AdminPassword, AdminPasswords};
 use crate::limits::{
@@ -23,6 +22,7 @@ use crate::quota::{Entity, QuotaKind, Rate};
 use crate::regex::Regex;
 use crate::resource::{Action, Resource, ResourceKind};
 use crate::scram::{Credential, Hash};
+use crate::user_id::{Deletion, UserId};
 
 /// Who may do what. Clones share the parts that do not change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

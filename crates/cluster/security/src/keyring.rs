@@ -21,7 +21,8 @@ use crate::folder::Folder;
 use crate::mapping::Mapping;
 use crate::revoked::RevokedKeys;
 use crate::store;
-use crate::tls::{self, Audience, Established, Material, Peer, PeerRole, Peers};
+use crate::tls::renewal::Audience;
+use crate::tls::{self, Established, Material, Peer, PeerRole, Peers};
 
 #[derive(Debug)]
 pub(crate) struct Keyring {

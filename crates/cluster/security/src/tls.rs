@@ -5,7 +5,7 @@
 //! valid now.
 
 mod peers;
-mod renewal;
+pub(crate) mod renewal;
 mod stream;
 mod verify;
 
@@ -27,7 +27,6 @@ use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 
 pub(crate) use self::peers::{Peer, PeerRole, Peers};
-pub(crate) use self::renewal::Audience;
 pub use self::stream::Secured;
 pub(crate) use self::stream::{Established, Incoming};
 pub(crate) use self::verify::{FINGERPRINT_BYTES, fingerprint};

@@ -22,6 +22,7 @@ use crate::gateway::Gateway;
 use crate::operations::accounts::Accounts;
 use crate::operations::backup::BackupRequest;
 use crate::operations::certificates::CertificateRequest;
+use crate::operations::users::UserRequest;
 
 /// The client id of the command line, for quotas and ACLs.
 const CLIENT_ID: &str = "walser-cli";
@@ -83,7 +84,7 @@ impl Gateway {
         self.administer::<Accounts>();
         self.administer::<BackupRequest>();
         self.administer::<CertificateRequest>();
-        self.administer::<crate::UserRequest>();
+        self.administer::<UserRequest>();
 
         let link = Arc::downgrade(&self.router.link);
         let gateway = Arc::downgrade(self);
@@ -120,6 +121,21 @@ impl AdminRequest for finding::FindRequest {
 
     async fn handle(self, agent: Agent) -> Vec<u8> {
         json(&agent.find_here(self).await)
+    }
+}
+
+impl AdminRequest for UserRequest {
+    const NAME: &'static str = "users";
+
+    async fn handle(self, agent: Agent) -> Vec<u8> {
+        match self {
+            UserRequest::Delete(user) => json(&agent.delete_user(&user).await),
+            UserRequest::CheckDeletion(user) => json(&agent.check_user_deletion(&user).await),
+            UserRequest::Salt(user) => json(&agent.password_salt(&user)),
+            UserRequest::HasCredential(user, hash, credential) => {
+                json(&agent.has_credential(&user, hash, &credential))
+            }
+        }
     }
 }
 

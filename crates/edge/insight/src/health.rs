@@ -1,5 +1,6 @@
 //! Looks for problems. Every finding says how to fix it.
 
+pub(crate) mod findings;
 pub(crate) mod local;
 mod mirrors;
 mod outdated;
@@ -7,14 +8,14 @@ mod policy;
 mod queues;
 mod stopping;
 
-use std::borrow::Cow;
-
 use broker::access::{Action, Resource};
 use gateway::{Agent, Result};
 use monitor::{Group, Survey};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use self::Severity::{Critical, Info, Warning};
+pub use self::findings::Finding;
+use self::findings::Severity::{Critical, Info, Warning};
+use self::findings::{Findings, Problem};
 use self::local::CERTIFICATE_REFUSED;
 use self::mirrors::Fault;
 pub use self::stopping::{can_restart, can_stop, is_in_sync, others_catch_up, under_replicated};
@@ -42,9 +43,6 @@ const CHECKS: [Check; 6] = [
     Check { name: SECURITY_CHECK, run: security },
 ];
 
-/// The most findings of one kind, so that thousands of groups do not hide the rest.
-const ALIKE_MAX: usize = 10;
-
 const DAY_MS: i64 = 24 * 3600 * 1000;
 const CERTIFICATE_DAYS_MIN: i64 = 14;
 
@@ -66,54 +64,6 @@ pub struct Health {
     findings: Vec<Finding>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
-#[serde(rename_all = "snake_case")]
-enum Severity {
-    Critical,
-    Warning,
-    Info,
-}
-
-/// One problem.
-#[derive(Debug, Serialize, Deserialize)]
-#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
-pub struct Finding {
-    /// The code of the health finding. Several findings can have the same code.
-    id: Cow<'static, str>,
-    severity: Severity,
-    summary: String,
-    fix: Cow<'static, str>,
-    command: Option<String>,
-}
-
-impl Finding {
-    /// Whether it is about the bucket or retention. These findings come with the node's condition, but contradict none of the `CHECKS`.
-    fn is_outside_checks(&self) -> bool {
-        self.id.starts_with("bucket") || ["lost_object", "retention_held"].contains(&&*self.id)
-    }
-}
-
-impl std::fmt::Display for Finding {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{} {}", self.summary, self.fix)?;
-        self.command.as_ref().map_or(Ok(()), |command| write!(f, " Run: {command}"))
-    }
-}
-
-impl From<broker::Problem> for Finding {
-    fn from(problem: broker::Problem) -> Finding {
-        let broker::Problem { id, is_critical, summary, fix, command } = problem;
-        Finding {
-            id,
-            severity: if is_critical { Critical } else { Warning },
-            summary,
-            fix,
-            command,
-        }
-    }
-}
-
 impl Health {
     /// The health of a node that still waits for its cluster.
     #[must_use]
@@ -125,22 +75,6 @@ impl Health {
             findings: problems.into_iter().map(Finding::from).collect(),
         }
     }
-}
-
-#[derive(Default)]
-struct Findings {
-    all: Vec<Finding>,
-}
-
-/// A kind of problem. A finding adds a summary of one case.
-#[derive(Clone, Copy)]
-struct Problem {
-    id: &'static str,
-    severity: Severity,
-    /// What an operator should do.
-    fix: &'static str,
-    /// A command that helps.
-    command: Option<&'static str>,
 }
 
 const STATUS: Option<&str> = Some("walser cluster status");
@@ -291,32 +225,6 @@ const CERTIFICATE: Problem = Problem {
     fix: "Renew it, or replace its file. The node needs no restart.",
     command: Some("walser cert renew"),
 };
-
-impl Findings {
-    /// Puts the most severe finding first, and returns the status that it gives the cluster.
-    fn sort_for_status(&mut self) -> &'static str {
-        self.all.sort_by_key(|finding| finding.severity);
-        match self.all.first().map(|finding| finding.severity) {
-            Some(Critical) => "critical",
-            Some(Warning) => "warning",
-            Some(Info) | None => "ok",
-        }
-    }
-
-    /// Adds a finding, unless there are `ALIKE_MAX` of its kind already.
-    fn add(&mut self, problem: Problem, summary: String) {
-        let Problem { id, severity, fix, command } = problem;
-        if self.all.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
-            self.all.push(Finding {
-                id: id.into(),
-                severity,
-                summary,
-                fix: fix.into(),
-                command: command.map(str::to_owned),
-            });
-        }
-    }
-}
 
 /// The findings that a script should stop for: those that keep records from being stored or read, clocks that are apart,
 /// settings that differ, and certificates that a restart would load although they cannot work.

@@ -10,7 +10,7 @@ use gateway::rpc::{Reply, Rpc};
 use gateway::{Agent, Kind, PartitionId, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::health::Finding;
+use crate::health::findings::Finding;
 use crate::limits::{NODE_WAIT, ROWS_MAX};
 use crate::protocol::{DeliveryStatus, MessageLocation, Pending, Reader, ScanResult};
 

@@ -7,28 +7,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use serde::{Deserialize, Serialize};
-
 use super::{Change, Invalid, Policy, check_name, require};
 use crate::acl::{Acl, WILDCARD};
 use crate::limits::ENTRIES_MAX;
 use crate::principal::{ANONYMOUS, principal_of};
 use crate::quota::{Entity, Name};
-
-/// Tells a user from the earlier and later users with its name. The first one has the default id.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct UserId(pub u64);
-
-/// The latest deletion of a user with some name.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Deletion {
-    /// When it happened. Certificates and bearer tokens that are not newer never log in again.
-    pub at_ms: i64,
-    /// The id of the next user with the name. It is random.
-    pub successor: UserId,
-    /// Whether that user has been created. Until then, nobody logs in with the name.
-    pub has_successor: bool,
-}
+use crate::user_id::{Deletion, UserId};
 
 impl Policy {
     /// The id of the user that has this name now. `None` if it is deleted.

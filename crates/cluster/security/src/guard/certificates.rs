@@ -11,7 +11,7 @@ use crate::certificate::Certificate;
 use crate::error::SetupError;
 use crate::folder::{Readers, update};
 use crate::limits::{DAY_MS, EXPIRY_NOTICE_MS, RELOAD_EVERY};
-use crate::tls::Audience;
+use crate::tls::renewal::Audience;
 
 /// A listener that keeps its old certificate, because its new files cannot work.
 #[derive(Clone, Debug)]

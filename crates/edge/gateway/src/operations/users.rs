@@ -3,7 +3,6 @@
 use broker::access::{Action, Change, Credential, Hash, Invalid, Policy, UserId};
 use serde::{Deserialize, Serialize};
 
-use crate::admin::{AdminRequest, json};
 use crate::agent::Agent;
 use crate::error::{Error, Kind, Result, no_such};
 
@@ -30,21 +29,6 @@ pub struct PasswordSalt {
     pub salt: Vec<u8>,
     /// The iterations.
     pub iterations: u32,
-}
-
-impl AdminRequest for UserRequest {
-    const NAME: &'static str = "users";
-
-    async fn handle(self, agent: Agent) -> Vec<u8> {
-        match self {
-            UserRequest::Delete(user) => json(&agent.delete_user(&user).await),
-            UserRequest::CheckDeletion(user) => json(&agent.check_user_deletion(&user).await),
-            UserRequest::Salt(user) => json(&agent.password_salt(&user)),
-            UserRequest::HasCredential(user, hash, credential) => {
-                json(&agent.has_credential(&user, hash, &credential))
-            }
-        }
-    }
 }
 
 impl Agent {

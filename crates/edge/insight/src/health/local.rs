@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use gateway::{Agent, Remote};
 
-use super::Severity::{Critical, Warning};
-use super::{Finding, Findings, Problem};
+use super::findings::Severity::{Critical, Warning};
+use super::findings::{Finding, Findings, Problem};
 use crate::limits::SCRAPE_WAIT;
 use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
 

@@ -3,8 +3,8 @@
 use broker::access::{Action, Defect, Resource};
 use gateway::Agent;
 
-use super::Severity::{Info, Warning};
-use super::{Findings, Problem};
+use super::findings::Severity::{Info, Warning};
+use super::findings::{Findings, Problem};
 
 const DENIAL: Problem = Problem {
     id: "denial_ineffective",

@@ -3,16 +3,18 @@
 //! Invariant: a grant never waits in an ordinary line with a loan that only further input can free.
 //! Either it is finishing, and goes ahead, or the loan covers only complete requests.
 
+mod stalls;
+
 use std::task::{Context, Poll};
 
 use super::peer::PeerWatch;
-use super::users::{Ticket, WaitingRequest};
-use super::{Budget, LineId, Payer, Source, Turn, signed};
+use super::pool::{Budget, Source, signed};
+use super::users::{LineId, Payer, Ticket, Turn, WaitingRequest};
 
 /// Bytes held by one connection's requests; dropping returns them.
 #[derive(Debug)]
 pub struct Grant {
-    pub(super) budget: Budget,
+    budget: Budget,
     payer: Payer,
     open: i64,
     lent: i64,
@@ -22,14 +24,28 @@ pub struct Grant {
     /// This is the one grant that may overdraw the reserve.
     has_overdraft: bool,
     /// The peer has closed the connection, so all that is left to read is in the socket.
-    pub(super) has_peer_left: bool,
+    has_peer_left: bool,
     /// This is the one grant that may read such a rest without a turn.
     is_draining: bool,
-    pub(super) watch: Option<Box<PeerWatch>>,
+    watch: Option<Box<PeerWatch>>,
+}
+
+impl Budget {
+    /// A grant that holds no bytes yet, and counts for no user.
+    #[must_use]
+    pub fn grant(&self) -> Grant {
+        self.grant_for(Payer::default())
+    }
+
+    /// A grant that holds no bytes yet, and counts against the limit of `payer`.
+    #[must_use]
+    pub fn grant_for(&self, payer: Payer) -> Grant {
+        Grant::new(self.clone(), payer)
+    }
 }
 
 impl Grant {
-    pub(super) fn new(budget: Budget, payer: Payer) -> Grant {
+    fn new(budget: Budget, payer: Payer) -> Grant {
         Grant {
             budget,
             payer,

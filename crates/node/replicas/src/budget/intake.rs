@@ -10,7 +10,10 @@ use std::task::{Context, Poll};
 
 use env::net::Socket;
 
-use super::{Awaited, Budget, Grant, Payer, Stalled, signed};
+use super::grant::Grant;
+use super::peer::{Awaited, Stalled};
+use super::pool::{Budget, signed};
+use super::users::Payer;
 
 /// The most bytes of one read.
 pub const READ_BYTES: usize = 64 << 10;

@@ -15,7 +15,27 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 
-use super::{Pressure, Turn};
+/// How the requests that wait for memory fare.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Pressure {
+    /// The connections that wait.
+    pub waiters: usize,
+    /// For how long the oldest of them has waited.
+    pub longest_wait: Duration,
+    /// For how long the line has not moved.
+    pub standstill: Duration,
+}
+
+/// What a request's place in the line entitles it to, beside the open part.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Turn {
+    /// Nothing, because another user is served first.
+    Later,
+    /// A loan.
+    Now,
+    /// A loan, and an overdraft if nobody else has one.
+    Ahead,
+}
 
 /// The user that a connection's memory is charged to. The default is a client without a login, which has no per-user limit.
 #[derive(Clone, Debug, Default)]

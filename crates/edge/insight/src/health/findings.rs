@@ -1,0 +1,100 @@
+//! One health finding, its kind, and a list of them.
+
+use std::borrow::Cow;
+
+use serde::{Deserialize, Serialize};
+
+use self::Severity::{Critical, Info, Warning};
+
+/// The most findings of one kind, so that thousands of groups do not hide the rest.
+const ALIKE_MAX: usize = 10;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+#[serde(rename_all = "snake_case")]
+pub(super) enum Severity {
+    Critical,
+    Warning,
+    Info,
+}
+
+/// One problem.
+#[derive(Debug, Serialize, Deserialize)]
+#[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
+pub struct Finding {
+    /// The code of the health finding. Several findings can have the same code.
+    pub(super) id: Cow<'static, str>,
+    pub(super) severity: Severity,
+    summary: String,
+    fix: Cow<'static, str>,
+    pub(super) command: Option<String>,
+}
+
+impl Finding {
+    /// Whether it is about the bucket or retention. These findings come with the node's condition, but contradict none of the `CHECKS`.
+    pub(super) fn is_outside_checks(&self) -> bool {
+        self.id.starts_with("bucket") || ["lost_object", "retention_held"].contains(&&*self.id)
+    }
+}
+
+impl std::fmt::Display for Finding {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{} {}", self.summary, self.fix)?;
+        self.command.as_ref().map_or(Ok(()), |command| write!(f, " Run: {command}"))
+    }
+}
+
+impl From<broker::Problem> for Finding {
+    fn from(problem: broker::Problem) -> Finding {
+        let broker::Problem { id, is_critical, summary, fix, command } = problem;
+        Finding {
+            id,
+            severity: if is_critical { Critical } else { Warning },
+            summary,
+            fix,
+            command,
+        }
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Findings {
+    pub(super) all: Vec<Finding>,
+}
+
+/// A kind of problem. A finding adds a summary of one case.
+#[derive(Clone, Copy)]
+pub(super) struct Problem {
+    pub(super) id: &'static str,
+    pub(super) severity: Severity,
+    /// What an operator should do.
+    pub(super) fix: &'static str,
+    /// A command that helps.
+    pub(super) command: Option<&'static str>,
+}
+
+impl Findings {
+    /// Puts the most severe finding first, and returns the status that it gives the cluster.
+    pub(super) fn sort_for_status(&mut self) -> &'static str {
+        self.all.sort_by_key(|finding| finding.severity);
+        match self.all.first().map(|finding| finding.severity) {
+            Some(Critical) => "critical",
+            Some(Warning) => "warning",
+            Some(Info) | None => "ok",
+        }
+    }
+
+    /// Adds a finding, unless there are `ALIKE_MAX` of its kind already.
+    pub(super) fn add(&mut self, problem: Problem, summary: String) {
+        let Problem { id, severity, fix, command } = problem;
+        if self.all.iter().filter(|it| it.id == id).count() < ALIKE_MAX {
+            self.all.push(Finding {
+                id: id.into(),
+                severity,
+                summary,
+                fix: fix.into(),
+                command: command.map(str::to_owned),
+            });
+        }
+    }
+}
