@@ -26,7 +26,7 @@ use crate::error::{AppendError, LogError};
 use crate::log::Log;
 use crate::producers::verification::Verification;
 use crate::slice::Wait;
-use crate::validate::Origin;
+use crate::validate::{Intake, Origin};
 
 /// The end of a transaction, as its coordinator decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,7 +91,7 @@ impl Log {
         let end = EndTxnMarker { committed, coordinator_epoch };
         let batch = BatchBuilder::end_txn(end, marker.producer_id, marker.epoch, now);
         let batch = batch.map_err(|error| AppendError::invalid(error.to_string()))?;
-        self.append_checked(&batch, epoch, Origin::Coordinator, crate::Intake::default(), version)
+        self.append_checked(&batch, epoch, Origin::Coordinator, Intake::default(), version)
     }
 
     /// The first offset of the earliest open transaction.

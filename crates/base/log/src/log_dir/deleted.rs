@@ -33,7 +33,7 @@ impl DeletedPartitions {
 
     /// Finds the interrupted deletions among the entries of the log directory `path`. No log of these partitions is open.
     pub fn find_interrupted(path: &Path, entries: Vec<DirEntry>) -> DeletedPartitions {
-        let replaced = Mutex::new(super::replaced::find(path, &entries));
+        let replaced = Mutex::new(find_replaced(path, &entries));
         let doomed = |entry: &DirEntry| entry.is_dir && entry.name.ends_with(names::DELETED_DIR);
         let left = entries.into_iter().filter(doomed).map(|entry| (path.join(entry.name), None));
         DeletedPartitions {
@@ -42,4 +42,16 @@ impl DeletedPartitions {
             ..DeletedPartitions::default()
         }
     }
+}
+
+/// Finds the replaced partitions among the entries of the log directory `path`.
+fn find_replaced(path: &Path, entries: &[DirEntry]) -> Vec<(Key, PathBuf)> {
+    let parse = |entry: &DirEntry| Some((replaced_key(&entry.name)?, path.join(&entry.name)));
+    entries.iter().filter_map(parse).collect()
+}
+
+fn replaced_key(name: &str) -> Option<Key> {
+    let mut parts = name.strip_suffix(names::REPLACED_DIR)?.rsplit('.').skip(1);
+    let partition = parts.next()?.parse().ok()?;
+    Some((names::parse_id(parts.next()?)?, partition))
 }

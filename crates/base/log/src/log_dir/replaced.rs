@@ -5,7 +5,6 @@
 
 use std::path::{Path, PathBuf};
 
-use env::disk::DirEntry;
 use uuid::Uuid;
 
 use super::LogDir;
@@ -13,18 +12,6 @@ use super::delete::Disposal;
 use crate::catalogue::Key;
 use crate::error::LogError;
 use crate::names;
-
-/// Finds the replaced partitions among the entries of the log directory `path`.
-pub(super) fn find(path: &Path, entries: &[DirEntry]) -> Vec<(Key, PathBuf)> {
-    let parse = |entry: &DirEntry| Some((parse_name(&entry.name)?, path.join(&entry.name)));
-    entries.iter().filter_map(parse).collect()
-}
-
-fn parse_name(name: &str) -> Option<Key> {
-    let mut parts = name.strip_suffix(names::REPLACED_DIR)?.rsplit('.').skip(1);
-    let partition = parts.next()?.parse().ok()?;
-    Some((names::parse_id(parts.next()?)?, partition))
-}
 
 impl LogDir {
     /// Like [`LogDir::delete_all`] for one partition, but its files stay until
