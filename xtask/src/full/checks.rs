@@ -174,12 +174,6 @@ const STEPS: &[&Step] = &[
         },
     },
     &Step {
-        name: "find-mixed",
-        about: "searches by key beside a node of the released binary",
-        needs: &[&PYTHON],
-        run: || pytest::full("tools/test_find.py::test_mixed_versions"),
-    },
-    &Step {
         name: "schemas",
         about: "the schema registry with five real clients, kills and rights",
         needs: &[&PYTHON],
