@@ -69,14 +69,15 @@ function Users() {
 
 function Remains({ user }: { user: string }) {
   const { data } = useResource<UserRemains>(path`users/${user}/remains`, { polls: false });
+  if (!data) return null;
   return (
     <>
-      {data?.refusal && <Notice tone="critical">The broker will refuse this. {data.refusal}</Notice>}
-      <Lines title="These sessions and their messages are deleted:" lines={data?.sessions.map(backlogLine) ?? []} />
-      <Lines title="These delegation tokens are revoked:" lines={data?.tokens ?? []} />
-      <Lines title="These permissions and quotas are removed:" lines={data?.rights ?? []} />
-      <Lines title="These logins end:" lines={data?.logins ?? []} />
-      <Lines title="These stay:" lines={data?.effects ?? []} />
+      {data.refusal && <Notice tone="critical">{data.refusal}</Notice>}
+      <Lines title="These sessions and their messages are deleted:" lines={data.sessions.map(backlogLine)} />
+      <Lines title="These delegation tokens are revoked:" lines={data.tokens} />
+      <Lines title="These ACLs and quotas are removed:" lines={data.rights} />
+      <Lines title="These logins end:" lines={data.logins} />
+      <Lines title="These stay:" lines={data.effects} />
     </>
   );
 }
@@ -105,8 +106,7 @@ function Password({ user, taken = [] }: { user?: string; taken?: User[] }) {
   return (
     <ActionForm verb="Save" run={run}>
       {user === undefined && <Field label="Name" required {...bind("name")} />}
-      {user === undefined && <Inherited user={name} />}
-      {user !== undefined && <p>A new password closes the user's connections, and revokes its tokens.</p>}
+      {user === undefined ? <Inherited user={name} /> : <p>A new password ends the user's connections and tokens.</p>}
       <Field label="Password" type="password" required autocomplete="new-password" {...bind("password")} />
       <Field label="Repeat password" type="password" required autocomplete="new-password" {...bind("again")} />
     </ActionForm>

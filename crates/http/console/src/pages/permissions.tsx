@@ -37,11 +37,10 @@ function complete<T extends typeof REQUEST>(form: T): T {
   return { ...form, principal, name, host: form.host.trim() };
 }
 
-/** Reads a star as the command line does: alone it is every name, and at the end it makes a prefix. */
+/** Reads a star as the command line does: alone it is every name, and at the end it makes a prefix. MQTT, NATS and AMQP have their own wildcards. */
 function patternOf(name: string, chosen: string): { name: string; pattern: string } {
   if (name === "*") return { name, pattern: "literal" };
-  const hasOwnWildcards = /^(mqtt|nats|amqp):/.test(name);
-  if (name.endsWith("*") && !hasOwnWildcards) return { name: name.slice(0, -1), pattern: "prefixed" };
+  if (/^(?!mqtt:|nats:|amqp:).+\*$/.test(name)) return { name: name.slice(0, -1), pattern: "prefixed" };
   return { name, pattern: chosen };
 }
 
@@ -152,7 +151,7 @@ function Question({ rules }: { rules: Acl[] }) {
         onSubmit={() => get<Decision>(withQuery("acls/test", complete(form))).then(setDecision)}
       >
         <RequestFields bind={bind} />
-        {form.name.startsWith("mqtt:") && <Field label="Client id" placeholder="optional" {...bind("client_id")} />}
+        {form.name.startsWith("mqtt:") && <Field label="Client id" {...bind("client_id")} />}
       </Form>
       {decision && (
         <Notice tone={decision.allowed ? "ok" : "warning"}>
@@ -190,10 +189,7 @@ function AddRule() {
           />
         )}
       </div>
-      <small>
-        A name such as orders* is a prefix. Deny overrides allow. A consumer needs read permission on its topic and its
-        group.
-      </small>
+      <small>orders* is a prefix. Deny overrides allow. A consumer needs read on its topic and its group.</small>
     </ActionForm>
   );
 }

@@ -99,7 +99,7 @@ function SetQuota() {
           <Field label="Client id" {...bind("client")} />
         </div>
       )}
-      <small>The name * gives the limit to everyone without a quota of their own.</small>
+      <small>* limits everyone without a quota of their own.</small>
     </ActionForm>
   );
 }
