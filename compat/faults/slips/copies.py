@@ -3,7 +3,7 @@
 import time
 from contextlib import closing
 
-from confluent_kafka import Consumer, KafkaError, TopicPartition
+from confluent_kafka import Consumer, TopicPartition
 
 from faults.slips.site import Site, is_refused, says
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
@@ -98,8 +98,10 @@ def closed_letters(site: Site) -> None:
         consumer.assign([TopicPartition("dead", 0, 0)])
         expect("the first poll", consumer.poll(2), None)
         admin.basic_publish("", "pay", b"secret")
-        error = consumer.poll(PATIENCE_SECONDS).error()
-        expect("the answer to the waiting fetch", error and error.code(), KafkaError.TOPIC_AUTHORIZATION_FAILED)
+        until("the dead letter", lambda: admin.queue_declare("dead", passive=True).method.message_count)
+        admin.basic_publish("", "dead", b"open")
+        first = consumer.poll(PATIENCE_SECONDS)
+        expect("the first record of the waiting fetch", first and (first.offset(), first.value()), (1, b"open"))
 
     expect("whether its own queue is refused", is_refused(lambda: eve.basic_get(own)), True)
     expect("whether the dead-letter queue is refused", is_refused(lambda: site.channel("eve").basic_get("dead")), True)

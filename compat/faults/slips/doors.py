@@ -42,6 +42,7 @@ def deleted_user(site: Site) -> None:
     assert "inherits" not in str(site.do("user create kim")), "the new user has the old ACLs"
 
     site.do("acl allow '*' --read --topic later")
+    site.do("acl allow kim --write --topic later")
     site.do("acl deny kim --read --topic later")
     says(site.do("acl remove kim"), "these denials stay")
     says(site.attempt("acl test kim read later").stdout, "no: deny")
