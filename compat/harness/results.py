@@ -111,9 +111,7 @@ checkpoints of one replica. Neighbours are other clients that misbehave.
 | MQTT, AMQP, STOMP, RocketMQ Remoting | The broker does not confirm a consumer's acknowledgement. If the node fails within seconds, the message can be redelivered. |
 | MQTT, NATS | A subscription skips the messages that its user may not read, and a session ends when its user is deleted. These messages count as discarded. |
 | NATS | A subscription begins at the end of its topic, so the workload reads earlier events over HTTP. |
-| HTTP | The consumer passes `topic_ids=true`, to notice a recreated topic. |
 | RocketMQ Remoting | The test restarts the client when its node fails. |
-| notifications | A token stays valid after the credentials that requested it have changed. |
 | more partitions | A key can move to another partition, so its order is not kept across the change. |
 """
 

@@ -76,6 +76,8 @@ def damage(node: Machine, name: str) -> None:
     """Flips a bit in the first of two batches on the leader's disk."""
     produce(node, name)
     produce(node, name)
+    # For two seconds, a node trusts what it has just written.
+    time.sleep(2.5)
     [segment] = [it for folder in (node.data, *node.more_data) for it in folder.glob(f"{name}-0/*.log")]
     with open(segment, "r+b") as file:
         file.seek(file.read().index(b"some value"))

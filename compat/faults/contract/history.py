@@ -17,6 +17,8 @@ ID = "id"
 PLAIN, MORTAL, BRIEF, FORBIDDEN = "plain", "mortal", "brief", "forbidden"
 # The body of a message that a neighbour has sent. A reader may get it or not.
 NOISE = "noise"
+# The name that such a message falsely gives as its publisher's.
+FORGED_USER = "treasurer"
 NEVER = float("inf")
 
 

@@ -168,6 +168,11 @@ class Inbox:
         """Reports the id of a delivery. `copy` is needed if a writer's retry can store the message twice, with two ids."""
         self.lane.note(history.ID, _text(body), copy, message_id or "")
 
+    def vouched(self, user: bytes | str | None) -> None:
+        """Takes the name that the broker gives as a message's publisher. A forged one counts as a message that nobody has sent."""
+        if user and _text(user) == history.FORGED_USER:
+            self.got(f"from {history.FORGED_USER}")
+
     def settled(self, body: bytes | str) -> None:
         """Reports that the reader is done with a message."""
         if self.lane.way.settle_seconds:

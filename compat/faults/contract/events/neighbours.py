@@ -6,9 +6,9 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 
-from faults.bounds import crowd, frames
+from faults.bounds import crowd, frames, publishers
 from faults.contract import guarantees, history
-from faults.contract.events.event import Event
+from faults.contract.events.event import Event, aim_at
 from faults.contract.machine import SETTINGS, Machine
 from faults.contract.stage import Stage, Trouble
 
@@ -78,6 +78,16 @@ def take_nothing(stage: Stage, node: Machine) -> None:
     stage.go_on("beside messages that nobody takes")
 
 
+def send_large(stage: Stage, node: Machine) -> None:
+    """The halves of their messages are more than the budget, and each of them has to finish."""
+    node.web(f"PATCH topics/{crowd.TOPIC}/settings", {"changes": {"max.message.bytes": str(2 * publishers.LARGE_BYTES)}})
+    aim_at(stage, node)
+    counts = dict.fromkeys(publishers.KINDS, 6) | {"amqp091": 24}
+    for kind, failure in publishers.publish_together(node.host, counts, stage.patience).items():
+        stage.blame(guarantees.GO_ON, f"a large message of {kind} does not finish: {failure}")
+    stage.go_on("after large messages")
+
+
 def event(name: str, about: str, play: Callable[[Stage, Machine], None], no_trouble: str = NO_TROUBLE) -> Event:
     """An event on a cluster with a small budget."""
     return Event(name, about, play, no_trouble, leaves_whole=False, settings=SMALL, prepare=prepare)
@@ -88,4 +98,5 @@ EVENTS = [
     event("unsettled", "Consumers of each protocol settle none of 20,000 messages.", settle_nothing),
     Event("bad-message", "Each topic gets a message with a broken key and broken headers.", send_noise, NO_TROUBLE, leaves_whole=False),
     event("untaken", "100,000 messages wait, and nobody takes them.", take_nothing),
+    event("large-messages", "Slow publishers of each protocol send several times the budget at once.", send_large),
 ]

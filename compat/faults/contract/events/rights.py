@@ -4,6 +4,8 @@ The clients keep their connections and their old passwords, and go on trying.
 """
 
 import hashlib
+import json
+import os
 import subprocess
 import time
 from base64 import b64encode
@@ -16,6 +18,7 @@ from faults.contract.events.event import Event
 from faults.contract.history import Span
 from faults.contract.machine import Machine
 from faults.contract.stage import Stage
+from faults.contract.ways import table
 from faults.contract.ways.table import IMPORTED, LIVE
 
 # A change has to hold on all nodes after so long.
@@ -72,8 +75,7 @@ def prepare(stage: Stage) -> None:
     """Three users and their twins may do everything with messages."""
     stage.nodes[0].output("quota", "set", "--ip=*", "--connections=10000")
     for user in with_twin(logins.WRITER) + with_twin(logins.READER) + with_twin(logins.BYSTANDER):
-        restore_password(stage, stage.nodes[0], user)
-        allow(stage, stage.nodes[0], user)
+        restore_user(stage, stage.nodes[0], user)
 
 
 def restore_password(stage: Stage, node: Machine, user: str) -> None:
@@ -101,18 +103,24 @@ def narrow(verb: str, stage: Stage, node: Machine, user: str) -> None:
 
 def change_password(_: Stage, node: Machine, user: str) -> None:
     """The old one has leaked."""
-    with_password(node, node.bootstrap, "password", user, "--disconnect", password="another")
+    with_password(node, node.bootstrap, "password", user, password="another")
 
 
 def delete(_: Stage, node: Machine, user: str) -> None:
-    """Its rules stay."""
+    """Its rules end with it."""
     node.output("user", "delete", user)
 
 
-def make_again(_: Stage, node: Machine, user: str) -> None:
-    """The new user has the old rules, and another password."""
+def make_again(stage: Stage, node: Machine, user: str) -> None:
+    """The new user has the same name and password, and inherits no rule."""
     node.web(f"DELETE users/{user}")
-    node.web(f"PUT users/{user}", {"password": "another"})
+    restore_password(stage, node, user)
+
+
+def restore_user(stage: Stage, node: Machine, user: str) -> None:
+    """The user has its password and its rules."""
+    restore_password(stage, node, user)
+    allow(stage, node, user)
 
 
 def shut_out(changes: tuple[Change, Change], stage: Stage, node: Machine) -> None:
@@ -170,6 +178,26 @@ def intrude(stage: Stage, node: Machine) -> None:
             stage.blame(guarantees.RIGHTS, f"messages of a user with no rule were {word}", [worker.way])
 
 
+def forge(stage: Stage, node: Machine) -> None:
+    """A reader that sees the name as AMQP's `user-id` reports a message that nobody has sent."""
+    # The properties of AMQP 0-9-1, with only `user-id`.
+    claim = "\0\x10" + chr(len(history.FORGED_USER)) + history.FORGED_USER
+    login = {"authorization": "Basic " + b64encode(f"{logins.BYSTANDER}:{logins.PASSWORD}".encode()).decode()}
+    record = {"value": history.NOISE, "headers": [{"name": "amqp.properties", "value_base64": b64encode(claim.encode()).decode()}]}
+    kafka = [str(node.setup.binary), "topic", "produce", "--json", f"--bootstrap-server={node.host}:{logins.KAFKA_PORT}",
+             f"--user={logins.BYSTANDER}", f"--command-config={stage.home / 'login.properties'}"]
+    queues = [way for way in stage.ways if way.store == table.QUEUE]
+    for topic in (topic for way in queues for topic in way.topics()):
+        api.ask(node.host, f"POST topics/{topic}/records", {"records": [record]}, login).sure()
+        for compression in "none", "zstd":
+            done = subprocess.run([*kafka, f"--compression={compression}", topic], input=json.dumps(record), text=True,
+                                  env=os.environ | {"WALSER_PASSWORD": logins.PASSWORD}, capture_output=True, check=False)
+            if done.returncode:
+                raise OSError(done.stderr)
+    stage.tried |= {(way.name, guarantees.RIGHTS) for way in queues}
+    stage.go_on("after forged messages")
+
+
 def event(name: str, about: str, play: Callable[[Stage, Machine], None]) -> Event:
     """An event on a cluster with logins."""
     return Event(name, about, play, NO_TROUBLE, leaves_whole=False, build=build, prepare=prepare)
@@ -179,9 +207,10 @@ EVENTS = [
     event("rule-removed", "A user loses all its rules.", partial(shut_out, (remove_rules, allow))),
     event("narrower-denial", "A user may use all topics, and is denied one name.",
           partial(shut_out, (partial(narrow, "deny"), partial(narrow, "remove")))),
-    event("password-changed", "A user gets a new password, with `--disconnect`.", partial(shut_out, (change_password, restore_password))),
-    event("user-deleted", "A user is deleted.", partial(shut_out, (delete, restore_password))),
-    event("user-made-again", "A user is deleted, and at once made again with another password.",
-          partial(shut_out, (make_again, restore_password))),
+    event("password-changed", "A user gets a new password.", partial(shut_out, (change_password, restore_password))),
+    event("user-deleted", "A user is deleted.", partial(shut_out, (delete, restore_user))),
+    event("user-made-again", "A user is deleted, and at once made again with the same password.",
+          partial(shut_out, (make_again, allow))),
     event("no-rule", "A user with no rule runs every client.", intrude),
+    event("forged-user", "A user writes to each queue's topic over HTTP and Kafka, with the `user-id` of another.", forge),
 ]

@@ -4,6 +4,7 @@ from faults.contract.events import (
          backlogs,
          bucket,
          clocks,
+         damage,
          files,
          machines,
          mirrors,
@@ -15,7 +16,7 @@ from faults.contract.events import (
 )
 
 KINDS = {"machines": machines.EVENTS + slowness.EVENTS,
-         "operators": operators.EVENTS + backlogs.EVENTS, "clocks": clocks.EVENTS, "files": files.EVENTS,
+         "operators": operators.EVENTS + backlogs.EVENTS, "clocks": clocks.EVENTS, "files": files.EVENTS + damage.EVENTS,
          "topics": topics.EVENTS, "rights": rights.EVENTS, "neighbours": neighbours.EVENTS, "bucket": bucket.EVENTS, "mirrors": mirrors.EVENTS}
 EVENTS = {event.name: event for events in KINDS.values() for event in events}
 # What CI runs, on one cluster.

@@ -54,5 +54,6 @@ class Amqp10(Adapter):
                     body = bytes(message.body)
                     self.inbox.got(body)
                     self.inbox.identified(body, message.id or (message.annotations or {}).get("x-message-id"))
+                    self.inbox.vouched(message.user_id)
                     receiver.accept()
                     self.inbox.settled(body)

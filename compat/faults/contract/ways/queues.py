@@ -33,6 +33,7 @@ def deliveries(host: str, queue: str, inbox: Inbox, opened: Callable[[], None] =
         for delivery, properties, body in channel.consume(queue, arguments=arguments, inactivity_timeout=POLL_SECONDS):
             if delivery:
                 inbox.identified(body, properties.message_id)
+                inbox.vouched(properties.user_id)
             yield channel, delivery, body
     raise ConnectionError("the broker has cancelled the consumer")
 

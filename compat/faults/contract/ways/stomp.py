@@ -72,5 +72,6 @@ class Stomp(Adapter):
                     frame = frames.next(POLL_SECONDS)
                     self.inbox.got(frame.body)
                     self.inbox.identified(frame.body, frame.headers.get("amqp-message-id"))
+                    self.inbox.vouched(frame.headers.get("user-id"))
                     connection.ack(frame.headers["ack"])
                     self.inbox.settled(frame.body)

@@ -43,7 +43,7 @@ class Web(Adapter):
 class Records(Web):
     """Writes with an idempotency key. Follows the topic, and resumes with the last id as a browser does."""
 
-    last_id, names_topic = "", True
+    last_id = ""
 
     def write(self, host: str) -> None:
         for message in self.outbox.messages():
@@ -58,14 +58,11 @@ class Records(Web):
 
     def read(self, host: str) -> None:
         with closing(http.client.HTTPConnection(host, api.PORT, timeout=ANSWER_SECONDS)) as connection:
-            path = f"/api/v1/topics/{self.name}/follow?from=start" + "&topic_ids=true" * self.names_topic
+            path = f"/api/v1/topics/{self.name}/follow?from=start"
             connection.request("GET", path, headers=logins.basic() | ({"last-event-id": self.last_id} if self.last_id else {}))
             stream, event = connection.getresponse(), dict[str, str]()
             if stream.status != 200:
-                refusal = stream.read()
-                # Release 4a70d7a has no such ids.
-                self.names_topic &= b"topic_ids" not in refusal
-                raise OSError(refusal)
+                raise OSError(stream.read())
             self.inbox.opened()
             while self.inbox.stays(host):
                 if not (line := stream.readline()):
@@ -120,8 +117,7 @@ class Notice(Web):
         tokens: dict[int, dict[str, str]] = {}
         while self.inbox.stays():
             for user in range(max(self.newest_user - 1, 0), self.newest_user + 1):
-                # The token of an end user does not depend on the login that has asked for it.
-                if user not in tokens or logins.own().key:
+                if user not in tokens:
                     token = self.insist(self.inbox.route, f"POST {self.app}/tokens", {"user": f"u{user}"}).sure()["token"]
                     tokens[user] = {"authorization": f"Bearer {token}"}
                 self.empty(tokens[user])
@@ -198,5 +194,6 @@ class Management(Adapter):
             for message in self.post(host, f"queues/%2F/{self.name}/get", {"count": 100, "ackmode": "ack_requeue_false"}).sure():
                 self.inbox.got(message["payload"])
                 self.inbox.identified(message["payload"], message["properties"].get("message_id"))
+                self.inbox.vouched(message["properties"].get("user_id"))
                 self.inbox.settled(message["payload"])
             self.inbox.pause()
