@@ -3,6 +3,9 @@
 //! A node answers the requests of a connection in order, so a long poll would hold up all others. Therefore
 //! frames go one way: a message carries all that are waiting and is confirmed at once, and replies come back on
 //! the other node's connection. Nothing is sent twice. Callers set a time limit, because a frame can be lost.
+//!
+//! A request waits for room in the outbox, which slows its client down. Replies and signals cannot wait, so they have
+//! their own room.
 
 use std::any::Any;
 use std::collections::HashMap;
@@ -20,7 +23,7 @@ use tokio::task::AbortHandle;
 
 use crate::error::{Error, Kind, Result, unavailable};
 use crate::leader::Leader;
-use crate::limits::{CALL_TIME_MAX, RELAY_BYTES_MAX};
+use crate::limits::{CALL_TIME_MAX, RELAY_BYTES_MAX, RELAY_REQUEST_BYTES_MAX};
 use crate::rpc::{AnyRpc, Effect, Outcome, Services, SignalReader, put, unserved};
 use crate::stored::{self, Response};
 
@@ -83,9 +86,19 @@ pub(crate) struct Link {
 /// The frames that wait for the connection to one node.
 struct Outbox {
     frames: mpsc::UnboundedSender<QueuedFrame>,
-    /// The free space in the send queue. One permit stands for one byte.
+    /// The free space for replies and signals. One permit stands for one byte.
     free_bytes: Arc<Semaphore>,
+    /// The free space for requests.
+    free_request_bytes: Arc<Semaphore>,
     relay: Deliveries,
+}
+
+impl Outbox {
+    fn push(&self, bytes: Vec<u8>, permit: OwnedSemaphorePermit) -> Result<()> {
+        let mut room = self.relay.room();
+        room.count(bytes.len());
+        self.frames.send(QueuedFrame { bytes, _permit: permit, _room: room }).map_err(unavailable)
+    }
 }
 
 /// Cancels a request at the other node if its caller leaves before the reply.
@@ -133,18 +146,34 @@ impl Link {
             "this works once all nodes of the cluster are upgraded",
         )?;
 
-        let (sender, outcome) = oneshot::channel();
         let call = CallId { peer: node, number: self.next_number.fetch_add(1, Ordering::Relaxed) };
-        let guard = CancelOnDrop { link: self, call };
-        self.awaiting_reply.lock().insert(guard.call, sender);
-
         let is_unadmitted = request.effect().is_write()
             && !self.leader.tenures.is_member()
             && knows(Level::CONTRACT);
-        self.post(guard.call, &|frame| {
-            frame.push(if is_unadmitted { UNADMITTED } else { REQUEST });
-            request.put(frame)
-        })?;
+        let encode = || {
+            self.frame(call.number, &|frame| {
+                frame.push(if is_unadmitted { UNADMITTED } else { REQUEST });
+                request.put(frame)
+            })
+        };
+
+        let mut bytes = encode()?;
+        let len = u32::try_from(bytes.len().min(RELAY_REQUEST_BYTES_MAX)).map_err(unavailable)?;
+        let free_bytes = self.with_outbox(node, |outbox| outbox.free_request_bytes.clone());
+        let permit = if let Ok(permit) = free_bytes.clone().try_acquire_many_owned(len) {
+            permit
+        } else {
+            // No budget covers the encoded copy, so it must not wait.
+            drop(bytes);
+            let permit = free_bytes.acquire_many_owned(len).await.map_err(unavailable)?;
+            bytes = encode()?;
+            permit
+        };
+
+        let (sender, outcome) = oneshot::channel();
+        let _cancel = CancelOnDrop { link: self, call };
+        self.awaiting_reply.lock().insert(call, sender);
+        self.with_outbox(node, |outbox| outbox.push(bytes, permit))?;
 
         outcome.await.map_err(|_| unavailable(format_args!("node {node} cannot be reached")))?
     }
@@ -333,26 +362,20 @@ impl Link {
         spare: usize,
     ) -> Result<usize> {
         let bytes = self.frame(number, content)?;
-        let mut outboxes = self.outboxes.lock();
-        let outbox = outboxes.entry(node).or_insert_with(|| self.open_outbox(node));
-
         let len = bytes.len().try_into().unwrap_or(u32::MAX);
-        let permit = outbox.free_bytes.clone().try_acquire_many_owned(len);
-        let free = outbox.free_bytes.available_permits();
-        let permit = match permit {
-            Ok(permit) if free >= spare => permit,
-            _ => {
-                return Err(
-                    Kind::Busy.because(format_args!("the connection to node {node} is overloaded"))
-                );
-            }
-        };
+        self.with_outbox(node, |outbox| {
+            let permit = outbox.free_bytes.clone().try_acquire_many_owned(len);
+            let free = outbox.free_bytes.available_permits();
+            let permit = permit.ok().filter(|_| free >= spare).ok_or_else(|| {
+                Kind::Busy.because(format_args!("the connection to node {node} is overloaded"))
+            })?;
+            outbox.push(bytes, permit)?;
+            Ok(RELAY_BYTES_MAX - free)
+        })
+    }
 
-        let mut room = outbox.relay.room();
-        room.count(bytes.len());
-        let frame = QueuedFrame { bytes, _permit: permit, _room: room };
-        outbox.frames.send(frame).map_err(unavailable)?;
-        Ok(RELAY_BYTES_MAX - free)
+    fn with_outbox<T>(self: &Arc<Link>, node: NodeId, action: impl FnOnce(&Outbox) -> T) -> T {
+        action(self.outboxes.lock().entry(node).or_insert_with(|| self.open_outbox(node)))
     }
 
     /// Creates the outbox for a node, and starts the task that sends its frames.
@@ -362,6 +385,7 @@ impl Link {
         Outbox {
             frames,
             free_bytes: Arc::new(Semaphore::new(RELAY_BYTES_MAX)),
+            free_request_bytes: Arc::new(Semaphore::new(RELAY_REQUEST_BYTES_MAX)),
             relay: self.leader.replicas.budget.new_relay(),
         }
     }

@@ -241,3 +241,21 @@ fn what_a_session_loses_with_a_rule_a_topic_or_a_compaction_is_counted() {
     publisher.publish(1, "b/x", "anew");
     assert_eq!(back.take("anew"), "anew", "a topic that is made again");
 }
+
+#[test]
+fn large_messages_wait_for_the_connection_to_their_leader() {
+    let fleet = Fleet::of(3, &[PROTOCOLS]);
+    send(&mut Line::stomp(&fleet, 1), "first");
+    let follower = leader(&fleet, "q") % 3 + 1;
+
+    let body = "x".repeat(15 << 20);
+    let frame = format!("SEND\ndestination:/queue/q\nreceipt:r\ncontent-length:{}\n\n", body.len());
+    let mut lines = Vec::from_iter((0..8).map(|_| Line::stomp(&fleet, follower)));
+    for line in &mut lines {
+        line.send(&frame);
+        line.send(&body);
+    }
+    // All messages end at once.
+    lines.iter_mut().for_each(|line| line.send("\0"));
+    lines.iter_mut().for_each(|line| line.expect("RECEIPT"));
+}
