@@ -14,6 +14,9 @@
 //! read on, and **while all peers keep sending, all messages finish**. If a peer stops, its
 //! connection is closed ([`Grant::poll_peer`]). [`Intake`] says when a loan ends.
 //!
+//! Slow peers can keep the line waiting for minutes. So a *small* request passes it, and may overdraw
+//! the open part by a *margin*.
+//!
 //! **Replies** are counted after the fact ([`Tally`]), because they already exist. While they hold more
 //! than half the budget, it is *crowded*: a connection with unsent replies starts no new request, and
 //! connections without any start one at a time. Once replies hold the whole budget, nobody starts a

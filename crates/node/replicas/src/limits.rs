@@ -25,11 +25,11 @@ pub const FRAME_PROGRESS_PERIOD: Duration = Duration::from_secs(10);
 /// Kafka: none found.
 pub const HOLDER_STALL_MAX: Duration = Duration::from_secs(3);
 
-/// A client stalls unless it sends one part in 128 of what it holds within [`HOLDER_STALL_MAX`]. So a
-/// slow one cannot hold a hundred megabytes for hours.
-pub const HOLDER_PACE_DIVISOR: u64 = 128;
+/// Bytes per second that a client must send in the middle of a large message while others wait for memory. A slower one counts as stalled.
+/// Kafka: none found.
+pub const HOLDER_PACE_MIN: u64 = 4 << 10;
 
-/// How long a connection may keep a loan for its incomplete messages while others wait.
+/// How long a connection whose messages always overlap may keep its loan while others wait.
 pub const LOAN_TIME_MAX: Duration = Duration::from_secs(120);
 
 /// How often a connection is checked whose unread replies hold memory that others may need.

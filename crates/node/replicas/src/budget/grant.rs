@@ -21,6 +21,8 @@ pub struct Grant {
     ticket: Option<Ticket>,
     /// The loan is for a message that is still incomplete.
     is_finishing: bool,
+    /// The loan stays although a message is complete, because the next one has begun.
+    has_outlived_message: bool,
     /// This is the one grant that may overdraw the reserve.
     has_overdraft: bool,
     /// The peer has closed the connection, so all that is left to read is in the socket.
@@ -53,6 +55,7 @@ impl Grant {
             lent: 0,
             ticket: None,
             is_finishing: false,
+            has_outlived_message: false,
             has_overdraft: false,
             has_peer_left: false,
             is_draining: false,
@@ -77,10 +80,12 @@ impl Grant {
         // What a peer has announced before it left may never come.
         let whole = if self.has_peer_left { more } else { signed(whole.max(bytes)) - self.held() };
         let more = if self.ticket.is_some() { whole } else { more };
+        let total = self.held() + whole;
         let mut is_at_user_limit = false;
         let held = self.budget.change(|pool, _| {
             let turn = pool.lines.turn_of(line, self.ticket);
             let source = turn.and_then(|turn| pool.source(&self.payer, more, whole, turn));
+            let source = source.or_else(|| pool.fits_margin(more, total).then_some(Source::Open));
             // Those ahead in the line wait for this grant's overdraft, so it must not wait for them.
             let overdraft = (self.is_finishing && self.has_overdraft).then_some(Source::Overdraft);
             let mut source = source.or(overdraft);
@@ -237,8 +242,9 @@ impl Grant {
         }
     }
 
-    /// Repays the loan from the open part, if that has room.
+    /// Repays a loan that has outlived its message from the open part, if that has room.
     pub(super) fn refinance(&mut self) {
+        self.has_outlived_message = self.borrows();
         let lent = self.lent;
         let has_room = self.budget.change(|pool, _| {
             let has_room =
@@ -283,6 +289,7 @@ impl Grant {
 
         if self.lent == 0 {
             self.is_finishing = false;
+            self.has_outlived_message = false;
             if let Some(watch) = &mut self.watch {
                 watch.note_repaid();
             }

@@ -37,7 +37,7 @@ pub(super) struct PeerWatch {
     pub paced: Option<u64>,
     /// For how long the peer has not kept pace.
     pub lag: Duration,
-    /// For how long the current loan has waited for the peer.
+    /// For how long the current loan has outlived the message that it was for.
     pub loan_time: Duration,
 }
 

@@ -16,6 +16,9 @@ use super::users::{Lines, Payer, Pressure, Turn, Users};
 /// How many users' wait queues are examined whenever bytes are returned. The others wait until they have moved up.
 const LINES_AHEAD_MAX: usize = 16;
 
+/// A request is small if the margin has room for so many like it.
+const SMALL_REQUESTS_MIN: i64 = 8;
+
 /// The shared budget; cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Budget(pub(super) Arc<Shared>);
@@ -40,6 +43,8 @@ pub(super) struct Pool {
     /// Bytes of the reserve that are not borrowed.
     pub(super) spare: i64,
     pub(super) reserve: i64,
+    /// How far small requests may overdraw the open part.
+    margin: i64,
     /// Whether a borrower overdraws the reserve.
     pub(super) is_overdrawn: bool,
     /// Whether a connection reads what its departed peer has left in the socket.
@@ -95,6 +100,7 @@ impl Budget {
             open: total - reserve,
             spare: reserve,
             reserve,
+            margin: total / 16,
             is_overdrawn: false,
             is_draining: false,
             deliveries: deliveries.clone(),
@@ -260,6 +266,11 @@ impl Pool {
             Turn::Ahead if !self.is_overdrawn => Some(Source::Overdraft),
             Turn::Later | Turn::Now | Turn::Ahead => None,
         }
+    }
+
+    /// Whether a request of `total` bytes is small, and can take `more` of them without a turn.
+    pub(super) fn fits_margin(&self, more: i64, total: i64) -> bool {
+        total <= self.margin / SMALL_REQUESTS_MIN && self.free() + self.margin >= more
     }
 
     pub(super) fn ticket(&mut self) -> u64 {

@@ -8,7 +8,7 @@ use env::net::Socket;
 
 use super::Grant;
 use crate::budget::peer::{Awaited, PERIOD, PeerWatch, Stalled};
-use crate::limits::{HOLDER_PACE_DIVISOR, HOLDER_STALL_MAX, LOAN_TIME_MAX};
+use crate::limits::{HOLDER_PACE_MIN, HOLDER_STALL_MAX, LOAN_TIME_MAX};
 
 const LIMIT: &str = "a connection was closed: its client is too slow to finish a message, and \
                      others wait for room in queued.max.request.bytes";
@@ -30,10 +30,9 @@ impl Grant {
         awaited: Awaited,
         socket: impl Fn() -> Option<Arc<Socket>>,
     ) -> Result<(), Stalled> {
-        let held = self.held().unsigned_abs();
         let is_waiting = self.is_waiting();
         let borrows = self.borrows();
-        let awaited = if is_waiting || held == 0 { Awaited::Nothing } else { awaited };
+        let awaited = if is_waiting || self.held() == 0 { Awaited::Nothing } else { awaited };
         let is_at_rest = !is_waiting && awaited == Awaited::Nothing;
         if is_at_rest && self.watch.is_none() {
             return Ok(());
@@ -63,8 +62,8 @@ impl Grant {
                 continue;
             }
 
-            watch.count_period(socket.as_deref(), held.div_ceil(HOLDER_PACE_DIVISOR));
-            if borrows {
+            watch.count_period(socket.as_deref(), HOLDER_PACE_MIN * PERIOD.as_secs());
+            if self.has_outlived_message {
                 watch.loan_time += PERIOD;
             }
 

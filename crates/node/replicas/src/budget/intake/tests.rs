@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
-use env::clock::{Deadline, sleep, timeout};
+use env::clock::{Deadline, sleep};
 
 use super::{Awaited, Budget, Demand, Intake, READ_BYTES, UNCOUNTED_BYTES};
 use crate::limits::{HOLDER_STALL_MAX, LOAN_TIME_MAX};
@@ -216,12 +216,19 @@ fn a_publisher_that_never_pauses_returns_its_loan_between_messages() {
 }
 
 /// How long a connection stays that has borrowed the reserve, and receives so many bytes a second.
-/// `None` if it stays for an hour.
-async fn time_until_closed(budget: &Budget, bytes_per_second: usize) -> Option<Duration> {
+/// With `overlaps`, one of its messages is complete, and another is not. `None` if it stays for an hour.
+async fn time_until_closed(
+    budget: &Budget,
+    bytes_per_second: usize,
+    overlaps: bool,
+) -> Option<Duration> {
     let began = Deadline::after(Duration::ZERO);
     let demand = Demand { partial: MIB, missing: MIB, ..Demand::default() };
     let mut intake = Intake::default();
     poll_fn(|context| intake.poll_room(context, budget, demand)).await;
+    if overlaps {
+        intake.settle(Demand { partial: MIB - 1, ..demand });
+    }
     assert!(intake.borrows());
 
     for _ in 0..3600 {
@@ -240,22 +247,50 @@ async fn time_until_closed(budget: &Budget, bytes_per_second: usize) -> Option<D
 #[tokio::test(start_paused = true)]
 async fn a_peer_that_stalls_is_closed_only_while_others_wait() {
     let budget = Budget::new(MIB, MIB);
-    assert_eq!(time_until_closed(&budget, 0).await, None);
+    assert_eq!(time_until_closed(&budget, 0, false).await, None);
 
-    for (bytes_per_second, expected) in
-        [(0, HOLDER_STALL_MAX), (1_000, HOLDER_STALL_MAX), (20_000, LOAN_TIME_MAX)]
-    {
+    for (bytes_per_second, is_closed) in [(0, true), (1_000, true), (5_000, false)] {
         let waiting = async {
             let mut intake = Intake::default();
             let demand = Demand { buffered: MIB, ..Demand::default() };
-            let room = poll_fn(|context| intake.poll_room(context, &budget, demand));
-            assert!(timeout(2 * LOAN_TIME_MAX, room).await.is_some(), "the other one still waits");
+            poll_fn(|context| intake.poll_room(context, &budget, demand)).await;
         };
         let (closed, ()) =
-            tokio::join!(biased; time_until_closed(&budget, bytes_per_second), waiting);
-        let is_in_time = |time| (expected..expected + HOLDER_STALL_MAX).contains(&time);
-        assert!(closed.is_some_and(is_in_time), "{bytes_per_second} bytes a second: {closed:?}");
+            tokio::join!(biased; time_until_closed(&budget, bytes_per_second, false), waiting);
+        let is_in_time = |time| (HOLDER_STALL_MAX..2 * HOLDER_STALL_MAX).contains(&time);
+        assert_eq!(closed.map(is_in_time), is_closed.then_some(true), "{bytes_per_second} B/s");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_loan_for_messages_that_always_overlap_ends() {
+    let budget = Budget::new(MIB, MIB);
+    let waiting = async {
+        let mut intake = Intake::default();
+        let demand = Demand { buffered: MIB, ..Demand::default() };
+        poll_fn(|context| intake.poll_room(context, &budget, demand)).await;
+    };
+    let (closed, ()) = tokio::join!(biased; time_until_closed(&budget, 20_000, true), waiting);
+    let in_time = LOAN_TIME_MAX..LOAN_TIME_MAX + HOLDER_STALL_MAX;
+    assert!(closed.is_some_and(|time| in_time.contains(&time)), "{closed:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_small_request_passes_the_line_of_large_ones() {
+    let budget = Budget::new(256 * MIB, 100 * MIB);
+    let mut intakes = Vec::new();
+    let mut has_room = async |bytes: usize| {
+        let intake: &mut Intake = intakes.push_mut(Intake::default());
+        let demand = Demand { buffered: bytes, ..Demand::default() };
+        poll_fn(|context| Poll::Ready(intake.poll_room(context, &budget, demand).is_ready())).await
+    };
+    while has_room(13 * MIB).await {}
+
+    assert!(!has_room(3 * MIB).await, "a large one has to wait");
+    for _ in 0..16 {
+        assert!(has_room(MIB).await);
+    }
+    assert!(!has_room(MIB).await, "the margin is used up");
 }
 
 #[tokio::test(start_paused = true)]
