@@ -128,5 +128,6 @@ was whole or absent. A run also fails if a kill, a freeze, an isolation or an or
 - After a failed sync, the page cache may hold data that the disk does not have. Recovery on the same running kernel
   writes the end of a log again, but not that of a relaxed topic. After a disk error, restart the machine or unmount
   the file system. The simulated trials do so.
-- The offset and the leader epoch of a batch are not covered by its checksum.
+- No checksum covers the offset of a batch, so a read checks it against the neighbouring batches. In a compacted topic, a damaged
+  offset that still fits into its gap goes unnoticed.
 ";

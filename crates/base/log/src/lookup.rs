@@ -1,19 +1,22 @@
 //! Finds offsets by timestamp.
 //!
-//! The time index gives the batch to start from. The batch headers then show which batches can
-//! contain the answer, and only the records of those are read.
+//! The time index gives the batch to start from. The search verifies the batches from there on, as
+//! every read does, and looks at the records of those whose header can contain the answer.
 
+use std::ops::Range;
 use std::sync::Arc;
 
-use env::File;
-use records::{Batch, BatchHeader, LeaderEpoch, Offset, Timestamp};
+use records::{Batch, BatchHeader, LeaderEpoch, Offset, Timestamp, batches};
 
-use crate::error::{LogError, codec_text};
-use crate::index::relative;
+use crate::error::{LogError, ReadError, codec_text};
 use crate::log::Log;
 use crate::producers::known_epoch;
 use crate::section::Section;
 use crate::segment::{MaxTimestamp, Segment};
+
+/// The size of the first read of a search, which covers an interval of the time index. Later reads double it.
+const FIRST_READ_BYTES: usize = 8 << 10;
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// The offset and timestamp of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +43,8 @@ impl Log {
         Ok(next.is_some_and(|header| header.base_offset > offset))
     }
 
-    /// Finds the first record before `end` with a timestamp of at least `at_or_after`.
+    /// Finds the first record before `end` with a timestamp of at least `at_or_after`. If a
+    /// quarantined range may have it, finds the start of that range, so that no reader skips it.
     pub fn offset_for_time(
         &self,
         at_or_after: Timestamp,
@@ -129,7 +133,7 @@ impl Log {
         let file = segment.file(&*self.env.disk, &self.warm)?;
         let mut walk = segment.headers(&*file, 0, segment.extent().size);
         let mut best: Option<MaxTimestamp> = None;
-        while let Some((position, header)) =
+        while let Some((_, header)) =
             walk.next().map_err(|error| error.in_file(&segment.path(), segment.base))?
         {
             if header.last_offset() >= end {
@@ -144,12 +148,11 @@ impl Log {
                 // The log starts inside this batch, and the record with the highest timestamp may
                 // be before it.
                 timestamp = Timestamp::NONE;
-                self.first_in_batch(segment, &*file, position, &header, |offset, time| {
-                    if offset >= log_start {
-                        timestamp = timestamp.max(time);
-                    }
+                let note = |time| {
+                    timestamp = timestamp.max(time);
                     false
-                })?;
+                };
+                self.first_between(segment, log_start..header.next_offset(), |_| true, note)?;
             }
 
             if timestamp.is_some() && best.is_none_or(|best| timestamp > best.timestamp) {
@@ -170,59 +173,81 @@ impl Log {
         wanted: impl Fn(Timestamp) -> bool,
         after: Timestamp,
     ) -> Result<Option<TimedOffset>, LogError> {
-        let file = segment.file(&*self.env.disk, &self.warm)?;
-        let extent = segment.extent();
         let start = segment.offset_of_time(&*self.env.disk, &self.warm, after)?.max(log_start);
-        let start = relative(segment.base, start);
-        let hint =
-            segment.with_index(&*self.env.disk, &self.warm, |index| index.entry_at(start))?;
+        let found = self.first_between(segment, start..end, batch_wanted, wanted)?;
+        Ok(found.map(|found| TimedOffset { timestamp: found.timestamp.max(after), ..found }))
+    }
 
-        let mut walk = segment.headers_hinted(&*file, hint, 0, extent.size);
-        while let Some((position, header)) =
-            walk.next().map_err(|error| error.in_file(&segment.path(), segment.base))?
-        {
-            if header.base_offset >= end {
-                break;
-            }
-            if header.last_offset() < log_start || !batch_wanted(&header) {
-                continue;
-            }
+    /// Finds the first record that matches `wanted`, from `offsets.start` on, in the segment's
+    /// batches that begin before `offsets.end` and match `batch_wanted`. A quarantined range counts
+    /// as a match without a timestamp.
+    fn first_between(
+        &self,
+        segment: &Segment,
+        offsets: Range<Offset>,
+        batch_wanted: impl Fn(&BatchHeader) -> bool,
+        mut wanted: impl FnMut(Timestamp) -> bool,
+    ) -> Result<Option<TimedOffset>, LogError> {
+        let segment_end = segment.extent().next;
+        let mut from = offsets.start.max(segment.base);
+        let mut bytes_max = FIRST_READ_BYTES;
+        while from < offsets.end.min(segment_end) {
+            let at_least_one = true;
+            let slice = match self.read(from, segment_end, bytes_max, at_least_one) {
+                Ok(slice) if !slice.is_empty() => slice,
+                // Retention has deleted records meanwhile.
+                Err(ReadError::OutOfRange { log_start, .. }) if from < log_start => {
+                    from = log_start;
+                    continue;
+                }
+                Ok(_) | Err(ReadError::OutOfRange { .. }) => break,
+                Err(ReadError::Quarantined { from: offset, .. }) => {
+                    let leader_epoch = self.epoch_of(offset);
+                    return Ok(Some(TimedOffset {
+                        timestamp: Timestamp::NONE,
+                        offset,
+                        leader_epoch,
+                    }));
+                }
+                Err(ReadError::Storage(error)) => return Err(error),
+            };
 
-            let found =
-                self.first_in_batch(segment, &*file, position, &header, |offset, time| {
-                    offset >= log_start && wanted(time)
-                })?;
-            if found.is_some() {
-                return Ok(found);
+            let bytes =
+                slice.load().map_err(|error| LogError::io(&segment.path(), "read", error))?;
+            for batch in batches(&bytes).flatten() {
+                if batch.header.base_offset >= offsets.end {
+                    return Ok(None);
+                }
+                let is_match = |offset, time| offset >= offsets.start && wanted(time);
+                if batch_wanted(&batch.header)
+                    && let Some(found) = self.first_in_batch(segment, &batch, is_match)?
+                {
+                    return Ok(Some(found));
+                }
             }
+            from = slice.next;
+            bytes_max = READ_BYTES_MAX.min(2 * bytes_max);
         }
         Ok(None)
     }
 
-    /// Reads the batch at `position`, and returns its first record for whose offset and timestamp `wanted` returns true.
+    /// The first record of a batch for whose offset and timestamp `wanted` returns true.
     fn first_in_batch(
         &self,
         segment: &Segment,
-        file: &dyn File,
-        position: u32,
-        header: &BatchHeader,
+        batch: &Batch<'_>,
         mut wanted: impl FnMut(Offset, Timestamp) -> bool,
     ) -> Result<Option<TimedOffset>, LogError> {
+        let header = &batch.header;
         let damaged = |what: String| LogError::Damaged {
             path: segment.path(),
-            position: u64::from(position),
+            position: 0,
             offset: header.base_offset,
             what,
         };
 
-        let mut bytes = vec![0; header.size_in_bytes()];
-        file.read_exact_at(&mut bytes, u64::from(position))
-            .map_err(|error| LogError::io(&segment.path(), "read", error))?;
-        let batch = Batch::parse(&bytes).and_then(|batch| batch.check_crc().map(|()| batch));
-        let batch = self.reporting_damage(batch.map_err(|error| damaged(error.to_string())))?;
         let cap = self.config.load().decompressed_bytes_max;
-        let section = Section::of(&batch, cap).map_err(|error| damaged(codec_text(&error)))?;
-
+        let section = Section::of(batch, cap).map_err(|error| damaged(codec_text(&error)))?;
         for record in batch.records(&section) {
             let record = record.map_err(|error| damaged(error.to_string()))?;
             let offset = header.base_offset.plus(i64::from(record.offset_delta));

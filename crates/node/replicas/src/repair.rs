@@ -69,14 +69,25 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// The number of replicas that are damaged now. The only replica of a partition counts only while its log is open.
+    /// Why partitions are offline whose only replica cannot be opened. They still have a leader.
+    #[must_use]
+    pub fn open_failures(&self) -> Vec<LogError> {
+        let topics = self.topics.topics();
+        let single =
+            topics.iter().flat_map(|it| it.partitions()).filter(|it| it.replica_count() == 1);
+        single.filter_map(|replica| replica.open_failure()).collect()
+    }
+
+    /// The number of replicas that are damaged now. The only replica of a partition counts only while its log is open, or has failed to open.
     #[must_use]
     pub fn damaged_count(&self) -> u64 {
         let topics = self.topics.topics();
         let single =
             topics.iter().flat_map(|it| it.partitions()).filter(|it| it.replica_count() == 1);
-        let damaged =
-            single.filter_map(|it| it.open_log()).filter(|it| unreadable(it).next().is_some());
+        let damaged = single.filter(|replica| match replica.open_log() {
+            Some(log) => unreadable(&log).next().is_some(),
+            None => replica.open_failure().is_some(),
+        });
         self.mended.damaged.load(Ordering::Relaxed) + damaged.count() as u64
     }
 }

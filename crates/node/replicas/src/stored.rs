@@ -1,5 +1,6 @@
 //! Reads batches as they are stored, from either tier, for a backup. Hidden and aborted records are among them.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -46,6 +47,8 @@ pub struct StoredBatches {
     pub end: i64,
     /// Compaction has dropped records only in favour of ones that were committed before this offset.
     pub compacted_end: i64,
+    /// The offsets before the batches that no replica has intact.
+    pub damaged: Option<Range<i64>>,
     /// Whole batches.
     pub batches: Bytes,
 }
@@ -177,9 +180,19 @@ fn read(
         return Ok(stored);
     }
 
-    let batches = batches_at(from, READ_BYTES)?;
+    let mut intact = from;
+    for damage in log.damages() {
+        if (damage.first..damage.end).contains(&intact)
+            && log.read(intact, end, 0, true).is_err_and(|error| !partition.awaits_repair(&error))
+        {
+            intact = damage.end.min(end);
+        }
+    }
+
+    let damaged = (intact > from).then_some(from.0..intact.0);
+    let batches = batches_at(intact, READ_BYTES)?;
     // Computed after the batches are read, because the cleaner may have run just before that.
     let may_be_cleaned = log.config().cleanup.compact && from < log.active_segment();
     let compacted_end = if may_be_cleaned { partition.high_watermark().0 } else { 0 };
-    Ok(StoredBatches { compacted_end, batches, ..stored })
+    Ok(StoredBatches { compacted_end, damaged, batches, ..stored })
 }

@@ -132,6 +132,16 @@ impl<'a> PartitionCopy<'a> {
                 Goal::Moment { offsets, .. } => offsets.end,
                 Goal::Renew | Goal::CatchUp => *target.get_or_insert(answer.end),
             };
+            let damaged = answer.damaged.clone().filter(|damaged| damaged.start < end);
+            let reached = damaged.as_ref().map_or(from, |damaged| damaged.end);
+            if let Some(damaged) = damaged {
+                self.saved.damaged.retain(|known| known.start != damaged.start);
+                self.saved.damaged.push(damaged);
+            }
+            if reached >= end {
+                return self.finish(start_before).await.map(Some);
+            }
+
             let has_gap = self.take(&answer, end).await?;
             if has_gap
                 && answer.compacted_end > end
@@ -183,7 +193,7 @@ impl<'a> PartitionCopy<'a> {
     /// Lists the partition's objects in the bucket, and decides where the copy resumes.
     ///
     /// A compacted log is read again from its start, because the copy may lack tombstones, and still has records that the log has
-    /// dropped. So is a log whose copy has lost an object.
+    /// dropped. So is a log whose copy has lost an object, or lacks damaged records that may be repaired by now.
     async fn review(&mut self) -> Result<(), BackupError> {
         if self.saved.manifest.is_none() {
             let is_from_earlier_run = false;
@@ -206,7 +216,7 @@ impl<'a> PartitionCopy<'a> {
             }
             self.stored.insert(entry.name);
         }
-        if self.saved.is_compacted {
+        if self.saved.is_compacted || !self.saved.damaged.is_empty() {
             self.begin_at(0);
             return Ok(());
         }
@@ -283,6 +293,7 @@ impl<'a> PartitionCopy<'a> {
     fn begin_at(&mut self, start: i64) {
         self.saved.start = start;
         self.saved.last = None;
+        self.saved.damaged.clear();
         self.manifest = Some(Manifest::default());
         self.draft = Draft::at(Offset(start));
     }
@@ -337,7 +348,8 @@ impl<'a> PartitionCopy<'a> {
 
     async fn store_manifest(&mut self) -> Result<(), BackupError> {
         self.wait_for_uploads(0).await?;
-        let revision = self.end().unsigned_abs();
+        // The run after an interruption resumes from the highest revision, and would not know of the gaps.
+        let revision = if self.saved.damaged.is_empty() { self.end().unsigned_abs() } else { 0 };
         let folder = self.folder.clone();
         self.saved.manifest = Some(folder.put_manifest(self.edited().await?, revision).await?);
         Ok(())
@@ -350,7 +362,10 @@ impl<'a> PartitionCopy<'a> {
         self.saved.end = self.end();
         let start = self.saved.start;
         if start >= self.saved.end {
-            return Ok(self.saved.emptied());
+            return Ok(SavedPartition {
+                damaged: self.saved.damaged.clone(),
+                ..self.saved.emptied()
+            });
         }
         match self.manifest {
             Some(_) => self.store_manifest().await?,

@@ -67,6 +67,9 @@ pub struct SavedPartition {
     /// Why it ends before the moment of its backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) failure: Option<String>,
+    /// The offsets that it lacks, because no replica had them intact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) damaged: Vec<std::ops::Range<i64>>,
     pub(crate) last: Option<broker::stored::LastBatch>,
     pub(crate) is_compacted: bool,
     pub(crate) manifest: Option<String>,
@@ -86,9 +89,19 @@ impl SavedPartition {
     #[must_use]
     pub fn lack(&self) -> Option<String> {
         let SavedPartition { topic, partition, end, .. } = self;
-        self.failure.as_ref().map(|cause| {
-            format!("{topic}-{partition} lacks the records from offset {end} on: {cause}")
-        })
+        let rest =
+            self.failure.as_ref().map(|cause| format!("the records from offset {end} on: {cause}"));
+        let ranges =
+            Vec::from_iter(self.damaged.iter().map(|it| format!("{} to {}", it.start, it.end - 1)));
+        let damaged =
+            (!ranges.is_empty()).then(|| format!("the damaged offsets {}", ranges.join(", ")));
+        let lacks = Vec::from_iter(damaged.into_iter().chain(rest));
+        (!lacks.is_empty()).then(|| format!("{topic}-{partition} lacks {}", lacks.join(", and ")))
+    }
+
+    /// Whether the copy ends before the moment of its backup.
+    pub(crate) fn ends_early(&self) -> bool {
+        self.failure.is_some() || self.damaged.last().is_some_and(|damaged| damaged.end > self.end)
     }
 
     /// A copy of this partition that keeps its end offset and has no records.
@@ -99,6 +112,7 @@ impl SavedPartition {
             bytes: 0,
             newest_ms: None,
             failure: None,
+            damaged: Vec::new(),
             last: None,
             manifest: None,
             ..self.clone()

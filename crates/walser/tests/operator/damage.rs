@@ -143,3 +143,42 @@ fn a_compaction_that_fails_is_reported_and_repeated() {
     until("health recovers", || !is_reported());
     assert!(!fleet.out(1, "topic consume t --from start").contains("first"));
 }
+
+#[test]
+fn an_only_replica_whose_files_are_gone_is_reported() {
+    let mut fleet = Fleet::of(1, &[]);
+    fleet.out(1, "topic create t");
+    fleet.write(1, "t", 0..3);
+    fleet.stop(1);
+    disk().remove_file(&segment(&fleet, 1)).unwrap();
+    fleet.start(&[1]);
+
+    assert!(fleet.out(1, "topic describe t").contains("offline"));
+    assert!(fleet.problem(1, "damaged").is_some());
+    assert_eq!(fleet.run(1, "cluster check").code, 1);
+}
+
+#[test]
+fn a_backup_has_the_records_around_damage_and_names_the_gap() {
+    let mut fleet = Fleet::of(1, &[]);
+    fleet.out(1, "topic create t");
+    (10..16).for_each(|number| fleet.write(1, "t", number..number + 1));
+    fleet.stop(1);
+    let intact = content(&fleet, 1);
+    let file = disk().open(&segment(&fleet, 1), OpenMode::Write).unwrap();
+    for at in [3, 6].map(|batch| batch * intact.len() / 6 - 2) {
+        file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+    }
+    fleet.start(&[1]);
+
+    let bucket = fleet.folder(1).with_extension("backups");
+    let create = format!("backup create {}", bucket.display());
+    until("the backup names both gaps", || {
+        let done = fleet.run(1, &create);
+        done.code == 1 && done.err.contains("t-0 lacks the damaged offsets 2 to 2, 5 to 5")
+    });
+    let restore = format!("backup restore {} --topics t --as copy", bucket.display());
+    assert!(fleet.run(1, &restore).err.contains("--incomplete"));
+    fleet.run(1, &format!("{restore} --incomplete"));
+    assert_eq!(fleet.out(1, "topic consume copy --from start"), "10\n11\n13\n14\n");
+}

@@ -88,6 +88,15 @@ impl Partition {
         opened
     }
 
+    /// The damage that keeps the log from opening until a restart. Never waits.
+    #[must_use]
+    pub fn open_failure(&self) -> Option<LogError> {
+        match &*self.opening.try_lock()? {
+            OpenState::Failed(error) => Some((**error).clone()),
+            OpenState::Allowed | OpenState::Retriable | OpenState::Deleted => None,
+        }
+    }
+
     /// The log, if it is open. Counts as a use.
     #[must_use]
     pub fn log_at_hand(&self) -> Option<Arc<Log>> {

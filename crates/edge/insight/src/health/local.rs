@@ -1,5 +1,5 @@
 //! The findings that only one node knows: a line for memory that stands still, refused
-//! certificates, and compactions that fail.
+//! certificates, logs that cannot be opened, and compactions and dead letters that fail.
 
 use std::time::Duration;
 
@@ -29,10 +29,24 @@ pub(super) const CERTIFICATE_REFUSED: Problem = Problem {
     command: Some("walser cert show FILE"),
 };
 
+const LOG_UNREADABLE: Problem = Problem {
+    id: "log_unreadable",
+    severity: Critical,
+    fix: "Stop the node and put the partition's files back, or delete the topic.",
+    command: None,
+};
+
 const COMPACTION_FAILS: Problem = Problem {
     id: "compaction_fails",
     severity: Warning,
     fix: "Check the node's disk. The node keeps trying, and the partition grows meanwhile.",
+    command: None,
+};
+
+const DEAD_LETTERS_FAIL: Problem = Problem {
+    id: "dead_letters_fail",
+    severity: Warning,
+    fix: "Correct the dead-letter topic, or give the group another one. The messages wait meanwhile.",
     command: None,
 };
 
@@ -59,12 +73,26 @@ pub(crate) fn of_this_node(remote: &Remote) -> Vec<Finding> {
         findings.add(CERTIFICATE_REFUSED, summary);
     }
 
+    if let failures @ [first, ..] = &remote.replicas.open_failures()[..] {
+        let summary = format!(
+            "Offline partitions whose only replica node {node} cannot open: {}. The first: {first}.",
+            failures.len()
+        );
+        findings.add(LOG_UNREADABLE, summary);
+    }
+
     for failure in remote.replicas.cleaners.failures() {
         let summary = format!(
             "Node {node} cannot compact partition {} of {}: {}.",
             failure.partition, failure.topic, failure.error
         );
         findings.add(COMPACTION_FAILS, summary);
+    }
+
+    for (group, error) in remote.drivers.queues.dead_letter_failures() {
+        let summary =
+            format!("Node {node} cannot write the dead letters of group {group}: {error}.");
+        findings.add(DEAD_LETTERS_FAIL, summary);
     }
     findings.all
 }

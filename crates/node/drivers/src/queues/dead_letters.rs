@@ -3,6 +3,7 @@
 //! A record is stored as dead, then its dead letter is acknowledged by all in-sync replicas, and only then is it
 //! done. After a failure at any step, this leader or the next one writes the dead letter again.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -23,6 +24,18 @@ const RANGES_MAX: usize = 1_024;
 
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
+impl Queues {
+    /// The groups whose dead letters this node keeps failing to write, each with the cause.
+    #[must_use]
+    pub fn dead_letter_failures(&self) -> BTreeMap<String, String> {
+        let failure_of = |group: &Arc<Group>| {
+            let name = coordinators::queue::keyed::group_of(&group.id);
+            Some((name.to_owned(), group.letter_failure.lock().clone()?))
+        };
+        self.open.lock().values().filter_map(failure_of).collect()
+    }
+}
+
 impl Group {
     /// Writes dead letters whenever a queue of the group has dead records, as long as the group's task runs.
     pub(super) async fn write_dead_letters(&self, driver: &Queues) {
@@ -40,6 +53,7 @@ impl Group {
                 }
             }
 
+            *self.letter_failure.lock() = failure.clone().filter(|_| retries.is_lasting());
             if !has_written && failure.is_none() {
                 // Let the store loop close queues that stayed open for their dead records, because they may be led elsewhere by now.
                 self.signals.store.notify_one();

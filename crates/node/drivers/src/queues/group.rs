@@ -27,6 +27,8 @@ pub(super) struct Group {
     pub(super) signals: Arc<Signals>,
     pub(super) has_leases: AtomicBool,
     pub(super) is_direct: bool,
+    /// Why its dead letters have not been written for some seconds.
+    pub(super) letter_failure: Mutex<Option<String>>,
 }
 
 /// Counts failures in a row.
@@ -36,6 +38,11 @@ pub(super) struct Retries {
 }
 
 impl Retries {
+    /// Whether the failures go on for longer than a change of leader explains.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.failures >= WARN_AFTER
+    }
+
     /// Pauses after a failure, and warns if failures go on. Resets the count after a success.
     pub(super) async fn after(&mut self, group: &str, what: &str, failure: Option<String>) {
         let Some(error) = failure else {

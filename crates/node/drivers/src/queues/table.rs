@@ -173,6 +173,7 @@ impl Queues {
             signals: Arc::default(),
             has_leases: AtomicBool::new(false),
             is_direct: style == ConsumerStyle::Direct,
+            letter_failure: Mutex::default(),
         });
         // Fails if the broker is stopping.
         let _ = self.started.send(group.clone());

@@ -453,7 +453,7 @@ impl<'a> Plan<'a> {
         for PlannedPartition { saved, cut, .. } in
             self.topics.iter_mut().flat_map(|it| &mut it.partitions)
         {
-            if saved.failure.is_some() || cut.drops_transactions {
+            if saved.ends_early() || cut.drops_transactions {
                 continue;
             }
             let Some(last) = saved.last else { continue };

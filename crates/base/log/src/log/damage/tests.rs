@@ -592,3 +592,25 @@ fn damage_at_the_durable_end_spares_the_batches_after_a_gap() {
     assert_eq!(damaged(&bench.log), [(1, 2)]);
     assert_eq!(readable(&bench.log), [0, 5, 6]);
 }
+
+#[test]
+fn a_lookup_by_time_skips_no_damaged_record() {
+    // The offset, the last offset's delta, and the highest timestamp.
+    for byte in [7, 26, 41, 42] {
+        let bench = Bench::new(config());
+        let mut times = Vec::new();
+        for n in 0..4 {
+            bench.sim.clock.advance(std::time::Duration::from_secs(10));
+            times.push(bench.now());
+            bench.append(&[&n.to_string()]);
+        }
+        bench.dir.checkpoint().unwrap();
+        bench.sim.clock.advance(crate::fresh::FRESH_FOR);
+        flip(&bench.sim, 1, byte);
+
+        let find = || bench.log.offset_for_time(times[1], Offset::MAX);
+        assert!(matches!(find(), Err(LogError::Damaged { .. })), "byte {byte}: {:?}", find());
+        bench.dir.examine_suspects(&FullSpeed);
+        assert_eq!(find().unwrap().unwrap().offset, Offset(1), "byte {byte}");
+    }
+}
