@@ -16,6 +16,8 @@ CHECKS = {
     "copies.later_denial": BOTH,
     "copies.expiring_queue": ONE,
     "copies.closed_letters": BOTH,
+    "copies.closed_queues": ONE,
+    "copies.failing_letters": ONE,
     "copies.shared_names": BOTH,
     "copies.shared_retries": ONE,
     "copies.redeclared_queue": ONE,

@@ -3,12 +3,31 @@
 import time
 from contextlib import closing
 
-from confluent_kafka import Consumer, TopicPartition
+from confluent_kafka import AcknowledgeType, Consumer, ShareConsumer, TopicPartition
 
 from faults.slips.site import Site, is_refused, says
 from harness.lab import PASSWORD, PATIENCE_SECONDS, expect, until
 
 RETRY = {"x-message-ttl": 1, "x-dead-letter-exchange": ""}
+
+
+def login(authority: object, user: str) -> dict[str, str]:
+    """The settings of a Kafka client on a secured site."""
+    return {"security.protocol": "SASL_SSL", "ssl.ca.location": str(authority), "sasl.mechanisms": "PLAIN", "sasl.username": user,
+            "sasl.password": PASSWORD}
+
+
+def reject_job(site: Site, group: str, security: dict[str, str]) -> None:
+    """A share consumer of the group rejects one record."""
+    site.do("topic create jobs --partitions 1")
+    site.do("topic produce jobs", "job\n")
+    site.do(f"config set --group {group} share.auto.offset.reset=earliest")
+    settings = {"bootstrap.servers": site.brokers.bootstrap, "group.id": group, "share.acknowledgement.mode": "explicit"}
+    with closing(ShareConsumer(settings | security)) as consumer:
+        consumer.subscribe(["jobs"])
+        [job] = until("the job", lambda: consumer.poll(1))
+        consumer.acknowledge(job, AcknowledgeType.REJECT)
+        consumer.commit_sync()
 
 
 def later_queue(site: Site) -> None:
@@ -91,10 +110,8 @@ def closed_letters(site: Site) -> None:
     own = eve.queue_declare("", exclusive=True).method.queue
     eve.queue_bind(own, "amq.fanout")
 
-    settings = {"bootstrap.servers": site.brokers.bootstrap, "security.protocol": "SASL_SSL", "ssl.ca.location": authority,
-                "sasl.mechanisms": "PLAIN", "sasl.username": "eve", "sasl.password": PASSWORD, "group.id": "eve",
-                "fetch.wait.max.ms": 20_000, "log_level": 0}
-    with closing(Consumer(settings)) as consumer:
+    settings = {"bootstrap.servers": site.brokers.bootstrap, "group.id": "eve", "fetch.wait.max.ms": 20_000, "log_level": 0}
+    with closing(Consumer(settings | login(authority, "eve"))) as consumer:
         consumer.assign([TopicPartition("dead", 0, 0)])
         expect("the first poll", consumer.poll(2), None)
         admin.basic_publish("", "pay", b"secret")
@@ -105,7 +122,8 @@ def closed_letters(site: Site) -> None:
 
     expect("whether its own queue is refused", is_refused(lambda: eve.basic_get(own)), True)
     expect("whether the dead-letter queue is refused", is_refused(lambda: site.channel("eve").basic_get("dead")), True)
-    says(site.attempt("acl test eve read dead").stdout, "no: deny User:eve read on topic pay")
+    says(site.attempt("acl test eve read amqp:/dead").stdout, "no: ", "deny User:eve read on topic pay")
+    says(site.do("acl test eve read dead"), "yes: but some dead letters are hidden")
 
     site.do("acl allow eve --read --topic @copies:dead")
     expect("the letter for an exempt user", site.channel("eve").basic_get("dead")[2], b"secret")
@@ -113,7 +131,48 @@ def closed_letters(site: Site) -> None:
 
     admin.queue_delete("dead")
     admin.queue_declare("dead", durable=True)
-    says(site.do("acl test eve read dead"), "yes")
+    says(site.do("acl test eve read amqp:/dead"), "yes")
+
+
+def closed_queues(site: Site) -> None:
+    """A denial of a source opens no exclusive queue to Kafka, and no group writes its dead letters to a user's own queue."""
+    authority = site.start_secured()
+    site.user("spy", "--all --topic '*' --group '*'")
+    admin = site.channel()
+    admin.queue_declare("private", exclusive=True)
+    admin.queue_declare("pay", durable=True, arguments=RETRY | {"x-dead-letter-routing-key": "private"})
+    admin.basic_publish("", "private", b"reply")
+    admin.basic_publish("", "pay", b"secret")
+    until("the dead letter", lambda: admin.queue_declare("private", passive=True).method.message_count == 2)
+
+    site.do("acl deny spy --read --queue pay")
+    says(site.attempt("acl test spy read private").stdout, "no: ")
+    read = site.attempt("topic consume private --from start", user="spy")
+    expect("what the other user reads", (read.stdout, read.returncode != 0), ("", True))
+    expect("the queue in the other user's list of topics", "private" in site.attempt("topic list", user="spy").stdout, False)
+
+    admin.queue_declare("dlq.g", durable=True)
+    site.do("config set --topic dlq.g amqp.only=true errors.deadletterqueue.group.enable=true")
+    says(site.attempt("config set --group g errors.deadletterqueue.topic.name=dlq.g").stderr, "was refused")
+    site.do("config set --topic dlq.g amqp.only=false")
+    site.do("config set --group g errors.deadletterqueue.topic.name=dlq.g")
+    site.do("config set --topic dlq.g amqp.only=true")
+    reject_job(site, "g", login(authority, "admin"))
+    until("the refusal", lambda: "belongs to an AMQP queue" in site.nodes[0].log.read_text())
+    expect("the messages of the queue", admin.queue_declare("dlq.g", passive=True).method.message_count, 0)
+
+
+def failing_letters(site: Site) -> None:
+    """Health names a group whose dead letters cannot be written, until its dead-letter topic takes them."""
+    def is_named() -> bool:
+        return "dead_letters_fail" in str(site.call("GET", "health")[1])
+
+    site.start()
+    site.do("config set --group w errors.deadletterqueue.topic.name=dlq.missing")
+    reject_job(site, "w", {})
+    until("the finding", is_named)
+    site.do("topic create dlq.missing --config errors.deadletterqueue.group.enable=true")
+    until("the end of the finding", lambda: not is_named())
 
 
 def shared_retries(site: Site) -> None:
@@ -152,7 +211,7 @@ def redeclared_queue(site: Site) -> None:
     admin.queue_delete("work")
     admin.queue_declare("work", durable=True)
     reject("retry", "work")
-    says(site.attempt("acl test eve read work").stdout, "no: deny User:eve read on topic pay")
+    says(site.attempt("acl test eve read amqp:/work").stdout, "no: ", "deny User:eve read on topic pay")
 
 
 def mirrored_letters(site: Site) -> None:
@@ -179,12 +238,12 @@ def mirrored_letters(site: Site) -> None:
         f'ssl.truststore.location={authority}\nsasl.jaas.config=PlainLoginModule required username="admin" password="{PASSWORD}";\n')
     site.do("mirror create old --topics dead --acls")
     until("the ACLs", lambda: "eve" in site.do("acl list"))
-    says(site.attempt("acl test eve read dead").stdout, "no: deny User:eve read on topic pay")
+    says(site.attempt("acl test eve read amqp:/dead").stdout, "no: ", "deny User:eve read on topic pay")
 
     admin.queue_declare("staff", durable=True, arguments=RETRY | {"x-dead-letter-routing-key": "dead"})
     admin.basic_publish("", "staff", b"salaries")
     until("the mirrored letter", lambda: "salaries" in site.attempt("topic consume dead").stdout)
-    says(site.attempt("acl test ann read dead").stdout, "no: deny User:ann read on topic staff")
+    says(site.attempt("acl test ann read amqp:/dead").stdout, "no: ", "deny User:ann read on topic staff")
 
 
 def shared_names(site: Site) -> None:

@@ -53,6 +53,9 @@ fn an_entry_that_would_not_work_is_refused() {
         ("acl deny user:kim --read --topic t", "User:NAME"),
         ("acl deny app* --read --topic t", "wildcard"),
         ("acl deny kim --read --topic a*b", "wildcard"),
+        #[cfg(feature = "amqp")]
+        ("acl deny kim --read --queue pay.*.eu", "wildcard"),
+        ("acl deny kim --read --subject a.#", "wildcard"),
         ("acl deny kim --read --topic schema:s", "can have the name"),
         ("acl deny kim --action describe --mqtt a", "name an action"),
         ("acl deny kim --read --topic t --host 0.0.0.0", "all addresses"),

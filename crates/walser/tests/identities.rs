@@ -27,6 +27,11 @@ fn a_deleted_group_takes_its_retries_and_settings_with_it() {
         assert_eq!((has_retries, settings.contains("17777")), (remains, remains), "{group}");
     }
     assert_ne!(broker.run(&["group", "delete", "used"]).code, 0, "nothing of it is left");
+
+    out(&broker, "config set --group future share.record.lock.duration.ms=17777");
+    assert_ne!(broker.run(&["group", "delete", "future"]).code, 0, "it does not exist yet");
+    let preview = "config set --group future share.record.lock.duration.ms=20000 --dry-run";
+    assert!(out(&broker, preview).contains("17777"));
 }
 
 /// Writes the same message with the same timestamp, and returns what its id is computed from.

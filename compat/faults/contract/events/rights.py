@@ -207,7 +207,7 @@ EVENTS = [
     event("rule-removed", "A user loses all its rules.", partial(shut_out, (remove_rules, allow))),
     event("narrower-denial", "A user may use all topics, and is denied one name.",
           partial(shut_out, (partial(narrow, "deny"), partial(narrow, "remove")))),
-    event("password-changed", "A user gets a new password.", partial(shut_out, (change_password, restore_password))),
+    event("password-changed", "A user gets a new password.", partial(shut_out, (change_password, restore_user))),
     event("user-deleted", "A user is deleted.", partial(shut_out, (delete, restore_user))),
     event("user-made-again", "A user is deleted, and at once made again with the same password.",
           partial(shut_out, (make_again, allow))),

@@ -16,6 +16,9 @@ use crate::resource::{
 pub const DEFAULT_ENTITY: &str = "<default>";
 
 const USER: &str = "User:";
+/// The topic of a queue begins like this if the queue's name is no valid name for a topic.
+const ESCAPED_QUEUE: &str = "_amqp-";
+const ESCAPED_STAR: &str = "-2A";
 /// As in Kafka.
 const TOPIC_BYTES_MAX: usize = 249;
 
@@ -31,6 +34,9 @@ pub enum Defect {
     /// The name has a star that is an ordinary character.
     #[error("the * in '{0}' is stored as an ordinary character, not as a wildcard")]
     LiteralStar(String),
+    /// The subject has MQTT's wildcard.
+    #[error("the # in '{0}' is stored as an ordinary character; the wildcard of NATS is >")]
+    LiteralHash(String),
     /// The name begins or ends with white space.
     #[error("the blanks around '{0}' are part of the name")]
     Blanks(String),
@@ -74,6 +80,7 @@ impl Defect {
             self,
             Defect::PrincipalAsName(_)
                 | Defect::LiteralStar(_)
+                | Defect::LiteralHash(_)
                 | Defect::Blanks(_)
                 | Defect::LiteralDefault(_)
         )
@@ -236,6 +243,7 @@ impl Acl {
 
         let has_literal_star = match resource.names() {
             Some(filter) => filter.ends_with('*'),
+            None if self.name.starts_with(ESCAPED_QUEUE) => self.name.contains(ESCAPED_STAR),
             None => self.name.contains('*') && self.subjects().is_none() && self.amqp().is_none(),
         };
         let is_possible =
@@ -246,6 +254,8 @@ impl Acl {
 
         if has_literal_star {
             Some(Defect::LiteralStar(self.name.clone()))
+        } else if self.subjects().is_some_and(|filter| filter.split('.').any(|it| it == "#")) {
+            Some(Defect::LiteralHash(self.name.clone()))
         } else if !is_possible {
             Some(Defect::ImpossibleName(self.name.clone()))
         } else if has_mqtt_prefix {

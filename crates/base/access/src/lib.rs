@@ -31,7 +31,7 @@ pub use copies::Copies;
 pub use defect::{DEFAULT_ENTITY, Defect, typed_principal};
 pub use login::{Login, LoginEnded, Method};
 pub use policy::{Change, Incarnation, Invalid, Policy, Token};
-pub use principal::{ANONYMOUS, principal_of};
+pub use principal::{ANONYMOUS, deleted_principal, principal_of};
 pub use quota::{Entity, Name, QuotaKind, Rate};
 pub use regex::Regex;
 pub use resource::{

@@ -8,3 +8,12 @@ pub fn principal_of(user: &str) -> String {
 
 /// The principal of a client without a login.
 pub const ANONYMOUS: &str = "User:ANONYMOUS";
+
+/// No user can log in with a name that ends like this.
+pub(crate) const DELETED: &str = " (deleted)";
+
+/// The principal that keeps the ACLs which have to outlast the deletion of `principal`.
+#[must_use]
+pub fn deleted_principal(principal: &str) -> String {
+    format!("{principal}{DELETED}")
+}

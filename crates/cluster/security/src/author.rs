@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use access::{Acl, Acls, Action, Resource};
+use access::{Acl, Action, Policy, Resource, UserId, deleted_principal};
 use config::SecurityConfig;
 
 /// The sender of a record, with what its permission to send was checked on.
@@ -12,6 +12,8 @@ use config::SecurityConfig;
 pub struct Author<'a> {
     /// `User:NAME`.
     pub principal: &'a str,
+    /// Tells it from a later user with its name.
+    pub user: UserId,
     /// The address from which it sent the record.
     pub address: IpAddr,
     /// Where it sent the record.
@@ -35,35 +37,36 @@ pub enum Destination<'a> {
 }
 
 impl<'a> Author<'a> {
-    /// The author with this principal and address.
+    /// The author with this principal and address. A client without a login has no `user`.
     #[must_use]
     pub fn new(
         (principal, address): (&'a str, IpAddr),
+        user: Option<UserId>,
         destination: Destination<'a>,
     ) -> Author<'a> {
-        Author { principal, address, destination }
+        Author { principal, user: user.unwrap_or_default(), address, destination }
     }
 
     /// The stored form: fields that are separated by NUL. Only the last one can contain a NUL that
     /// a client has chosen.
     #[must_use]
     pub fn encode(&self) -> String {
-        let Author { principal, address, destination } = self;
+        let Author { principal, user: UserId(user), address, destination } = self;
+        let who = format!("{address}\0{principal}\0{user:x}");
         match destination {
-            Destination::Topic => format!("{address}\0{principal}\0t"),
-            Destination::Exchange(exchange) => format!("{address}\0{principal}\0x\0{exchange}"),
-            Destination::Mqtt { client, name } => {
-                format!("{address}\0{principal}\0m\0{client}\0{name}")
-            }
+            Destination::Topic => format!("{who}\0t"),
+            Destination::Exchange(exchange) => format!("{who}\0x\0{exchange}"),
+            Destination::Mqtt { client, name } => format!("{who}\0m\0{client}\0{name}"),
         }
     }
 
     /// The inverse of [`Author::encode`].
     #[must_use]
     pub fn decode(bytes: &'a [u8]) -> Option<Author<'a>> {
-        let mut fields = str::from_utf8(bytes).ok()?.splitn(4, '\0');
+        let mut fields = str::from_utf8(bytes).ok()?.splitn(5, '\0');
         let address = fields.next()?.parse().ok()?;
         let principal = fields.next()?;
+        let user = UserId(u64::from_str_radix(fields.next()?, 16).ok()?);
         let destination = match fields.next()? {
             "x" => Destination::Exchange(fields.next()?),
             "m" => {
@@ -72,7 +75,7 @@ impl<'a> Author<'a> {
             }
             _ => Destination::Topic,
         };
-        Some(Author { principal, address, destination })
+        Some(Author { principal, user, address, destination })
     }
 
     /// The ACL that would now deny the author to send the record, which is stored in `topic`.
@@ -80,10 +83,15 @@ impl<'a> Author<'a> {
     pub fn denial<'p>(
         &self,
         config: &SecurityConfig,
-        acls: &'p Acls,
+        policy: &'p Policy,
         topic: &str,
     ) -> Option<&'p Acl> {
-        let Author { principal, address, destination } = *self;
+        let Author { principal, user, address, destination } = *self;
+        let is_deleted = policy.user_id(principal.strip_prefix("User:")?) != Some(user);
+        let deleted = is_deleted.then(|| deleted_principal(principal));
+        let principal = deleted.as_deref().unwrap_or(principal);
+
+        let acls = policy.acls();
         let is_super_user = || config.super_users.iter().any(|user| user == principal);
         if !config.is_enforced || !acls.has_denials(principal) || is_super_user() {
             return None;
@@ -109,10 +117,11 @@ mod tests {
     fn a_stored_author_is_denied_what_it_could_not_send_now() {
         let mut config = config::BrokerConfig::default().security;
         config.is_enforced = true;
-        let mut acls = Acls::default();
+        let mut policy = Policy::default();
         for name in ["pay", "@/late", "mqtt:plant/%c/#"] {
             let acl = Acl::allowing("User:*", Action::Write, Resource::topic(name));
-            acls.insert(Acl { allows: false, host: "10.0.0.0/8".to_owned(), ..acl });
+            let acl = Acl { allows: false, host: "10.0.0.0/8".to_owned(), ..acl };
+            policy.apply(&access::Change::AddAcl(acl));
         }
 
         let valve = Destination::Mqtt { client: "valve", name: "plant/valve/set" };
@@ -126,9 +135,9 @@ mod tests {
             ("User:eve", 10, valve, "mqtt", true),
             ("User:eve", 10, pump, "mqtt", false),
         ] {
-            let author = Author::new((principal, [network, 0, 0, 1].into()), destination);
+            let author = Author::new((principal, [network, 0, 0, 1].into()), None, destination);
             assert_eq!(Author::decode(author.encode().as_bytes()), Some(author));
-            assert_eq!(author.denial(&config, &acls, topic).is_some(), is_denied, "{author:?}");
+            assert_eq!(author.denial(&config, &policy, topic).is_some(), is_denied, "{author:?}");
         }
     }
 }

@@ -30,6 +30,8 @@ pub struct Certificate {
     pub hosts: Vec<String>,
     /// Whether its holder may show it as a client.
     pub is_for_clients: bool,
+    /// Whether its holder may show it as a server.
+    pub is_for_servers: bool,
     /// When it becomes valid.
     pub begins_ms: i64,
     /// When it was issued. For a certificate from another CA, this is the start of its validity.
@@ -74,6 +76,12 @@ impl Certificate {
             is_for_clients: parsed
                 .extended_key_usage()
                 .is_ok_and(|it| it.is_none_or(|it| it.value.client_auth)),
+            is_for_servers: parsed
+                .extended_key_usage()
+                .is_ok_and(|it| it.is_none_or(|it| it.value.server_auth))
+                && parsed
+                    .key_usage()
+                    .is_ok_and(|it| it.is_none_or(|it| it.value.digital_signature())),
             begins_ms: parsed.validity().not_before.timestamp().saturating_mul(1000),
             issued_ms: issued_ms(parsed.raw_serial(), parsed.validity().not_before.timestamp()),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),

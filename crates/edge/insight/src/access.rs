@@ -53,13 +53,17 @@ pub async fn remains_of(agent: &Agent, user: &str) -> Result<UserRemains> {
     let principal = principal_of(user);
 
     let policy = agent.gateway().guard().policy();
-    let acls = policy.acls_of(user).map(ToString::to_string);
+    let acls = policy.acls_of(user).filter(|acl| acl.allows).map(ToString::to_string);
     let quotas = policy.quota_entities_of(user).map(|entity| format!("the quotas of {entity}"));
     let rights = acls.chain(quotas).collect();
 
     let mut effects = Vec::from_iter(agent.is_super_user(user).then(|| {
         format!("super.users has {principal}, so a new user with this name is a super user")
     }));
+    let allows_without_acl = agent.gateway().config().security.allows_without_acl;
+    let kept = policy.acls_outlasting(user, allows_without_acl);
+    effects.extend(kept.iter().map(|acl| format!("the ACL '{acl}'")));
+
     let image = agent.gateway().image();
     let own = image.topology().authors().filter(|(_, author)| *author.principal == principal);
     effects.extend(own.map(|(route, _)| match route {

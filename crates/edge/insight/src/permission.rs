@@ -17,6 +17,11 @@ pub fn test(agent: &Agent, query: &PermissionQuery) -> Result<Verdict> {
     validate(query)?;
 
     let gateway = agent.gateway();
+    let user = query.principal.strip_prefix("User:").unwrap_or_default();
+    if gateway.guard().policy().user_id(user).is_none() {
+        return Ok(Verdict::refused("the user is deleted, so nobody can log in with its name"));
+    }
+
     let protocols = gateway.part::<Inspector>().protocols.read().clone();
     if let Some(verdict) = protocols.iter().find_map(|protocol| protocol.authorize(gateway, query))
     {
@@ -37,6 +42,12 @@ pub fn test(agent: &Agent, query: &PermissionQuery) -> Result<Verdict> {
 
     let mut verdict =
         Verdict::from(guard.explain(&query.principal, query.address, query.action, resource));
+    let is_read = query.action == Action::Read && query.kind == ResourceKind::Topic;
+    if !verdict.allowed && is_read && guard.filters_sources(query.who(), &query.name) {
+        let reason = format!("but some dead letters are hidden, because of {}", verdict.reason);
+        return Ok(Verdict { allowed: true, reason });
+    }
+
     let has_patterns = guard.policy().acls().amqp_of(&query.principal).next().is_some();
     if !verdict.allowed && has_patterns && query.kind == ResourceKind::Topic {
         verdict.reason += "; the user's patterns count only for AMQP and STOMP, so test them with amqp:VHOST/NAME";

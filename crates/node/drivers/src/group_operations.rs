@@ -61,8 +61,8 @@ impl Drivers {
 
     /// Deletes a group without members, with its offsets, its retries and its settings.
     ///
-    /// The coordinator goes first, because only it can refuse. The rest is deleted even if the
-    /// coordinator has no such group, so that a repeated request finishes an interrupted one.
+    /// The coordinator goes first, because only it can refuse. A retry topic without a group shows
+    /// an interrupted deletion, which this finishes. Settings alone are for a future group, and stay.
     #[env::boxed]
     pub async fn delete_group(&self, group_id: String) -> Result<(), GroupError> {
         self.queues.delete_all_queues(&group_id).await?;
@@ -71,37 +71,27 @@ impl Drivers {
             GroupReply::Delete(outcome) => outcome,
             other => unreachable!("a deletion was answered with {other:?}"),
         };
-        if !matches!(outcome, Ok(()) | Err(GroupError::GroupIdNotFound)) {
-            return outcome;
+
+        let image = self.replicas.node.image();
+        let retries = image.topic(&[RETRY_PREFIX, &group_id].concat());
+        match outcome {
+            Err(GroupError::GroupIdNotFound) if retries.is_some() => {}
+            outcome => outcome?,
         }
 
-        let operations = self.deletions_in_metadata(&group_id);
-        if operations.is_empty() {
-            return outcome;
-        }
-        for operation in operations {
+        let resource = ConfigResource::Group(group_id);
+        let settings = image.config(&resource).is_some().then(|| {
+            let change = ConfigChange::Replace(BTreeMap::new());
+            let alterations = vec![ConfigAlteration { resource, change }];
+            Operation::AlterConfigs { alterations, validate_only: false }
+        });
+        // The retry topic is a part of the group, so `delete.topic.enable` does not protect it.
+        let retries = retries.map(|topic| Operation::DeleteTopics { ids: vec![topic.id] });
+        for operation in settings.into_iter().chain(retries) {
             let submitted = self.replicas.node.submit(operation).await;
             submitted.map_err(|_| GroupError::CoordinatorNotAvailable)?;
         }
         Ok(())
-    }
-
-    /// The operations that delete a group's retry topic and its settings, as far as it has them.
-    /// The retry topic is a part of the group, so `delete.topic.enable` does not protect it.
-    fn deletions_in_metadata(&self, group_id: &str) -> Vec<Operation> {
-        let image = self.replicas.node.image();
-        let mut operations = Vec::new();
-        if let Some(retries) = image.topic(&[RETRY_PREFIX, group_id].concat()) {
-            operations.push(Operation::DeleteTopics { ids: vec![retries.id] });
-        }
-
-        let resource = ConfigResource::Group(group_id.to_owned());
-        if image.config(&resource).is_some() {
-            let change = ConfigChange::Replace(BTreeMap::new());
-            let alterations = vec![ConfigAlteration { resource, change }];
-            operations.push(Operation::AlterConfigs { alterations, validate_only: false });
-        }
-        operations
     }
 }
 

@@ -46,7 +46,7 @@ impl<'a> Sender<'a> {
         let claimant = Claimant { user: caller.name(), owner: None };
         Sender {
             claimant: (!guard.may_write_stamps(caller)).then_some(claimant),
-            author: Some(Author::new(caller.who(), Destination::Topic)),
+            author: Some(Author::new(caller.who(), caller.user_id(), Destination::Topic)),
         }
     }
 }

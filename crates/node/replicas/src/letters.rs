@@ -30,9 +30,18 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     }
 
     let image = node.image();
+    let Some(topic) = image.topic(name) else { return Ok(()) };
     let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
-    let is_enabled = overrides.and_then(|all| all.get(ENABLE)).is_some_and(|value| value == "true");
-    if image.topic(name).is_some() && !is_enabled {
+    let is_set = |key| overrides.and_then(|all| all.get(key)).is_some_and(|value| value == "true");
+
+    // Whoever has declared such a queue may have no permission for the dead letters.
+    let queue = image.topology().queue_of(topic.id);
+    if queue.is_some_and(|queue| queue.declared.owner.is_some() || is_set(config::AMQP_ONLY)) {
+        return Err(format!(
+            "the topic {name} belongs to an AMQP queue alone; choose another name"
+        ));
+    }
+    if !is_set(ENABLE) {
         return Err(format!("set {ENABLE}=true on the topic {name}"));
     }
     Ok(())

@@ -7,6 +7,7 @@
 use broker::access;
 use bucket::Bucket;
 use env::Random;
+use metadata::topology::{self, Parameter};
 use metadata::{Image, MetadataRecord, NOTIFY_TOPIC};
 
 use crate::error::{BackupError, malformed};
@@ -61,9 +62,30 @@ fn with_access_of(old: &Image, newer: &Image) -> Vec<MetadataRecord> {
     };
 
     let mut records = old.to_records();
-    records.retain(|record| !is_secret(record) || protects_old_records(record));
-    records.extend(newer.to_records().into_iter().filter(is_secret));
+    records.retain(|record| !is_access(record) || protects_old_records(record));
+    records.extend(newer.to_records().into_iter().filter(is_access));
+
+    // The routes of a user who was deleted since then stay under its denials.
+    for (route, author) in old.topology().authors() {
+        let user = author.principal.strip_prefix("User:").unwrap_or_default();
+        if old.policy().user_id(user) != newer.policy().user_id(user) {
+            let mut author = author.clone();
+            author.principal = access::deleted_principal(&author.principal).as_str().into();
+            let change = topology::Change::SetAuthor(route.clone(), Some(author));
+            records.push(MetadataRecord::Topology(Box::new(change)));
+        }
+    }
     records
+}
+
+/// Whether a record grants or restricts the access of a user.
+fn is_access(record: &MetadataRecord) -> bool {
+    let MetadataRecord::Topology(change) = record else { return is_secret(record) };
+    match &**change {
+        topology::Change::SetParameter(Parameter::TopicPermission(..)) => true,
+        topology::Change::SetParameter(Parameter::Limit(limit, _)) => limit.user().is_some(),
+        _ => false,
+    }
 }
 
 /// The metadata without delegation tokens, and with the tokens of all end users ended.
@@ -85,4 +107,27 @@ pub fn without_tokens(image: &Image, random: &dyn Random) -> Result<Image, Backu
 
 fn build_image(records: &[MetadataRecord]) -> Result<Image, BackupError> {
     Ok(Image::default().try_apply(records).map_err(malformed)?.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use metadata::topology::{KeyPatterns, Name, TopicUser};
+
+    use super::*;
+
+    #[test]
+    fn topic_permissions_come_from_the_newer_backup() {
+        let restricting = |user: &str| {
+            let subject = TopicUser { user: user.into(), exchange: Name::new("/", "amq.topic") };
+            let patterns = KeyPatterns { write: "^app".into(), read: "^app".into() };
+            let parameter = Parameter::TopicPermission(subject, Some(patterns));
+            let change = topology::Change::SetParameter(parameter);
+            build_image(&[MetadataRecord::Topology(Box::new(change))]).unwrap()
+        };
+
+        let restored =
+            build_image(&with_access_of(&restricting("old"), &restricting("new"))).unwrap();
+        let permissions = restored.topology().parameters().topic_permissions();
+        assert_eq!(Vec::from_iter(permissions.map(|(subject, _)| &*subject.user)), ["new"]);
+    }
 }

@@ -115,6 +115,11 @@ impl Ledger {
     /// Creates the topic unless it exists.
     #[env::boxed]
     pub async fn create(cluster: &Cluster) -> Result<(), Error> {
+        // Only the first caller needs the permission to create it.
+        if cluster.topic(LEDGER).await.is_ok() {
+            return Ok(());
+        }
+
         let configs = vec![("cleanup.policy".to_owned(), "compact".to_owned())];
         let topic = NewTopic {
             name: LEDGER.to_owned(),

@@ -112,22 +112,15 @@ impl<'a> Settlement<'a> {
     }
 
     /// Finds the record to redrive for a dead letter. If there is none, counts the dead letter as
-    /// `skipped` or `unstamped`. `to` is the topic that the caller has named, if any.
+    /// `skipped`. `to` is the topic that the caller has named, if any.
     async fn record_of(
         &mut self,
         letter: &DeadLetter,
         to: Option<&str>,
     ) -> Result<Option<ConsumedRecord>, Error> {
-        // Without `to`, the dead letter itself decides where its record goes.
-        if to.is_none() {
-            if self.stamps == StampPolicy::Required && !letter.is_stamped() {
-                self.unstamped += 1;
-                return Ok(None);
-            }
-            if !has_partition(&self.cluster, &letter.source).await? {
-                self.skipped += 1;
-                return Ok(None);
-            }
+        if to.is_none() && !has_partition(&self.cluster, &letter.source).await? {
+            self.skipped += 1;
+            return Ok(None);
         }
 
         let record = self.originals.of(letter).await?;
@@ -139,6 +132,15 @@ impl<'a> Settlement<'a> {
     /// sent it.
     #[env::boxed]
     pub async fn take(&mut self, letter: DeadLetter) -> Result<(), Error> {
+        // Without `to`, the dead letter itself decides where its record goes.
+        if matches!(self.action, Action::Redrive { to: None })
+            && self.stamps == StampPolicy::Required
+            && !letter.is_stamped()
+        {
+            self.unstamped += 1;
+            return Ok(());
+        }
+
         let source = (letter.source.clone(), letter.source_offset);
         let mut delivery = None;
         if let Action::Redrive { to } = self.action

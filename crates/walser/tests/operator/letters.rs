@@ -44,13 +44,17 @@ fn a_redrive_acts_only_on_stamped_dead_letters() {
     write_letter("eve", "jobs", 0, None);
     write_letter("eve", "jobs", 0, Some("first"));
     write_letter("admin", "jobs", 1, None);
+    write_letter("eve", "jobs", 1, Some("after the real one"));
     let done = run("admin", "dlq redrive dlq.workers -o json", "");
     let counts: serde_json::Value = serde_json::from_str(&done.out).unwrap();
-    assert_eq!((done.code, &counts["redriven"], &counts["skipped"]), (1, &json!(1), &json!(3)));
+    assert_eq!((done.code, &counts["redriven"], &counts["skipped"]), (1, &json!(1), &json!(4)));
     assert_eq!(out("admin", "topic consume jobs", ""), "first\nsecond\nsecond\n");
     assert_eq!(out("admin", "topic consume payments", ""), "");
 
-    out("admin", "dlq redrive dlq.workers --source payments --to payments", "");
+    out("admin", "user create ops --password-stdin", "correct-horse");
+    let topics = "--topic dlq.workers,payments,walser-dlq-settled";
+    out("admin", &format!("acl allow ops --read --write --action describe-configs {topics}"), "");
+    out("ops", "dlq redrive dlq.workers --source payments --to payments", "");
     assert_eq!(out("admin", "topic consume payments", ""), "forged\n");
 }
 

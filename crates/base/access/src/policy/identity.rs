@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::{Change, Invalid, Policy, check_name, require};
 use crate::acl::{Acl, WILDCARD};
 use crate::limits::ENTRIES_MAX;
-use crate::principal::{ANONYMOUS, principal_of};
+use crate::principal::{ANONYMOUS, DELETED, deleted_principal, principal_of};
 use crate::quota::{Entity, Name};
 use crate::user_id::{Deletion, UserId};
 
@@ -19,6 +19,7 @@ impl Policy {
     #[must_use]
     pub fn user_id(&self, user: &str) -> Option<UserId> {
         match self.deletions.get(user) {
+            None if user.ends_with(DELETED) => None,
             None => Some(UserId::default()),
             Some(deletion) => deletion.has_successor.then_some(deletion.successor),
         }
@@ -34,6 +35,32 @@ impl Policy {
     pub fn acls_of(&self, user: &str) -> impl Iterator<Item = &Acl> {
         let principal = (!is_shared(user)).then(|| principal_of(user));
         self.acls.iter().filter(move |acl| Some(&acl.principal) == principal.as_ref())
+    }
+
+    /// The ACLs that outlast a user, under its [`deleted_principal`].
+    ///
+    /// Its denials still restrict its routes and its delayed messages. With `allows_without_acl`,
+    /// the last ACL on a resource stays too, or the deletion would open that resource to everybody.
+    #[must_use]
+    pub fn acls_outlasting(&self, user: &str, allows_without_acl: bool) -> Vec<Acl> {
+        let has_other_user = |acl: &Acl| {
+            self.acls.iter().any(|other| {
+                other.principal != acl.principal
+                    && (other.kind, &other.name, other.is_prefix)
+                        == (acl.kind, &acl.name, acl.is_prefix)
+            })
+        };
+        let kept = self
+            .acls_of(user)
+            .filter(|acl| !acl.allows || (allows_without_acl && !has_other_user(acl)));
+        kept.map(|acl| {
+            let name = match acl.names() {
+                Some(_) => acl.name.replace("%u", user),
+                None => acl.name.clone(),
+            };
+            Acl { principal: deleted_principal(&acl.principal), name, ..acl.clone() }
+        })
+        .collect()
     }
 
     /// The entities whose quotas end with a user.

@@ -1,6 +1,6 @@
 //! Changes of users, ACLs, quotas and tokens, with everything that follows from them.
 
-use access::{Acl, Administrators, Change, Invalid, Login, principal_of};
+use access::{Administrators, Change, Invalid, Login, deleted_principal, principal_of};
 use env::Random;
 
 use super::draft::Draft;
@@ -15,7 +15,7 @@ pub(super) fn change_each(
     changes: &[Change],
     random: &dyn Random,
 ) -> Vec<Result<(), Invalid>> {
-    draft.each(changes, |image, change| Ok((records_for(image, change, random)?, ())))
+    change_as(draft, None, None, changes, random)
 }
 
 /// Like [`change_each`], but refuses all changes if their author's login has ended, or if no
@@ -35,7 +35,10 @@ pub(super) fn change_as(
         return vec![Err(ended.into()); changes.len()];
     }
 
-    let results = change_each(draft, changes, random);
+    let allows_without_acl = administrators.is_some_and(|it| it.allows_without_acl);
+    let results = draft.each(changes, |image, change| {
+        Ok((records_for(image, change, allows_without_acl, random)?, ()))
+    });
     if let Some(administrators) = administrators
         && let Err(lockout) =
             administrators.check_change(&before.policy, &draft.image().policy, author)
@@ -52,6 +55,7 @@ pub(super) fn change_as(
 fn records_for(
     image: &Image,
     change: &Change,
+    allows_without_acl: bool,
     random: &dyn Random,
 ) -> Result<Vec<MetadataRecord>, Invalid> {
     image.policy.check(change)?;
@@ -72,6 +76,8 @@ fn records_for(
     if let Change::DeleteUser { user, .. } = change {
         records.extend(parameter_removals(image, user));
         records.extend(orphan_routes(image, user));
+        let kept = image.policy.acls_outlasting(user, allows_without_acl);
+        records.extend(kept.into_iter().map(Change::AddAcl).map(policy_record));
     }
     Ok(records)
 }
@@ -117,13 +123,13 @@ fn parameter_removals(image: &Image, user: &str) -> Vec<MetadataRecord> {
     removals.map(topology_record).collect()
 }
 
-/// Gives a deleted user's routes to the principal `User:NAME (deleted)`, with the user's denials.
+/// Gives a deleted user's routes to the principal that keeps its denials.
 ///
 /// Other users rely on the routes, so they stay. They must neither pass to the next user with the
 /// name, nor begin to carry the messages that their author was denied.
 fn orphan_routes(image: &Image, user: &str) -> Vec<MetadataRecord> {
     let principal = principal_of(user);
-    let former = format!("{principal} (deleted)");
+    let former = deleted_principal(&principal);
     let mut records = Vec::new();
     for (route, author) in image.topology().authors() {
         if *author.principal == *principal {
@@ -131,18 +137,6 @@ fn orphan_routes(image: &Image, user: &str) -> Vec<MetadataRecord> {
             author.principal = former.as_str().into();
             records.push(topology_record(topology::Change::SetAuthor(route.clone(), Some(author))));
         }
-    }
-    if records.is_empty() {
-        return records;
-    }
-
-    for denial in image.policy.acls_of(user).filter(|acl| !acl.allows) {
-        let name = match denial.names() {
-            Some(_) => denial.name.replace("%u", user),
-            None => denial.name.clone(),
-        };
-        let kept = Acl { principal: former.clone(), name, ..denial.clone() };
-        records.push(policy_record(Change::AddAcl(kept)));
     }
     records
 }

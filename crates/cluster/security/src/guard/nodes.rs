@@ -141,6 +141,7 @@ mod tests {
             common_name,
             hosts: list(hosts),
             is_for_clients: true,
+            is_for_servers: true,
             begins_ms: 0,
             issued_ms: 0,
             expires_ms: 0,

@@ -29,6 +29,12 @@ impl Guard {
             .rcu(|known| Arc::clone(if known.version() > image.version() { known } else { image }));
     }
 
+    /// Whether `topic` belongs to a queue that no ACL lets this principal read as a topic.
+    #[must_use]
+    pub fn is_closed_queue(&self, principal: &str, topic: &str) -> bool {
+        self.refusal_by_queue(principal, Action::Read, topic).is_some()
+    }
+
     /// The refusal for a principal that uses the topic of a queue as a topic, if there is one.
     pub(super) fn refusal_by_queue(
         &self,

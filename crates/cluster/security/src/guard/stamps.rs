@@ -1,6 +1,7 @@
 //! Decides who may write the fields that the broker vouches for, and which dead letters a caller
 //! may read.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use access::{Action, Policy, Resource};
@@ -37,13 +38,17 @@ impl Guard {
     /// it. [`Guard::permits`] refuses such a caller, so only code that applies the filter serves it.
     #[must_use]
     pub fn source_filter(&self, caller: &Caller, topic: &str) -> Option<SourceFilter> {
-        let (principal, address) = caller.who();
-        if caller.is_node() || !self.has_denials(principal) || self.is_revoked(caller) {
-            return None;
-        }
+        let is_filtered = !caller.is_node()
+            && self.filters_sources(caller.who(), topic)
+            && !self.is_revoked(caller);
+        is_filtered.then(|| SourceFilter { policy: self.policy(), caller: caller.clone() })
+    }
 
-        let policy = self.policy();
-        let is_filtered = policy.acls().denies_only_sources(principal, address, topic);
-        is_filtered.then(|| SourceFilter { policy, caller: caller.clone() })
+    /// Whether a principal reads `topic` through a [`SourceFilter`].
+    #[must_use]
+    pub fn filters_sources(&self, (principal, address): (&str, IpAddr), topic: &str) -> bool {
+        self.has_denials(principal)
+            && self.policy().acls().denies_only_sources(principal, address, topic)
+            && !self.is_closed_queue(principal, topic)
     }
 }

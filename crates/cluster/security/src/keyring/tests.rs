@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use env::sim::Sim;
 use metadata::Security;
+use rcgen::KeyUsagePurpose::CrlSign;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, date_time_ymd};
 
 use super::*;
@@ -40,6 +41,13 @@ impl Ca {
         let mut params = CertificateParams::new(hosts).unwrap();
         params.not_before = date_time_ymd(from, 1, 1);
         params.not_after = date_time_ymd(until, 1, 1);
+        key.serialize_pem() + &params.signed_by(&key, &self.issuer).unwrap().pem()
+    }
+
+    fn issue_with(&self, change: impl FnOnce(&mut CertificateParams)) -> String {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::new([HOST.to_owned()]).unwrap();
+        change(&mut params);
         key.serialize_pem() + &params.signed_by(&key, &self.issuer).unwrap().pem()
     }
 
@@ -121,6 +129,14 @@ fn a_certificate_that_cannot_work_is_refused_and_a_good_one_loads() {
             (root.issue_for(&[HOST], [2027, 2030]), "is not valid yet"),
             (root.issue_for(&["other.example"], VALID), "the advertised host broker.example"),
             (intermediate.issue(), "its issuer CN=intermediate"),
+            (
+                root.issue_with(|it| {
+                    it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth];
+                }),
+                "not for servers",
+            ),
+            (root.issue_with(|it| it.key_usages = vec![CrlSign]), "not for servers"),
+            (root.issue_with(|it| it.is_ca = IsCa::Ca(BasicConstraints::Unconstrained)), "of a CA"),
             ("half a file".to_owned(), "has no certificate"),
         ] {
             let refusal = listener.renew(&keys).expect_err(reason);

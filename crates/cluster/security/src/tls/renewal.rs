@@ -50,6 +50,13 @@ impl Material {
             return Some("is not valid yet, and will be loaded once it is".to_owned());
         }
 
+        if old.is_for_servers && !new.is_for_servers {
+            return Some("is not for servers: it lacks serverAuth or digitalSignature".to_owned());
+        }
+        if new.is_authority && !old.is_authority && !self.is_in_truststore(self.own_der()) {
+            return Some("is that of a CA, which many clients refuse from a server".to_owned());
+        }
+
         if let Some(host) = audience.host
             && self.naming_of(host) < working.naming_of(host)
         {

@@ -300,7 +300,7 @@ impl Schedule {
         let mut last_denial = None;
         for SelectedTimer { content, .. } in due {
             let Some(author) = content.author().and_then(Author::decode) else { continue };
-            if let Some(denial) = author.denial(&config.security, image.policy().acls(), topic) {
+            if let Some(denial) = author.denial(&config.security, image.policy(), topic) {
                 content.postpone(now);
                 last_denial = Some(denial);
             }

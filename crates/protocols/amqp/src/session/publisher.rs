@@ -211,7 +211,10 @@ fn author_header(
     } else {
         Destination::Exchange(&exchange)
     };
-    Some((records::stamps::AUTHOR, Author::new(caller.who(), destination).encode()))
+    Some((
+        records::stamps::AUTHOR,
+        Author::new(caller.who(), caller.user_id(), destination).encode(),
+    ))
 }
 
 /// Routes a message, and adds it to a round with its queues. `round` supplies that round, given the number of records that the message

@@ -177,8 +177,15 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
     // The handler runs even if all topics are refused, because the client needs the brokers. But in version 0 it would read the
     // empty list as all topics.
     let is_all_refused = !refused.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
+    let is_listing = request.topics.as_ref().is_none_or(Vec::is_empty);
     showing(Ok(None), move |may, response: &mut MetadataResponse| {
-        response.topics.retain(|topic| !is_all_refused && may.see(text(&topic.name)));
+        // A consumer with a pattern would fail on a queue that no ACL can open for it.
+        let is_hidden =
+            |name: &str| is_listing && may.guard().is_closed_queue(may.caller.principal(), name);
+        response.topics.retain(|topic| {
+            let name = text(&topic.name);
+            !is_all_refused && may.see(name) && !is_hidden(name)
+        });
         for topic in &mut response.topics {
             may.narrow(&mut topic.topic_authorized_operations, Resource::topic(text(&topic.name)));
         }

@@ -97,7 +97,9 @@ impl Packer<'_> {
         let Packer { config, image, publisher, batches } = self;
         let (seconds, name) = split_delay(&message.name)?;
         let author = (seconds > 0 && !batches.remote.guard.is_open()).then(|| {
-            Author::new(*publisher, Destination::Mqtt { client: batches.client, name }).encode()
+            let user = publisher.0.strip_prefix("User:").and_then(|it| image.policy().user_id(it));
+            Author::new(*publisher, user, Destination::Mqtt { client: batches.client, name })
+                .encode()
         });
         let author_bytes = author.as_ref().map_or(0, |author| AUTHOR.len() + author.len());
         let size = record::size_of(message) + batches.client.len() + author_bytes;
