@@ -4,7 +4,7 @@ use std::io;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use parking_lot::MutexGuard;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 use crate::clock::{sleep, timeout};
@@ -145,6 +145,21 @@ impl<T> Receiver<T> {
                 .wait(timeout(time, self.sent.notified()))
                 .ok_or(mpsc::RecvTimeoutError::Timeout)?;
         }
+    }
+}
+
+/// A lock that its holder may keep while it waits. In a simulation, an ordinary one would block the
+/// only thread that runs.
+#[derive(Debug, Default)]
+pub struct LongLock(Mutex<()>);
+
+impl LongLock {
+    /// Waits for the lock.
+    pub fn lock(&self) -> MutexGuard<'_, ()> {
+        while self.0.is_locked() && scheduler::installed().is_some() {
+            rest(Duration::from_millis(1));
+        }
+        self.0.lock()
     }
 }
 

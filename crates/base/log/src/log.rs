@@ -38,6 +38,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use env::thread::LongLock;
 use env::{Env, File};
 use parking_lot::Mutex;
 use records::{LeaderEpoch, Offset};
@@ -118,7 +119,7 @@ pub struct Log {
     pub(crate) epochs: OpenEpochs,
     pub(crate) transactions: Transactions,
     pub(crate) writer: Mutex<Writer>,
-    pub(crate) syncing: Mutex<()>,
+    pub(crate) syncing: LongLock,
     pub(crate) warm: Mutex<SegmentCache>,
     pub(crate) doomed: Mutex<Vec<DeletedSegments>>,
     /// The error that fenced the log directory. Shared by all its logs.

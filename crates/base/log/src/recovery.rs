@@ -230,7 +230,7 @@ impl Log {
             epochs: OpenEpochs::new(epochs),
             transactions,
             writer: Mutex::new(writer),
-            syncing: Mutex::new(()),
+            syncing: env::thread::LongLock::default(),
             warm: Mutex::new(SegmentCache::default()),
             doomed: Mutex::new(Vec::new()),
             fence: state.fence,
