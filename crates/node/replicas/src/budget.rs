@@ -14,8 +14,8 @@
 //! read on, and **while all peers keep sending, all messages finish**. If a peer stops, its
 //! connection is closed ([`Grant::poll_peer`]). [`Intake`] says when a loan ends.
 //!
-//! Slow peers can keep the line waiting for minutes. So a *small* request passes it, and may overdraw
-//! the open part by a *margin*.
+//! Slow peers can keep the line waiting for minutes. So *small* requests have lines of their own, and
+//! can also borrow their rest from a *margin* that no large one gets.
 //!
 //! **Replies** are counted after the fact ([`Tally`]), because they already exist. While they hold more
 //! than half the budget, it is *crowded*: a connection with unsent replies starts no new request, and

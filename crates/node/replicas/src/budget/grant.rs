@@ -18,6 +18,8 @@ pub struct Grant {
     payer: Payer,
     open: i64,
     lent: i64,
+    /// The part of `lent` that comes from the margin.
+    of_margin: i64,
     ticket: Option<Ticket>,
     /// The loan is for a message that is still incomplete.
     is_finishing: bool,
@@ -53,6 +55,7 @@ impl Grant {
             payer,
             open: 0,
             lent: 0,
+            of_margin: 0,
             ticket: None,
             is_finishing: false,
             has_outlived_message: false,
@@ -72,7 +75,8 @@ impl Grant {
             return Poll::Ready(());
         }
 
-        let line = if self.is_finishing { LineId::AHEAD } else { self.payer.line() };
+        let is_small = self.budget.is_small(signed(whole.max(bytes)));
+        let line = if self.is_finishing { LineId::AHEAD } else { self.payer.line(is_small) };
         if self.ticket.is_some_and(|ticket| ticket.line != line) {
             self.leave_line();
         }
@@ -80,12 +84,12 @@ impl Grant {
         // What a peer has announced before it left may never come.
         let whole = if self.has_peer_left { more } else { signed(whole.max(bytes)) - self.held() };
         let more = if self.ticket.is_some() { whole } else { more };
-        let total = self.held() + whole;
         let mut is_at_user_limit = false;
         let held = self.budget.change(|pool, _| {
             let turn = pool.lines.turn_of(line, self.ticket);
             let source = turn.and_then(|turn| pool.source(&self.payer, more, whole, turn));
-            let source = source.or_else(|| pool.fits_margin(more, total).then_some(Source::Open));
+            let fits_margin = is_small && turn.is_some() && pool.margin >= whole;
+            let source = source.or(fits_margin.then_some(Source::Margin));
             // Those ahead in the line wait for this grant's overdraft, so it must not wait for them.
             let overdraft = (self.is_finishing && self.has_overdraft).then_some(Source::Overdraft);
             let mut source = source.or(overdraft);
@@ -110,13 +114,20 @@ impl Grant {
                         self.has_overdraft = true;
                     }
                 }
+                Some(Source::Margin) => {
+                    pool.margin -= whole;
+                    self.of_margin += whole;
+                    self.lent += whole;
+                    self.is_finishing = true;
+                }
                 None => {
                     let free = pool.free();
                     is_at_user_limit =
                         self.ticket.is_none() && free >= more && !self.payer.may_take(more, free);
                     let new_ticket = || Ticket { line, number: pool.ticket() };
                     let ticket = *self.ticket.get_or_insert_with(new_ticket);
-                    let request = WaitingRequest::new(&self.payer, whole, context.waker());
+                    let request =
+                        WaitingRequest::new(&self.payer, whole, is_small, context.waker());
                     pool.lines.join(ticket, request);
                     return Poll::Pending;
                 }
@@ -273,8 +284,11 @@ impl Grant {
     fn give_back(&mut self, lent: i64, open: i64) {
         self.lent -= lent;
         self.open -= open;
+        let to_margin = lent.min(self.of_margin);
+        self.of_margin -= to_margin;
         self.budget.change(|pool, _| {
-            pool.spare += lent;
+            pool.margin += to_margin;
+            pool.spare += lent - to_margin;
             pool.open += open;
             self.payer.add_requests(-open);
             if self.has_overdraft && (self.lent == 0 || pool.spare >= 0) {

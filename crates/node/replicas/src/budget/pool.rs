@@ -16,8 +16,11 @@ use super::users::{Lines, Payer, Pressure, Turn, Users};
 /// How many users' wait queues are examined whenever bytes are returned. The others wait until they have moved up.
 const LINES_AHEAD_MAX: usize = 16;
 
-/// A request is small if the margin has room for so many like it.
-const SMALL_REQUESTS_MIN: i64 = 8;
+/// The margin is this part of the budget, and comes on top of it.
+const MARGIN_DIVISOR: i64 = 16;
+
+/// A request of up to this part of the budget is small.
+const SMALL_DIVISOR: i64 = 128;
 
 /// The shared budget; cheap to clone.
 #[derive(Clone, Debug)]
@@ -43,8 +46,8 @@ pub(super) struct Pool {
     /// Bytes of the reserve that are not borrowed.
     pub(super) spare: i64,
     pub(super) reserve: i64,
-    /// How far small requests may overdraw the open part.
-    margin: i64,
+    /// Bytes of the margin that are not borrowed.
+    pub(super) margin: i64,
     /// Whether a borrower overdraws the reserve.
     pub(super) is_overdrawn: bool,
     /// Whether a connection reads what its departed peer has left in the socket.
@@ -69,6 +72,7 @@ pub(super) enum Source {
     Reserve,
     /// The reserve, although it has too little left.
     Overdraft,
+    Margin,
 }
 
 /// Bytes held by one connection's replies; dropping returns them.
@@ -100,7 +104,7 @@ impl Budget {
             open: total - reserve,
             spare: reserve,
             reserve,
-            margin: total / 16,
+            margin: total / MARGIN_DIVISOR,
             is_overdrawn: false,
             is_draining: false,
             deliveries: deliveries.clone(),
@@ -163,13 +167,18 @@ impl Budget {
     #[must_use]
     pub fn left(&self) -> i64 {
         let pool = self.0.pool.lock();
-        pool.open + pool.spare - signed(pool.deliveries.used())
+        let of_margin = self.0.total / MARGIN_DIVISOR - pool.margin;
+        pool.open + pool.spare - of_margin - signed(pool.deliveries.used())
     }
 
     /// The whole budget.
     #[must_use]
     pub fn total(&self) -> i64 {
         self.0.total
+    }
+
+    pub(super) fn is_small(&self, request_bytes: i64) -> bool {
+        request_bytes <= self.0.total / SMALL_DIVISOR
     }
 
     /// Whether replies hold more than half of the budget.
@@ -235,7 +244,8 @@ impl Pool {
     fn first_served(&self) -> Option<Waker> {
         self.lines.heads().take(LINES_AHEAD_MAX).find_map(|(turn, request)| {
             let source = self.source(&request.payer, request.whole, request.whole, turn);
-            source.map(|_| request.waker.clone())
+            let fits_margin = request.is_small && self.margin >= request.whole;
+            (source.is_some() || fits_margin).then(|| request.waker.clone())
         })
     }
 
@@ -266,11 +276,6 @@ impl Pool {
             Turn::Ahead if !self.is_overdrawn => Some(Source::Overdraft),
             Turn::Later | Turn::Now | Turn::Ahead => None,
         }
-    }
-
-    /// Whether a request of `total` bytes is small, and can take `more` of them without a turn.
-    pub(super) fn fits_margin(&self, more: i64, total: i64) -> bool {
-        total <= self.margin / SMALL_REQUESTS_MIN && self.free() + self.margin >= more
     }
 
     pub(super) fn ticket(&mut self) -> u64 {

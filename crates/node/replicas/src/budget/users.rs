@@ -66,9 +66,12 @@ pub(super) struct Users {
     sweep_at: usize,
 }
 
-/// Identifies a line.
+/// Identifies a line. A user has one for small requests, and one for the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LineId(u64);
+pub(super) struct LineId {
+    user: u64,
+    is_small: bool,
+}
 
 /// A place in a line.
 #[derive(Clone, Copy, Debug)]
@@ -82,6 +85,7 @@ pub(super) struct Ticket {
 pub(super) struct WaitingRequest {
     pub payer: Payer,
     pub whole: i64,
+    pub is_small: bool,
     pub waker: Waker,
     since: Deadline,
 }
@@ -105,12 +109,12 @@ const AHEAD_POSITION: u64 = 0;
 
 impl LineId {
     /// For borrowers that need more, because they free the reserve only by reading on.
-    pub const AHEAD: LineId = LineId(u64::MAX);
+    pub const AHEAD: LineId = LineId { user: u64::MAX, is_small: false };
 }
 
 impl WaitingRequest {
-    pub fn new(payer: &Payer, whole: i64, waker: &Waker) -> WaitingRequest {
-        WaitingRequest { payer: payer.clone(), whole, waker: waker.clone(), since: now() }
+    pub fn new(payer: &Payer, whole: i64, is_small: bool, waker: &Waker) -> WaitingRequest {
+        WaitingRequest { payer: payer.clone(), whole, is_small, waker: waker.clone(), since: now() }
     }
 }
 
@@ -143,8 +147,8 @@ impl Users {
 }
 
 impl Payer {
-    pub(super) fn line(&self) -> LineId {
-        LineId(self.0.as_ref().map_or(0, |it| it.user.number))
+    pub(super) fn line(&self, is_small: bool) -> LineId {
+        LineId { user: self.0.as_ref().map_or(0, |it| it.user.number), is_small }
     }
 
     /// The bytes that the user's requests hold. `None` without a login.
@@ -197,7 +201,7 @@ impl Lines {
 
     /// Whether a request of this payer waits.
     pub fn has(&self, payer: &Payer) -> bool {
-        self.positions.contains_key(&payer.line())
+        [true, false].into_iter().any(|is_small| self.positions.contains_key(&payer.line(is_small)))
     }
 
     /// `None` if an earlier request waits in `line` before the one with `ticket`. A new request has

@@ -276,21 +276,32 @@ async fn a_loan_for_messages_that_always_overlap_ends() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_small_request_passes_the_line_of_large_ones() {
+async fn small_requests_finish_while_large_ones_wait() {
     let budget = Budget::new(256 * MIB, 100 * MIB);
-    let mut intakes = Vec::new();
-    let mut has_room = async |bytes: usize| {
-        let intake: &mut Intake = intakes.push_mut(Intake::default());
+    let mut large = Vec::new();
+    for bytes in [[13 * MIB; 12], [10 * MIB; 12]].concat() {
+        let intake: &mut Intake = large.push_mut(Intake::default());
         let demand = Demand { buffered: bytes, ..Demand::default() };
-        poll_fn(|context| Poll::Ready(intake.poll_room(context, &budget, demand).is_ready())).await
-    };
-    while has_room(13 * MIB).await {}
-
-    assert!(!has_room(3 * MIB).await, "a large one has to wait");
-    for _ in 0..16 {
-        assert!(has_room(MIB).await);
+        let _ = poll_fn(|context| Poll::Ready(intake.poll_room(context, &budget, demand))).await;
     }
-    assert!(!has_room(MIB).await, "the margin is used up");
+    assert!(budget.left() == 0 && budget.has_line());
+
+    // Together, they need several times the margin.
+    let mut small = tokio::task::JoinSet::new();
+    for _ in 0..60 {
+        let budget = budget.clone();
+        small.spawn(async move {
+            let mut intake = Intake::default();
+            for buffered in (1..=16).map(|reads| reads * READ_BYTES) {
+                let demand = Demand { buffered, missing: MIB - buffered, ..Demand::default() };
+                poll_fn(|context| intake.poll_room(context, &budget, demand)).await;
+                intake.settle(demand);
+                sleep(Duration::from_millis(10)).await;
+            }
+        });
+    }
+    assert!(env::clock::timeout(Duration::from_secs(2), small.join_all()).await.is_some());
+    assert_eq!((budget.left(), budget.pressure().waiters), (0, 2));
 }
 
 #[tokio::test(start_paused = true)]
