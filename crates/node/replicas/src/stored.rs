@@ -163,6 +163,10 @@ fn read(
                 tiers::reads::read(downloads, partition, at..end, bytes_max, true)?.0
             }
             Err(error) if partition.awaits_repair(&error) => return Err(ReadRefusal::Repairing),
+            // The next attempt finds the range quarantined, and goes on behind it.
+            Err(error @ ReadError::Storage(_)) if error.is_damage() => {
+                return Err(ReadRefusal::Repairing);
+            }
             slice => slice.map_err(|error| refusal(&error))?,
         };
         slice.load().map_err(|error| storage(&error))
@@ -170,10 +174,16 @@ fn read(
 
     // Two logs that have a batch with the same end, epoch and checksum are the same up to there.
     let is_last = |it: BatchHeader| (it.next_offset(), Some(LastBatch::of(&it))) == (from, doubted);
-    let has_diverged = from > end
-        || (doubted.is_some()
-            && (from <= start
-                || !BatchHeader::parse(&batches_at(from - 1, 1)?).is_ok_and(is_last)));
+    let is_damaged = |offset| log.damages().iter().any(|it| (it.first..it.end).contains(&offset));
+    let has_diverged = match doubted {
+        _ if from > end => true,
+        None => false,
+        Some(_) if from <= start => true,
+        Some(last) if is_damaged(from - 1) => {
+            log.epoch_of(from - 1) != Some(LeaderEpoch(last.epoch))
+        }
+        Some(_) => !BatchHeader::parse(&batches_at(from - 1, 1)?).is_ok_and(is_last),
+    };
     let stored =
         StoredBatches { has_diverged, start: start.0, end: end.0, ..StoredBatches::default() };
     if has_diverged || from < start {

@@ -134,10 +134,8 @@ impl<'a> PartitionCopy<'a> {
             };
             let damaged = answer.damaged.clone().filter(|damaged| damaged.start < end);
             let reached = damaged.as_ref().map_or(from, |damaged| damaged.end);
-            if let Some(damaged) = damaged {
-                self.saved.damaged.retain(|known| known.start != damaged.start);
-                self.saved.damaged.push(damaged);
-            }
+            self.saved.damaged.retain(|known| known.start != from && known.end > answer.start);
+            self.saved.damaged.extend(damaged);
             if reached >= end {
                 return self.finish(start_before).await.map(Some);
             }
@@ -193,7 +191,7 @@ impl<'a> PartitionCopy<'a> {
     /// Lists the partition's objects in the bucket, and decides where the copy resumes.
     ///
     /// A compacted log is read again from its start, because the copy may lack tombstones, and still has records that the log has
-    /// dropped. So is a log whose copy has lost an object, or lacks damaged records that may be repaired by now.
+    /// dropped. So is a log whose copy has lost an object, or lacks damaged records that are repaired by now.
     async fn review(&mut self) -> Result<(), BackupError> {
         if self.saved.manifest.is_none() {
             let is_from_earlier_run = false;
@@ -216,7 +214,7 @@ impl<'a> PartitionCopy<'a> {
             }
             self.stored.insert(entry.name);
         }
-        if self.saved.is_compacted || !self.saved.damaged.is_empty() {
+        if self.saved.is_compacted || self.is_repaired().await? {
             self.begin_at(0);
             return Ok(());
         }
@@ -235,6 +233,19 @@ impl<'a> PartitionCopy<'a> {
         }
         self.begin_at(0);
         Ok(())
+    }
+
+    /// Whether the copy lacks damaged records, and the log has all of them again.
+    async fn is_repaired(&self) -> Result<bool, BackupError> {
+        let without_history = SavedPartition { last: None, ..self.saved.clone() };
+        for gap in &self.saved.damaged {
+            let is_from_earlier_run = false;
+            let answer = self.source.read(&without_history, gap.start, is_from_earlier_run).await?;
+            if answer.is_none_or(|answer| answer.damaged.is_some() || answer.start > gap.start) {
+                return Ok(false);
+            }
+        }
+        Ok(!self.saved.damaged.is_empty())
     }
 
     /// Downloads those of `entries` whose turn it is, and forgets that the bucket has the damaged ones.

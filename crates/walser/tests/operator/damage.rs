@@ -159,26 +159,41 @@ fn an_only_replica_whose_files_are_gone_is_reported() {
 }
 
 #[test]
-fn a_backup_has_the_records_around_damage_and_names_the_gap() {
+fn a_backup_has_the_records_around_damage_and_names_the_gaps() {
     let mut fleet = Fleet::of(1, &[]);
+    let bucket = fleet.folder(1).with_extension("backups");
+    let create = format!("backup create {}", bucket.display());
+    let write = |fleet: &Fleet, numbers: std::ops::Range<u32>| {
+        numbers.for_each(|number| fleet.write(1, "t", number..number + 1));
+    };
     fleet.out(1, "topic create t");
-    (10..16).for_each(|number| fleet.write(1, "t", number..number + 1));
+    write(&fleet, 10..12);
+    fleet.out(1, &create);
+    write(&fleet, 12..16);
+
+    // The first backup has the first of these intact.
     fleet.stop(1);
     let intact = content(&fleet, 1);
     let file = disk().open(&segment(&fleet, 1), OpenMode::Write).unwrap();
-    for at in [3, 6].map(|batch| batch * intact.len() / 6 - 2) {
+    for at in [2, 4, 6].map(|batch| batch * intact.len() / 6 - 2) {
         file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
     }
     fleet.start(&[1]);
-
-    let bucket = fleet.folder(1).with_extension("backups");
-    let create = format!("backup create {}", bucket.display());
-    until("the backup names both gaps", || {
+    for _ in 0..2 {
         let done = fleet.run(1, &create);
-        done.code == 1 && done.err.contains("t-0 lacks the damaged offsets 2 to 2, 5 to 5")
-    });
-    let restore = format!("backup restore {} --topics t --as copy", bucket.display());
-    assert!(fleet.run(1, &restore).err.contains("--incomplete"));
-    fleet.run(1, &format!("{restore} --incomplete"));
-    assert_eq!(fleet.out(1, "topic consume copy --from start"), "10\n11\n13\n14\n");
+        assert!(done.err.contains("t-0 lacks the damaged offsets 3 to 3, 5 to 5\n"), "{done:?}");
+    }
+
+    let restore = format!("backup restore {} --topics t --as", bucket.display());
+    assert!(fleet.run(1, &format!("{restore} part")).err.contains("--incomplete"));
+    fleet.run(1, &format!("{restore} part --incomplete"));
+    assert_eq!(fleet.out(1, "topic consume part --from start"), "10\n11\n12\n14\n");
+
+    fleet.stop(1);
+    file.write_all_at(&[IoSlice::new(&intact)], 0).unwrap();
+    disk().remove_file(&segment(&fleet, 1).with_file_name("quarantine")).unwrap();
+    fleet.start(&[1]);
+    fleet.out(1, &create);
+    fleet.out(1, &format!("{restore} whole"));
+    assert_eq!(fleet.out(1, "topic consume whole --from start"), "10\n11\n12\n13\n14\n15\n");
 }
