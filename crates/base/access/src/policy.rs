@@ -17,6 +17,7 @@ use crate::limits::{
     ACLS_MAX, ENTRIES_MAX, IMPORTED_ITERATIONS, ITERATIONS, KEY_ID_DIGITS, NAME_BYTES_MAX,
     RENEWERS_MAX, TOKENS_PER_REQUESTER_MAX,
 };
+use crate::principal::DELETED;
 use crate::principal::principal_of;
 use crate::quota::{Entity, QuotaKind, Rate};
 use crate::regex::Regex;
@@ -379,6 +380,7 @@ impl Policy {
             }
             Change::SetCredential { user, hash, credential: Some(credential) } => {
                 check_name("A user's name", user.as_bytes())?;
+                require(!user.ends_with(DELETED), "A user's name cannot end with ' (deleted)'.")?;
                 check_name("A salt", &credential.salt)?;
                 let is_imported = *hash == Hash::Imported;
                 let iterations = if is_imported { IMPORTED_ITERATIONS } else { ITERATIONS };

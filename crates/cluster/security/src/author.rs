@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use access::{Acl, Action, Policy, Resource, UserId, deleted_principal};
+use access::{Acl, Acls, Action, Policy, Resource, UserId, deleted_principal};
 use config::SecurityConfig;
 
 /// The sender of a record, with what its permission to send was checked on.
@@ -86,12 +86,25 @@ impl<'a> Author<'a> {
         policy: &'p Policy,
         topic: &str,
     ) -> Option<&'p Acl> {
-        let Author { principal, user, address, destination } = *self;
-        let is_deleted = policy.user_id(principal.strip_prefix("User:")?) != Some(user);
-        let deleted = is_deleted.then(|| deleted_principal(principal));
-        let principal = deleted.as_deref().unwrap_or(principal);
+        let denial_of =
+            |principal: &str| Author { principal, ..*self }.denial_in(config, policy.acls(), topic);
+        let current = policy.user_id(self.principal.strip_prefix("User:")?);
+        if current == Some(self.user) {
+            return denial_of(self.principal);
+        }
 
-        let acls = policy.acls();
+        // Until the name has another user, a new denial can only mean the deleted one.
+        let deleted = deleted_principal(self.principal);
+        denial_of(&deleted).or_else(|| denial_of(self.principal).filter(|_| current.is_none()))
+    }
+
+    fn denial_in<'p>(
+        &self,
+        config: &SecurityConfig,
+        acls: &'p Acls,
+        topic: &str,
+    ) -> Option<&'p Acl> {
+        let Author { principal, address, destination, .. } = *self;
         let is_super_user = || config.super_users.iter().any(|user| user == principal);
         if !config.is_enforced || !acls.has_denials(principal) || is_super_user() {
             return None;

@@ -226,23 +226,30 @@ fn a_deletion_releases_no_denied_message_and_opens_no_resource() {
     let site = Site::new(235);
     let _node = site.start(1, "--set allow.everyone.if.no.acl.found=true");
     site.as_admin("topic create later -p 1 --config delivery.delay=true");
-    let send_later = |value: &str| {
-        site.as_admin("user create eve --password-stdin");
-        site.as_admin("acl allow eve --write --topic later");
+    let send_later = |user: &str, value: &str| {
+        site.as_admin(&format!("user create {user} --password-stdin"));
+        site.as_admin(&format!("acl allow {user} --write --topic later"));
         let sent =
-            site.run_as("eve", "topic produce later --header walser-deliver-after=6000", value);
+            site.run_as(user, "topic produce later --header walser-deliver-after=6000", value);
         assert_eq!(sent.code, 0, "{sent:?}");
     };
 
-    send_later("denied\n");
+    send_later("ann", "denied afterwards\n");
+    site.as_admin("user delete ann");
+    site.as_admin("acl deny ann --write --topic later");
+    send_later("eve", "denied\n");
     site.as_admin("acl deny eve --write --topic later");
     site.as_admin("user delete eve");
     assert!(site.run_as("admin", "acl test eve write later", "").out.contains("deleted"));
-    send_later("of the next user\n");
+    send_later("eve", "of the next user\n");
     until("the second one is due", || site.as_admin("topic consume later").contains("next user"));
     assert!(!site.as_admin("topic consume later").contains("denied"));
 
     site.as_admin("acl allow hr --write --topic payroll");
     site.as_admin("user delete hr");
     assert_eq!(site.run_as("admin", "acl test eve write payroll", "").code, 4);
+
+    let password = r#"{"password": "correct-horse"}"#;
+    let admin = basic("admin", PASSWORD);
+    assert_eq!(site.http("PUT /api/v1/users/hr%20(deleted)", &admin, password).0, 400);
 }

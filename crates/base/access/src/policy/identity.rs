@@ -19,7 +19,8 @@ impl Policy {
     #[must_use]
     pub fn user_id(&self, user: &str) -> Option<UserId> {
         match self.deletions.get(user) {
-            None if user.ends_with(DELETED) => None,
+            // An earlier release may have stored a password for such a name.
+            None if user.ends_with(DELETED) && !self.users.contains_key(user) => None,
             None => Some(UserId::default()),
             Some(deletion) => deletion.has_successor.then_some(deletion.successor),
         }
