@@ -317,6 +317,9 @@ fn committed_after_a_backup_with(kept: &str) -> String {
     }
     // The partition has a leader, and takes no marker.
     fleet.out(only, "topic alter t --config min.insync.replicas=2");
+    until("the leader has the setting", || {
+        fleet.get(only, "/metrics").contains("walser_partitions_under_min_in_sync 1")
+    });
     client.end(&fleet, true);
     assert_eq!(fleet.partition(only, "t")["end"], 3, "the marker is written");
 
