@@ -7,7 +7,7 @@ error. It must not panic, serve a record nobody sent, lose records silently, or 
 A damaged segment must not keep it from starting: scrubbing finds the damaged records and quarantines them, and the
 broker serves all others.
 
-`--plant` turns scrubbing off. Then the run succeeds only if the check sees damaged records served.
+`--plant` changes a record and its checksum, which no broker can notice. Then the run succeeds only if the check sees that record.
 """
 
 import argparse
@@ -133,11 +133,11 @@ def wait_for_pass(node):
         time.sleep(0.05)
 
 
-def one(work, data, told, path, content, plant=False):
+def one(work, data, told, path, content):
     """Runs a broker on a copy in which one file has this content; returns (outcome, faults)."""
     copy = lab.fresh(work) / "data"
     node = lab.Node(work, data=copy)
-    node.settings["log.scrub.interval.ms"] = "-1" if plant else "1"
+    node.settings["log.scrub.interval.ms"] = "1"
     shutil.copytree(data, copy)
     (copy / path).write_bytes(content)
     try:
@@ -148,8 +148,7 @@ def one(work, data, told, path, content, plant=False):
             named = path.name in text
             panics = [("panic", line) for line in node.panics()]
             return ("refused", panics) if named else ("refused", panics + [("unnamed", f"it ended without naming the file: {node.tail(3)}")])
-        if not plant:
-            wait_for_pass(node)
+        wait_for_pass(node)
         faults = list(told.faults(connection))
         corrupt = [words for what, words in faults if what == "refused" and words.endswith("error 2")]
         beside = []
@@ -182,7 +181,7 @@ def main():
     """Damages all files, several at a time."""
     parser = argparse.ArgumentParser(prog="cargo xtask crash damage", description=__doc__.splitlines()[0])
     parser.add_argument("--only", help="only files with this text in their path")
-    parser.add_argument("--plant", action="store_true", help="turn scrubbing off: succeeds only if damaged records are seen")
+    parser.add_argument("--plant", action="store_true", help="forge a record: succeeds only if the check sees it")
     chosen = parser.parse_args()
     began = time.monotonic()
     with install.alone("damage"):
@@ -190,15 +189,17 @@ def main():
 
 
 def planted(base):
-    """Damages one segment with scrubbing turned off."""
+    """Changes the last value of a batch, and gives the batch a checksum that fits."""
     data, told = prepare(base / "stopped", True)
-    path = min(data.glob("a-0/*.log"))
-    served = []
-    for words, content in damages(path):
-        bad = one(base / "plant", data, told, path.relative_to(data), content, plant=True)[1]
-        served += [f"{words}: {text}" for fault, text in bad if fault == "damaged"]
+    path = min(data.glob("b-0/*.log"))
+    content = bytearray(path.read_bytes())
+    end = 12 + int.from_bytes(content[8:12], "big")
+    content[end - 2] ^= 64
+    content[17:21] = wire.crc32c(bytes(content[21:end])).to_bytes(4, "big")
+    bad = one(base / "plant", data, told, path.relative_to(data), content)[1]
+    served = [text for fault, text in bad if fault == "foreign"]
     lab.report("damage-plant", noticed=bool(served))
-    print(f"damage without scrubbing was {'caught' if served else '✗ not caught'}: {served[:1]}", flush=True)
+    print(f"a forged record was {'caught' if served else '✗ not caught'}: {served[:1]}", flush=True)
     return 0 if served else 1
 
 

@@ -9,6 +9,7 @@ import threading
 import time
 import uuid
 from typing import Any
+from unittest import mock
 
 import confluent_kafka as kafka
 from confluent_kafka.admin import AdminClient
@@ -320,7 +321,9 @@ def connector(site: Site) -> None:
 def denials(site: Site) -> None:
     """The denials on the source of a dead letter also cover a restored topic, and the queue that gets its copy."""
     def is_denied(topic: str) -> bool:
-        return site.run("acl", "test", "eve", "read", topic).returncode != 0
+        with mock.patch.dict(site.login, WALSER_USER="eve"):
+            expect(f"whether eve reads the letter in {topic}", "secret" in site.run("topic", "consume", topic).stdout, False)
+        return "deny User:eve" in site.run("acl", "test", "eve", "read", topic).stdout
 
     site.start_secured()
     site.walser("user", "create", "eve", "--password-stdin", stdin=PASSWORD)
