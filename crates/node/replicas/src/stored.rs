@@ -178,10 +178,8 @@ fn read(
     let has_diverged = match doubted {
         _ if from > end => true,
         None => false,
-        Some(_) if from <= start => true,
-        Some(last) if is_damaged(from - 1) => {
-            log.epoch_of(from - 1) != Some(LeaderEpoch(last.epoch))
-        }
+        // Without that batch, nothing shows that the log continues the copy.
+        Some(_) if from <= start || is_damaged(from - 1) => true,
         Some(_) => !BatchHeader::parse(&batches_at(from - 1, 1)?).is_ok_and(is_last),
     };
     let stored =

@@ -134,7 +134,8 @@ impl<'a> PartitionCopy<'a> {
             };
             let damaged = answer.damaged.clone().filter(|damaged| damaged.start < end);
             let reached = damaged.as_ref().map_or(from, |damaged| damaged.end);
-            self.saved.damaged.retain(|known| known.start != from && known.end > answer.start);
+            let start = self.saved.start;
+            self.saved.damaged.retain(|known| known.start != from && known.end > start);
             self.saved.damaged.extend(damaged);
             if reached >= end {
                 return self.finish(start_before).await.map(Some);
@@ -294,6 +295,8 @@ impl<'a> PartitionCopy<'a> {
             self.saved.last =
                 object.batches(Offset(last.end - 1)).last().map(|it| LastBatch::of(&it.header));
             self.saved.start = self.saved.start.max(first.first);
+            // A manifest with gaps is never the later one.
+            self.saved.damaged.clear();
             self.manifest = Some((*manifest).clone());
             self.draft = Draft::at(Offset(last.end));
         }
