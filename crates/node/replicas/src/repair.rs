@@ -78,15 +78,31 @@ impl Replicas {
         single.filter_map(|replica| replica.open_failure()).collect()
     }
 
-    /// The number of replicas that are damaged now. The only replica of a partition counts only while its log is open, or has failed to open.
+    /// Whether a log is damaged. Remembers that for the time when it is closed.
+    pub(crate) fn note_damage(&self, replica: &Partition, log: &Log) -> bool {
+        let key = (replica.id().topic_id, replica.id().index);
+        let is_damaged = unreadable(log).next().is_some();
+        let mut lost = self.mended.lost.lock();
+        if is_damaged && replica.replica_count() == 1 {
+            lost.insert(key);
+        } else {
+            lost.remove(&key);
+        }
+        is_damaged
+    }
+
+    /// The number of replicas that are damaged now.
     #[must_use]
     pub fn damaged_count(&self) -> u64 {
         let topics = self.topics.topics();
         let single =
             topics.iter().flat_map(|it| it.partitions()).filter(|it| it.replica_count() == 1);
         let damaged = single.filter(|replica| match replica.open_log() {
-            Some(log) => unreadable(&log).next().is_some(),
-            None => replica.open_failure().is_some(),
+            Some(log) => self.note_damage(replica, &log),
+            None => {
+                let key = (replica.id().topic_id, replica.id().index);
+                self.mended.lost.lock().contains(&key) || replica.open_failure().is_some()
+            }
         });
         self.mended.damaged.load(Ordering::Relaxed) + damaged.count() as u64
     }

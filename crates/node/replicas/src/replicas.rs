@@ -62,6 +62,8 @@ pub struct RepairCounts {
     pub passed: AtomicU64,
     /// Replicas that are damaged now, and have another one to repair them from.
     pub(crate) damaged: AtomicU64,
+    /// The only replicas of their partitions that were damaged when their logs were last seen open.
+    pub(crate) lost: parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
     /// The damaged replicas that the first attempt has not repaired.
     pub(crate) unrepaired: parking_lot::Mutex<std::collections::BTreeSet<(metadata::TopicId, i32)>>,
 }

@@ -130,7 +130,7 @@ fn step(shared: &Shared, replicas: &Replicas, storage: &Arc<Storage>) -> Duratio
 
     for partition in chosen {
         let id = partition.id();
-        match scrub(dir, &partition, &pace) {
+        match scrub(replicas, dir, &partition, &pace) {
             Ok(done) => shared.scrubber.passed(id.topic_id.0, id.index, done),
             Err(ScrubError::Stopped) => break,
             Err(ScrubError::Storage(error)) => {
@@ -154,13 +154,14 @@ fn examine_suspects(shared: &Shared, replicas: &Replicas, dir: &LogDir) {
     if dir.examine_suspects(&Throttle::new(&shared.stop, &replicas.node.env, dir, f64::MAX)) > 0 {
         for partition in replicas.topics.topics().iter().flat_map(|topic| topic.partitions()) {
             if let Some(log) = partition.open_log() {
-                report(&partition, &log);
+                report(replicas, &partition, &log);
             }
         }
     }
 }
 
-fn report(partition: &Arc<Partition>, log: &log::Log) {
+fn report(replicas: &Replicas, partition: &Arc<Partition>, log: &log::Log) {
+    replicas.note_damage(partition, log);
     if !log.damages().is_empty() {
         partition.report_damage();
     }
@@ -168,11 +169,12 @@ fn report(partition: &Arc<Partition>, log: &log::Log) {
 
 /// Checks all records of a partition. Closes the log again if it was closed before.
 fn scrub(
+    replicas: &Replicas,
     dir: &LogDir,
     partition: &Arc<Partition>,
     pace: &dyn Pace,
 ) -> Result<ScrubReport, ScrubError> {
-    let scrub = |log: &log::Log| log.scrub(pace).inspect(|_| report(partition, log));
+    let scrub = |log: &log::Log| log.scrub(pace).inspect(|_| report(replicas, partition, log));
     if let Some(log) = partition.open_log() {
         return scrub(&log);
     }

@@ -167,9 +167,9 @@ fn a_backup_has_the_records_around_damage_and_names_the_gaps() {
         numbers.for_each(|number| fleet.write(1, "t", number..number + 1));
     };
     fleet.out(1, "topic create t");
-    write(&fleet, 10..12);
+    write(&fleet, 10..13);
     fleet.out(1, &create);
-    write(&fleet, 12..16);
+    write(&fleet, 13..16);
 
     // The first backup has the first of these intact.
     fleet.stop(1);
@@ -196,4 +196,53 @@ fn a_backup_has_the_records_around_damage_and_names_the_gaps() {
     fleet.out(1, &create);
     fleet.out(1, &format!("{restore} whole"));
     assert_eq!(fleet.out(1, "topic consume whole --from start"), "10\n11\n12\n13\n14\n15\n");
+}
+
+#[test]
+fn damage_does_not_hide_from_a_backup_that_the_log_went_back() {
+    let mut fleet = Fleet::of(1, &[]);
+    let bucket = fleet.folder(1).with_extension("backups");
+    let create = format!("backup create {}", bucket.display());
+    let write = |fleet: &Fleet, numbers: &[u32]| {
+        numbers.iter().for_each(|number| fleet.write(1, "t", *number..number + 1));
+    };
+    fleet.out(1, "topic create t");
+    write(&fleet, &[10]);
+    fleet.stop(1);
+    fleet.back_up(1);
+    fleet.start(&[1]);
+    write(&fleet, &[11, 12]);
+    fleet.out(1, &create);
+
+    fleet.stop(1);
+    fleet.restore_unnoticed(1);
+    fleet.start(&[1]);
+    write(&fleet, &[21, 22, 23]);
+    fleet.stop(1);
+    let intact = content(&fleet, 1);
+    let at = 3 * intact.len() / 4 - 2;
+    let file = disk().open(&segment(&fleet, 1), OpenMode::Write).unwrap();
+    file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+    fleet.start(&[1]);
+
+    assert!(fleet.run(1, &create).err.contains("t-0 lacks the damaged offsets 2 to 2"));
+    fleet.run(1, &format!("backup restore {} --topics t --as copy --incomplete", bucket.display()));
+    assert_eq!(fleet.out(1, "topic consume copy --from start"), "10\n21\n23\n");
+}
+
+#[test]
+fn damage_in_an_idle_only_replica_is_reported() {
+    let mut fleet = Fleet::of(1, &["log.scrub.interval.ms=1000"]);
+    fleet.out(1, "topic create t");
+    (10..13).for_each(|number| fleet.write(1, "t", number..number + 1));
+    fleet.stop(1);
+    let intact = content(&fleet, 1);
+    let at = intact.len() / 3 - 2;
+    let file = disk().open(&segment(&fleet, 1), OpenMode::Write).unwrap();
+    file.write_all_at(&[IoSlice::new(&[intact[at] ^ 4])], at as u64).unwrap();
+    fleet.start(&[1]);
+
+    let quarantine = segment(&fleet, 1).with_file_name("quarantine");
+    until("the periodic check finds it", || disk().exists(&quarantine));
+    until("the node reports it", || fleet.problem(1, "damaged").is_some());
 }
