@@ -287,7 +287,7 @@ async fn small_requests_finish_while_large_ones_wait() {
     assert!(budget.left() == 0 && budget.has_line());
 
     // Together, they need several times the margin.
-    let mut small = tokio::task::JoinSet::new();
+    let mut small = env::JoinSet::new();
     for _ in 0..60 {
         let budget = budget.clone();
         small.spawn(async move {
