@@ -34,7 +34,7 @@ pub struct Subscriber {
     issuer: Issuer,
 }
 
-/// Who has made a token.
+/// The issuer of a token.
 #[derive(Clone)]
 enum Issuer {
     Login(Login),

@@ -89,7 +89,7 @@ impl Defect {
     /// What to tell a person who wants to save an ACL with this defect. `None` if they may.
     #[must_use]
     pub fn refusal_of(&self, acl: &Acl) -> Option<String> {
-        // Whoever writes `User:user:7` has spelled out that name.
+        // An operator who writes `User:user:7` means that name.
         let is_deliberate = matches!(self, Defect::PrincipalAsName(_));
         (!is_deliberate).then(|| format!("The ACL '{acl}' would not work: {self}."))
     }
@@ -310,7 +310,7 @@ impl Entity {
     /// The entity that a person means by these names, or the reason not to save a quota for it.
     pub fn to_effective(&self) -> Result<Entity, String> {
         let meant = self.as_meant();
-        // Whoever writes `User:user:7` has spelled out that name.
+        // An operator who writes `User:user:7` means that name.
         let user = self.user.as_ref().and_then(Name::text);
         let is_spelled_out = user.is_some_and(|name| name.starts_with(USER));
         match meant.defect() {

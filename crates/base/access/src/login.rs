@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::policy::{Incarnation, Invalid, Policy};
 use crate::user_id::UserId;
 
-/// Who has logged in, and how. Only [`Login::new`] resolves a name to a user.
+/// An authenticated user, with its kind of credential. Only [`Login::new`] resolves a name to a user.
 ///
 /// Tokens of notifications carry it, so the order of fields and variants has to stay.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -169,7 +169,7 @@ impl Log {
         Ok(last)
     }
 
-    /// Has the segment examined in which a read met `damage` that its reader does not get to see.
+    /// Queues the segment with this `damage` for examination, without failing the read that met it.
     pub(crate) fn suspect(&self, damage: LogError) {
         let _ = self.reporting_damage::<()>(Err(damage));
     }

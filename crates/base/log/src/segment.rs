@@ -228,7 +228,7 @@ impl Segment {
     /// Sets the damaged parts of the file.
     pub fn set_holes(&self, holes: Option<Vec<Hole>>) {
         if holes.is_some() {
-            // Whoever found the damage has seen other bytes than were written.
+            // The damage shows that the file differs from what this process wrote.
             self.freshness.revoke();
         }
         self.state.write().holes = holes.map(Arc::new);

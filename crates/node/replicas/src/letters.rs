@@ -34,7 +34,7 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     let overrides = image.config(&ConfigResource::Topic(name.to_owned()));
     let is_set = |key| overrides.and_then(|all| all.get(key)).is_some_and(|value| value == "true");
 
-    // Whoever has declared such a queue may have no permission for the dead letters.
+    // The user who declared such a queue may lack the permission to read the dead letters.
     let queue = image.topology().queue_of(topic.id);
     if queue.is_some_and(|queue| queue.declared.owner.is_some() || is_set(config::AMQP_ONLY)) {
         return Err(format!(

@@ -1,6 +1,7 @@
 //! Extends the copy of one partition.
 //!
-//! A copy is a contiguous range of the log. It restarts if the log was truncated, or has deleted the records that follow the copy. It
+//! A copy is one range of the log, without the damaged records that it lists.
+//! It restarts if the log was truncated, or has deleted the records that follow the copy. It
 //! stores a manifest at intervals, so the run after an interrupted one resumes from there.
 //!
 //! Each run downloads a share of the objects that it reuses. A damaged one counts as missing, and

@@ -83,7 +83,7 @@ fn records_for(
 }
 
 /// Removes the tokens that a user may renew, if `change` removes the user's password or ends its
-/// logins. Whoever had the password could read their secrets.
+/// logins. A holder of the password could read their secrets.
 ///
 /// These are records of their own, because earlier releases keep such tokens when they apply
 /// `change`.

@@ -55,7 +55,7 @@ impl Guard {
         }
 
         // A super user may look into any queue. But if it writes, it may be a producer that takes
-        // the topic for its own, and would hand its records to whoever has declared the queue.
+        // the topic for its own, and would hand its records to the user who declared the queue.
         let is_exempt = action != Action::Write && self.is_super_user(principal);
         let is_amqp_only = || {
             let settings = image.config(&ConfigResource::Topic(topic.to_owned()));

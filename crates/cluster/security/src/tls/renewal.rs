@@ -11,7 +11,7 @@ use rustls::server::ParsedCertificate;
 use super::{Material, system_roots};
 use crate::certificate::Certificate;
 
-/// Who checks the certificate of a listener.
+/// The peers that check the certificate of a listener.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Audience<'a> {
     /// The host that the listener advertises.
