@@ -1,7 +1,7 @@
 //! What each user holds of the budget, and the order in which waiting requests are served.
 //!
-//! Each user has a wait queue of its own, called a line, and all clients without a login share one. The lines are served round-robin.
-//! So a request waits for at most one request of each other user, however many that user has sent.
+//! Each user has two wait queues, called lines: one for small requests, and one for the others. All clients without a login count as
+//! one user. The lines are served round-robin, so the first request of a line waits for at most one request of each other line.
 //! One more line, [`LineId::AHEAD`], is served before all of these.
 //!
 //! Invariants: no line is empty. The counters of a user change only under the lock of the budget.
