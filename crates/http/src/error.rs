@@ -118,7 +118,7 @@ impl From<gateway::Error> for Error {
             Kind::NotFound | Kind::NoTopic | Kind::NoOffset => Code::NotFound,
             Kind::TooLarge => Code::TooLarge,
             Kind::Busy => Code::Busy,
-            Kind::Failed => Code::Internal,
+            Kind::Unsupported | Kind::Failed => Code::Internal,
             Kind::Unavailable | Kind::TimedOut => Code::Unavailable,
         };
         code.says(message)

@@ -48,8 +48,6 @@ pub(crate) const RUNNING_MAX: usize = 16_384;
 pub(crate) const DRAIN: Duration = Duration::from_secs(30);
 /// How long a deactivation may take, because the actor's next activation waits for it.
 pub(crate) const DEACTIVATION: Duration = Duration::from_secs(5);
-/// The pause before a reminder that has failed comes again.
-pub(crate) const REMINDER_RETRY: Duration = Duration::from_secs(1);
 
 // The hub. Its limits are the broker's defaults, so that a program can move to a broker.
 

@@ -22,7 +22,6 @@ pub(crate) struct Counted(usize);
 
 impl Rpc for Count {
     const ID: &'static [u8] = &[100];
-    const LEVEL: broker::Level = broker::Level::FRAMES;
     type Reply = Counted;
 }
 

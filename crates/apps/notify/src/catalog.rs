@@ -210,10 +210,6 @@ impl NotifyAgent {
     }
 
     async fn ensure_ledgers(&self) -> Result<()> {
-        Kind::Unavailable.unless(
-            self.gateway().image().is_upgraded(),
-            "Notices work once all nodes of the cluster are upgraded.",
-        )?;
         let remote = &self.ledgers().remote;
         let topic = remote.ensure(NOTIFY_TOPIC, remote.replicas.auto_create(NOTIFY_TOPIC)).await?;
         Kind::Conflict.unless(topic.internal, format_args!("An earlier release has created a topic {NOTIFY_TOPIC}. Notices need that name: delete it."))

@@ -101,12 +101,9 @@ impl NotifyAgent {
         Ok(self.audit("EraseUser", app, ended.and(erased))?)
     }
 
-    /// Invalidates all present tokens of one user on all nodes. It does nothing while some nodes are too old for that.
+    /// Invalidates all present tokens of one user on all nodes.
     async fn end_tokens_of(&self, person: &AppUser) -> gateway::Result<()> {
         let remote = &self.ledgers().remote;
-        if !remote.node().image().knows(broker::Level::PROVENANCE) {
-            return Ok(());
-        }
 
         let tag = tokens::tag(&person.app, &person.user);
         let request =

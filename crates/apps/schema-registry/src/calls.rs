@@ -191,12 +191,8 @@ impl RegistryAgent {
         Box::pin(leader::ask(&self.client, request, NODE_WAIT)).await
     }
 
-    /// Creates the registry's topic if it is missing. Fails if the cluster is not upgraded, or an ordinary topic has that name.
+    /// Creates the registry's topic if it is missing. Fails if  an ordinary topic has that name.
     async fn ensure_registry(&self) -> Result<(), Refusal> {
-        Code::NO_LEADER.unless(
-            self.gateway().image().is_upgraded(),
-            "The schema registry works once all nodes of the cluster are upgraded.",
-        )?;
         let remote = &self.client.remote;
         let creating = remote.ensure(SCHEMAS_TOPIC, remote.replicas.auto_create(SCHEMAS_TOPIC));
         Code::NOT_PERMITTED.unless(

@@ -170,7 +170,9 @@ pub fn decide(
             Outcome::Tended
         }
         Operation::Upgrade(level) => {
-            draft.write(upgrade(image, *level, random));
+            if *level > image.level() {
+                draft.write(vec![MetadataRecord::Level(*level)]);
+            }
             Outcome::Noted(Ok(()))
         }
         Operation::Announce(node, values) => {
@@ -224,11 +226,7 @@ pub fn decide(
                 draft.write(all.into_iter().map(Box::new).map(MetadataRecord::Catalog).collect());
             }))
         }
-        Operation::ChangeTopology { request, .. } | Operation::AddRoute { request, .. } => {
-            let author = match operation {
-                Operation::AddRoute { author, .. } => Some(author),
-                _ => None,
-            };
+        Operation::ChangeTopology { request, author, .. } => {
             let create = |topic: &crate::new_topic::NewTopic| {
                 let is_for_queue = true;
                 let mut created =
@@ -241,7 +239,7 @@ pub fn decide(
                 let retention = crate::decide::topology::retain_streams(image, change.as_ref());
                 records.extend(change);
                 records.extend(retention);
-                records.extend(topology::attribute(image, request, author));
+                records.extend(topology::attribute(image, request, author.as_ref()));
                 draft.write(records);
             }))
         }
@@ -252,8 +250,7 @@ pub fn decide(
     match operation {
         Operation::CreateTopics { directories, .. }
         | Operation::CreatePartitions { directories, .. }
-        | Operation::ChangeTopology { directories, .. }
-        | Operation::AddRoute { directories, .. } => {
+        | Operation::ChangeTopology { directories, .. } => {
             directories::place(image, &mut records, directories.as_ref());
         }
         // The balancer chooses the directories for its own moves, by their free space.
@@ -303,24 +300,9 @@ fn bootstrap(
     }
     let id = MetadataRecord::ClusterId { id: cluster_id.to_owned() };
     let levels = features.iter().map(|(name, level)| feature_record(name, *level));
-    [id].into_iter().chain(upgrade(image, Level::NEWEST, random)).chain(levels).collect()
-}
-
-/// The records that raise the cluster to level `to`, with the one-time changes that each level on the way requires.
-fn upgrade(image: &Image, to: Level, random: &dyn Random) -> Vec<MetadataRecord> {
-    let reaches = |level: Level| !image.knows(level) && level <= to;
-    let mut records = Vec::new();
-    if reaches(Level::IDENTITY) {
-        let id = Uuid::from_bytes(random.id());
-        records.push(MetadataRecord::Identity(Identity { id, recovery: None }));
-    }
-    if reaches(Level::CONTRACT) {
-        records.extend(crate::internal::repair(image));
-    }
-    if to >= Level::CONTRACT && reaches(to) {
-        records.push(MetadataRecord::Level(to));
-    }
-    records
+    let identity = Identity { id: Uuid::from_bytes(random.id()), recovery: None };
+    let first = [id, MetadataRecord::Identity(identity), MetadataRecord::Level(Level::NEWEST)];
+    first.into_iter().chain(levels).collect()
 }
 
 /// Allocates the next `count` producer ids to `node`.

@@ -43,7 +43,7 @@ use crate::topology::state::Topology;
 pub struct Image {
     pub(crate) cluster_id: Option<Arc<str>>,
     pub(crate) identity: Option<Identity>,
-    /// `None` below [`Level::CONTRACT`].
+    /// `None` in the metadata of the first releases.
     pub(crate) level: Option<Level>,
     /// The shared settings with which each node last started, and those that the cluster has agreed on.
     pub(crate) start_settings: Arc<BTreeMap<NodeId, SharedValues>>,
@@ -88,16 +88,10 @@ impl Image {
         self.cluster_id.as_deref().unwrap_or_default()
     }
 
-    /// The cluster's identity; `None` while a node may still run release 4ae1dc5.
+    /// The cluster's identity; `None` before the cluster is founded, and in metadata of the first release.
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
-    }
-
-    /// Whether the cluster has reached [`Level::IDENTITY`].
-    #[must_use]
-    pub fn is_upgraded(&self) -> bool {
-        self.identity.is_some()
     }
 
     /// Whether an earlier topic had this name. The image knows the last [`crate::limits::DELETED_TOPICS_MAX`] names.
@@ -425,20 +419,6 @@ impl Image {
             mode: Some(mode.clone()),
         }));
         records
-    }
-}
-
-impl Image {
-    /// The cluster's version.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        self.level.unwrap_or(if self.is_upgraded() { Level::IDENTITY } else { Level::FIRST })
-    }
-
-    /// Whether all nodes can read the records and messages of a level.
-    #[must_use]
-    pub fn knows(&self, level: Level) -> bool {
-        self.level() >= level
     }
 }
 

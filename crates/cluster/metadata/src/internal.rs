@@ -8,9 +8,7 @@ use std::collections::BTreeMap;
 use subjects::service::Mode;
 
 use crate::image::Image;
-use crate::image::settings::ConfigResource;
 use crate::image::topic::TopicImage;
-use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 
 /// Groups and their offsets.
@@ -186,23 +184,4 @@ pub(crate) fn check_deletion(image: &Image, topic: &TopicImage) -> Result<(), Re
             .map(|row| format!("The topic holds {}, and cannot be deleted.", row.holds)),
     };
     reason.map_or(Ok(()), |reason| Err(Refusal::PolicyViolation { reason }))
-}
-
-/// The records that give their settings to the internal topics of an earlier release.
-pub(crate) fn repair(image: &Image) -> Vec<MetadataRecord> {
-    let mut records = Vec::new();
-    let topics = INTERNAL_TOPICS.iter().filter_map(|row| image.topic(row.name));
-    for row in topics.filter_map(|topic| InternalTopic::of(topic)) {
-        let resource = ConfigResource::Topic(row.name.to_owned());
-        let before = image.config(&resource).cloned().unwrap_or_default();
-        let mut after = (*before).clone();
-        row.enforce(&mut after);
-        let changed = after.into_iter().filter(|(key, value)| before.get(key) != Some(value));
-        records.extend(changed.map(|(key, value)| MetadataRecord::SetConfig {
-            resource: resource.clone(),
-            key,
-            value,
-        }));
-    }
-    records
 }

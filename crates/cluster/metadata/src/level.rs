@@ -1,39 +1,23 @@
-//! The cluster's version: a level that says which records and messages all its nodes can read.
+//! The cluster's version: a level that says which kinds of record all its nodes can read.
 //!
-//! Each node announces the levels that it knows, and the controller raises the cluster's level when all can follow. It never
-//! falls. Code that writes a new record, or sends a new message, first asks [`Image::knows`](crate::Image::knows).
+//! Each node announces the levels that it knows, and the controller raises the cluster's level when
+//! all can follow. It never falls. No feature checks the level: the controller withholds a record
+//! that needs a higher one ([`Image::missing_level`]).
 
 use serde::{Deserialize, Serialize};
 
-/// A version of the cluster. A release that adds a record kind or a message between nodes adds a level.
+use crate::image::Image;
+use crate::record::MetadataRecord;
+
+/// A version of the cluster. A release that adds a kind of record adds a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Level(pub u16);
 
 impl Level {
-    /// Release 4ae1dc5.
-    pub const FIRST: Level = Level(1);
-    /// Release 4a70d7a: the cluster has an identity. The record of that identity stands for this level.
-    pub const IDENTITY: Level = Level(2);
-    /// Settings that all nodes share, and stored positions with their epochs.
-    pub const CONTRACT: Level = Level(3);
-    /// Each frame between gateways has a length.
-    pub const FRAMES: Level = Level(4);
-    /// Partitions can have records in a bucket.
-    pub const TIERS: Level = Level(5);
-    /// Topics can be mirrors.
-    pub const MIRRORS: Level = Level(6);
-    /// The metadata remembers that the cluster is secured, the sources of copies, the authors of routes, erased end users,
-    /// retained dead letters and the names of deleted topics.
-    pub const PROVENANCE: Level = Level(7);
-    /// Nodes report their latencies, and the controller demotes a slow one.
-    pub const LATENCIES: Level = Level(8);
-    /// Leaders stream records to their followers, and name the partitions that commit nothing. The metadata has the time of the last backup,
-    /// stream queues, operator policies, the parameters of virtual hosts, revoked keys, and the values of `admin.password`.
-    /// Leaders ask their followers whether they have the cluster's bucket. A new coordinator announces its version of the metadata.
-    /// A change of the policy names its author's login.
-    pub const STREAMS: Level = Level(9);
+    /// Release 1.1.0, the lowest level at which a node serves. [`crate::legacy`] has those below.
+    pub const OLDEST: Level = Level(10);
     /// The highest level that this release knows.
-    pub const NEWEST: Level = Level::STREAMS;
+    pub const NEWEST: Level = Level::OLDEST;
 }
 
 impl std::fmt::Display for Level {
@@ -51,18 +35,34 @@ pub(crate) struct Levels {
 
 impl Levels {
     /// The levels that this release supports.
-    pub(crate) const OWN: Levels = Levels::up_to(Level::NEWEST);
+    pub(crate) const OWN: Levels = Levels { oldest: Level::OLDEST, newest: Level::NEWEST };
+}
 
-    pub(crate) const fn up_to(newest: Level) -> Levels {
-        Levels { oldest: Level::FIRST, newest }
+impl MetadataRecord {
+    /// The lowest level at which this record may be written. A new kind gets its own arm.
+    fn level(&self) -> Option<Level> {
+        match self {
+            // These found a cluster or raise its level, so no level comes before them.
+            MetadataRecord::ClusterId { .. } | MetadataRecord::Level(_) => None,
+            _ => Some(Level::OLDEST),
+        }
+    }
+}
+
+impl Image {
+    /// The cluster's version.
+    #[must_use]
+    pub fn level(&self) -> Level {
+        self.level.unwrap_or_else(|| crate::legacy::unrecorded_level(self))
     }
 
-    /// Reads the announcement that follows a message. Release 4a70d7a sends none.
-    pub(crate) fn announced(bytes: &[u8]) -> Levels {
-        postcard::from_bytes(bytes).unwrap_or(Levels::up_to(Level::IDENTITY))
-    }
-
-    pub(crate) fn contains(self, level: Level) -> bool {
-        (self.oldest..=self.newest).contains(&level)
+    /// The level that `records` need, if the cluster is below it and they do not raise it.
+    pub(crate) fn missing_level(&self, records: &[MetadataRecord]) -> Option<Level> {
+        let raised = records.iter().filter_map(|record| match record {
+            MetadataRecord::Level(level) => Some(*level),
+            _ => None,
+        });
+        let reached = raised.fold(self.level(), Level::max);
+        records.iter().filter_map(MetadataRecord::level).max().filter(|needed| *needed > reached)
     }
 }

@@ -25,6 +25,7 @@ mod ids;
 mod image;
 pub mod internal;
 mod latencies;
+mod legacy;
 mod level;
 pub mod limits;
 pub mod mirror_scope;

@@ -138,8 +138,8 @@ pub enum Operation {
     ElectLeaders {
         /// The partitions; `None` means all that need an election.
         partitions: Option<Vec<(TopicId, i32)>>,
-        /// `false` elects the preferred leader. `true` gives a partition without a leader its first live
-        /// replica, even one that lacks committed records. An upgraded cluster has `ForceLeaders` for that.
+        /// `false` elects the preferred leader. `true` gives a partition without a leader a live replica that
+        /// has all committed records. `ForceLeaders` elects others.
         unclean: bool,
     },
     /// Do what is due by itself: end moves, add replicas to topics without a fixed replication factor,
@@ -157,7 +157,7 @@ pub enum Operation {
     ChangeDirectory(DirectoryChange),
     /// Change users, ACLs, quotas or delegation tokens.
     ChangePolicy(Vec<access::Change>),
-    /// Raise the cluster's version to a level that all nodes know. Only the leader asks for it, so no other node reads this.
+    /// Raise the cluster's version to a level that all nodes know.
     Upgrade(Level),
     /// Take a node's replicas out of the in-sync and eligible sets, before its new process registers.
     ReportLoss {
@@ -190,28 +190,21 @@ pub enum Operation {
         request: crate::topology::request::TopologyRequest,
         /// The log directories of the requesting node, for the topic of a new queue.
         directories: Option<DirectoryLoads>,
+        /// The user who asks for a route, unless that is a super user.
+        author: Option<crate::topology::model::Author>,
     },
     /// Declare the service with this pattern, or delete its declaration.
     Declare(String, Option<subjects::service::Mode>),
     /// Change an application or a template of notices.
     ChangeCatalog(Box<templates::CatalogRequest>),
-    /// Record the shared settings with which a node has started. From [`Level::CONTRACT`] on.
+    /// Record the shared settings with which a node has started.
     Announce(NodeId, SharedValues),
-    /// Change what is in the bucket. From [`Level::TIERS`] on.
+    /// Change what is in the bucket.
     Tier(crate::tiers::Tier),
     /// Give a new cluster of one a part of a backup's metadata, from [`crate::decide::restoring`]. No other node reads this.
     Restore(Vec<crate::record::MetadataRecord>),
-    /// Change a mirror. From [`Level::MIRRORS`] on.
+    /// Change a mirror.
     Mirror(crate::mirrors::Mirroring),
-    /// [`Operation::ChangeTopology`] for a route with an author. From [`Level::PROVENANCE`] on.
-    AddRoute {
-        /// What is wanted.
-        request: crate::topology::request::TopologyRequest,
-        /// The log directories of the requesting node.
-        directories: Option<DirectoryLoads>,
-        /// The user who asks.
-        author: crate::topology::model::Author,
-    },
     /// [`Operation::ChangePolicy`], unless the author's login has ended, or the cluster would lose
     /// its last administrator.
     ChangePolicyAs {
@@ -516,7 +509,6 @@ impl Operation {
             | Operation::Settle(_)
             | Operation::Steer(_)
             | Operation::ChangeTopology { .. }
-            | Operation::AddRoute { .. }
             | Operation::Declare(..)
             | Operation::ChangeCatalog(_)
             | Operation::Tend => false,

@@ -509,7 +509,7 @@ impl Quorum {
     /// Whether this node has yet to compare its clock with that of another node that could tell it.
     #[must_use]
     pub fn doubts_time(&self) -> bool {
-        !self.inner.node.clock.is_compared() && self.image().knows(crate::level::Level::CONTRACT)
+        !self.inner.node.clock.is_compared()
     }
 
     /// Whether the clocks differ, and no majority has said which is right.

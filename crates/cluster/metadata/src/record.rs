@@ -231,7 +231,7 @@ pub enum MetadataRecord {
     },
     /// An application or a template of notices changed.
     Catalog(Box<templates::Change>),
-    /// The cluster has reached this version. This kind and the next two begin with [`Level::CONTRACT`].
+    /// The cluster has reached this version.
     Level(Level),
     /// A node has started with these values of the settings that all nodes share.
     StartSettings {
@@ -251,7 +251,7 @@ pub enum MetadataRecord {
         /// The leader epochs in which that may have happened.
         losses: Losses,
     },
-    /// The cluster's objects are under this key prefix of the bucket. This kind and the next three begin with [`Level::TIERS`].
+    /// The cluster's objects are under this key prefix of the bucket.
     BucketFolder(Uuid),
     /// The part of a partition that is in the bucket has changed.
     Remote {
@@ -271,7 +271,7 @@ pub enum MetadataRecord {
         /// Whether some may be left.
         is_left: bool,
     },
-    /// A mirror was created, changed or deleted. This kind and the next two begin with [`Level::MIRRORS`].
+    /// A mirror was created, changed or deleted.
     Mirror {
         /// Its name.
         name: String,
@@ -294,7 +294,7 @@ pub enum MetadataRecord {
         /// The new state.
         mirror: Option<Box<MirroredPartition>>,
     },
-    /// A topic with this name was deleted. Only snapshots have this record, from [`Level::PROVENANCE`] on.
+    /// A topic with this name was deleted. Only snapshots have this record.
     DeletedName(String),
     /// A slow node is demoted, or is back in service.
     Demotion {
@@ -303,7 +303,7 @@ pub enum MetadataRecord {
         /// `None` ends the demotion.
         symptom: Option<crate::latencies::Symptom>,
     },
-    /// The newest complete backup has the cluster as it was at this time. From [`Level::STREAMS`] on.
+    /// The newest complete backup has the cluster as it was at this time.
     BackedUp(i64),
     /// From this time on, a topic with this name can have other records at offsets that were used.
     OffsetsReused {

@@ -283,7 +283,7 @@ impl Image {
 
                 self.configs
                     .remove(&crate::image::settings::ConfigResource::Topic(topic.name.to_string()));
-                if self.is_upgraded() {
+                if crate::legacy::remembers_deleted_ids(self) {
                     self.remember_deleted(*id);
                 }
             }
@@ -421,7 +421,7 @@ impl Image {
             .topology
             .queue_of(topic.id)
             .is_some_and(|it| it.owns_topic && it.declared.owner.is_some());
-        if is_exclusive || !self.knows(Level::PROVENANCE) {
+        if is_exclusive || !crate::legacy::remembers_deleted_names(self) {
             return;
         }
 

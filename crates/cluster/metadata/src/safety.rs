@@ -1,8 +1,5 @@
 //! What the metadata knows beyond leaders and in-sync sets, so that no operation loses a record: the identity of the
 //! cluster, and for each partition who else is complete.
-//!
-//! Release 4ae1dc5 knows none of this. A cluster gets its [`Identity`] once all nodes run a later release, and the
-//! controller writes no [`Safety`] before ([`crate::Image::is_upgraded`]).
 
 use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
@@ -46,7 +43,7 @@ pub struct Safety {
 
 /// The first and the last leader epoch whose log may lack records that consumers had seen: after an unclean election, or after a
 /// crash of the last complete replica of a relaxed topic, or when a crashed replica has waited in vain for a second one. Both are
-/// 0 if there was none since [`crate::Level::CONTRACT`].
+/// 0 if there was none since the cluster began to record them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Losses {
     first: i32,

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::settings::{ConfigResource, SharedValues};
-use crate::level::Level;
 use crate::record::MetadataRecord;
 
 /// How to choose, among differing values of a setting, the one that retains the most data.
@@ -138,7 +137,7 @@ impl Image {
 /// The records for a node's announcement of its start settings: those settings, and any new agreed values. A value is agreed once
 /// all nodes have announced it, unless it could lose data without an operator having meant that.
 pub(crate) fn announce(image: &Image, node: NodeId, values: &SharedValues) -> Vec<MetadataRecord> {
-    if !image.knows(Level::CONTRACT) || image.broker(node).is_none() {
+    if image.broker(node).is_none() {
         return Vec::new();
     }
 

@@ -1,6 +1,4 @@
 //! What steers the placement of replicas and leaders: the requests of operators, and the disks that cannot write.
-//!
-//! Release 4ae1dc5 knows none of this, so the controller writes it only once [`Image::is_upgraded`](crate::Image::is_upgraded).
 
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;

@@ -105,6 +105,6 @@ pub enum Tier {
     Trim(PartitionAtEpoch, i64),
     /// The objects of a discarded generation are deleted.
     Forget(Generation),
-    /// A complete backup has the cluster as it was at this time. It needs [`Level::STREAMS`](crate::Level::STREAMS).
+    /// A complete backup has the cluster as it was at this time.
     BackedUp(i64),
 }

@@ -16,7 +16,7 @@ mod replicator;
 mod throttle;
 mod waiters;
 
-pub use client::{NotInTransaction, ReplicaFetch, ReplicaPosition, TransactionMember};
+pub use client::{NotInTransaction, ReplicaPosition, TransactionMember};
 pub use partition::context::{Context, Peer};
 pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
 pub use partition::traffic::Traffic;
@@ -24,8 +24,6 @@ pub use partition::{
     AppendRefusal, Appended, LogSummary, Partition, PartitionId, Storage, Unacknowledged,
 };
 pub use peers::Peers;
-pub use replicator::{
-    FollowerAnswer, FollowerRefusal, FollowerStream, OPEN_STREAM, Replicator, Reports, answer_head,
-};
+pub use replicator::{FollowerStream, OPEN_STREAM, Replicator, Reports, answer_head};
 pub use throttle::Throttled;
 pub use waiters::{Ticket, WaiterKey, Waiters};

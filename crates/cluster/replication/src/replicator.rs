@@ -11,7 +11,6 @@ mod fetcher;
 mod frames;
 mod in_sync;
 mod network;
-mod polling;
 mod serving;
 mod sessions;
 mod streaming;
@@ -22,7 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use env::Env;
-use metadata::{Image, Level, NodeId};
+use metadata::NodeId;
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
@@ -34,7 +33,6 @@ use crate::partition::context::{Context, Nodes, Peer};
 
 pub use self::frames::{OPEN_STREAM, answer_head};
 pub use self::serving::{FollowerStream, Reports};
-pub use self::sessions::{FollowerAnswer, FollowerRefusal};
 
 /// `replica.lag.time.max.ms`, unless it is set.
 const LAG_MAX: Duration = Duration::from_secs(30);
@@ -90,19 +88,6 @@ impl Replicator {
         self.context.wake_fetchers();
         // Replicas that have caught up may join now that their nodes are alive.
         self.check_watched();
-    }
-
-    /// Switches the followers on this node from Fetch to streams, once the cluster's level allows that.
-    pub fn set_level(&self, image: &Image) {
-        if image.knows(Level::STREAMS) {
-            self.enable_streams();
-        }
-    }
-
-    fn enable_streams(&self) {
-        if !self.context.has_streams.swap(true, Ordering::Relaxed) {
-            self.context.wake_fetchers();
-        }
     }
 
     /// Sets `replica.lag.time.max.ms`: a replica that has been behind for longer leaves the in-sync set.

@@ -26,8 +26,6 @@ use crate::operations::users::UserRequest;
 
 /// The client id of the command line, for quotas and ACLs.
 const CLIENT_ID: &str = "walser-cli";
-/// The start of the error message with which a node answers a request that it does not know.
-pub const UNKNOWN: &str = "The node does not know this order";
 
 /// An operator's request, or an enum of several.
 pub trait AdminRequest: Serialize + DeserializeOwned + Send + 'static {
@@ -93,7 +91,8 @@ impl Gateway {
         inbox.deliver_to(move |message| link.upgrade().is_some_and(|link| link.receive(message)));
         inbox.administer_with(move |caller, request| {
             Some(begin(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
-                let error = Kind::Invalid.because(format_args!("{UNKNOWN}: {error}"));
+                let error = Kind::Unsupported
+                    .because(format_args!("The node does not know this request: {error}"));
                 std::future::ready(json::<()>(&Err(error))).boxed()
             }))
         });

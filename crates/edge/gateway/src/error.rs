@@ -54,10 +54,13 @@ pub enum Kind {
     Unavailable,
     /// The replicas did not answer in time. The operation may have happened.
     TimedOut,
+    /// The node does not know the request, because it lacks that protocol or runs an older release.
+    Unsupported,
 }
 
-/// The number of each kind on the link between nodes. Release 4ae1dc5 sends RocketMQ's codes, so the numbers never change.
-const NUMBERS: [(Kind, i32); 18] = [
+/// The number of each kind in an answer. A mirror reads those of another cluster, whose release may
+/// differ, so the numbers never change.
+const NUMBERS: [(Kind, i32); 19] = [
     (Kind::Invalid, 40000),
     (Kind::BadGroup, 40003),
     (Kind::Ended, 40008),
@@ -75,6 +78,7 @@ const NUMBERS: [(Kind, i32); 18] = [
     (Kind::Busy, 42900),
     (Kind::Failed, 50000),
     (Kind::Unavailable, 50001),
+    (Kind::Unsupported, 50100),
     (Kind::TimedOut, 50400),
 ];
 

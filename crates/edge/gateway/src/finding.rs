@@ -22,7 +22,7 @@ pub enum Term {
     Key(Vec<u8>),
     /// A message id.
     Id(String),
-    /// A key, a message id, or an id that an application has set. The key index lacks the last of these. Needs `Level::FRAMES`.
+    /// A key, a message id, or an id that an application has set. The key index lacks the last of these.
     Any(String),
 }
 

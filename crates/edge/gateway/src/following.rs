@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use broker::append::Durability;
-use broker::{Level, PartitionImage, TopicRef};
+use broker::{PartitionImage, TopicRef};
 use records::LeaderEpoch;
 use tokio::sync::SemaphorePermit;
 
@@ -92,7 +92,7 @@ impl Remote {
         let topic = self.replicas.topic(TopicRef::Id(partition.topic_id()));
         let is_unsynced = topic.is_ok_and(|it| it.config().log.durability == Durability::Relaxed);
         let may_be_cut = is_unsynced || safety.may_be_cut_after(LeaderEpoch(known));
-        (!may_be_cut || !image.knows(Level::CONTRACT)).then_some(leader_epoch.0)
+        (!may_be_cut).then_some(leader_epoch.0)
     }
 
     /// Asks the leader at which offset the epoch `known` ended.

@@ -14,7 +14,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use broker::budget::{Deliveries, DeliveryReservation};
-use broker::{Level, Node, NodeId, RELAYED};
+use broker::{Node, NodeId, RELAYED};
 use client::{ClientOptions, Connection};
 use parking_lot::Mutex;
 use postcard::take_from_bytes;
@@ -140,16 +140,8 @@ impl Link {
             return self.services.perform(request.duplicate()).await;
         }
 
-        let knows = |level| level == Level::FIRST || self.node.image().knows(level);
-        Kind::Unavailable.unless(
-            knows(request.level()),
-            "this works once all nodes of the cluster are upgraded",
-        )?;
-
         let call = CallId { peer: node, number: self.next_number.fetch_add(1, Ordering::Relaxed) };
-        let is_unadmitted = request.effect().is_write()
-            && !self.leader.tenures.is_member()
-            && knows(Level::CONTRACT);
+        let is_unadmitted = request.effect().is_write() && !self.leader.tenures.is_member();
         let encode = || {
             self.frame(call.number, &|frame| {
                 frame.push(if is_unadmitted { UNADMITTED } else { REQUEST });
@@ -285,7 +277,7 @@ impl Link {
     /// Whether the cluster has fenced a node. Always false below [`Level::CONTRACT`], where no write is marked [`UNADMITTED`].
     fn is_fenced(&self, node: NodeId) -> bool {
         let image = self.node.image();
-        !image.is_alive(node) && image.knows(Level::CONTRACT)
+        !image.is_alive(node)
     }
 
     /// Performs a request of another node. A read or a lease waits until the connection to that node has room for messages.
@@ -340,10 +332,6 @@ impl Link {
     fn frame(&self, number: u64, content: Content<'_>) -> Result<Vec<u8>> {
         let mut frame = Vec::with_capacity(FRAME_BYTES_USUAL);
         put(&mut frame, &[], &(self.node.id.0, number))?;
-        if !self.node.image().knows(Level::FRAMES) {
-            content(&mut frame)?;
-            return Ok(frame);
-        }
 
         frame.extend([SIZED, 0, 0, 0, 0]);
         let start = frame.len();

@@ -355,10 +355,6 @@ impl PartitionWriter {
     ) -> Result<Response> {
         let node = &self.router.here.node;
         let place = self.place.clone();
-        // A leader of release 4ae1dc5 would pack the batch anew, without its producer id.
-        if !node.image().is_upgraded() {
-            return self.store(&Request::Append { place, batch, is_delayed }, callers).await;
-        }
 
         let count =
             Batch::parse(&batch).map_err(|it| Kind::Invalid.because(it))?.header.record_count;

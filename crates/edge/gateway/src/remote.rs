@@ -222,7 +222,7 @@ impl Remote {
         self.router.at_leader(&place, &request, deadlines).await
     }
 
-    /// Waits until all live nodes have the metadata that this one has. Only upgraded nodes understand that.
+    /// Waits until all live nodes have the metadata that this one has.
     #[env::boxed]
     pub async fn spread_metadata(&self) {
         let image = self.node().image();

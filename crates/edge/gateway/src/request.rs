@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::TopicId;
 use broker::queues::{Disposal, Extension, Verdict};
-use broker::{Level, TopicId};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -181,7 +181,6 @@ pub(crate) struct EpochEnd {
 
 impl Rpc for EpochEnd {
     const ID: &'static [u8] = &[18, 5];
-    const LEVEL: Level = Level::CONTRACT;
     type Reply = Response;
 }
 
@@ -205,7 +204,6 @@ pub(crate) struct AwaitRecords {
 
 impl Rpc for AwaitRecords {
     const ID: &'static [u8] = &[24];
-    const LEVEL: Level = Level::CONTRACT;
     type Reply = Response;
 }
 
@@ -226,7 +224,6 @@ pub(crate) enum Step {
 
 impl Rpc for Step {
     const ID: &'static [u8] = &[25];
-    const LEVEL: Level = Level::CONTRACT;
     type Reply = Response;
 
     fn effect(&self) -> Effect {

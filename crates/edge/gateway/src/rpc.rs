@@ -7,7 +7,7 @@ use std::any::{Any, TypeId};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use broker::{Level, NodeId, TopicId};
+use broker::{NodeId, TopicId};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use serde::Serialize;
@@ -20,8 +20,6 @@ use crate::stored::{Response, Stored};
 pub trait Rpc: Serialize + DeserializeOwned + Clone + Send + Sync + 'static {
     /// The bytes that identify this request on the link. They never change.
     const ID: &'static [u8];
-    /// The request is sent to other nodes only once the cluster has this level.
-    const LEVEL: Level = Level::FIRST;
     /// What a call returns.
     type Reply: Reply;
 
@@ -82,7 +80,6 @@ pub type SignalReader = Box<dyn for<'a> FnMut(NodeId, &'a [u8]) -> Option<&'a [u
 /// An [`Rpc`] of any type, so that the routing code is compiled once.
 pub(crate) trait AnyRpc: Any + Send + Sync {
     fn effect(&self) -> Effect;
-    fn level(&self) -> Level;
     fn put(&self, frame: &mut Vec<u8>) -> Result<()>;
     fn duplicate(&self) -> Box<dyn AnyRpc>;
 }
@@ -104,10 +101,6 @@ pub(crate) fn put(frame: &mut Vec<u8>, id: &[u8], value: &impl Serialize) -> Res
 impl<R: Rpc> AnyRpc for R {
     fn effect(&self) -> Effect {
         Rpc::effect(self)
-    }
-
-    fn level(&self) -> Level {
-        R::LEVEL
     }
 
     fn put(&self, frame: &mut Vec<u8>) -> Result<()> {

@@ -101,10 +101,6 @@ fn tokens(agent: &Agent, principal: &str) -> Vec<String> {
 
 /// The backlogs of the sessions that belong to `principal`, as far as the caller may see them.
 async fn sessions(agent: &Agent, principal: String) -> Vec<Backlog> {
-    if !agent.gateway().image().knows(broker::Level::PROVENANCE) {
-        return Vec::new();
-    }
-
     let mut parts = Vec::new();
     for (_, reply) in ask_all(agent, &NodeRequest::ReadersOf(principal)).await.replies {
         if let NodeReply::Readers(of_node) = reply {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use broker::Level;
 use gateway::{Agent, PartitionId};
 
 use crate::inspector::Inspector;
@@ -11,9 +10,6 @@ use crate::nodes::{NodeReply, NodeRequest, ask_all};
 /// Counts the delayed messages of each topic that has any, over all nodes that answer. The caller checks who may see the counts.
 pub(crate) async fn waiting(agent: &Agent) -> BTreeMap<String, i64> {
     let mut counts = BTreeMap::new();
-    if !agent.gateway().image().knows(Level::PROVENANCE) {
-        return counts;
-    }
 
     for (_, reply) in ask_all(agent, &NodeRequest::Delayed).await.replies {
         let NodeReply::Delayed(of_node) = reply else { continue };

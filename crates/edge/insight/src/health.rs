@@ -314,10 +314,6 @@ async fn without_queues(agent: &Agent) -> Result<Health> {
 
 /// A summary for each node that leads partitions whose records get no acknowledgement, whatever the metadata says about their replicas.
 async fn stuck_partitions(agent: &Agent) -> Vec<String> {
-    if !agent.gateway().image().knows(broker::Level::STREAMS) {
-        return Vec::new();
-    }
-
     let mut summaries = Vec::new();
     for (node, reply) in
         ask_all_within(agent, &NodeRequest::StuckPartitions, SCRAPE_WAIT).await.replies

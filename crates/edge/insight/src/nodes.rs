@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use broker::{Level, NodeId};
+use broker::NodeId;
 use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::rpc::{Reply, Rpc};
@@ -30,13 +30,10 @@ pub(crate) enum NodeRequest {
     /// Asks a leader to read a backlog, and to return up to this many messages.
     Scan(Box<Pending>, usize),
     MixedGroups,
-    /// Only for a cluster with a mirror, because older nodes do not know it.
     Stalled,
-    /// This and the next begin with [`Level::PROVENANCE`].
     Delayed,
     /// Asks for the readers that end when this principal's user is deleted.
     ReadersOf(String),
-    /// This and the next begin with [`Level::STREAMS`].
     StuckPartitions,
     /// The answer is [`NodeReply::Stalled`].
     IncompleteMirrors,
@@ -68,7 +65,6 @@ pub(crate) enum NodeReply {
 
 impl Rpc for NodeRequest {
     const ID: &'static [u8] = &[26];
-    const LEVEL: Level = Level::FRAMES;
     type Reply = NodeReply;
 }
 

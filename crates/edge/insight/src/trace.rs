@@ -7,8 +7,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use broker::TopicImage;
 use broker::access::{Action, Resource};
-use broker::{Level, TopicImage};
 use dead_letters::{LEDGER, PREFIX};
 use env::clock::timeout;
 use futures_util::{StreamExt, stream};
@@ -97,9 +97,6 @@ impl Source {
 /// Searches for a message, and asks the readers of each match what has become of it.
 #[env::boxed]
 pub async fn follow(agent: &Agent, query: ViewQuery) -> Result<Trace> {
-    let is_upgraded = agent.gateway().image().knows(Level::FRAMES);
-    Kind::Unavailable
-        .unless(is_upgraded, "This works once all nodes of the cluster are upgraded.")?;
     Kind::Invalid.unless(!query.id.is_empty(), "The id is empty.")?;
 
     let (found, complete) = search(agent, &query).await?;

@@ -23,7 +23,7 @@ pub(crate) async fn follow(
 
     let answer = connection.ask_node(InsightRequest::Copies.encode(), SOURCE_WAIT).await;
     let copies: Copies = match admin::read(&answer.map_err(|error| error.to_string())?) {
-        Err(error) if error.message.starts_with(admin::UNKNOWN) => return Ok(()),
+        Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(()),
         outcome => outcome.map_err(|error| error.message)?,
     };
 

@@ -1,4 +1,4 @@
-//! What `MirroredPartition::synced_ms` says. Beside times, it has negative marks, which nodes write from `Level::STREAMS` on.
+//! What `MirroredPartition::synced_ms` says. Beside times, it has negative marks.
 
 use metadata::mirrors::{MirroredPartition, Step};
 

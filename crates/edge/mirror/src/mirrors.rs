@@ -86,11 +86,6 @@ impl Mirrors {
         Source::connect(&self.plain, self.node().config().mirror_sources_dir.clone(), source).await
     }
 
-    /// Whether all nodes know the [`Marks`](crate::marks::Marks) of a partition.
-    pub(crate) fn knows_marks(&self) -> bool {
-        self.node().image().knows(broker::Level::STREAMS)
-    }
-
     pub(crate) fn begin_fetch(&self, name: &str, source_node: i32) -> PendingFetch<'_> {
         let key = (name.to_owned(), source_node);
         self.asked_ms.lock().insert(key.clone(), self.remote.now_ms());
@@ -126,11 +121,6 @@ impl Mirrors {
 
     /// Submits an operation to the controller, and waits for it. A refusal becomes [`Kind::Conflict`].
     async fn submit(&self, mirroring: Mirroring) -> Result<()> {
-        // An older controller could not read the operation.
-        Kind::Conflict.unless(
-            self.node().image().knows(broker::Level::MIRRORS),
-            "Mirrors work once all nodes of the cluster are upgraded.",
-        )?;
         self.node()
             .note(Operation::Mirror(mirroring))
             .await?

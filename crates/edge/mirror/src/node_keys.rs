@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use broker::NodeId;
 use broker::security::Guard;
-use broker::{Level, NodeId};
 use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::Remote;
@@ -26,7 +26,6 @@ pub(crate) struct NodeKeys(BTreeMap<String, String>);
 
 impl Rpc for KeysRequest {
     const ID: &'static [u8] = &[30];
-    const LEVEL: Level = Level::STREAMS;
     type Reply = NodeKeys;
 }
 

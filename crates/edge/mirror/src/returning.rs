@@ -6,7 +6,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Level;
 use gateway::rpc::{Reply, Rpc};
 use gateway::{Result, unavailable};
 use parking_lot::Mutex;
@@ -35,7 +34,6 @@ pub struct Granted(pub bool);
 
 impl Rpc for Claim {
     const ID: &'static [u8] = &[29];
-    const LEVEL: Level = Level::STREAMS;
     type Reply = Granted;
 }
 

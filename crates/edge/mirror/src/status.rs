@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{Image, Level, TopicId, TopicImage, TopicRef};
+use broker::{Image, TopicId, TopicImage, TopicRef};
 use env::clock::timeout;
 use futures_util::future::{BoxFuture, join_all};
 use gateway::Result;
@@ -84,7 +84,6 @@ struct LeaderReport {
 
 impl Rpc for ReportRequest {
     const ID: &'static [u8] = &[28];
-    const LEVEL: Level = Level::MIRRORS;
     type Reply = NodeReport;
 }
 

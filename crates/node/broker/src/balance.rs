@@ -153,16 +153,8 @@ impl Cluster {
         .await
     }
 
-    /// Submits a balancer operation to the controller. Refuses it unless the cluster has several nodes and all are upgraded.
+    /// Submits a balancer operation to the controller.
     pub(crate) async fn steer(&self, steer: Steer) -> Result<(), BalanceRefusal> {
-        if !self.node.image().is_upgraded() {
-            let reason = if self.node.quorum.is_alone() {
-                "This node has no other node to share its replicas with."
-            } else {
-                "A node runs an older release or has not answered. Upgrade or remove it first."
-            };
-            return Err(Refusal::InvalidRequest { reason: reason.to_owned() }.into());
-        }
         match self.node.submit(Operation::Steer(steer)).await? {
             Outcome::Noted(outcome) => Ok(outcome?),
             other => Err(QuorumUnavailable(format!("answered {other:?}")).into()),

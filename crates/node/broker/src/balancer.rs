@@ -65,7 +65,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let image = node.image();
         let begun = node.env.clock.monotonic();
         balancer.note_nodes(&image);
-        if image.controller() == Some(node.id) && image.is_upgraded() && !node.quorum.is_alone() {
+        if image.controller() == Some(node.id) && !node.quorum.is_alone() {
             if !node.is_cut_off() {
                 Box::pin(balancer.step(&image)).await;
             }

@@ -37,7 +37,7 @@ use crate::configs::Settings;
 use crate::inbox::Inbox;
 use crate::membership::Membership;
 use crate::policy::Accounts;
-use replicas::registration::{NodeRegistration, announce_when_possible, register};
+use replicas::registration::{NodeRegistration, announce_until_agreed, register};
 
 /// A running node. Its parts hold handles to each other, and never to it.
 #[derive(Debug)]
@@ -169,11 +169,7 @@ impl Broker {
             applier: Arc::new(applier),
             marks: Arc::new(WatermarkTasks { node: node.clone(), replicas: replicas.clone() }),
             settings: Arc::new(Settings { node: node.clone(), guard: guard.clone() }),
-            accounts: Accounts {
-                node: node.clone(),
-                guard: guard.clone(),
-                unrecorded: Arc::default(),
-            },
+            accounts: Accounts { node: node.clone(), guard: guard.clone() },
             cluster: Arc::new(Cluster {
                 node: node.clone(),
                 replicas: replicas.clone(),
@@ -213,11 +209,7 @@ impl Broker {
         tasks.spawn(replicas::repair::run(replicas.clone()));
         tasks.spawn(replicas::late_starts::run(replicas.clone()));
         tasks.spawn(self.cluster.tiers.clone().run());
-        tasks.spawn(announce_when_possible(node.clone()));
-        if node.config_at_start.security.admin_password.is_some() {
-            let broker = self.clone();
-            tasks.spawn(async move { broker.accounts.record_admin_password_after_upgrade().await });
-        }
+        tasks.spawn(announce_until_agreed(node.clone()));
         tasks.spawn(self.membership.clone().stay_admitted());
         tasks.spawn(self.applier.moves.clone().move_replicas());
         crate::disk_probes::spawn(&mut tasks, replicas, self.connections.clone());

@@ -50,7 +50,7 @@ impl Cluster {
         partitions: Option<Vec<(TopicId, i32)>>,
         unclean: bool,
     ) -> Result<ElectionResults, QuorumUnavailable> {
-        if unclean && self.node.image().is_upgraded() {
+        if unclean {
             Box::pin(self.elect_longest(partitions)).await
         } else {
             self.elect(partitions, unclean).await

@@ -27,18 +27,13 @@ pub struct Condition {
     pub is_waiting: bool,
     /// Whether it is in contact with a leader that a majority follows.
     pub has_majority: bool,
-    /// Whether the cluster uses what came after release 4ae1dc5.
-    pub is_upgraded: bool,
-    /// The cluster's version; `None` from a node of an earlier release.
-    #[serde(default)]
+    /// The cluster's version; `None` while the node has no metadata.
     pub version: Option<u16>,
     /// Without a majority: the nodes that it does not hear from.
     pub silent: Vec<i32>,
     /// The nodes that the cluster counts as down.
-    #[serde(default)]
     pub down: Vec<i32>,
     /// The nodes that are drained or leaving.
-    #[serde(default)]
     pub services: BTreeMap<i32, metadata::Service>,
     /// What is wrong.
     pub problems: Vec<Problem>,
@@ -106,9 +101,7 @@ impl Cluster {
             condition.problems.extend(self.read_only_bucket());
             condition.problems.extend(self.paused_deletions());
             condition.problems.extend(self.held_retention());
-            if !self.node.quorum.is_alone() {
-                condition.problems.extend(not_upgraded(&image));
-            }
+            condition.problems.extend(not_upgraded(&image));
         }
         condition
     }
@@ -173,7 +166,6 @@ impl Condition {
             node: Some(node.0),
             is_waiting: false,
             has_majority,
-            is_upgraded: image.is_upgraded(),
             version: Some(image.level().0),
             silent: status.peers.iter().filter(is_silent).map(|peer| peer.node.0).collect(),
             down: image.brokers().filter(|it| it.fenced).map(|it| it.id.0).collect(),
@@ -414,23 +406,13 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// A warning that names the first feature that the cluster lacks because not all nodes are upgraded.
+/// A warning while the cluster's version is below that of this node.
 fn not_upgraded(image: &Image) -> Option<Problem> {
-    let missing = match image.level() {
-        Level::FIRST => {
-            "does not notice restored data directories yet, and compaction keeps all tombstones"
-        }
-        level if level < Level::FRAMES => {
-            "has no shared settings yet: each leader deletes by its own"
-        }
-        level if level < Level::MIRRORS => "has no tiered topics yet",
-        level if level < Level::PROVENANCE => "does not apply denials to dead letters yet",
-        level if level < Level::NEWEST => "does not notice slow nodes yet",
-        _ => return None,
-    };
-    Some(warning(
-        "not_upgraded",
-        format!("A node runs an older release or has not answered, so the cluster {missing}."),
-        "Upgrade all nodes, and remove those that are gone.",
-    ))
+    (image.level() < Level::NEWEST).then(|| {
+        warning(
+            "not_upgraded",
+            "A node runs an older release or has not answered, so the cluster refuses changes that it could not read.".to_owned(),
+            "Upgrade all nodes, and remove those that are gone.",
+        )
+    })
 }

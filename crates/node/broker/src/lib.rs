@@ -63,8 +63,7 @@ pub use replicas::{
     search, sources, stored,
 };
 pub use replication::{
-    AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerAnswer,
-    FollowerRefusal, FollowerStream, NotInTransaction, OPEN_STREAM, Partition, ReplicaFetch,
-    ReplicaPosition, Storage, Traffic, answer_head,
+    AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerStream,
+    NotInTransaction, OPEN_STREAM, Partition, ReplicaPosition, Storage, Traffic, answer_head,
 };
 pub use {access, activity, bucket, config, security};

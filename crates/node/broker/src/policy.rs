@@ -2,27 +2,20 @@
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use access::scram::Mechanism;
 use access::{AdminPassword, Change, Invalid, Policy, Secret};
 use metadata::{Operation, Outcome};
 use security::{Caller, Guard};
-use tokio::sync::Notify;
 
 use replicas::Node;
 use replicas::error::QuorumUnavailable;
-
-/// The pause between attempts to record `admin.password` while the quorum is unavailable.
-const RECORD_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
 /// Changes users, ACLs, quotas and delegation tokens.
 #[derive(Clone, Debug)]
 pub struct Accounts {
     pub(crate) node: Arc<Node>,
     pub(crate) guard: Arc<Guard>,
-    /// Notified if `admin.password` is in force, but the cluster's version is too low to record it.
-    pub(crate) unrecorded: Arc<Notify>,
 }
 
 impl Accounts {
@@ -35,27 +28,6 @@ impl Accounts {
     ) -> Result<Vec<Result<(), Invalid>>, QuorumUnavailable> {
         if changes.is_empty() {
             return Ok(Vec::new());
-        }
-
-        if changes.iter().any(|it| matches!(it, Change::EndLogins(..)))
-            && !self.node.image().knows(metadata::Level::CONTRACT)
-        {
-            let why = "Authenticated connections can be ended once all nodes of the cluster are upgraded.";
-            return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
-        }
-
-        let is_import =
-            |it: &Change| matches!(it, Change::SetCredential { hash: access::Hash::Imported, .. });
-        if changes.iter().any(is_import) && !self.node.image().knows(metadata::Level::FRAMES) {
-            let why = "Hashes can be imported once all nodes of the cluster are upgraded.";
-            return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
-        }
-
-        if changes.iter().any(|it| matches!(it, Change::RevokeKey { .. }))
-            && !self.node.image().knows(metadata::Level::STREAMS)
-        {
-            let why = "Keys can be revoked once all nodes of the cluster are upgraded.";
-            return Ok(vec![Err(Invalid::Value(why.to_owned())); changes.len()]);
         }
 
         let operation = self.operation_for(caller, changes.clone());
@@ -151,14 +123,6 @@ impl Accounts {
     ) -> Result<(), QuorumUnavailable> {
         let image = self.node.image();
         let is_in_force = image.policy().has_password(admin, given.expose());
-        if !image.knows(metadata::Level::STREAMS) {
-            if !is_in_force {
-                let salt = self.node.env.random.id();
-                self.change_at_start(Change::password(admin, given.expose_text(), salt)).await?;
-            }
-            self.unrecorded.notify_one();
-            return Ok(());
-        }
 
         let recorded = image.policy().admin_passwords();
         let is_unchanged = recorded.is_newest_of(self.node.id.0, admin, given.expose());
@@ -187,31 +151,6 @@ impl Accounts {
             tracing::info!(user = admin, "applied a new value of admin.password");
         }
         Ok(())
-    }
-
-    /// Records `admin.password` as soon as the cluster's version allows it, if this node started before that.
-    pub(crate) async fn record_admin_password_after_upgrade(&self) {
-        self.unrecorded.notified().await;
-        let config = self.node.config();
-        let Some(admin) = config.security.admin() else { return };
-        let Some(given) = &config.security.admin_password else { return };
-
-        let mut applied = self.node.applied.subscribe();
-        while !self.node.image().knows(metadata::Level::STREAMS) {
-            if applied.changed().await.is_err() {
-                return;
-            }
-        }
-
-        loop {
-            // The value was in force after this node's start. If it no longer is, a command may have replaced it.
-            let mut value = self.value_of(admin, given);
-            value.is_withdrawn = !self.node.image().policy().has_password(admin, given.expose());
-            if self.change_at_start(vec![Change::RecordAdminPassword(value)]).await.is_ok() {
-                return;
-            }
-            env::clock::sleep(RECORD_AGAIN_AFTER).await;
-        }
     }
 
     fn value_of(&self, admin: &str, given: &Secret) -> AdminPassword {

@@ -155,7 +155,7 @@ impl Accounts {
 
         // A revocation that will be refused ends no token. The key's own tokens stay for now, so that a retry learns the principal too.
         let revocation = Change::RevokeKey { id: id.clone(), subject };
-        if self.node.image().knows(metadata::Level::STREAMS) && policy.check(&revocation).is_ok() {
+        if policy.check(&revocation).is_ok() {
             self.remove_tokens(caller, Some(principals.as_slice()), Some(id.as_str())).await?;
         }
 

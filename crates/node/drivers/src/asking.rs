@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use metadata::{Image, Level, TopicId};
+use metadata::TopicId;
 use serde::{Deserialize, Serialize};
 
 /// How long another node may take to answer. A node that takes longer is about to lose its partitions.
@@ -69,9 +69,4 @@ pub struct StaleQueues {
 pub struct CountRequest {
     pub(crate) group: String,
     pub(crate) queues: Vec<(TopicPartition, i64, i64)>,
-}
-
-/// Whether all nodes know the questions after [`DriverQuestion::CountQueues`].
-pub(crate) fn may_ask(image: &Image) -> bool {
-    image.knows(Level::CONTRACT)
 }

@@ -14,7 +14,6 @@ use replicas::offsets::OffsetRefusal;
 use replicas::{Observer, Replicas, Topic, TopicRef};
 use replication::Partition;
 
-use crate::asking::may_ask;
 use crate::coordinator::{Coordinator, Machine};
 use crate::delay::Delays;
 use crate::drops::Drops;
@@ -166,13 +165,9 @@ impl Drivers {
         last_loss(&self.replicas.node.image(), topic, partition)
     }
 
-    /// The offset at which an earlier leader epoch of a partition ended. `None` if its leader does not answer. While a node of an older
-    /// release runs, nobody is asked, and the result is the largest offset.
+    /// The offset at which an earlier leader epoch of a partition ended. `None` if its leader does not answer.
     #[env::boxed]
     pub async fn end_of_epoch(&self, topic: TopicId, partition: i32, epoch: i32) -> Option<Offset> {
-        if !may_ask(&self.replicas.node.image()) {
-            return Some(Offset::MAX);
-        }
         ends_of_epochs(&self.replicas, &[(topic, partition, epoch)]).await.into_values().next()
     }
 

@@ -34,7 +34,7 @@ pub(crate) enum Request {
     Batches { topic: TopicId, partition: i32, from: i64, end: i64 },
     /// Checks a whole replica. Its log end if nothing is damaged, as `Option<i64>`.
     Check { topic: TopicId, partition: i32 },
-    /// Whether the node's bucket is the cluster's, as a [`crate::tiers::notes::Marker`]. It needs [`metadata::Level::STREAMS`].
+    /// Whether the node's bucket is the cluster's, as a [`crate::tiers::notes::Marker`].
     Marker,
 }
 
@@ -72,10 +72,8 @@ impl Replicas {
         let message = postcard::to_extend(&(node, request), PREFIX.to_vec()).ok()?;
         let answer = if node == self.node.id {
             self.answer_node(&message).await?.into()
-        } else if self.node.image().is_upgraded() {
-            env::clock::timeout(within, self.node.quorum.ask(node, message, within)).await?.ok()?
         } else {
-            return None;
+            env::clock::timeout(within, self.node.quorum.ask(node, message, within)).await?.ok()?
         };
         postcard::from_bytes(&answer).ok()
     }

@@ -43,7 +43,6 @@ impl Applier {
     /// metadata that the node had stored when it started.
     pub fn open_all(&self, image: &Image, known_before: &Image) {
         self.remove_deleted_topics(image, known_before);
-        self.replicas.replicator.set_level(image);
         self.introduce_nodes(image);
         for topic in image.topics() {
             self.open_topic(image, topic);
@@ -120,7 +119,6 @@ impl Applier {
         }
         self.remove_replaced(image);
 
-        self.replicas.replicator.set_level(image);
         // After the partitions: a broker that is registered again must not be served in an old epoch.
         if !delta.brokers_changed.is_empty() {
             self.introduce_nodes(image);

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use log::LogError;
-use metadata::{Level, NodeId, Operation, Steer, Trouble};
+use metadata::{NodeId, Operation, Steer, Trouble};
 use records::{Offset, Timestamp};
 use replication::{Partition, PartitionId};
 
@@ -68,8 +68,7 @@ impl Replicas {
     /// Whether a follower whose log begins at `start` lacks records that the topic still retains.
     async fn misses_below(&self, partition: &Arc<Partition>, start: Offset) -> bool {
         let leader = partition.clone();
-        self.node.image().knows(Level::IDENTITY)
-            && !partition.is_moving()
+        !partition.is_moving()
             && matches!(
                 self.cold_reads.run(move || keeps_below(&leader, start)).await,
                 Ok(Ok(true))

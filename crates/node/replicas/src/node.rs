@@ -170,7 +170,7 @@ impl Node {
     ) -> Result<(), QuorumUnavailable> {
         let image = self.image();
         let has_acls = self.config_at_start.security.is_enforced || image.policy().is_secured();
-        if !has_acls || !image.knows(metadata::Level::PROVENANCE) {
+        if !has_acls {
             return Ok(());
         }
 

@@ -47,12 +47,7 @@ impl Replicas {
         author: Option<metadata::topology::Author>,
     ) -> Result<Result<(), TopologyRefusal>, QuorumUnavailable> {
         let directories = self.log_dirs.loads();
-        let operation = match author {
-            Some(author) if self.node.image().knows(metadata::Level::PROVENANCE) => {
-                Operation::AddRoute { request, directories, author }
-            }
-            Some(_) | None => Operation::ChangeTopology { request, directories },
-        };
+        let operation = Operation::ChangeTopology { request, directories, author };
         match self.node.submit(operation).await? {
             Outcome::TopologyChanged(outcome) => Ok(outcome),
             other => Err(QuorumUnavailable(format!("answered {other:?}"))),

@@ -60,7 +60,7 @@ pub async fn register(
     let behind = log_dirs.behind(&runs);
     let is_doubted = is_lost || is_unsure || !behind.is_empty();
 
-    if image.is_upgraded() && !is_alone {
+    if !is_alone {
         let behind = (!behind.is_empty()).then_some(Loss::Directories(behind));
         for loss in
             loss.or(has_crashed.then_some(Loss::Crash { is_relaxed })).into_iter().chain(behind)
@@ -73,12 +73,9 @@ pub async fn register(
             .await?;
         }
     } else if is_lost {
-        // Release 4ae1dc5 has no `ReportLoss`. It understands a loss only as all directories being replaced.
+        // The only node has nobody to catch up from, so its replicas begin again.
         directories.replaced = directories.all.iter().map(|directory| directory.id).collect();
-    } else if has_crashed
-        && image.knows(metadata::Level::CONTRACT)
-        && image.has_relaxed_topic(node, is_relaxed)
-    {
+    } else if has_crashed && image.has_relaxed_topic(node, is_relaxed) {
         // A node that is alone has no election to decide. It still reports the crash, because its consumers may be ahead of its relaxed
         // logs.
         let loss = Loss::Crash { is_relaxed };
@@ -140,7 +137,7 @@ pub async fn register(
 /// has to be tried again.
 async fn announce(quorum: &Quorum, config: &BrokerConfig) -> bool {
     let image = quorum.image();
-    if lacks_mark(&image, config) && image.knows(metadata::Level::PROVENANCE) {
+    if lacks_mark(&image, config) {
         let marking = Operation::ChangePolicy(vec![access::Change::MarkSecured]);
         if quorum.submit(marking).await.is_err() {
             return false;
@@ -158,8 +155,8 @@ fn lacks_mark(image: &metadata::Image, config: &BrokerConfig) -> bool {
     config.security.has_login() && !image.policy().is_secured()
 }
 
-/// Announces the node's settings as soon as the cluster's version allows it. Ends once the cluster has agreed on its first values.
-pub async fn announce_when_possible(node: Arc<Node>) {
+/// Repeats the announcement of the node's settings. Ends once the cluster has agreed on its first values.
+pub async fn announce_until_agreed(node: Arc<Node>) {
     let mut applied = node.applied.subscribe();
     loop {
         applied.mark_unchanged();

@@ -191,7 +191,7 @@ impl Repairer {
         };
 
         let log = match env::blocking(examine).await {
-            _ if !self.replicas.node.image().is_upgraded() || self.others().is_empty() => {
+            _ if self.others().is_empty() => {
                 return Outcome::Hopeless;
             }
             // Nothing is written to that disk any more, and the replica does not lead.

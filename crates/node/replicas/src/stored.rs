@@ -67,9 +67,6 @@ impl Replicas {
 
     /// Records in the metadata that a backup is complete, and covers the cluster as it was at `time_ms`.
     pub async fn note_backup(&self, time_ms: i64) -> Result<(), String> {
-        if !self.node.image().knows(metadata::Level::STREAMS) {
-            return Ok(());
-        }
         tiers::submit(
             &self.node,
             metadata::Tier::BackedUp(time_ms.min(self.node.env.clock.wall_ms())),

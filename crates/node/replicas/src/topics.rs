@@ -189,7 +189,7 @@ impl Replicas {
             configs.insert(key, value);
         }
 
-        // The controller does the same, unless it runs an earlier release.
+        // The controller adds these too. The check below needs them now.
         if let Some(row) = InternalTopic::named(&topic.name) {
             row.complete(&mut configs);
         }

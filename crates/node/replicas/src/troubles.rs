@@ -22,9 +22,6 @@ impl Replicas {
     pub(crate) async fn report(&self, trouble: Trouble) -> bool {
         let image = self.node.image();
         let Some(registration) = image.broker(self.node.id) else { return false };
-        if !image.is_upgraded() {
-            return false;
-        }
 
         let outcome = self
             .node

@@ -98,7 +98,7 @@ impl WatermarkTasks {
     pub async fn report_disputes(self: Arc<WatermarkTasks>) {
         loop {
             let partitions = self.replicas.replicator.context.disputes().await;
-            while self.node.image().is_upgraded() && !partitions.is_empty() {
+            while !partitions.is_empty() {
                 let broker_epoch =
                     self.node.image().broker(self.node.id).map_or(-1, |broker| broker.epoch);
                 let dispute = Operation::Dispute {
@@ -123,7 +123,7 @@ impl WatermarkTasks {
                 self.node.config().log_cleaner_backoff_ms.max(100),
             ))
             .await;
-            if self.node.quorum.is_alone() || !self.node.image().is_upgraded() {
+            if self.node.quorum.is_alone() {
                 continue;
             }
             for offsets in self.unsettled().chunks(PARTITIONS_PER_OPERATION_MAX) {

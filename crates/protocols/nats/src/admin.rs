@@ -69,10 +69,6 @@ impl NatsAgent {
         self.require_for_cluster(Action::Alter)?;
         let image = self.gateway().image();
         let remote = self.router.remote();
-        Kind::Unavailable.unless(
-            image.is_upgraded(),
-            "Services work once all nodes of the cluster are upgraded.",
-        )?;
         image.services().check(pattern, &mode).map_err(|it| Kind::Invalid.because(it))?;
 
         match &mode {

@@ -64,10 +64,6 @@ impl NatsAgent {
     /// Begins a connection whose messages go to `sink`.
     pub async fn join(&self, sink: Arc<dyn Sink>, has_echo: bool) -> Result<Client> {
         let router = &self.router;
-        Kind::Unavailable.unless(
-            self.gateway().image().is_upgraded(),
-            "Subjects work once all nodes of the cluster are upgraded.",
-        )?;
         self.require_service()?;
         router.until_in_step().await;
 

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use broker::{CreateTopic, check_topic_name};
-use gateway::Gateway;
 
 use crate::limits::{NAME_BYTES_MAX, SEND_BYTES_MAX};
 
@@ -32,12 +31,10 @@ pub(crate) fn spelled(name: &str) -> String {
 }
 
 /// A topic as RocketMQ's clients expect it: with room for their largest message, and with an index of keys.
-pub(crate) fn new_topic(gateway: &Gateway, name: &str, partitions: Option<i32>) -> CreateTopic {
-    let mut configs =
-        BTreeMap::from([("max.message.bytes".to_owned(), SEND_BYTES_MAX.to_string())]);
-    // Nodes of release 4ae1dc5 do not know the setting.
-    if gateway.image().is_upgraded() {
-        configs.insert("key.index.enable".to_owned(), "true".to_owned());
-    }
+pub(crate) fn new_topic(name: &str, partitions: Option<i32>) -> CreateTopic {
+    let configs = BTreeMap::from([
+        ("max.message.bytes".to_owned(), SEND_BYTES_MAX.to_string()),
+        ("key.index.enable".to_owned(), "true".to_owned()),
+    ]);
     CreateTopic { name: name.to_owned(), partitions, configs, ..CreateTopic::default() }
 }

@@ -105,7 +105,7 @@ impl From<gateway::Error> for Status {
             Kind::NoOffset => Code::NoOffset,
             Kind::TooLarge => Code::BodyTooLarge,
             Kind::Busy => Code::Busy,
-            Kind::Failed => Code::Failed,
+            Kind::Unsupported | Kind::Failed => Code::Failed,
             Kind::Unavailable | Kind::OutOfSequence => Code::Unavailable,
             Kind::TimedOut => Code::TimedOut,
         };

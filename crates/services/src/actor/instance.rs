@@ -12,10 +12,10 @@ use subjects::service::key_of;
 use tokio::sync::mpsc;
 
 use super::Actor;
-use super::turn::{Activation, Turn, reminder};
+use super::turn::{Activation, Turn};
 use crate::chain;
 use crate::json;
-use crate::limits::{DEACTIVATION, REMINDER_RETRY};
+use crate::limits::DEACTIVATION;
 use crate::service::listing::Listing;
 use crate::service::reply::{Outcome, answer, guarded, read_call};
 
@@ -131,11 +131,7 @@ impl Instance {
     /// Counts a call and sends its outcome. With `is_last`, a failure also asks the broker to end the activation.
     async fn answer(&self, call: &Owned, began: Duration, outcome: Outcome, is_last: bool) {
         self.listing.count(began, &outcome);
-        // Release 4a70d7a ends a reminder with any answer, so a failure sets it again.
-        let due = headers::get(&call.headers, headers::REMINDER);
-        let on_failure = Block::default()
-            .with_some(headers::REMIND, due.map(|name| reminder(name, Some(REMINDER_RETRY))))
-            .with_some(headers::DEACTIVATE, is_last.then_some("true"));
+        let on_failure = Block::default().with_some(headers::DEACTIVATE, is_last.then_some("true"));
         answer(&self.listing.bus, &call.reply, outcome, on_failure).await;
     }
 

@@ -16,7 +16,7 @@ use client::Cluster;
 use futures_util::StreamExt;
 use gateway::BackupRequest;
 use gateway::admin::AdminRequest;
-use metadata::{ConfigResource, Image, Level, TopicImage};
+use metadata::{ConfigResource, Image, TopicImage};
 use uuid::Uuid;
 
 use crate::copy::{Goal, PartitionCopy};
@@ -101,10 +101,8 @@ pub async fn create(
     let image = source.image().await?;
     secrets::check(&image.to_records(), options.password.as_deref())?;
     options.selection.check(image.topics().map(|it| &*it.name))?;
-    let identity = image.identity().filter(|_| image.knows(Level::STREAMS)).map(|it| it.id);
-    let identity = identity.ok_or_else(|| {
-        malformed("the cluster is not upgraded yet; until it is, use the command of its release")
-    })?;
+    let identity = image.identity().map(|it| it.id);
+    let identity = identity.ok_or_else(|| malformed("the cluster has no identity"))?;
 
     for _ in 0..ATTEMPTS_MAX {
         let mut run = Run {

@@ -203,9 +203,5 @@ async fn ask<T: DeserializeOwned>(
             malformed("the node's answer cannot be read; use the release that the cluster runs")
         });
     }
-    admin::read(&answer).map_err(|error| if error.message.starts_with(admin::UNKNOWN) {
-        BackupError::Conflict("a node runs an older release, or was built without mirrors; use the command of its release".to_owned())
-    } else {
-        BackupError::Refused(error)
-    })
+    admin::read(&answer).map_err(BackupError::Refused)
 }

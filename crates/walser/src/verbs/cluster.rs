@@ -50,14 +50,13 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     };
 
     let Some(condition) = condition else {
-        // Release 4ae1dc5 does not know the question.
-        report["upgraded"] = json!(false);
+        // The broker is not Walser.
         return Ok(if is_json { output::print_json(&report) } else { Ok(()) }?);
     };
 
     if is_json {
         report["majority"] = json!(condition.has_majority);
-        report["upgraded"] = json!(condition.is_upgraded);
+        report["upgraded"] = json!(condition.version >= Some(broker::Level::NEWEST.0));
         if let Some(version) = condition.version {
             report["version"] = json!(version);
         }

@@ -202,7 +202,7 @@ pub(super) fn preview(bytes: Option<&Bytes>) -> Value {
     json!(if chars.next().is_some() { shown + "..." } else { shown })
 }
 
-/// The topics that get dead letters from AMQP's dead-letter exchanges. Empty for another broker or an older release, which does not
+/// The topics that get dead letters from AMQP's dead-letter exchanges. Empty for another broker, which does not
 /// understand the request.
 #[cfg(any(feature = "amqp", feature = "stomp"))]
 async fn of_exchanges(node: &Node) -> BTreeSet<String> {

@@ -70,7 +70,7 @@ impl Node {
         Err(failure)
     }
 
-    /// Asks for the node's view of the cluster's health. `None` if the broker does not tell: it is of an older release, or no Walser.
+    /// Asks for the node's view of the cluster's health. `None` if the broker does not tell, or is not Walser.
     pub(super) async fn condition(&self) -> Option<Condition> {
         read_answer(&self.0.ask_node(Question::Condition.encode(), CONDITION_WITHIN).await.ok()?)
             .ok()
@@ -94,18 +94,20 @@ impl Node {
             .map_err(failure_of)
     }
 
-    /// Like [`Self::administer`], but returns `None` if the broker does not understand the request: it is of an older release, or no
-    /// Walser.
-    pub(super) async fn administer_if_known<T: DeserializeOwned>(
+    /// Like [`Self::administer`], but returns `None` if the broker is not Walser.
+    pub(super) async fn administer_if_walser<T: DeserializeOwned>(
         &self,
         request: impl AdminRequest,
     ) -> Result<Option<T>, Failure> {
-        match self.0.ask_node(request.encode(), ANSWER_WITHIN).await.map(|it| admin::read(&it)) {
-            Ok(Err(error)) if error.message.starts_with(admin::UNKNOWN) => Ok(None),
-            Ok(answer) => answer.map(Some).map_err(failure_of),
-            Err(_) if self.condition().await.is_none() => Ok(None),
-            Err(error) => Err(error.into()),
+        if !self.is_walser() {
+            return Ok(None);
         }
+        self.administer(request).await.map(Some)
+    }
+
+    /// Whether the broker is Walser, and so understands the requests outside Kafka's protocol.
+    pub(super) fn is_walser(&self) -> bool {
+        self.0.versions().feature(wire::WALSER).is_some()
     }
 
     /// Sends a question about recovery or balancing to the broker itself, and decodes the answer.

@@ -133,7 +133,7 @@ async fn replaces_password(
 ) -> Result<bool, Failure> {
     let node = Node::reach(remote).await?;
     let salts: Option<Vec<PasswordSalt>> =
-        node.administer_if_known(UserRequest::Salt(name.to_owned())).await?;
+        node.administer_if_walser(UserRequest::Salt(name.to_owned())).await?;
     let Some(salts) = salts else { return Ok(false) };
 
     for PasswordSalt { hash, salt, iterations } in &salts {
@@ -161,7 +161,7 @@ async fn list(remote: &Remote) -> Result<(), Failure> {
 async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(), Failure> {
     let node = Node::reach(remote).await?;
     let checked: Option<()> =
-        node.administer_if_known(UserRequest::CheckDeletion(name.clone())).await?;
+        node.administer_if_walser(UserRequest::CheckDeletion(name.clone())).await?;
     if checked.is_none() {
         // Kafka knows only passwords, and removes them one by one.
         let admin = Admin::new(&connect(remote).await?);

@@ -39,7 +39,7 @@ pub(crate) struct LedgerClient {
     pub(crate) is_closed: Arc<RwLock<bool>>,
 }
 
-/// A request to the ledger of a partition of `__notify`, which exists only after all nodes are upgraded.
+/// A request to the ledger of a partition of `__notify`.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct AskLedger(i32, Request);
 

@@ -26,7 +26,7 @@ pub(crate) struct RegistryClient {
     pub submissions: tokio::sync::Semaphore,
 }
 
-/// A request to the registry. Its topic exists only after all nodes are upgraded.
+/// A request to the registry.
 #[derive(Clone, Serialize, Deserialize)]
 struct Ask {
     json: String,

@@ -70,8 +70,7 @@ pub(super) async fn negotiate(link: &Link, within: Duration) -> Result<Versions,
         client_software_version: Str::from_static(env!("CARGO_PKG_VERSION")),
         ..ApiVersionsRequest::default()
     };
-    // Start below version 5, because a node of an earlier release closes the connection on that version while it starts.
-    let mut version = 4;
+    let mut version = *ApiVersionsRequest::VERSIONS.end();
     loop {
         let frame =
             link.exchange(&request, version, within).await.map_err(|error| match error {

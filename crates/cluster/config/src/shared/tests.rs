@@ -20,7 +20,7 @@ fn joined(own: &[&str], agreed: &[&str]) -> BrokerConfig {
 
 fn cluster(agreed: &[&str]) -> Image {
     let records = [
-        MetadataRecord::Level(Level::CONTRACT),
+        MetadataRecord::Level(Level::NEWEST),
         MetadataRecord::RegisterBroker {
             node: NodeId(1),
             epoch: 1,

@@ -33,8 +33,6 @@ pub struct Queue {
     /// How many records were discarded after their last delivery, without a dead-letter topic, since the driver last took this
     /// count.
     exhausted: i64,
-    /// The limit on open records for a driver that dispatches them itself (see `direct`).
-    direct_max: i64,
 }
 
 impl Queue {
@@ -73,8 +71,7 @@ impl Queue {
         }
 
         let changes = Ledger::default();
-        let direct_max = OPEN_RECORDS_MAX;
-        Queue { end, open, lines, changes, version: 0, exhausted: 0, direct_max }
+        Queue { end, open, lines, changes, version: 0, exhausted: 0 }
     }
 
     /// Every record below this offset is done.

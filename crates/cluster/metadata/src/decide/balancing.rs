@@ -15,16 +15,13 @@ pub(super) fn set(image: &Image, balancing: Balancing) -> Vec<MetadataRecord> {
 pub(super) fn begin(View { image, defaults }: View<'_>, round: Round) -> Vec<MetadataRecord> {
     let before = image.balancing();
     let round = match round {
-        _ if !image.is_upgraded() => return Vec::new(),
         Round::Asked => Some(round),
         Round::Due => before.round.or(defaults.balances(image).then_some(round)),
     };
     set(image, Balancing { is_awake: true, round, ..before })
 }
 
-/// The record that sets who places the replicas of `topic`. `None` if that is unchanged, or the cluster is too old for the
-/// record.
-pub(super) fn place(image: &Image, topic: &TopicImage, placing: Placing) -> Option<MetadataRecord> {
-    (image.is_upgraded() && topic.placing != placing)
-        .then_some(MetadataRecord::Placing { topic: topic.id, placing })
+/// The record that sets who places the replicas of `topic`. `None` if that is unchanged.
+pub(super) fn place(topic: &TopicImage, placing: Placing) -> Option<MetadataRecord> {
+    (topic.placing != placing).then_some(MetadataRecord::Placing { topic: topic.id, placing })
 }

@@ -41,9 +41,7 @@ impl View<'_> {
 
         next.safety.eligible = self.eligible(topic, number, before, &next, lost);
         next.safety.awaits_longest &= next.leader.is_none() || !next.safety.eligible.is_empty();
-        if !self.image.knows(crate::level::Level::CONTRACT) {
-            next.safety.losses = before.safety.losses;
-        } else if next.safety.forced_epoch != before.safety.forced_epoch {
+        if next.safety.forced_epoch != before.safety.forced_epoch {
             next.safety.losses = next.safety.losses.and(next.safety.forced_epoch);
         }
 
@@ -122,7 +120,7 @@ impl View<'_> {
         let is_forced = next.safety.forced_epoch != before.safety.forced_epoch;
         // After a comparison, the other complete replicas still have all committed records.
         let is_compared = next.safety.compared_epoch == next.safety.forced_epoch;
-        if !self.image.is_upgraded() || (is_forced && !is_compared) {
+        if is_forced && !is_compared {
             return NodeList::default();
         }
 

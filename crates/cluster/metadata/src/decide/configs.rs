@@ -56,7 +56,7 @@ pub(super) fn alter(
         }
         let is_internal = image.topic(name).is_some_and(|topic| topic.internal);
         check_delay(is_internal, &before, &after)?;
-        super::tier_settings::check(image, is_internal, &before, &after)?;
+        super::tier_settings::check(is_internal, &before, &after)?;
     }
 
     if let ConfigResource::Group(id) = resource

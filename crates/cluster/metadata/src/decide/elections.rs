@@ -63,7 +63,7 @@ fn elect_one(
         if partition.leader.is_some() {
             return Err(Refusal::ElectionNotNeeded);
         }
-        elect(&mut next, |node| image.is_alive(node), || !image.is_upgraded());
+        elect(&mut next, |node| image.is_alive(node));
         if next.leader.is_none() {
             return Err(Refusal::EligibleLeadersNotAvailable);
         }

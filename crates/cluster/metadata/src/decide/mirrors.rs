@@ -11,7 +11,6 @@ use super::draft::Draft;
 use super::mirror_steps::{self, changed, in_phase};
 use super::topics;
 use crate::image::Image;
-use crate::level::Level;
 use crate::limits::MIRRORS_MAX;
 use crate::mirror_scope::{MirrorScope, literal};
 use crate::mirrors::{
@@ -29,11 +28,6 @@ pub(super) fn decide(
     random: &dyn Random,
 ) -> Result<(), Refusal> {
     match mirroring {
-        _ if !draft.image().knows(Level::MIRRORS) => {
-            return Err(invalid(
-                "Mirrors work once all nodes of the cluster are upgraded.".to_owned(),
-            ));
-        }
         Mirroring::Steps(steps) => {
             draft.each_in_view(steps, |view, (led, step)| {
                 mirror_steps::take(view, *led, step).map(|records| (records, ()))

@@ -50,11 +50,11 @@ pub(super) fn reassign(
         redirect(view, topic, request.partition, partition, moving, request.replicas.is_none())?;
 
     // Otherwise the controller would undo what the operator chose.
-    if !topic.fixed_factor && (request.replicas.is_some() || !image.is_upgraded()) {
+    if !topic.fixed_factor && request.replicas.is_some() {
         records.push(MetadataRecord::FixedFactor { topic: topic.id });
     }
     if request.replicas.is_some() {
-        records.extend(crate::decide::balancing::place(image, topic, Placing::Pinned));
+        records.extend(crate::decide::balancing::place(topic, Placing::Pinned));
     }
     Ok(records)
 }

@@ -157,13 +157,6 @@ pub(super) fn partition_change_in(
         next.isr = next.isr.iter().copied().filter(|member| *member != node).collect();
     }
 
-    if lost && next.isr.is_empty() && !view.image.is_upgraded() {
-        // In a cluster that is not upgraded, an unclean election takes the first live replica. This one has lost records, so it
-        // goes last.
-        let others = next.replicas.iter().copied().filter(|member| *member != node);
-        next.replicas = others.chain([node]).collect();
-    }
-
     if partition.leader.is_none_or(|leader| leader == node && (lost || !broker_change.alive)) {
         if lost {
             next.safety.eligible =
@@ -171,13 +164,10 @@ pub(super) fn partition_change_in(
         }
         let may_lead =
             |member| if member == node { broker_change.alive } else { view.image.is_alive(member) };
-        elect(&mut next, may_lead, || takes_any(view, topic));
+        elect(&mut next, may_lead);
     }
 
-    if !is_replicated
-        && matches!(harm, DataLoss::Doubt | DataLoss::Replaced)
-        && view.image.is_upgraded()
-    {
+    if !is_replicated && matches!(harm, DataLoss::Doubt | DataLoss::Replaced) {
         // The only replica goes on with the records it has. Consumers with a stored offset have to learn of that.
         let leader = next.leader;
         lead(&mut next, leader);
@@ -206,25 +196,15 @@ pub(super) fn partition_change_in(
     view.change(topic, number, next, lost.then_some(node))
 }
 
-/// Whether a topic takes any live replica as its leader. Nodes of release 4ae1dc5 cannot tell how long their logs are.
-pub(super) fn takes_any(view: View<'_>, topic: &TopicImage) -> bool {
-    !view.image.is_upgraded() && view.defaults.allows_unclean(view.image, topic)
-}
-
 /// Elects a new leader: the first live in-sync replica in replica order (the preferred leader comes first), else the
-/// first live eligible one, else any live one if `takes_any` says so. Elects none while the logs have to be compared.
-pub(super) fn elect(
-    partition: &mut PartitionImage,
-    may_lead: impl Fn(NodeId) -> bool,
-    takes_any: impl Fn() -> bool,
-) {
+/// first live eligible one. Elects none while the logs have to be compared.
+pub(super) fn elect(partition: &mut PartitionImage, may_lead: impl Fn(NodeId) -> bool) {
     let may_elect = !partition.safety.awaits_longest;
     let candidates =
         || partition.replicas.iter().copied().filter(|node| may_elect && may_lead(*node));
     let leader = candidates()
         .find(|node| partition.isr.contains(node))
-        .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)))
-        .or_else(|| candidates().next().filter(|_| takes_any()));
+        .or_else(|| candidates().find(|node| partition.safety.eligible.contains(node)));
     if leader.is_some() || partition.leader.is_some() {
         lead(partition, leader);
     }

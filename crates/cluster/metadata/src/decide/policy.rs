@@ -5,7 +5,6 @@ use env::Random;
 
 use super::draft::Draft;
 use crate::image::Image;
-use crate::level::Level;
 use crate::record::MetadataRecord;
 use crate::topology::{self, Author, Limit, Parameter};
 
@@ -60,9 +59,7 @@ fn records_for(
 ) -> Result<Vec<MetadataRecord>, Invalid> {
     image.policy.check(change)?;
     let birth = match change {
-        Change::SetCredential { user, .. }
-            if image.policy.incarnation(user).is_none() && image.knows(Level::CONTRACT) =>
-        {
+        Change::SetCredential { user, .. } if image.policy.incarnation(user).is_none() => {
             Some(Change::SetBirth(user.clone(), random.next_u64()))
         }
         _ => None,

@@ -38,13 +38,10 @@ pub fn restoring(node: NodeId, saved: &[MetadataRecord]) -> Result<Vec<Operation
     Ok(parts)
 }
 
-/// Whether the cluster of a backup required authentication. An older backup does not say so, and then having users counts as a
-/// yes.
+/// Whether the cluster of a backup required authentication.
 #[must_use]
 pub fn was_secured(saved: &Image) -> bool {
-    let policy = saved.policy();
-    policy.is_secured()
-        || (!saved.knows(crate::level::Level::PROVENANCE) && !policy.users().is_empty())
+    saved.policy().is_secured() || crate::legacy::is_secured_without_mark(saved)
 }
 
 impl Image {

@@ -19,12 +19,9 @@ use crate::refusal::Refusal;
 use crate::steering::{Balancing, Move, Placing, Reason, Round, Service, Steer};
 
 /// Decides a command that manages nodes or the balancing of replicas, such as draining a node or starting moves, and writes its records to
-/// `draft`. Fails until all nodes are upgraded.
+/// `draft`.
 pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {
     let view @ View { image, .. } = draft.view();
-    if !image.is_upgraded() {
-        return Err(invalid("A node runs an older release, or has not answered.".to_owned()));
-    }
 
     let balancing = image.balancing();
     let records = match steer {
@@ -177,7 +174,7 @@ fn set_factor(
     } else {
         let fixed =
             (!topic.fixed_factor).then_some(MetadataRecord::FixedFactor { topic: topic.id });
-        return Ok(fixed.into_iter().chain(place(image, topic, Placing::Factor(factor))).collect());
+        return Ok(fixed.into_iter().chain(place(topic, Placing::Factor(factor))).collect());
     };
     Err(Refusal::InvalidReplicationFactor { reason })
 }

@@ -6,7 +6,7 @@
 //! back.
 
 use super::changes::{View, lead};
-use super::partitions::{elect, takes_any};
+use super::partitions::elect;
 use crate::ids::NodeId;
 use crate::image::Image;
 use crate::image::steering::Reluctance;
@@ -37,7 +37,7 @@ pub(super) fn tend(view @ View { image, .. }: View<'_>) -> Vec<MetadataRecord> {
         for (number, partition) in (0..).zip(&topic.partitions) {
             let mut next = partition.clone();
             if next.leader.is_none() {
-                elect(&mut next, |node| image.is_alive(node), || takes_any(view, topic));
+                elect(&mut next, |node| image.is_alive(node));
             }
 
             // Without a leader, there is nothing to copy from.

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use crate::image::Image;
 use crate::image::settings::ConfigResource;
-use crate::level::Level;
 use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 use crate::tiers::{ENABLE, Generation};
@@ -18,7 +17,6 @@ fn is_on(overrides: &Overrides, key: &str) -> bool {
 /// Refuses settings that would lose records in the bucket. The requesting node cannot check that, because its image may be
 /// behind.
 pub(super) fn check(
-    image: &Image,
     is_internal: bool,
     before: &Overrides,
     after: &Overrides,
@@ -33,9 +31,6 @@ pub(super) fn check(
         }
         true if is_internal || is_compacted => {
             "remote.storage.enable is not for internal or compacted topics"
-        }
-        true if !image.knows(Level::TIERS) => {
-            "remote.storage.enable needs this release on all nodes"
         }
         _ => return Ok(()),
     };

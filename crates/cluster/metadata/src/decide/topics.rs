@@ -56,7 +56,7 @@ pub(super) fn create(
 
         check_config_values(&topic.configs)?;
         super::configs::check_delay(topic.internal, &BTreeMap::new(), &topic.configs)?;
-        super::tier_settings::check(image, topic.internal, &BTreeMap::new(), &topic.configs)?;
+        super::tier_settings::check(topic.internal, &BTreeMap::new(), &topic.configs)?;
         let replicas = match &topic.placement {
             Placement::Spread { partitions, replication_factor } => {
                 let count = positive(*partitions)?;
@@ -92,7 +92,7 @@ pub(super) fn create(
         if topic.fixed_factor {
             records.push(MetadataRecord::FixedFactor { topic: id });
         }
-        if matches!(topic.placement, Placement::Manual(_)) && image.is_upgraded() {
+        if matches!(topic.placement, Placement::Manual(_)) {
             records.push(MetadataRecord::Placing { topic: id, placing: Placing::Pinned });
         }
 
@@ -207,7 +207,7 @@ pub(super) fn grow(
         let mut records = Vec::with_capacity(replicas.len());
         add_partitions(&mut records, image, topic.id, first, replicas);
         if wanted.assignments.is_some() {
-            records.extend(crate::decide::balancing::place(image, topic, Placing::Pinned));
+            records.extend(crate::decide::balancing::place(topic, Placing::Pinned));
         }
         Ok((records, ()))
     })

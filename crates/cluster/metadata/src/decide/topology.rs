@@ -42,9 +42,7 @@ pub(crate) fn decide(
                 }
             };
             Change::SetQueue(Queue {
-                declared: topology
-                    .with_default_type(declared)
-                    .into_stored(|level| image.knows(level)),
+                declared: topology.with_default_type(declared).into_stored(),
                 id,
                 topic,
                 owns_topic,
@@ -109,7 +107,6 @@ pub(crate) fn attribute(
 /// written with that change, because the queue may have no leader at the moment.
 pub(crate) fn keep_letters(image: &Image, request: &TopologyRequest) -> Vec<MetadataRecord> {
     let change = match request {
-        _ if !image.knows(crate::level::Level::PROVENANCE) => return Vec::new(),
         TopologyRequest::SetPolicy(policy) => Change::SetPolicy(policy.clone()),
         TopologyRequest::DeletePolicy(name) => Change::RemovePolicy(name.clone()),
         _ => return Vec::new(),

@@ -87,8 +87,7 @@ pub struct PartitionImage {
     pub replicas: NodeList,
     /// The in-sync replicas.
     pub isr: NodeList,
-    /// What protects its committed records. Not serialized in an [`Outcome`](crate::Outcome), whose encoding release 4ae1dc5 has
-    /// fixed.
+    /// What protects its committed records. An [`Outcome`](crate::Outcome) leaves it out.
     #[serde(skip)]
     pub safety: Safety,
     /// Its records in the bucket. Not serialized in an outcome either.

@@ -19,7 +19,6 @@ use super::peers::{AskError, Lane};
 use super::{BoxFuture, Quorum};
 use crate::ids::NodeId;
 use crate::image::Image;
-use crate::level::Level;
 
 /// How long a node waits before it repeats a failed announcement.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -31,10 +30,6 @@ impl Quorum {
         Box::pin(async move {
             let node = &self.inner.node;
             let image = self.image();
-            // Earlier releases do not know the message.
-            if !image.knows(Level::STREAMS) {
-                return;
-            }
 
             let mut notices = JoinSet::new();
             for other in node.others().into_iter().filter(|other| image.is_alive(*other)) {

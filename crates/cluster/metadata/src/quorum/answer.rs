@@ -120,10 +120,12 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
 async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply, QuorumError> {
     let from = envelope.from;
     Ok(match &envelope.message {
-        Message::Admit { node: wanted } => join::admit(node, *wanted),
-        Message::Seek { node: wanted } => {
-            join::enrol(node, *wanted, &envelope.address, Levels::announced(body))
-        }
+        Message::Seek { node: wanted } => join::enrol(
+            node,
+            *wanted,
+            &envelope.address,
+            postcard::from_bytes(body).unwrap_or(Levels::OWN),
+        ),
         Message::Probe => Reply::Probed {
             last: node.last_entry(),
             has_leader: node.has_leader(),

@@ -105,7 +105,7 @@ impl Quorum {
         self.up_to_date().await
     }
 
-    /// Writes the cluster id if the cluster has none. A node that is alone also raises the cluster's version.
+    /// Writes the cluster id if the cluster has none. Otherwise raises the version of this cluster of one.
     async fn bootstrap(&self) -> Result<(), QuorumError> {
         if self.image().cluster_id().is_empty() {
             let random = &self.inner.node.env.random;
@@ -113,7 +113,7 @@ impl Quorum {
             let cluster_id = self.inner.config.cluster_id.clone().unwrap_or_else(drawn);
             let features = self.inner.config.features.clone();
             self.submit(Operation::Bootstrap { cluster_id, features }).await?;
-        } else if !self.image().knows(Level::NEWEST) && self.is_alone() {
+        } else if self.image().level() < Level::NEWEST {
             match self.submit(Operation::Upgrade(Level::NEWEST)).await {
                 // A later start has room for it.
                 Ok(_) | Err(QuorumError::Full) => {}
@@ -151,7 +151,7 @@ impl Quorum {
         loop {
             node.check_running()?;
             let now = node.contact.now();
-            if !self.image().cluster_id().is_empty() && join::is_up_to_date(node) {
+            if self.image().level() >= Level::OLDEST && join::is_up_to_date(node) {
                 // The others wait for a node that has lost its data to say so.
                 let is_late = now >= *arrived.get_or_insert(now) + SETTLE_WITHIN;
                 if is_late || node.folder.trust() == Trust::Lost || join::is_settled(node) {

@@ -137,6 +137,10 @@ impl Controller {
 
     /// Decides and commits the first operations, as many as fit into one entry.
     async fn carry_out(&self, waiting: &mut Vec<Submission>) -> Result<(), Failure> {
+        if let Some(upgrade) = self.legacy_upgrade() {
+            return self.commit_upgrade(upgrade).await;
+        }
+
         let (mut batch, mut outcomes) = self.decide(waiting);
         let mut has_room = self.has_room(&batch).await;
         if !has_room && outcomes.len() > 1 {
@@ -180,6 +184,29 @@ impl Controller {
         }
     }
 
+    /// The entry that raises the metadata of an old release. It comes before any decision.
+    fn legacy_upgrade(&self) -> Option<Batch> {
+        let image = self.node.published.image();
+        if image.cluster_id().is_empty() {
+            return None;
+        }
+        let records = crate::legacy::upgrade(&image, &*self.node.env.random);
+        (!records.is_empty()).then(|| Batch::new(image.version(), Arc::new(records)))
+    }
+
+    /// Commits the entry of [`Controller::legacy_upgrade`]. It is small, and no node serves without
+    /// it, so it may use the space that is reserved for a full disk.
+    async fn commit_upgrade(&self, upgrade: Batch) -> Result<(), Failure> {
+        match self.commit(upgrade).await {
+            Ok(_) => Ok(()),
+            // None of the waiting operations was part of the entry.
+            Err(Failure::Final(QuorumError::Unconfirmed { reason })) => {
+                Err(Failure::NotTaken(reason))
+            }
+            Err(failure) => Err(failure),
+        }
+    }
+
     /// Whether the disk has room for an entry with these records. Entries that every start of a node that
     /// is alone writes are accepted without (see [`crate::files::writer`]).
     async fn has_room(&self, batch: &Batch) -> bool {
@@ -211,6 +238,11 @@ impl Controller {
         let mut outcomes = Vec::with_capacity(waiting.len());
         for submission in waiting {
             let (more, outcome) = self.decide_one(&image, &submission.operation);
+            if let Some(level) = image.missing_level(&more) {
+                outcomes.push(Err(QuorumError::NotUpgraded { level }));
+                continue;
+            }
+
             let added = entry::records_len(&more);
             if added > ENTRY_BYTES_MAX {
                 let error = QuorumError::TooLarge { bytes: added, bytes_max: ENTRY_BYTES_MAX };

@@ -10,7 +10,6 @@ use env::clock::sleep;
 use super::contact::PING_EVERY;
 use super::node::Node;
 use super::outliers::{Outliers, Verdict};
-use crate::level::Level;
 use crate::operation::Operation;
 use crate::steering::Steer;
 
@@ -24,7 +23,7 @@ pub(super) async fn demote_outliers(node: Arc<Node>) {
     let mut outliers = Outliers::default();
     loop {
         sleep(PING_EVERY).await;
-        if node.contact.is_lost() || !node.published.image().knows(Level::LATENCIES) {
+        if node.contact.is_lost() {
             continue;
         }
 

@@ -91,6 +91,14 @@ pub enum QuorumError {
         /// The limit in bytes.
         bytes_max: usize,
     },
+    /// Some nodes could not read the operation's records. Nothing was written.
+    #[error(
+        "this needs version {level} of the cluster; upgrade all nodes, and remove those that are gone"
+    )]
+    NotUpgraded {
+        /// The level that the records need.
+        level: crate::level::Level,
+    },
     /// The quorum was stopped.
     #[error("the quorum is stopped")]
     Stopped,
@@ -106,6 +114,7 @@ impl QuorumError {
             | QuorumError::OtherNode { .. }
             | QuorumError::Storage { .. }
             | QuorumError::TooLarge { .. }
+            | QuorumError::NotUpgraded { .. }
             | QuorumError::Unconfirmed { .. }
             | QuorumError::Join { .. }
             | QuorumError::Halted { .. }

@@ -110,7 +110,6 @@ fn may_repeat(operation: &Operation) -> bool {
                 | Operation::Settle(_)
                 | Operation::Steer(_)
                 | Operation::ChangeTopology { .. }
-                | Operation::AddRoute { .. }
                 | Operation::Declare(..)
                 | Operation::ChangeCatalog(_)
         )

@@ -22,8 +22,8 @@ const ADD_WITHIN: Duration = Duration::from_secs(10);
 /// address.
 pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: Levels) -> Reply {
     let level = node.published.image().level();
-    if !levels.contains(level) {
-        let Levels { oldest, newest } = levels;
+    let Levels { oldest, newest } = levels;
+    if !(oldest..=newest).contains(&level) {
         let reason = format!(
             "the cluster has version {level}, and this node knows {oldest} to {newest}; start it with the release of the others"
         );
@@ -40,16 +40,6 @@ pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: 
         },
         other => other,
     }
-}
-
-/// Answers an empty node of release 4ae1dc5.
-pub(super) fn admit(node: &Node, wanted: Option<NodeId>) -> Reply {
-    if node.published.image().is_upgraded() {
-        let reason =
-            "the cluster runs a newer release; start this node with the same one".to_owned();
-        return Reply::Refused { reason };
-    }
-    choose_id(node, wanted)
 }
 
 /// Picks an id for a new node, or checks the one that its operator chose.

@@ -45,8 +45,6 @@ pub(super) struct Envelope {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Message {
-    /// Asks for the cluster's id and a node id, which may be proposed.
-    Admit { node: Option<NodeId> },
     /// Introduces the sender. The leader makes it a member if it is none.
     Hello,
     /// The sender is about to stop.
@@ -67,9 +65,9 @@ pub(super) enum Message {
     Seek { node: Option<NodeId> },
     /// Asks what a node has left of the cluster. Changes nothing.
     Probe,
-    /// The sender's latencies, for a voter. From [`Level::LATENCIES`] on.
+    /// The sender's latencies, for a voter.
     Latencies(Latencies),
-    /// The sender has this version of the metadata, and is about to act on it. From [`Level::STREAMS`] on.
+    /// The sender has this version of the metadata, and is about to act on it.
     Announce { version: u64 },
 }
 
@@ -187,6 +185,7 @@ pub(super) enum Fault {
         bytes: u64,
         bytes_max: u64,
     },
+    NotUpgraded(Level),
     /// Anything after which the operation may have been carried out.
     Unconfirmed(String),
 }
@@ -225,6 +224,7 @@ impl From<QuorumError> for Fault {
             QuorumError::NoLeader { reason } => Fault::NotLeader(reason),
             QuorumError::Stopped => Fault::NotLeader("the leader is stopping".to_owned()),
             QuorumError::Full => Fault::Full,
+            QuorumError::NotUpgraded { level } => Fault::NotUpgraded(level),
             QuorumError::TooLarge { bytes, bytes_max } => {
                 Fault::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) }
             }
@@ -240,6 +240,7 @@ impl From<Fault> for QuorumError {
         match fault {
             Fault::NotLeader(reason) => QuorumError::NoLeader { reason },
             Fault::Full => QuorumError::Full,
+            Fault::NotUpgraded(level) => QuorumError::NotUpgraded { level },
             Fault::TooLarge { bytes, bytes_max } => {
                 QuorumError::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) }
             }
@@ -286,10 +287,10 @@ impl Reply {
     pub(super) fn decode(bytes: &[u8]) -> Result<(Reply, Option<Stamp>, Levels), QuorumError> {
         match bytes.split_first() {
             Some((&VERSION, rest)) => match take(rest)? {
-                (reply, []) => Ok((reply, None, Levels::up_to(Level::FIRST))),
-                (reply, stamp) => {
-                    take(stamp).map(|(stamp, rest)| (reply, Some(stamp), Levels::announced(rest)))
-                }
+                (reply, []) => Ok((reply, None, Levels::OWN)),
+                (reply, stamp) => take(stamp).map(|(stamp, rest)| {
+                    (reply, Some(stamp), postcard::from_bytes(rest).unwrap_or(Levels::OWN))
+                }),
             },
             other => Err(unknown_version(other)),
         }

@@ -15,7 +15,6 @@ use super::peers::Lane;
 use super::readings::REPORT_VALID_FOR;
 use crate::ids::NodeId;
 use crate::latencies::Latencies;
-use crate::level::Level;
 use crate::steering::Service;
 
 /// The average time between two reports.
@@ -78,15 +77,12 @@ pub(super) async fn run(node: Arc<Node>) {
     let mut asked = Vec::new();
     loop {
         node.until_in_cluster().await;
-        let is_upgraded = node.published.image().knows(Level::LATENCIES);
 
         while let Some(Ok(voter)) = exchanges.try_join_next() {
             asked.retain(|other| *other != voter);
         }
         for voter in node.others().into_iter().filter(|other| node.is_voter(*other)) {
-            if !asked.contains(&voter)
-                && (is_upgraded || node.peers.level(voter) >= Level::LATENCIES)
-            {
+            if !asked.contains(&voter) {
                 asked.push(voter);
                 exchanges.spawn(exchange(node.clone(), voter));
             }

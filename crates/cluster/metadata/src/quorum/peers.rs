@@ -151,7 +151,7 @@ impl Peers {
 
     /// The highest level that a node knew in its last reply.
     pub(super) fn level(&self, node: NodeId) -> Level {
-        self.known.lock().get(&node).and_then(|known| known.level).unwrap_or(Level::FIRST)
+        self.known.lock().get(&node).and_then(|known| known.level).unwrap_or(Level::OLDEST)
     }
 
     /// The nodes that have lately called or answered.

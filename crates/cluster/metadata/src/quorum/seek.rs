@@ -130,7 +130,6 @@ impl Seeker {
                 let address = self.peers.sender.address.clone();
                 Reply::Empty { address, process: self.process, founder: state.founder.clone() }
             }
-            Message::Admit { .. } => Reply::Leader(None),
             _ => {
                 let is_new =
                     !envelope.address.is_empty() && !state.callers.contains(&envelope.address);
@@ -256,15 +255,7 @@ impl Seeker {
     }
 
     async fn ask(&self, address: &str) -> Result<Reply, AskError> {
-        match self.peers.ask_at(address, Message::Seek { node: self.wanted }, ANSWER_WITHIN).await {
-            // Release 4ae1dc5 does not know that message.
-            Err(AskError::Failed(_)) => {
-                self.peers
-                    .ask_at(address, Message::Admit { node: self.wanted }, ANSWER_WITHIN)
-                    .await
-            }
-            answer => answer,
-        }
+        self.peers.ask_at(address, Message::Seek { node: self.wanted }, ANSWER_WITHIN).await
     }
 }
 

@@ -7,7 +7,6 @@ use fields::{Table, TableBuilder, Value};
 use super::model::{Declaration, Exchange, Name, QueueType, table};
 use super::objection::TopologyRefusal;
 use super::stream::{Retention, age_ms};
-use crate::level::Level;
 
 /// RabbitMQ's limit for times: ten years.
 const MILLISECONDS_MAX: i64 = 315_360_000_000;
@@ -335,19 +334,16 @@ impl Comparison<'_> {
 }
 
 impl Declaration {
-    /// The declaration as it is stored: without any [`MARKS`] that the client sent, and with the one that the queue needs, if
-    /// `knows` says that all nodes can read it.
-    pub(crate) fn into_stored(self, knows: impl Fn(Level) -> bool) -> Declaration {
+    /// The declaration as it is stored: without any [`MARKS`] that the client sent, and with the one that the queue needs.
+    pub(crate) fn into_stored(self) -> Declaration {
         let is_mark = |name: &[u8]| MARKS.iter().any(|mark| mark.as_bytes() == name);
         let given = table(&self.arguments).filter(|it| !is_mark(it.0));
         let mut arguments: TableBuilder = given.collect();
 
         let is_quorum = QueueArguments::read(&self).is_ok_and(|it| it.kind == QueueType::Quorum);
         let mark = match table(&self.arguments).get("x-max-priority").and_then(Value::as_integer) {
-            None if is_quorum && knows(Level::CONTRACT) => Some(PRIORITY_CLASSES),
-            Some(highest) if highest > EARLIER_PRIORITY_MAX.into() && knows(Level::STREAMS) => {
-                Some(ALL_PRIORITIES)
-            }
+            None if is_quorum => Some(PRIORITY_CLASSES),
+            Some(highest) if highest > EARLIER_PRIORITY_MAX.into() => Some(ALL_PRIORITIES),
             _ => None,
         };
         if let Some(mark) = mark {

@@ -15,7 +15,6 @@ use super::parameters::{Limit, Parameter};
 use super::routing::weight_of;
 use super::state::{Change, Queue, Topology};
 use crate::ids::TopicId;
-use crate::level::Level;
 use crate::limits::{ARGUMENTS_BYTES_MAX, BINDINGS_MAX, EXCHANGES_MAX, POLICIES_MAX, QUEUES_MAX};
 use crate::new_topic::NewTopic;
 
@@ -85,30 +84,6 @@ pub enum TopologyRequest {
 }
 
 impl TopologyRequest {
-    /// The level of the cluster from which all nodes understand it.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        match self {
-            TopologyRequest::DeclareExchange(Exchange {
-                kind: Kind::Delayed | Kind::ConsistentHash,
-                ..
-            })
-            | TopologyRequest::SetPolicy(_)
-            | TopologyRequest::DeletePolicy(_)
-            | TopologyRequest::SetQuorumDefault(..) => Level::FRAMES,
-            TopologyRequest::KeepLetters { .. } => Level::PROVENANCE,
-            TopologyRequest::DeclareQueue { declared, .. } if declared.is_stream() => {
-                Level::STREAMS
-            }
-            TopologyRequest::SetOperatorPolicy(_)
-            | TopologyRequest::DeleteOperatorPolicy(_)
-            | TopologyRequest::SetParameter(_)
-            | TopologyRequest::ForgetConsumer(..)
-            | TopologyRequest::DeleteUnusedQueue(..) => Level::STREAMS,
-            _ => Level::IDENTITY,
-        }
-    }
-
     /// The route that it sets up, if any.
     #[must_use]
     pub fn route(&self) -> Option<Route> {

@@ -87,17 +87,17 @@ pub enum Change {
     Bind(Binding),
     /// Removes a binding.
     Unbind(Binding),
-    /// Adds a policy, or replaces it. This and the following ones need `Level::FRAMES`.
+    /// Adds a policy, or replaces it.
     SetPolicy(Policy),
     /// Removes a policy.
     RemovePolicy(Name),
     /// Sets whether a new queue of a virtual host is a quorum queue unless it names its type.
     SetQuorumDefault(Arc<str>, bool),
-    /// Sets or removes the author of a route. This and the following ones need `Level::PROVENANCE`.
+    /// Sets or removes the author of a route.
     SetAuthor(Route, Option<Author>),
     /// Sets [`Topology::kept_letters_end`] for a partition of a queue's topic.
     KeepLetters(TopicId, i32, i64),
-    /// Adds an operator policy, or replaces it. This and the following ones need `Level::STREAMS`.
+    /// Adds an operator policy, or replaces it.
     SetOperatorPolicy(Policy),
     /// Removes an operator policy.
     RemoveOperatorPolicy(Name),

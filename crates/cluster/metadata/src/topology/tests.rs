@@ -5,7 +5,6 @@ use uuid::Uuid;
 
 use super::*;
 use crate::ids::TopicId;
-use crate::level::Level;
 
 fn add_queue(topology: &mut Topology, name: &str) -> TopicId {
     let topic = TopicId(Uuid::from_u128(topology.queues.len() as u128));
@@ -228,8 +227,7 @@ fn only_a_new_queue_of_an_upgraded_cluster_has_priorities_above_31() {
     let highest = |stored: &Declaration| QueueArguments::read(stored).unwrap().level_of(u8::MAX);
 
     assert_eq!(highest(&given), 31, "the stored progress of an older queue has 32 levels");
-    assert_eq!(highest(&given.clone().into_stored(|level| level < Level::STREAMS)), 31);
-    assert_eq!(highest(&given.into_stored(|_| true)), 100);
+    assert_eq!(highest(&given.into_stored()), 100);
 }
 
 #[test]

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use arc_swap::ArcSwap;
 use env::Env;
@@ -107,8 +106,6 @@ pub struct Context {
     /// For what leaders here send, and for what followers here receive.
     pub(crate) sending: Throttle,
     pub(crate) receiving: Throttle,
-    /// Whether all leaders serve streams.
-    pub(crate) has_streams: AtomicBool,
 }
 
 impl Context {
@@ -126,7 +123,6 @@ impl Context {
             lost: Mutex::default(),
             sending: Throttle::default(),
             receiving: Throttle::default(),
-            has_streams: AtomicBool::new(false),
         }
     }
 

@@ -12,7 +12,7 @@ use metadata::NodeId;
 use records::{LeaderEpoch, Offset};
 
 use super::opening::Tail;
-use super::session::{AnswerFault, AnswerPart, AnswerRecords, Session, Transport};
+use super::session::{AnswerFault, AnswerPart, AnswerRecords, Session};
 use super::{Partition, State};
 use crate::machine::Role;
 use crate::machine::ends::Ends;
@@ -163,10 +163,9 @@ impl Partition {
             }
             Some(known) if Arc::ptr_eq(&known.session, session) => {
                 let mut told = known.told;
-                if session.transport == Transport::Stream {
-                    // The follower drops late answers to its last position, so it has to hear the offsets again.
-                    told.log_start = UNTOLD;
-                }
+
+                // The follower drops late answers to its last position, so it has to hear the offsets again.
+                told.log_start = UNTOLD;
                 *known = AttachedFollower {
                     told,
                     has_offset_update: known.has_offset_update,

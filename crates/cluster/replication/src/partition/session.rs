@@ -75,18 +75,9 @@ pub enum AnswerFault {
     Storage,
 }
 
-/// How a follower gets its answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Transport {
-    /// One for each Fetch that has this session id.
-    Fetch(i32),
-    Stream,
-}
-
 /// The session of one follower.
 #[derive(Debug)]
 pub(crate) struct Session {
-    pub transport: Transport,
     node: NodeId,
     node_epoch: i64,
     lists: Mutex<Lists>,
@@ -96,8 +87,6 @@ pub(crate) struct Session {
 
 #[derive(Debug, Default)]
 struct Lists {
-    /// The number of the last fetch.
-    epoch: i32,
     is_over: bool,
     /// Partitions with records or faults. May contain one twice.
     due: VecDeque<Arc<Partition>>,
@@ -115,26 +104,8 @@ struct Lists {
 }
 
 impl Session {
-    pub fn new(node: NodeId, node_epoch: i64, transport: Transport) -> Arc<Session> {
-        Arc::new(Session {
-            transport,
-            node,
-            node_epoch,
-            lists: Mutex::default(),
-            news: Notify::new(),
-        })
-    }
-
-    /// Returns whether a fetch with this session epoch may come next, and records the epoch if so.
-    pub fn accept_fetch(&self, epoch: i32) -> bool {
-        let mut lists = self.lists.lock();
-        // While one fetch waits, the follower reports new positions in another one with the same number. The
-        // two can overtake each other.
-        let is_next = epoch == lists.epoch || epoch == lists.epoch + 1;
-        if is_next {
-            lists.epoch = epoch;
-        }
-        is_next
+    pub fn new(node: NodeId, node_epoch: i64) -> Arc<Session> {
+        Arc::new(Session { node, node_epoch, lists: Mutex::default(), news: Notify::new() })
     }
 
     pub fn is_over(&self) -> bool {
@@ -259,21 +230,17 @@ impl Session {
     }
 
     /// Puts together the next answer, of about `bytes_max` bytes at most. Waits until there is something to send, or until the
-    /// future `end` completes. Without `end`, it does not wait. Returns `None` if the session is over.
+    /// future `end` completes.  Returns `None` if the session is over.
     pub async fn answer(
         self: &Arc<Self>,
         context: &Context,
         bytes_max: usize,
-        end: Option<impl Future<Output = ()>>,
+        end: impl Future<Output = ()>,
         find: Find<'_>,
     ) -> Option<Vec<AnswerPart>> {
-        let may_wait = end.is_some();
-        let mut end = pin!(async {
-            end?.await;
-            Some(())
-        });
+        let mut end = pin!(end);
         let mut is_late = false;
-        let mut has_unknown = may_wait && self.attach(Vec::new(), find);
+        let mut has_unknown = self.attach(Vec::new(), find);
         let mut look_again_after = LOOK_AGAIN_AFTER;
 
         loop {
@@ -284,7 +251,7 @@ impl Session {
                 return None;
             }
             parts.extend(self.take_refused(is_late));
-            if !may_wait || is_late || is_urgent || !parts.is_empty() {
+            if is_late || is_urgent || !parts.is_empty() {
                 parts.extend(self.take_offset_updates());
                 return Some(parts);
             }
@@ -294,7 +261,7 @@ impl Session {
                 async { sleep(context.sending.wait(context.env.clock.monotonic())).await };
             tokio::select! {
                 () = self.news.notified() => has_unknown = self.has_unknown(),
-                _ = &mut end => is_late = true,
+                () = &mut end => is_late = true,
                 () = throttle, if has_throttled => {}
                 () = async { sleep(look_again_after).await }, if has_unknown => {
                     look_again_after *= 2;

@@ -12,7 +12,7 @@ use log::{Log, Slice};
 use records::Offset;
 
 use super::leading::LeaderOffsets;
-use super::session::{Session, Transport};
+use super::session::Session;
 use super::{Partition, ends_of};
 
 /// What a follower gets of one partition between two acknowledgements. It limits what a slow disk has to catch up on.
@@ -39,7 +39,7 @@ impl Partition {
     ) -> bool {
         let Some(last_epoch) = log.epoch_of(slice.next - 1) else { return false };
         let state = &mut *self.state.lock();
-        if session.transport != Transport::Stream || !state.has_in_sync(session.node()) {
+        if !state.has_in_sync(session.node()) {
             return false;
         }
         let found = state.attached.iter_mut().find(|it| Arc::ptr_eq(&it.session, session));

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::{ReplicaFault, ReplicaFetched, ReplicaPart, ReplicaPosition, ReplicaRecords};
+use client::{ReplicaFault, ReplicaPart, ReplicaPosition, ReplicaRecords};
 use env::clock::Deadline;
 use log::Wait;
 use metadata::NodeId;
@@ -40,8 +40,6 @@ pub(super) struct FollowedPartitions {
     throttled: VecDeque<Key>,
     /// Partitions that are no longer copied, which the leader has yet to hear.
     forgotten: Vec<Key>,
-    /// Positions that were reported while a fetch waited.
-    reported_meanwhile: BTreeSet<Key>,
     /// Partitions with streamed batches that are not acknowledged yet.
     unacknowledged: BTreeSet<Key>,
     /// The serial number of the position that was reported last.
@@ -91,7 +89,6 @@ impl FollowedPartitions {
             postponed: BTreeSet::new(),
             retry_at: None,
             forgotten: Vec::new(),
-            reported_meanwhile: BTreeSet::new(),
             unacknowledged: BTreeSet::new(),
             serial: 0,
             throttled: VecDeque::new(),
@@ -101,10 +98,6 @@ impl FollowedPartitions {
 
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
-    }
-
-    pub fn is_syncing(&self) -> bool {
-        !self.syncing.is_empty()
     }
 
     pub fn has_unreported(&self) -> bool {
@@ -151,7 +144,6 @@ impl FollowedPartitions {
         self.syncing.clear();
         self.postponed.clear();
         self.forgotten.clear();
-        self.reported_meanwhile.clear();
         self.throttled.clear();
         self.unacknowledged.clear();
     }
@@ -273,12 +265,6 @@ impl FollowedPartitions {
         }
     }
 
-    /// Puts back positions that were taken but not sent, so that a later fetch reports them.
-    pub fn put_back(&mut self, positions: Vec<ReplicaPosition>) {
-        self.unreported
-            .extend(positions.into_iter().map(|position| (position.topic_id, position.partition)));
-    }
-
     /// Numbers a partition's position and adds it to `positions`. A partition without one goes to the list that it has to wait on.
     fn note_position(
         &mut self,
@@ -311,32 +297,8 @@ impl FollowedPartitions {
         }
     }
 
-    /// Notes positions that go over the second connection.
-    pub fn note_reported_meanwhile(&mut self, positions: &[ReplicaPosition]) {
-        self.reported_meanwhile
-            .extend(positions.iter().map(|position| (position.topic_id, position.partition)));
-    }
-
-    /// Applies the answer to the fetch that has waited. If a position was reported meanwhile, a divergence may be that of
-    /// the earlier one. The leader is then asked again.
-    pub async fn apply_awaited(&mut self, mut answer: ReplicaFetched) {
-        let reported_meanwhile = std::mem::take(&mut self.reported_meanwhile);
-        let outdated = answer.parts.extract_if(.., |part| {
-            part.outcome.as_ref().is_ok_and(|records| records.diverging.is_some())
-                && reported_meanwhile.contains(&(part.topic_id, part.partition))
-        });
-        self.unreported.extend(outdated.map(|part| (part.topic_id, part.partition)));
-
-        self.apply(answer).await;
-    }
-
-    /// Applies the answer to a fetch.
-    pub async fn apply(&mut self, answer: ReplicaFetched) {
-        self.apply_parts(answer.parts.into_iter().map(|part| (part, None)).collect()).await;
-    }
-
     /// Appends, truncates or retries for each part of an answer. The appends share a commit.
-    pub async fn apply_parts(&mut self, parts: Vec<(ReplicaPart, Option<StreamPosition>)>) {
+    pub async fn apply_parts(&mut self, parts: Vec<(ReplicaPart, StreamPosition)>) {
         let bytes: usize =
             parts.iter().flat_map(|(part, _)| &part.outcome).map(|it| it.batches.len()).sum();
         let mut inline: Vec<Arc<Partition>> = Vec::new();
@@ -377,22 +339,21 @@ impl FollowedPartitions {
     }
 
     /// Pairs a part of an answer with its partition and position. `None` if the part is outdated or carries a fault.
-    fn admit(&mut self, part: ReplicaPart, streamed: Option<StreamPosition>) -> Option<Delivery> {
+    fn admit(&mut self, part: ReplicaPart, streamed: StreamPosition) -> Option<Delivery> {
         let key = (part.topic_id, part.partition);
         let copy = self.all.get_mut(&key)?;
         let position = copy.position?;
-        if streamed.is_some_and(|it| !copy.is_receiving || it.serial != position.serial) {
+        if !copy.is_receiving || streamed.serial != position.serial {
             return None;
         }
 
         match part.outcome {
-            Ok(records) if streamed.is_none_or(|it| it.from == position.offset) => {
-                let continues = streamed.is_some_and(|it| it.continues);
+            Ok(records) if streamed.from == position.offset => {
                 return Some(Delivery {
                     partition: copy.partition.clone(),
                     position,
                     records,
-                    continues,
+                    continues: streamed.continues,
                 });
             }
             Ok(_) => _ = self.unreported.insert(key),

@@ -1,7 +1,6 @@
 //! The task that copies all partitions of one leader. It connects again whenever the connection ends.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use metadata::NodeId;
@@ -24,11 +23,10 @@ pub(super) struct Fetcher {
     pub backoff: Duration,
 }
 
-/// The address, broker epoch and protocol of a connection to the leader. The connection ends when one of them changes.
+/// The address and the broker epoch of a connection to the leader. The connection ends when one of them changes.
 pub(super) struct Route {
     pub address: String,
     pub node_epoch: i64,
-    has_streams: bool,
 }
 
 impl Fetcher {
@@ -52,12 +50,7 @@ impl Fetcher {
                 continue;
             };
 
-            let ended = if route.has_streams {
-                self.stream(&route, &mut copies).await
-            } else {
-                self.poll_leader(&route, &mut copies).await.map_err(std::io::Error::other)
-            };
-            if let Err(error) = ended {
+            if let Err(error) = self.stream(&route, &mut copies).await {
                 tracing::debug!(leader = %self.leader, %error, "copying was interrupted");
             }
 
@@ -74,7 +67,6 @@ impl Fetcher {
         Some(Route {
             address: self.context.address_of(self.leader)?,
             node_epoch: Some(self.context.own_epoch()).filter(|epoch| *epoch >= 0)?,
-            has_streams: self.context.has_streams.load(Ordering::Relaxed),
         })
     }
 
@@ -83,6 +75,5 @@ impl Fetcher {
         let nodes = self.context.nodes.load();
         nodes.own_epoch == route.node_epoch
             && nodes.peers.get(&self.leader).is_some_and(|peer| peer.address == route.address)
-            && self.context.has_streams.load(Ordering::Relaxed) == route.has_streams
     }
 }

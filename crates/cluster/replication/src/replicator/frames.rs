@@ -1,7 +1,7 @@
 //! The messages of a stream between a leader and a follower.
 //!
 //! Each frame has a length of four bytes, and then a message in postcard's encoding. The batches of an answer follow its
-//! message as they are. Fields are encoded by position, so a change needs a new level of the cluster.
+//! message as they are. Fields are encoded by position, so a change needs a new [`OPEN_STREAM`].
 
 use std::io::{self, ErrorKind};
 use std::pin::pin;
@@ -196,9 +196,7 @@ fn encode(message: &impl Serialize, following_bytes: usize) -> io::Result<Vec<u8
 }
 
 /// Decodes the frame of an answer into its parts. Their batches are slices of `frame`, and are not copied.
-pub(super) fn decode_answer(
-    frame: &Bytes,
-) -> io::Result<Vec<(ReplicaPart, Option<StreamPosition>)>> {
+pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, StreamPosition)>> {
     let (heads, mut rest) =
         postcard::take_from_bytes::<Vec<PartHeader>>(frame).map_err(io::Error::other)?;
     let decode = |head: PartHeader| {
@@ -222,10 +220,7 @@ pub(super) fn decode_answer(
         };
 
         let streamed = StreamPosition { serial: head.serial, from: Offset(head.from), continues };
-        Ok((
-            ReplicaPart { topic_id: head.topic, partition: head.partition, outcome },
-            Some(streamed),
-        ))
+        Ok((ReplicaPart { topic_id: head.topic, partition: head.partition, outcome }, streamed))
     };
     heads.into_iter().map(decode).collect()
 }

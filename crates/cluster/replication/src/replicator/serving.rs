@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 use super::Replicator;
 use super::frames::{Frames, HEARTBEAT, Hello, Position, Report};
 use crate::partition::context::Context;
-use crate::partition::session::{AnswerPart, Find, Session, Transport};
+use crate::partition::session::{AnswerPart, Find, Session};
 
 /// Soft limit for an answer. New records wait behind one that a follower needs to catch up.
 const ANSWER_BYTES_MAX: usize = 2 << 20;
@@ -44,8 +44,7 @@ impl Replicator {
             return None;
         }
 
-        let session =
-            self.sessions.begin(Session::new(NodeId(node), node_epoch, Transport::Stream))?;
+        let session = self.sessions.begin(Session::new(NodeId(node), node_epoch))?;
         Some(FollowerStream { context: self.context.clone(), session, heartbeat: Notify::new() })
     }
 }
@@ -63,7 +62,7 @@ impl FollowerStream {
 
     /// Waits for the next answer. The caller sends its [`answer_head`](super::answer_head), and then the batches of all parts.
     pub async fn next_answer(&self, find: Find<'_>) -> io::Result<Vec<AnswerPart>> {
-        let end = Some(self.heartbeat.notified());
+        let end = self.heartbeat.notified();
         let parts = self.session.answer(&self.context, ANSWER_BYTES_MAX, end, find).await;
         Ok(parts.ok_or(ErrorKind::ConnectionAborted)?)
     }

@@ -12,10 +12,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::{
-    ClientError, ReplicaFault, ReplicaFetch, ReplicaFetchError, ReplicaFetched, ReplicaPart,
-    ReplicaRecords,
-};
+use client::ReplicaRecords;
 use env::net::Stream;
 use env::sim::Sim;
 use log::{Durability, LogConfig, LogDir, Notifier, Origin, SyncResults, Syncer, Wait};
@@ -25,10 +22,10 @@ use records::{BatchBuilder, Codec, LeaderEpoch, Offset, Timestamp};
 use tokio::io::AsyncWriteExt;
 use uuid::Uuid;
 
-use super::network::{Link, Network};
+use super::network::Network;
 use super::{OPEN_STREAM, Replicator, answer_head};
+use crate::Peer;
 use crate::partition::NextPosition;
-use crate::{AnswerFault, Peer};
 use crate::{AppendRefusal, Appended, Partition, PartitionId, Storage, Unacknowledged};
 
 const TOPIC: TopicId = TopicId(Uuid::from_u128(7));
@@ -53,8 +50,6 @@ struct Node {
     is_cut_off: AtomicBool,
     /// Positions that followers named or acknowledged here.
     positions: AtomicUsize,
-    /// Replaces the answer to the next fetch during which a position is named here.
-    late_answer: Mutex<Option<ReplicaPart>>,
 }
 
 #[derive(Debug, Default)]
@@ -87,20 +82,6 @@ impl Network for Socket {
         env::spawn(self.wire_to(&address).serve(hello, Stream::Simulated(far)));
         Box::pin(async { Ok(Stream::Simulated(near)) })
     }
-
-    fn connect(&self, address: String) -> BoxFuture<'static, Result<Arc<dyn Link>, ClientError>> {
-        let wire = self.wire_to(&address);
-        Box::pin(async move {
-            match wire.ends() {
-                Some(_) => Ok(Arc::new(wire) as Arc<dyn Link>),
-                None => Err(lost(address)),
-            }
-        })
-    }
-}
-
-fn lost(address: String) -> ClientError {
-    ClientError::ConnectionLost { address, reason: "the wire is cut".to_owned() }
 }
 
 impl Wire {
@@ -135,47 +116,6 @@ impl Wire {
     }
 }
 
-impl Link for Wire {
-    fn fetch(
-        &self,
-        fetch: ReplicaFetch,
-    ) -> BoxFuture<'static, Result<ReplicaFetched, ReplicaFetchError>> {
-        let wire = Wire { to: self.to.clone(), from: self.from.clone() };
-        Box::pin(async move {
-            let broken = || ReplicaFetchError::Client(lost("node".to_owned()));
-            let node = wire.ends().ok_or_else(broken)?;
-            node.positions.fetch_add(fetch.positions.len(), Ordering::Relaxed);
-            let named = node.positions.load(Ordering::Relaxed);
-            let partitions = node.partitions.lock().clone();
-            let find = |topic, index| partitions.get(&index).filter(|_| topic == TOPIC).cloned();
-            let answer = node.replicator.serve(fetch, &find).await;
-            wire.ends().ok_or_else(broken)?;
-
-            let answer = answer.map_err(|_| ReplicaFetchError::SessionLost)?;
-            let was_overtaken = node.positions.load(Ordering::Relaxed) > named;
-            if let Some(late) = node.late_answer.lock().take_if(|_| was_overtaken) {
-                return Ok(ReplicaFetched { session_id: answer.session_id, parts: vec![late] });
-            }
-
-            let parts = answer.parts.into_iter().map(|part| ReplicaPart {
-                topic_id: part.position.topic_id,
-                partition: part.position.partition,
-                outcome: match part.outcome {
-                    Ok(records) => Ok(ReplicaRecords {
-                        high_watermark: records.high_watermark,
-                        log_start: records.log_start,
-                        diverging: records.diverging,
-                        batches: records.slice.load().unwrap(),
-                    }),
-                    Err(AnswerFault::Storage) => panic!("a log cannot be read"),
-                    Err(_) => Err(ReplicaFault::NotLeader),
-                },
-            });
-            Ok(ReplicaFetched { session_id: answer.session_id, parts: parts.collect() })
-        })
-    }
-}
-
 /// Three nodes with replicas of the same partitions.
 struct Cluster {
     nodes: Vec<Arc<Node>>,
@@ -188,14 +128,6 @@ impl Cluster {
     }
 
     fn with(partitions: usize, durability: Durability) -> Cluster {
-        Cluster::start(partitions, durability, true)
-    }
-
-    fn without_streams() -> Cluster {
-        Cluster::start(1, Durability::Fsync, false)
-    }
-
-    fn start(partitions: usize, durability: Durability, has_streams: bool) -> Cluster {
         let wires = Arc::new(Wires::default());
         let nodes: Vec<Arc<Node>> = (0..3).map(|id| Node::new(id, &wires)).collect();
         let peers: BTreeMap<NodeId, Peer> = (0..3)
@@ -222,9 +154,6 @@ impl Cluster {
         for node in &nodes {
             for index in 0..i32::try_from(partitions).unwrap() {
                 node.create(index, &image, durability);
-            }
-            if has_streams {
-                node.replicator.enable_streams();
             }
             node.replicator.set_nodes(0, peers.clone());
         }
@@ -279,7 +208,6 @@ impl Node {
             replicator: Replicator::with_network(env, NodeId(id), socket),
             partitions: Mutex::default(),
             is_cut_off: AtomicBool::new(false),
-            late_answer: Mutex::default(),
             positions: AtomicUsize::new(0),
         });
         wires.0.lock().insert(id.to_string(), Arc::downgrade(&node));
@@ -567,39 +495,6 @@ async fn a_follower_takes_no_batches_of_an_epoch_that_it_does_not_know() {
     };
     follower.copy(&position, &answer, Wait::ForDisk);
     assert_eq!(follower.log().unwrap().log_end(), Offset::ZERO);
-    cluster.stop().await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_late_divergence_does_not_apply_to_a_newer_position() {
-    let mut cluster = Cluster::without_streams();
-    let nodes = cluster.nodes.clone();
-    nodes[2].is_cut_off.store(true, Ordering::Release);
-    cluster.elect(0, &[0, 1]);
-    let first = nodes[0].append(0, "first").unwrap();
-    until("the commit", || nodes[1].partition(0).high_watermark() == first.acknowledged_at).await;
-
-    let diverged = ReplicaRecords {
-        high_watermark: Offset::ZERO,
-        log_start: Offset::ZERO,
-        diverging: Some((first.epoch, Offset::ZERO)),
-        batches: Bytes::new(),
-    };
-    *nodes[0].late_answer.lock() =
-        Some(ReplicaPart { topic_id: TOPIC.0, partition: 0, outcome: Ok(diverged) });
-    let fetcher = nodes[1].replicator.context.fetcher(NodeId(0));
-    until("the late answer", || {
-        fetcher.add(nodes[1].partition(0));
-        nodes[0].late_answer.lock().is_none()
-    })
-    .await;
-
-    let second = nodes[0].append(0, "second").unwrap();
-    assert_eq!(outcome(&nodes[0].partition(0), &second).await, Ok(()));
-    let disputes =
-        env::clock::timeout(Duration::from_millis(50), nodes[1].replicator.context.disputes())
-            .await;
-    assert_eq!(disputes, None, "the follower accuses a healthy leader");
     cluster.stop().await;
 }
 

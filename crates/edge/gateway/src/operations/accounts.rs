@@ -147,10 +147,6 @@ impl Agent {
         report.replaced =
             BTreeSet::from_iter(&replaced).into_iter().map(ToString::to_string).collect();
         rules.retain(|it| !policy.acls().contains(it));
-        Kind::Invalid.unless(
-            credentials.is_empty() || self.gateway.image().knows(broker::Level::FRAMES),
-            "Hashes can be imported once all nodes of the cluster are upgraded.",
-        )?;
 
         let mut changes = Vec::from_iter(rules.into_iter().map(Change::AddAcl).chain(credentials));
         report.is_idle = count > 0 && self.gateway.guard().is_open();

@@ -3,7 +3,6 @@
 use crate::request::AwaitRecords;
 use std::time::Duration;
 
-use broker::Level;
 use broker::access::{Action, Resource};
 use broker::{NodeId, TopicId, TopicImage};
 use bytes::Bytes;
@@ -87,7 +86,7 @@ impl Agent {
 
         // Long polls would all get their batches at once. So a separate request waits for records, and then the fetch takes a permit.
         let mut turn = None;
-        if max_wait_ms > 0 && self.gateway.image().knows(Level::CONTRACT) {
+        if max_wait_ms > 0 {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
             let is_committed = isolation == Isolation::ReadCommitted;
             let task = AwaitRecords { topic: topic.id, from: from.to_vec(), is_committed, wait };

@@ -36,7 +36,7 @@ impl Agent {
     #[must_use]
     pub fn has_key_index(&self, topic: &TopicImage) -> bool {
         let config = self.gateway.topic_config(topic.id);
-        self.gateway.image().is_upgraded() && config.is_some_and(|it| it.log.key_index.is_some())
+        config.is_some_and(|it| it.log.key_index.is_some())
     }
 
     /// Searches all partitions of a topic. Without an index it reads them, the newest records first.
@@ -178,11 +178,7 @@ impl Agent {
     }
 
     fn require_search(&self, topic: &TopicImage) -> Result<()> {
-        self.require(Action::Read, Resource::topic(&topic.name))?;
-        Kind::Unavailable.unless(
-            self.gateway.image().is_upgraded(),
-            "searching by key works once all nodes of the cluster are upgraded",
-        )
+        self.require(Action::Read, Resource::topic(&topic.name))
     }
 
     /// Runs one search step at the leader of a partition, and charges the fetch quota. Returns the matches and the remaining range.

@@ -298,11 +298,8 @@ impl Agent {
             }
         };
 
-        // Nodes of release 4ae1dc5 know no owners.
         let task = match self.sender() {
-            Some(caller) if self.gateway.image().is_upgraded() => {
-                Request::Owned { owner: owner_of(caller), task: Box::new(task) }
-            }
+            Some(caller) => Request::Owned { owner: owner_of(caller), task: Box::new(task) },
             _ => task,
         };
         self.at_leader(&place, task, within).await.map(drop)

@@ -109,11 +109,7 @@ impl Agent {
 
         let place = (topic.name.clone(), partition);
         let first = Request::Prepare { place: place.clone(), batch: batch.clone(), check_after_ms };
-        let retry = if gateway.image().is_upgraded() {
-            Request::PrepareAgain { place: place.clone(), batch, check_after_ms }
-        } else {
-            first.clone()
-        };
+        let retry = Request::PrepareAgain { place: place.clone(), batch, check_after_ms };
         let prepared =
             Box::pin(gateway.router.at_leader_then(&place, &first, &retry, deadlines)).await?;
         Ok(prepared.offset)
@@ -132,8 +128,6 @@ impl Agent {
         let bytes = partitions.iter().flat_map(|(_, batches)| batches).map(Bytes::len).sum();
         self.pay(QuotaKind::Produce, bytes).await;
 
-        // Nodes of release 4ae1dc5 do not know `Request::Store`, which a key needs.
-        let key = if self.gateway.image().is_upgraded() { key } else { None };
         let node = self.gateway.remote().node();
         let append_in_order = |partition: i32, batches: Vec<Bytes>| async move {
             let mut outcomes: Vec<Result<Response>> = Vec::new();

@@ -1,6 +1,5 @@
 //! The findings about mirrors. They name no topic or group, because `walser mirror status` checks who may see those.
 
-use broker::Level;
 use broker::mirrors::{Phase, Stage};
 use gateway::Agent;
 
@@ -24,13 +23,7 @@ pub(super) async fn faults(agent: &Agent) -> Vec<(String, Fault)> {
         return Vec::new();
     }
 
-    let asking_incomplete = async {
-        if image.knows(Level::STREAMS) {
-            named(agent, NodeRequest::IncompleteMirrors).await
-        } else {
-            Vec::new()
-        }
-    };
+    let asking_incomplete = named(agent, NodeRequest::IncompleteMirrors);
     let (stalled, incomplete) =
         futures_util::future::join(named(agent, NodeRequest::Stalled), asking_incomplete).await;
 

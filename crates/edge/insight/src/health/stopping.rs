@@ -1,7 +1,7 @@
 //! What a rolling restart asks: whether a node can stop without blocking writes, and whether all replicas are in sync again.
 
 use broker::access::{Action, Resource};
-use broker::{Level, NodeId, Placing, Service};
+use broker::{NodeId, Placing, Service};
 use gateway::{Agent, Gateway, Result, no_such};
 
 use crate::nodes::{NodeRequest, ask_all};
@@ -67,10 +67,7 @@ async fn silent_nodes(agent: &Agent) -> Vec<i32> {
     // This node may not have heard yet of a replica that fell out of sync.
     Box::pin(gateway.remote().node().catch_up()).await;
 
-    // The controller notices a crash only after some seconds. Earlier releases do not know this question.
-    if !gateway.image().knows(Level::FRAMES) {
-        return Vec::new();
-    }
+    // The controller notices a crash only after some seconds.
     ask_all(agent, &NodeRequest::Heads(Vec::new())).await.missing
 }
 

@@ -33,8 +33,7 @@ const MAY_LACK: &str = "the copy was behind for longer than the source's delete.
 /// The outer error is temporary. The inner one is permanent, and is the reason to stop the partition.
 pub(super) async fn pass_gap(lane: &mut Lane) -> Result<Result<(), String>, String> {
     // The check reads no records from a bucket.
-    let can_check =
-        lane.mirrors.knows_marks() && lane.partition.remote().is_none_or(|it| it.start >= it.end);
+    let can_check = lane.partition.remote().is_none_or(|it| it.start >= it.end);
     let route = if can_check { lane.route.as_ref() } else { None };
     let Some(connection) = route.map(|route| route.connection.clone()) else {
         return Ok(Err(MAY_LACK.to_owned()));

@@ -355,7 +355,7 @@ impl Lane {
             && has_caught_up;
         match route {
             _ if end < route.awaited => Need::Followers,
-            _ if is_new && !has_caught_up && self.mirrors.knows_marks() => {
+            _ if is_new && !has_caught_up => {
                 Need::Step(Marks { is_first_copy: true, is_unchecked: false }.step())
             }
             _ if marks.is_unchecked && has_all && has_caught_up && self.deletions.is_due(now) => {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use broker::Level;
 use broker::access::{Change, Policy};
 use client::Connection;
 use gateway::CertificateRequest;
@@ -35,7 +34,7 @@ pub(super) async fn follow(
 
     let answer = connection.ask_node(CertificateRequest::ListRevoked.encode(), SOURCE_WAIT).await;
     let theirs: BTreeMap<String, String> = match admin::read(&answer.text()?) {
-        Err(error) if error.message.starts_with(admin::UNKNOWN) => return Ok(left),
+        Err(error) if error.is(gateway::Kind::Unsupported) => return Ok(left),
         outcome => outcome.map_err(|error| error.message)?,
     };
 
@@ -49,7 +48,7 @@ pub(super) async fn follow(
             continue;
         }
 
-        if let Some(reason) = obstacle(mirrors, &in_use).or_else(|| lack_of_room(&policy)) {
+        if let Some(reason) = obstacle(&in_use).or_else(|| lack_of_room(&policy)) {
             left.postponed.push(format!("this cluster copies no more revoked keys: {reason}"));
             break;
         }
@@ -76,10 +75,7 @@ pub(super) async fn follow(
 }
 
 /// Returns the reason why the keys of the live nodes are not all known.
-fn obstacle(mirrors: &Mirrors, in_use: &KeysInUse) -> Option<String> {
-    if !mirrors.node().image().knows(Level::STREAMS) {
-        return Some("keys can be revoked once all of its nodes are upgraded".to_owned());
-    }
+fn obstacle(in_use: &KeysInUse) -> Option<String> {
     in_use.silent_node().map(|node| format!("node {node} does not report which keys it uses"))
 }
 

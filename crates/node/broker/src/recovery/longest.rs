@@ -391,12 +391,6 @@ impl Cluster {
         if self.node.is_cut_off() {
             return Err("the cluster has no majority; see 'walser cluster status'".to_owned());
         }
-        if !self.node.image().is_upgraded() {
-            return Err(
-                "a node runs an older release or has not answered; upgrade or remove it first"
-                    .to_owned(),
-            );
-        }
         Ok(self.survey(|_, it, _, _| topic.is_none_or(|name| *it.name == *name)).await)
     }
 
@@ -408,11 +402,6 @@ impl Cluster {
         let key = |of: &PartitionAtEpoch| (of.topic, of.partition);
         let chosen: BTreeMap<Key, &Choice> =
             choices.iter().map(|choice| (key(&choice.of), choice)).collect();
-        if !self.node.image().knows(metadata::Level::CONTRACT) {
-            return Err("the upgrade is not finished, so readers would skip the records that follow a recovery; \
-                start all nodes with this release, or remove those that are gone"
-                .to_owned());
-        }
 
         let plans =
             self.survey(|_, topic, number, _| chosen.contains_key(&(topic.id, number))).await;
@@ -477,9 +466,7 @@ impl Cluster {
 
         loop {
             let image = self.node.image();
-            let leads = image.controller() == Some(self.node.id)
-                && image.is_upgraded()
-                && !self.node.quorum.is_alone();
+            let leads = image.controller() == Some(self.node.id) && !self.node.quorum.is_alone();
             let wait_max = self.node.config().slow_nodes.crash_recovery_wait;
             let now = self.node.env.clock.monotonic();
             waits.update(&image, now, |topic| leads && !defaults.allows_unclean(&image, topic));

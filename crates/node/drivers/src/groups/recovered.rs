@@ -10,7 +10,7 @@ use records::LeaderEpoch;
 use replicas::asking::ask;
 
 use super::{Groups, OFFSETS_TOPIC};
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch};
 use crate::positions::{ends_of_epochs, last_loss, last_state_recovery, shard_of};
 
 impl Groups {
@@ -83,7 +83,7 @@ impl Groups {
         let node = &self.replicas.node;
         let image = self.replicas.node.image();
         let recovery = last_state_recovery(&image, group).0;
-        if recovery <= 0 || !may_ask(&image) {
+        if recovery <= 0 {
             return Ok(false);
         }
         let Some(shard) = shard_of(&image, OFFSETS_TOPIC, group) else { return Ok(false) };
@@ -113,10 +113,6 @@ impl Groups {
 
 /// The leader epoch in which an offset was committed, if its partition has lost records since.
 fn outdated_epoch(image: &Image, topic: &str, fetched: &FetchedPartition) -> Option<Epoch> {
-    if !may_ask(image) {
-        return None;
-    }
-
     let stored = fetched.offset.as_ref()?;
     let topic = image.topic(topic)?;
     let safety = &topic.partition(fetched.partition)?.safety;

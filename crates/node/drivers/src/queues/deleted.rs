@@ -18,7 +18,7 @@ use replicas::topics::SHARE_STATE_TOPIC;
 use super::routed::progress_names;
 use super::table::Queues;
 use super::terms::{DeletedTopic, reader_of};
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Extent, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, Extent};
 use crate::drops::{Reader, Reason};
 
 impl Queues {
@@ -108,9 +108,6 @@ impl Queues {
         let image = self.node.image();
         let shards = image.topic(SHARE_STATE_TOPIC).into_iter().flat_map(|it| &it.partitions);
         let leaders = BTreeSet::from_iter(shards.filter_map(|it| it.leader));
-        if !may_ask(&image) && leaders.iter().any(|it| *it != self.node.id) {
-            return;
-        }
 
         let question = DriverQuestion::CountWaiting(deleted.id, deleted.extents.clone());
         let others = leaders.into_iter().filter(|it| *it != self.node.id);

@@ -21,7 +21,7 @@ use replicas::asking::{encode, read_answer};
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, OpenTransaction, TopicPartition, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, OpenTransaction, TopicPartition};
 use crate::positions::forced_epoch;
 
 /// A commit waits this long for the leaders of its partitions, which outlasts a failover. Then its client has to try again.
@@ -122,16 +122,13 @@ impl Transactions {
     }
 
     /// Asks the leaders of `partitions` which transaction the producer has open in each. `None` unless all leaders answer. A deleted
-    /// partition has nothing open, and a cluster with an earlier release is not asked.
+    /// partition has nothing open.
     async fn ask_leaders(
         &self,
         producer: ProducerId,
         partitions: &[TopicPartition],
     ) -> Option<Vec<(TopicPartition, OpenTransaction)>> {
         let image = self.node.image();
-        if !may_ask(&image) {
-            return Some(Vec::new());
-        }
 
         let mut by_leader = BTreeMap::<NodeId, Vec<TopicPartition>>::new();
         for topic_partition in partitions {

@@ -22,7 +22,7 @@ use replicas::topics::TRANSACTION_STATE_TOPIC;
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, TopicPartition, may_ask};
+use crate::asking::{ANSWER_WITHIN, DriverQuestion, TopicPartition};
 use crate::positions::{forced_epoch, last_loss};
 
 /// The time between two checks. The coordinators are asked only about a transaction that did not change between two checks.
@@ -66,9 +66,6 @@ impl Transactions {
 
     /// The open transactions of the partitions that this node leads, if they are a gateway's or a recovery may have touched them.
     fn suspects(&self, image: &Image) -> Vec<(Arc<Partition>, ProducerEntry)> {
-        if !may_ask(image) {
-            return Vec::new();
-        }
         let Some(state) = image.topic(TRANSACTION_STATE_TOPIC) else {
             return Vec::new();
         };

@@ -9,16 +9,14 @@ use std::sync::Arc;
 
 use archive::Folder;
 use bucket::BucketError;
-use metadata::{Level, Operation, Outcome, PartitionImage, Tier};
+use metadata::{Operation, Outcome, PartitionImage, Tier};
 
 use super::{Job, Place, RoundError, Tiers, submit};
 
 impl Tiers {
-    /// Whether the cluster looks for unknown uploads. An operator who sets no grace period has ruled out clones, and the older nodes
-    /// of an unfinished upgrade do not know the settings.
+    /// Whether the cluster looks for unknown uploads. An operator who sets no grace period has ruled out clones.
     fn looks_ahead(&self) -> bool {
-        let node = self.node();
-        node.config().remote.delete_grace_ms > 0 && node.image().knows(Level::STREAMS)
+        self.node().config().remote.delete_grace_ms > 0
     }
 
     /// Runs [`Tiers::pause_if_ahead`] for a new leader, until it has succeeded once.

@@ -8,7 +8,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use metadata::{Image, Level, NodeId};
+use metadata::{Image, NodeId};
 use records::Offset;
 use replication::Partition;
 
@@ -61,8 +61,8 @@ impl Replicas {
         let agrees = |node: &NodeId| match self.marker_at(*node) {
             Marker::Found => true,
             Marker::Missing => false,
-            // The disks must not fill because a node is down, or cannot be asked before the end of an upgrade.
-            Marker::Unknown => !can_be_asked(&image, *node),
+            // The disks must not fill because a node is down.
+            Marker::Unknown => !image.is_alive(*node),
         };
         self.marker_at(self.node.id) == Marker::Found
             && replicas_of(&image, partition).iter().all(agrees)
@@ -88,7 +88,7 @@ impl Tiers {
 
         let mut questions = Vec::new();
         for node in nodes {
-            if node != own && can_be_asked(&image, node) {
+            if node != own && image.is_alive(node) {
                 questions.push(self.ask_for_marker(node));
             }
         }
@@ -101,11 +101,6 @@ impl Tiers {
             self.replicas.markers.lock().insert(node, marker);
         }
     }
-}
-
-/// Whether a node is alive and knows [`Request::Marker`].
-fn can_be_asked(image: &Image, node: NodeId) -> bool {
-    image.knows(Level::STREAMS) && image.broker(node).is_some_and(|it| !it.fenced)
 }
 
 /// The nodes that have a replica of a partition.

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use archive::{Folder, seal};
 use bucket::{Bucket, BucketError};
-use metadata::{Generation, Level, Tier};
+use metadata::{Generation, Tier};
 use uuid::Uuid;
 
 use super::garbage::Garbage;
@@ -109,10 +109,9 @@ impl Tiers {
         node.quorum_status().leader == Some(node.id) && !node.is_cut_off()
     }
 
-    /// Whether this node acts on announcements: it is the controller of an upgraded cluster that may write to the bucket. Until the
-    /// upgrade is finished, the older nodes of this cluster write heartbeats, and delete by themselves.
+    /// Whether this node acts on announcements: it is the controller of a cluster that may write to the bucket.
     fn may_sweep(&self) -> bool {
-        self.is_controller() && self.may_write() && self.node().image().knows(Level::STREAMS)
+        self.is_controller() && self.may_write()
     }
 
     /// Whether this node may announce deletions and carry them out.

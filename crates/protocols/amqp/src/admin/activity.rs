@@ -2,12 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use broker::Level;
 use broker::access::Action;
 use broker::topology::Queue;
 use env::clock::timeout;
 use futures_util::future::join_all;
-use gateway::{Kind, Result, incomplete, unavailable};
+use gateway::{Result, incomplete, unavailable};
 use serde::Serialize;
 
 use super::COUNT_WAIT;
@@ -63,9 +62,6 @@ impl AmqpAgent {
 
     /// The activity of a queue, without the rate of new messages.
     pub(crate) async fn activity_of_consumers(&self, queue: &Queue) -> Result<Activity> {
-        let is_upgraded = self.gateway().image().knows(Level::FRAMES);
-        Kind::Unavailable
-            .unless(is_upgraded, "This works once all nodes of the cluster are upgraded.")?;
         let asking = self
             .routing
             .partitions_of(queue)

@@ -351,7 +351,6 @@ impl AmqpAgent {
     }
 
     fn rehearse_request(&self, copy: &mut Topology, request: TopologyRequest) -> Result<bool> {
-        self.routing.require_level(&request)?;
         Ok(copy.rehearse(request)?)
     }
 

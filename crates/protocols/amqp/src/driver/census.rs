@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::NodeId;
 use broker::topology::Limit;
-use broker::{Level, NodeId};
 use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::rpc::{Reply, Rpc};
@@ -58,7 +58,6 @@ pub(crate) struct Process {
 
 impl Rpc for CensusRequest {
     const ID: &'static [u8] = &[19, 3];
-    const LEVEL: Level = Level::STREAMS;
     type Reply = CensusReply;
 }
 

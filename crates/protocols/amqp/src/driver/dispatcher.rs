@@ -237,17 +237,10 @@ impl Dispatcher {
             earlier_epochs,
         });
 
-        dispatcher.widen();
         if let Some(tally) = summary.and_then(|it| it.tally) {
             dispatcher.resume(*tally);
         }
         Ok(dispatcher)
-    }
-
-    fn widen(&self) {
-        if self.routing.node().image().knows(broker::Level::CONTRACT) {
-            self.levels.iter().for_each(|it| it.progress.with(broker::queues::Queue::widen));
-        }
     }
 
     /// Takes requests, dispatches records and stores dead letters, in a loop. Returns once the dispatcher is idle.
@@ -497,7 +490,6 @@ impl Dispatcher {
         self.members.measure(self.began_at, now);
         self.ticks_at = now + TICK;
         self.drop_lost_members();
-        self.widen();
         self.note_consumer();
         self.letters.retry_refused();
         self.ending_ticks = self.ending_ticks.saturating_add(self.is_ending.into());

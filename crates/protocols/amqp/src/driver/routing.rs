@@ -179,13 +179,8 @@ impl Routing {
         request: TopologyRequest,
     ) -> Result<bool> {
         let node = self.node();
-        Kind::Unavailable.unless(
-            node.image().is_upgraded(),
-            "queues work once all nodes of the cluster are upgraded",
-        )?;
         Kind::Unavailable
             .unless(!node.is_cut_off(), "the node cannot reach a majority of the cluster")?;
-        self.require_level(&request)?;
 
         let route = request.route();
         let user = client
@@ -229,14 +224,6 @@ impl Routing {
         let topic = self.remote.replicas.topic_for_queue(name, declared.owner.is_some());
         let topic = Box::new(topic.map_err(|it| Kind::Invalid.because(it))?);
         Ok(TopologyRequest::DeclareQueue { declared, id, topic, may_adopt })
-    }
-
-    /// Fails unless all nodes of the cluster are new enough to understand the request.
-    pub(crate) fn require_level(&self, request: &TopologyRequest) -> Result<()> {
-        Kind::Invalid.unless(
-            self.node().image().knows(request.level()),
-            "this works once all nodes of the cluster are upgraded",
-        )
     }
 
     /// Deletes the stored progress of a queue whose topic stays.
@@ -315,13 +302,12 @@ impl Routing {
         Ok(keeping)
     }
 
-    /// Whether a partition can have pending dead letters, and its leader understands the request to store them. Without a dead-letter
+    /// Whether a partition can have pending dead letters. Without a dead-letter
     /// exchange, it still retains those of an at-least-once policy that has ended.
     fn may_have_dead_letters(&self, queue: &Queue, partition: i32) -> bool {
         let image = self.node().image();
         let retains_letters = image.topology().kept_letters_end(queue.topic, partition) > 0;
-        image.knows(broker::Level::FRAMES)
-            && (queue.rules.dead_letter_exchange.is_some() || retains_letters)
+        queue.rules.dead_letter_exchange.is_some() || retains_letters
     }
 
     /// Whether a partition reports no unacknowledged message, and so no pending dead letter. Asking is no use of the queue.

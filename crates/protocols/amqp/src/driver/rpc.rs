@@ -46,15 +46,8 @@ impl Reply for QueueReply {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum QueueRequest {
-    /// Adds a member. `claims` are the records that it still holds from an earlier dispatcher.
-    Attach {
-        member: u64,
-        node: (NodeId, i64),
-        options: Box<SubscriptionOptions>,
-        who: Box<ConsumerView>,
-        was_active: bool,
-        claims: Vec<DeliveredRange>,
-    },
+    /// Adds a member.
+    Attach(Box<Attach>),
     /// Confirms that the member has `received` so many deliveries in all, and waits for further ones. Without `wants`, it is only a
     /// heartbeat.
     Take {
@@ -71,20 +64,30 @@ pub(crate) enum QueueRequest {
         is_use: bool,
     },
     Purge,
-    /// Like `Count`, but also counts as ready the records that wait for their dead letters or behind an open transaction. It needs
-    /// `Level::FRAMES`.
+    /// Like `Count`, but also counts as ready the records that wait for their dead letters or behind an open transaction.
     CountAll,
     /// Prepares the deletion of the queue. Answers once the pending dead letters are stored, beyond the limits of their target queues if
-    /// need be. It does not wait for dead letters that are unroutable or refused. It needs `Level::FRAMES`.
+    /// need be. It does not wait for dead letters that are unroutable or refused.
     StoreDeadLetters,
     /// Describes the member with this id, as the only consumer of an otherwise empty count. Only the leader's own node sends it.
     Describe(u64),
-    /// An [`QueueRequest::Attach`], with the consumer's origin for operators. It needs `Level::FRAMES`.
-    AttachFrom(Box<QueueRequest>, Origin),
-    /// Asks for the rates of the queue, and for what each consumer holds. It needs `Level::FRAMES`.
+    /// Asks for the rates of the queue, and for what each consumer holds.
     Activity,
-    /// An [`QueueRequest::AttachFrom`] for a stream queue, with what the member reads. It needs `Level::STREAMS`.
-    AttachToStream(Box<QueueRequest>, Origin, Box<StreamReading>),
+}
+
+/// A new member of a dispatcher.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Attach {
+    pub member: u64,
+    /// The node of its connection, with that node's broker epoch.
+    pub node: (NodeId, i64),
+    pub options: Box<SubscriptionOptions>,
+    pub who: Box<ConsumerView>,
+    pub was_active: bool,
+    /// The records that it still holds from an earlier dispatcher.
+    pub claims: Vec<DeliveredRange>,
+    pub origin: Origin,
+    pub stream: StreamReading,
 }
 
 /// What a member reads of a stream queue.
@@ -236,7 +239,7 @@ pub enum QueueReply {
     /// The dispatcher has no such member. It may be a new dispatcher.
     Unknown,
     /// An exclusive consumer is in the way, or the new one wants to be exclusive. To [`QueueRequest::StoreDeadLetters`]: dead letters
-    /// remain that must not be lost. Earlier releases take that answer for `Stored`.
+    /// remain that must not be lost.
     InUse,
     Attached,
     /// The deliveries that follow those that were confirmed.

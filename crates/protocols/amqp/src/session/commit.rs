@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use broker::TopicImage;
 use broker::access::QuotaKind;
 use broker::activity::drops::DropDetails;
 use broker::topology::Queue;
 use broker::transactions::TRANSACTION_STATE_TOPIC;
-use broker::{Level, TopicImage};
 use bytes::Bytes;
 use env::clock::{Deadline, sleep};
 use futures_util::future::{OptionFuture, join, join_all};
@@ -367,36 +367,24 @@ impl<'a> Plan<'a> {
 
     /// Appends the messages to all targets, in a transaction of the log unless they are one batch.
     async fn store(&self) -> Result<StoredCommit<'a>> {
-        let is_one_batch = match &self.targets[..] {
+        let target = match &self.targets[..] {
             [] => return Ok(StoredCommit::default()),
-            [only] => only.is_one_batch(),
-            _ => false,
+            [only] if only.is_one_batch() => only,
+            _ => return Box::pin(self.transact()).await,
         };
-        if !is_one_batch && self.routing.node().image().knows(Level::CONTRACT) {
-            return Box::pin(self.transact()).await;
-        }
 
         let flow = self.flow;
         let producer = &*self.routing.remote.producer;
-        let mut work = Vec::new();
-        for target in &self.targets {
-            let topic = &*target.topic;
-            let partition = target.partition;
-            let append = move |batch, _| async move {
-                let write = |patience| producer.append_surely((topic, partition), batch, patience);
-                flow.write((&topic.name, partition), write).await.map(drop)
-            };
-            work.push(
-                async move { self.unless_deleted(&target.queue, target.write(append).await) },
-            );
-        }
+        let topic = &*target.topic;
+        let partition = target.partition;
+        let append = move |batch, _| async move {
+            let write = |patience| producer.append_surely((topic, partition), batch, patience);
+            flow.write((&topic.name, partition), write).await.map(drop)
+        };
+        let storing = async move { self.unless_deleted(&target.queue, target.write(append).await) };
 
-        self.each(work).await.map_err(|error| {
-            if is_one_batch && MissCause::is_refusal(&error) {
-                rolled_back(&error)
-            } else {
-                in_doubt(&error)
-            }
+        self.each(vec![storing]).await.map_err(|error| {
+            if MissCause::is_refusal(&error) { rolled_back(&error) } else { in_doubt(&error) }
         })?;
         Ok(StoredCommit { transaction: None, appends: self.appends() })
     }

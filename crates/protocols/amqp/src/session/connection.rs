@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use broker::Image;
-use broker::Level;
 use broker::access::{Action, QuotaKind, Resource};
 use broker::topology::{
     Binding, Declaration, Exchange, Kind as ExchangeKind, Limit, Name, Owner, Queue,
@@ -387,8 +386,8 @@ impl HostConnection {
         let is_new = queue.id == id;
 
         // Like a new queue, it waits for its next consumer. Otherwise it would go with the messages that this client sends now.
-        let revival = TopologyRequest::ForgetConsumer(queue.topic, queue.id);
-        if is_abandoned && image.knows(revival.level()) {
+        if is_abandoned {
+            let revival = TopologyRequest::ForgetConsumer(queue.topic, queue.id);
             Box::pin(self.routing().change_topology(revival)).await?;
         }
 
@@ -478,11 +477,8 @@ impl HostConnection {
         if_empty: bool,
     ) -> Result<Depth> {
         let has_leaders = self.routing().partitions_of(queue).all(|it| self.has_leader(queue, it));
-        let ask = if if_empty && self.agent().gateway().image().knows(Level::FRAMES) {
-            QueueRequest::CountAll
-        } else {
-            QueueRequest::Count { is_use: false }
-        };
+        let ask =
+            if if_empty { QueueRequest::CountAll } else { QueueRequest::Count { is_use: false } };
         let depth = if has_leaders || if_unused || if_empty {
             self.routing()
                 .depth(queue, ask)

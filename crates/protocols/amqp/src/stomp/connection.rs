@@ -137,7 +137,9 @@ impl From<gateway::Error> for Error {
                 "precondition_failed"
             }
             Kind::Busy => "resource_error",
-            Kind::Unavailable | Kind::TimedOut | Kind::Failed => "connection_forced",
+            Kind::Unavailable | Kind::TimedOut | Kind::Failed | Kind::Unsupported => {
+                "connection_forced"
+            }
             Kind::BadGroup
             | Kind::Ended
             | Kind::OutOfRange

@@ -418,7 +418,9 @@ impl From<gateway::Error> for Exception {
             }
             Kind::Busy => Code::RESOURCE_ERROR,
             // Clients answer this by connecting again, perhaps to another node.
-            Kind::Unavailable | Kind::TimedOut | Kind::Failed => Code::CONNECTION_FORCED,
+            Kind::Unavailable | Kind::TimedOut | Kind::Failed | Kind::Unsupported => {
+                Code::CONNECTION_FORCED
+            }
             Kind::BadGroup
             | Kind::Ended
             | Kind::OutOfRange

@@ -191,7 +191,7 @@ impl From<gateway::Error> for Failure {
             Kind::Conflict => "amqp:precondition-failed",
             Kind::TooLarge => "amqp:link:message-size-exceeded",
             Kind::Busy => LIMIT_EXCEEDED,
-            Kind::Unavailable | Kind::TimedOut | Kind::Failed => FORCED,
+            Kind::Unavailable | Kind::TimedOut | Kind::Failed | Kind::Unsupported => FORCED,
             Kind::BadGroup
             | Kind::Ended
             | Kind::OutOfRange

@@ -6,7 +6,7 @@
 //! records returns at least one whole batch, whatever the limits are (KIP-74). If records have to be read
 //! from disk, the connection waits for them and its worker does not.
 //!
-//! Fetches of followers are answered by [`follower`].
+//! Followers do not fetch; see [`crate::follower_stream`]. A replica id in a request is ignored.
 //!
 //! A `read_committed` consumer gets the records before the first open transaction, and the list of aborted transactions.
 //!
@@ -17,7 +17,6 @@
 //!
 //! Gap: no diverging epochs for clients.
 
-mod follower;
 mod nearby;
 mod pass;
 pub(crate) mod regions;
@@ -72,13 +71,9 @@ pub(super) fn note_reads<'a>(broker: &Broker, topics: impl Iterator<Item = Topic
     }
 }
 
-/// Serves the fetch of a consumer, and passes that of a follower on. It answers at once if a first pass without the disk finds enough or
+/// Serves the fetch of a consumer. It answers at once if a first pass without the disk finds enough or
 /// the client does not wait, and otherwise reads until there is enough or the wait ends.
 pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: FetchRequest) -> Reply {
-    if let Some(node) = follower::node(&request) {
-        return follower::handle(shared, call, &request, node);
-    }
-
     let broker = shared.broker.clone();
     let now = broker.env().clock.monotonic();
 

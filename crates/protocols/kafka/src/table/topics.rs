@@ -10,9 +10,9 @@ use wire::messages::create_topics::CreatableTopic;
 use wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
 };
-use wire::{ErrorCode, Records, Str};
+use wire::{ErrorCode, Str};
 
-use super::{Verdict, refuse, showing, take_denied, unless, unless_dry};
+use super::{Verdict, showing, take_denied, unless_dry};
 use crate::handlers::resources::{GROUP, TOPIC};
 use crate::rights::{Allowed, Rights};
 
@@ -37,18 +37,7 @@ rows! {
     // The handler checks Read for each topic of the session.
     FetchRequest(it, may) => {
         it.max_bytes = may.fetch_bytes(it.max_bytes);
-        let is_follower = it.replica_id >= 0 || it.replica_state.replica_id >= 0;
-        unless(if is_follower { may.act_as_node() } else { Ok(()) }, |response: &mut Self::Response, code| {
-            response.error_code = code;
-            refuse(
-                &mut response.responses,
-                it.topics.iter(),
-                code,
-                refusal!([topic, topic_id],
-                    partitions.partition => partitions.partition_index { records: Some(Records::empty()) }),
-            );
-        })
-    };
+        Ok(None) };
     ListOffsetsRequest(it, may) => each!(
         it.topics => topics,
         |topic| may.topic(Describe, &topic.name),

@@ -7,11 +7,11 @@ use std::time::Duration;
 use broker::config::Rule;
 use broker::coordinator::partition_for;
 use broker::internal::SESSIONS_TOPIC;
-use broker::{CreateTopic, Level, NodeId, TopicImage};
+use broker::{CreateTopic, NodeId, TopicImage};
 use env::clock::{sleep, timeout};
 use futures_util::future::try_join_all;
 use gateway::limits::CALL_TIME_MAX;
-use gateway::{Eviction, Flow, Kind, Position, Remote, RequestDeadlines, Result, incomplete};
+use gateway::{Eviction, Flow, Position, Remote, RequestDeadlines, Result, incomplete};
 use tokio::sync::watch;
 
 use super::inbox::Inboxes;
@@ -101,11 +101,8 @@ impl ShardClient {
         self.ensure(&rule.topic, self.replicas.create_topics(vec![new], validate_only)).await
     }
 
-    /// Creates the topic of the session shards if it is missing. Fails until all nodes of the cluster are upgraded.
+    /// Creates the topic of the session shards if it is missing.
     pub(crate) async fn ensure_shards(&self) -> Result<()> {
-        let is_upgraded = self.node().image().is_upgraded();
-        Kind::Unavailable
-            .unless(is_upgraded, "MQTT works once all nodes of the cluster are upgraded")?;
         self.ensure(SESSIONS_TOPIC, self.replicas.auto_create(SESSIONS_TOPIC)).await.map(drop)
     }
 
@@ -136,8 +133,7 @@ impl ShardClient {
         request: Request,
         patience: RequestDeadlines,
     ) -> Result<Reply> {
-        let request =
-            if self.node().image().knows(Level::CONTRACT) { request.dated() } else { request };
+        let request = request.dated();
         let place = (SESSIONS_TOPIC.into(), number);
         Ok(self.router.at_leader(&place, &AskShard(number, request), patience).await?.plain())
     }

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Level;
 use env::clock::{Deadline, sleep, timeout};
 use futures_util::future::join_all;
 use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
@@ -177,7 +176,7 @@ impl SuspendedMessages {
         let mut readers: BTreeMap<_, _> =
             names.iter().map(|it| (*it, ReaderState::Nobody)).collect();
         let mut connected = BTreeSet::new();
-        for answer in ask_nodes(remote, question).await? {
+        for answer in ask_nodes(remote, question).await {
             let Reply::Takers(members, flags) = answer?.ok()? else { return None };
             connected.extend(members);
             for (reader, flag) in readers.values_mut().zip(flags) {
@@ -211,14 +210,13 @@ impl SuspendedMessages {
     }
 }
 
-/// Sends `task` to all live nodes. An answer is `None` after a timeout. The result is `None` while some nodes are too old to know the
-/// request.
+/// Sends `task` to all live nodes. An answer is `None` after a timeout.
 pub(crate) async fn ask_nodes<R: Rpc>(
     remote: &ShardClient,
     task: R,
-) -> Option<Vec<Option<Result<R::Reply>>>> {
-    let image = Some(remote.node().image()).filter(|it| it.knows(Level::CONTRACT))?;
+) -> Vec<Option<Result<R::Reply>>> {
+    let image = remote.node().image();
     let ask = |node| timeout(NODE_WAIT, remote.router.at_node(node, &task));
     let live = image.brokers().filter(|it| !it.fenced);
-    Some(join_all(Vec::from_iter(live.map(|it| ask(it.id)))).await)
+    join_all(Vec::from_iter(live.map(|it| ask(it.id)))).await
 }

@@ -1,8 +1,7 @@
-//! What nodes ask of each other about sessions and shared subscriptions. They do so only after all nodes are upgraded.
+//! What nodes ask of each other about sessions and shared subscriptions.
 
 use std::sync::Arc;
 
-use broker::Level;
 use gateway::rpc::{self, Effect, Rpc};
 use gateway::{Disposition, Eviction, PartitionId, Response};
 use serde::{Deserialize, Serialize};
@@ -87,7 +86,6 @@ pub(crate) struct AskReadiness {
 
 impl Rpc for AskReadiness {
     const ID: &'static [u8] = &[18, 6];
-    const LEVEL: Level = Level::CONTRACT;
     type Reply = Reply;
 }
 
@@ -97,6 +95,5 @@ pub(crate) struct MemberReturned(pub u64);
 
 impl Rpc for MemberReturned {
     const ID: &'static [u8] = &[18, 7];
-    const LEVEL: Level = Level::CONTRACT;
     type Reply = Response;
 }

@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Level;
 use env::clock::{sleep, timeout};
 use gateway::following::{EpochBoundary, FollowOutcome};
 use gateway::limits::RETRY_PAUSE;
@@ -60,7 +59,6 @@ pub(crate) async fn run(remote: Arc<ShardClient>, partition: PartitionId) {
 /// The most urgent need of this node's shards in a partition. It also updates the leader epochs of their offsets.
 fn need(remote: &ShardClient, MappedPartition { id, rule }: &MappedPartition) -> ScanNeed {
     let mut need = ScanNeed::Nothing;
-    let may_date = remote.node().image().knows(Level::CONTRACT);
     remote.sessions.change(|shard, _, _| {
         if shard.epoch(*id).is_none()
             && shard.scanned(*id).is_some()
@@ -73,9 +71,7 @@ fn need(remote: &ShardClient, MappedPartition { id, rule }: &MappedPartition) ->
             (None, _) => ScanNeed::Start(shard.beginning(&rule.topic)),
             (Some(_), None) => ScanNeed::Cut(known_epoch),
             (Some(from), Some(epoch)) => {
-                if may_date {
-                    shard.date(*id, epoch);
-                }
+                shard.date(*id, epoch);
                 ScanNeed::From(from)
             }
         });
@@ -115,9 +111,7 @@ async fn step(
                 let fits = (shard.beginning(&mapped.rule.topic) == ScanStart::Start)
                     == (beginning == ScanStart::Start);
                 if fits && shard.scanned(id).is_none() {
-                    if remote.node().image().knows(Level::CONTRACT) {
-                        shard.date(id, epoch);
-                    }
+                    shard.date(id, epoch);
                     shard.start(id, start, changes);
                 }
             });

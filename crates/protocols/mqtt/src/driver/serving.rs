@@ -99,10 +99,7 @@ impl ShardClient {
                 self.scan_wanted.send_replace(());
                 Err(unavailable("the coordinator of the session is not ready"))
             }
-            reply => {
-                let is_known = self.node().image().knows(broker::Level::CONTRACT);
-                Ok(if is_known { reply.sourced() } else { reply })
-            }
+            reply => Ok(reply.sourced()),
         }
     }
 

@@ -64,14 +64,14 @@ pub enum Request {
     Branches(String),
     /// Counts sessions, shared subscriptions and retained messages.
     Census,
-    /// A claim, a save or a release, with [`Progress::epochs`]. Release 4a70d7a cannot read it.
+    /// A claim, a save or a release, with [`Progress::epochs`], which the stored form leaves out.
     Dated(Epochs, Box<Request>),
-    /// Asks for the members of a shared subscription. Release 4a70d7a cannot read it either.
+    /// Asks for the members of a shared subscription.
     Members(Arc<str>),
 }
 
 impl Request {
-    /// Wraps a claim, a save or a release in [`Request::Dated`], for a shard that knows of epochs.
+    /// Wraps a claim, a save or a release in [`Request::Dated`].
     #[must_use]
     pub fn dated(self) -> Request {
         let epochs = match &self {
@@ -177,7 +177,7 @@ pub enum Reply {
     /// From a node instead of a shard: its members of a shared subscription, and an entry for each MQTT topic that it was asked about.
     /// An entry is `None` if no member may read the topic. Otherwise it says whether a member that may read it takes messages.
     Takers(Vec<u64>, Vec<Option<bool>>),
-    /// A reply with retained messages, and the [`RetainedMessage::topic`] of each. Release 4a70d7a cannot read it.
+    /// A reply with retained messages, and the [`RetainedMessage::topic`] of each, which the stored form leaves out.
     Sourced(Vec<Option<Arc<str>>>, Box<Reply>),
 }
 
@@ -192,7 +192,7 @@ impl Reply {
         }
     }
 
-    /// Wraps a reply with retained messages in [`Reply::Sourced`], for a node that knows their topics.
+    /// Wraps a reply with retained messages in [`Reply::Sourced`].
     #[must_use]
     pub fn sourced(mut self) -> Reply {
         let topics = Vec::from_iter(self.retained().into_iter().map(|it| it.topic.take()));

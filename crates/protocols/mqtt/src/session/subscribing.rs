@@ -63,11 +63,9 @@ impl Session {
         let gateway = self.agent.gateway().clone();
         let fanout = self.agent.fanout.clone();
         let config = gateway.config();
-        let is_upgraded = gateway.image().knows(broker::Level::FRAMES);
-        let format_max = if is_upgraded { usize::MAX } else { SUBSCRIPTIONS_FREE };
         let mut usage = Usage {
             count: self.subscriptions.len(),
-            count_max: config.mqtt.subscriptions_max.min(format_max),
+            count_max: config.mqtt.subscriptions_max,
             bytes: self.subscribed_bytes(),
             new: BTreeSet::new(),
         };

@@ -173,7 +173,7 @@ impl SubjectRouter {
     pub(crate) fn follow_metadata(self: &Arc<SubjectRouter>) {
         let image = self.node().image();
         let is_current = |table: &Table| table.followed.is_some_and(|it| it >= image.version());
-        if !image.is_upgraded() || is_current(&self.table.read()) {
+        if is_current(&self.table.read()) {
             return;
         }
 

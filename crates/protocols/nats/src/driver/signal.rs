@@ -1,7 +1,6 @@
 //! What the routers of two nodes tell each other.
 //!
-//! Signals go one way, and arrive in order or not at all. They travel by position, so new variants go to the end. They are sent
-//! only after all nodes are upgraded.
+//! Signals go one way, and arrive in order or not at all. They travel by position, so new variants go to the end.
 
 use std::net::IpAddr;
 use std::sync::Arc;

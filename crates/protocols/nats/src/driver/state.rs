@@ -1,7 +1,6 @@
 //! What one actor has stored, for an operator.
 
 use actors::Id;
-use broker::Level;
 use broker::access::Action;
 use broker::internal::ACTORS_TOPIC;
 use env::clock::timeout;
@@ -31,7 +30,6 @@ struct AskState(Id);
 
 impl Rpc for AskState {
     const ID: &'static [u8] = &[27];
-    const LEVEL: Level = Level::FRAMES;
     type Reply = ActorState;
 }
 

@@ -23,7 +23,7 @@ impl Rpc for CheckRequest {
     type Reply = Response;
 }
 
-/// A request on behalf of consumers that pull. It is sent only after all nodes are upgraded.
+/// A request on behalf of consumers that pull.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum NodeRequest {
     MemberList(Arc<str>, member_list::Call),

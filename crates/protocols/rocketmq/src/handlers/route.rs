@@ -66,7 +66,7 @@ async fn create(call: &Call, name: &str, is_for_dead_letters: bool) -> Result<()
     let created = if is_for_dead_letters {
         call.agent.create_dead_letter_topic(name).await
     } else {
-        call.agent.create_missing_topic(new_topic(&call.shared.gateway, name, None)).await
+        call.agent.create_missing_topic(new_topic(name, None)).await
     };
     created.map(drop).map_err(|error| match error.kind {
         Kind::Denied => error.into(),

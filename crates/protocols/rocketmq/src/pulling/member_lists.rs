@@ -17,13 +17,6 @@ use crate::driver::rpc::{NodeReply, NodeRequest, Notification};
 use crate::limits::TELL_WAIT;
 
 impl RocketAgent {
-    /// Fails while a node of an older release is in the cluster.
-    pub fn require_upgrade(&self) -> Result<()> {
-        let is_upgraded = self.gateway().image().is_upgraded();
-        Kind::Unavailable
-            .unless(is_upgraded, "this works once all nodes of the cluster are upgraded")
-    }
-
     /// Fails unless the caller may read a topic as a group. The permission on the group covers its retry topic.
     pub fn require_pulling(&self, group: &str, topic: &str) -> Result<()> {
         self.require(Action::Read, Resource::group(group))?;
@@ -41,7 +34,6 @@ impl RocketAgent {
         mut call: Call,
         within: Duration,
     ) -> Result<Answer> {
-        self.require_upgrade()?;
         let may_read = |topic: &str| {
             topic == retry_topic_of(group) || self.may(Action::Read, Resource::topic(topic))
         };
@@ -117,7 +109,6 @@ impl RocketAgent {
     /// Passes a reply to a requester's connection. Knowing the connection's random number is the permission, because only the consumers of
     /// its requests know it.
     pub async fn reply_to(&self, node: NodeId, connection: u64, bytes: Bytes) -> Result<()> {
-        self.require_upgrade()?;
         self.pay(broker::access::QuotaKind::Produce, bytes.len()).await;
         let is_delivered = self.gateway().image().is_alive(node)
             && self.notify_node(node, Notification::Reply(connection, bytes)).await;

@@ -100,7 +100,6 @@ impl RocketAgent {
         ask: NodeRequest,
         within: Duration,
     ) -> Result<NodeReply> {
-        self.require_upgrade()?;
         let router = &self.driver.remote.router;
         router.at_leader(place, &ask, router.within(within)).await
     }

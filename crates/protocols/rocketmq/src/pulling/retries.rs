@@ -78,7 +78,6 @@ impl RocketAgent {
         within: Duration,
     ) -> Result<i64> {
         self.require_reading(group, &retry.place.0)?;
-        self.require_upgrade()?;
         let name = retry_topic_of(group);
         self.require_not_denied(Action::Write, &name)?;
         if self.gateway().topic(&name).is_err() {

@@ -72,11 +72,7 @@ impl RunningRequests {
     pub(crate) fn start(&mut self, call: Call, load: Load) {
         let client = call.client.clone();
         let head = call.request.head;
-        let started = match call.agent.require_upgrade() {
-            Ok(()) => self.try_start(call, load),
-            Err(error) => Err(error.into()),
-        };
-        if let Err(refusal) = started {
+        if let Err(refusal) = self.try_start(call, load) {
             client.answer(head, Err(refusal));
         }
     }

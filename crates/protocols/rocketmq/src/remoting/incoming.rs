@@ -145,7 +145,7 @@ impl IncomingSend {
         let created = if Field::TOPIC.text(call).starts_with(DEAD_LETTER_PREFIX) {
             call.agent.create_dead_letter_topic(name).await
         } else {
-            call.agent.create_missing_topic(new_topic(gateway, name, Some(queues))).await
+            call.agent.create_missing_topic(new_topic(name, Some(queues))).await
         };
         created.map_err(|error| match error.kind {
             Failure::Denied | Failure::Unavailable => error.into(),

@@ -86,6 +86,7 @@ impl From<gateway::Error> for Refusal {
             | Kind::NotHeld
             | Kind::OutOfRange
             | Kind::Failed
+            | Kind::Unsupported
             | Kind::TimedOut => Code::Failed,
         };
         Refusal { code, remark: message }

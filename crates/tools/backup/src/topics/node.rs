@@ -82,10 +82,6 @@ impl RestoreRequest {
         )?;
         let replicas = &agent.gateway().remote().replicas;
         let image = replicas.node.image();
-        Kind::Conflict.unless(
-            image.knows(broker::Level::STREAMS),
-            "The restore of topics works once all nodes of the cluster are upgraded.",
-        )?;
 
         let name = &self.mirror;
         let mirror = image.mirror(name);

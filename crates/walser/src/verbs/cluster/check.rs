@@ -121,10 +121,7 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
 
 /// Asks the node for the number of under-replicated partitions, and returns it as a problem. Returns `None` if all replicas are in sync.
 async fn under_replication(node: &Node) -> Result<Option<String>, Failure> {
-    let count: Option<usize> = node.administer_if_known(InsightRequest::UnderReplicated).await?;
-    let count = count.ok_or_else(|| {
-        Failure::usage("--in-sync needs a node of release 1.0.0 or later; choose one with -b")
-    })?;
+    let count: usize = node.administer(InsightRequest::UnderReplicated).await?;
     Ok((count > 0).then(|| {
         format!("Under-replicated partitions: {count}. 'walser cluster status' shows their nodes.")
     }))

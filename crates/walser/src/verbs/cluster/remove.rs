@@ -66,9 +66,8 @@ async fn remove(args: &RemoveNodeArgs) -> Result<(), Failure> {
     }
 
     let is_alive = nodes.iter().any(|(broker, is_alive)| broker.id == node && *is_alive);
-    let is_upgraded =
-        Node::reach(&args.remote).await?.condition().await.is_some_and(|it| it.is_upgraded);
-    if is_alive && is_upgraded && !args.force {
+    let is_walser = Node::reach(&args.remote).await?.is_walser();
+    if is_alive && is_walser && !args.force {
         let is_there = |it: &broker::Overview| it.nodes.iter().any(|it| it.node.0 == node);
         let is_leaving = |it: &broker::Overview| {
             it.nodes.iter().any(|it| it.node.0 == node && it.service == Service::Leaving)

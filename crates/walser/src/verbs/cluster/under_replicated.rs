@@ -58,8 +58,8 @@ pub(super) async fn text(under_replicated: &Rows, silent: &[i32], node: Option<&
 }
 
 /// Asks `node` how many partitions lack a replica. Unlike [`rows`], it also counts replicas that the controller has yet to add.
-/// Returns `None` if the node is of an earlier release, refuses the caller or is too slow.
+/// Returns `None` if the node is not Walser, refuses the caller or is too slow.
 async fn count_on(node: Option<&Node>) -> Option<u64> {
-    let asking = node?.administer_if_known(InsightRequest::UnderReplicated);
+    let asking = node?.administer_if_walser(InsightRequest::UnderReplicated);
     env::clock::timeout(COUNT_WITHIN, asking).await?.ok()?
 }

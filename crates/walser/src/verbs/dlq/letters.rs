@@ -30,7 +30,7 @@ impl<'a> Letters<'a> {
     ) -> Result<Letters<'a>, Failure> {
         let topic = existing(cluster, &target.topic).await?.name.to_string();
         let mut all = dead_letters::Letters::open(cluster, &topic, target.partition, Some).await?;
-        let consumed = node.administer_if_known(ConsumedLetters(topic.clone())).await?;
+        let consumed = node.administer_if_walser(ConsumedLetters(topic.clone())).await?;
         all.pass_over(consumed.unwrap_or_default());
         Ok(Letters {
             all,

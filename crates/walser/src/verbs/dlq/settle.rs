@@ -50,7 +50,7 @@ async fn stamp_policy(node: &Node, credentials: &Credentials) -> Result<StampPol
     let Credentials { user, cert, command_config, .. } = credentials;
     let has_credentials = user.is_some() || cert.is_some() || command_config.is_some();
     let assumed = if has_credentials { StampPolicy::Required } else { StampPolicy::Optional };
-    Ok(node.administer_if_known(GetStampPolicy).await?.unwrap_or(assumed))
+    Ok(node.administer_if_walser(GetStampPolicy).await?.unwrap_or(assumed))
 }
 
 impl SettleRun<'_> {

@@ -67,13 +67,11 @@ fn obstacles(status: &Status) -> impl Iterator<Item = String> {
     }))
 }
 
-/// Fetches the checklist for a promotion. If the node is of an earlier release, or the user is no super user, the list only says so.
+/// Fetches the checklist for a promotion. If the user is no super user, the list only says so.
 async fn checklist(mirror: &MirrorArgs) -> Result<Vec<Check>, Failure> {
     let node = Box::pin(Node::reach(&mirror.remote)).await?;
-    let reason = match node.administer_if_known(MirrorRequest::Checklist(mirror.name.clone())).await
-    {
-        Ok(Some(checks)) => return Ok(checks),
-        Ok(None) => "the node is of an earlier release",
+    let reason = match node.administer(MirrorRequest::Checklist(mirror.name.clone())).await {
+        Ok(checks) => return Ok(checks),
         Err(failure) if failure.meaning == ExitMeaning::Denied => "only a super user gets it",
         Err(failure) => return Err(failure),
     };

@@ -17,7 +17,7 @@ pub(super) async fn ask<T: DeserializeOwned>(
     remote: &Remote,
     request: MirrorRequest,
 ) -> Result<T, Failure> {
-    let answer = Box::pin(Node::reach(remote)).await?.administer_if_known(request).await?;
+    let answer = Box::pin(Node::reach(remote)).await?.administer_if_walser(request).await?;
     answer.ok_or_else(|| {
         Failure::failed(
             "this broker has no mirrors; -b names the Walser cluster that gets the copy",

@@ -463,7 +463,7 @@ async fn import(
 
     let node = Node::reach(&remote).await?;
     let rehearsal = AmqpRequest::Rehearse(definitions.clone(), vhost.clone());
-    // An older node has no dry run, and a user who may only declare gets none.
+    // A user who may only declare gets no dry run.
     let mut imported: ImportReport = match node.administer(rehearsal).await {
         Err(_) if !consent.dry_run => ImportReport::default(),
         planned => planned?,

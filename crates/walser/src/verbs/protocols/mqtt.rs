@@ -74,7 +74,7 @@ async fn status(remote: &Remote) -> Result<(), Failure> {
         "sessions": sessions, "connected": connected, "shared_subscriptions": shares,
         "retained": retained, "retained_bytes": retained_bytes, "rules": rules.json(),
     });
-    if node.administer_if_known(MqttRequest::IsServed).await? == Some(false) {
+    if !node.administer::<bool>(MqttRequest::IsServed).await? {
         eprintln!("this node has no listener for MQTT; start it with --protocols mqtt");
     }
 

@@ -22,15 +22,10 @@ impl Queue {
         ready.map_or((self.end.max(from), 0), |run| (run.offsets.start.max(from), run.deliveries))
     }
 
-    /// Raises the limit on open records. A shard of release 4a70d7a could not store so many.
-    pub fn widen(&mut self) {
-        self.direct_max = DIRECT_RECORDS_MAX;
-    }
-
     /// Whether the record at `offset` can become open without exceeding the limit on open records.
     #[must_use]
     pub fn reaches(&self, offset: Offset) -> bool {
-        offset < self.end || offset - self.end < self.direct_max - self.open.count()
+        offset < self.end || offset - self.end < DIRECT_RECORDS_MAX - self.open.count()
     }
 
     /// Opens all records below `end` that were never delivered. Returns false, and changes nothing, if that would exceed the

@@ -5,7 +5,7 @@ use std::time::Duration;
 use records::Offset;
 
 use super::RULES;
-use crate::queue::limits::OPEN_RECORDS_MAX;
+use crate::queue::limits::DIRECT_RECORDS_MAX;
 use crate::queue::{Holder, Queue};
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -96,11 +96,9 @@ fn no_number_of_deliveries_ends_a_record() {
 fn a_claim_cannot_pass_the_limit_on_open_records() {
     let mut queue = empty();
     let holder = "a".into();
-    assert!(!queue.hold(Offset(OPEN_RECORDS_MAX), &holder));
-    queue.finish(Offset(OPEN_RECORDS_MAX)..Offset(OPEN_RECORDS_MAX + 1));
+    assert!(!queue.hold(Offset(DIRECT_RECORDS_MAX), &holder));
+    queue.finish(Offset(DIRECT_RECORDS_MAX)..Offset(DIRECT_RECORDS_MAX + 1));
     assert_eq!(queue.end(), Offset::ZERO);
-    assert!(queue.hold(Offset(OPEN_RECORDS_MAX - 1), &holder));
-    assert_eq!(queue.open_counts(), (OPEN_RECORDS_MAX - 1, 1));
-    queue.widen();
-    assert!(queue.hold(Offset(1_000_000), &holder));
+    assert!(queue.hold(Offset(DIRECT_RECORDS_MAX - 1), &holder));
+    assert_eq!(queue.open_counts(), (DIRECT_RECORDS_MAX - 1, 1));
 }

@@ -6,7 +6,8 @@ use super::*;
 use crate::topology::{Declaration, Name, Policy, Scope, TopologyRequest};
 
 fn change(cluster: &mut Cluster, request: TopologyRequest) {
-    let outcome = cluster.run(&Operation::ChangeTopology { request, directories: None });
+    let outcome =
+        cluster.run(&Operation::ChangeTopology { request, directories: None, author: None });
     assert_eq!(outcome, Outcome::TopologyChanged(Ok(())));
 }
 

@@ -36,29 +36,24 @@ impl Cluster {
 }
 
 #[test]
-fn the_version_rises_step_by_step_and_never_falls() {
-    let mut cluster = Cluster::new(1);
-    assert_eq!(cluster.image.level(), Level::FIRST);
-    cluster.run(&Operation::Upgrade(Level::IDENTITY));
-    cluster.announce(1, RETENTION, "1");
-
-    // Release 4a70d7a knows the kinds up to 28.
-    for record in cluster.image.to_records() {
-        let mut bytes = Vec::new();
-        record.encode(&mut bytes);
-        assert!(bytes[1] <= 28, "{record:?}");
-    }
-
-    let identity = cluster.image.identity().cloned();
-    cluster.run(&Operation::Upgrade(Level::CONTRACT));
-    cluster.run(&Operation::Upgrade(Level::IDENTITY));
-    assert_eq!(
-        (cluster.image.level(), cluster.image.identity().cloned()),
-        (Level::CONTRACT, identity)
-    );
+fn the_version_never_falls() {
+    let mut cluster = upgraded(1);
+    cluster.run(&Operation::Upgrade(Level(3)));
+    assert_eq!(cluster.image.level(), Level::NEWEST);
 
     let unknown = cluster.image.try_apply(&[MetadataRecord::Level(Level(Level::NEWEST.0 + 1))]);
     assert!(unknown.unwrap_err().reason.contains("start a newer one"));
+}
+
+#[test]
+fn records_are_withheld_until_the_cluster_has_their_level() {
+    let records = [MetadataRecord::DeletedName("t".to_owned())];
+    let behind = Image::default().apply(&[MetadataRecord::Level(Level(9))]).0;
+    assert_eq!(behind.missing_level(&records), Some(Level::OLDEST));
+
+    let raised = behind.apply(&crate::legacy::upgrade(&behind, &SimRandom::new(1))).0;
+    assert_eq!(raised.missing_level(&records), None);
+    assert_eq!(crate::legacy::upgrade(&raised, &SimRandom::new(1)), []);
 }
 
 #[test]
@@ -201,7 +196,8 @@ fn the_upgrade_repairs_internal_topics_and_leaves_those_of_users() {
         let name = name.to_owned();
         cluster.image = cluster.image.apply(&[MetadataRecord::Topic { id, name, internal }]).0;
     }
-    cluster.run(&Operation::Upgrade(Level::CONTRACT));
+    cluster.image = cluster.image.apply(&crate::legacy::upgrade(&cluster.image, &cluster.random)).0;
+    assert!(cluster.image.identity().is_some());
     assert_eq!(cluster.setting_of(crate::ACTORS_TOPIC, "cleanup.policy"), Some("compact"));
     assert_eq!(cluster.setting_of(crate::ACTORS_TOPIC, "durability"), Some("fsync"));
     assert_eq!(cluster.setting_of(crate::SCHEMAS_TOPIC, "cleanup.policy"), None);

@@ -3,8 +3,8 @@
 use access::{Acl, Action, Resource};
 
 use super::*;
+use crate::PartitionAtEpoch;
 use crate::mirrors::{Adoption, Choice, Mirror, MirrorChange, Mirroring, Phase, Stage, Step};
-use crate::{Level, PartitionAtEpoch};
 
 fn change(cluster: &mut Cluster, change: MirrorChange) -> bool {
     cluster.run(&Operation::Mirror(Mirroring::Of("m".to_owned(), change))) == Outcome::Noted(Ok(()))
@@ -37,8 +37,6 @@ fn mirrored() -> Cluster {
     };
 
     let create = MirrorChange::Create(Box::new(mirror), Vec::new());
-    assert!(!change(&mut cluster, create.clone()), "an older node would take writes");
-    cluster.run(&Operation::Upgrade(Level::MIRRORS));
     assert!(change(&mut cluster, create));
 
     let adoption = Adoption {

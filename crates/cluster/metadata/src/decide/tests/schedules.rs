@@ -114,7 +114,7 @@ impl World {
                 let id = (topic.id, number);
                 let old = before.topic_by_id(topic.id).and_then(|old| old.partition(number));
                 if old != Some(now) {
-                    let unclean = expect == Expect::Unclean || allows_unclean(&self.image, topic);
+                    let unclean = expect == Expect::Unclean;
                     let wrong = wrong_change(&self.image, old, now, unclean)
                         .or_else(|| operator::wrong_safety(before, topic, number, now, operation));
                     assert_eq!(
@@ -175,9 +175,9 @@ impl World {
             fenced: true,
         };
 
-        if self.image.is_upgraded() && (wiped || (known && self.chance(6))) {
+        if wiped || (known && self.chance(6)) {
             self.report_loss(node);
-        } else if self.image.is_upgraded() && known && self.chance(3) {
+        } else if known && self.chance(3) {
             self.report_crash(node);
         } else if wiped && unfenced {
             let refused = self.run(&operation, Expect::Nothing);
@@ -465,9 +465,6 @@ impl World {
             29 => self.settle_some(),
             30 => self.change_min_in_sync(),
             31 if self.chance(3) => self.cut_power(node),
-            32 if self.chance(8) => {
-                drop(self.run(&Operation::Upgrade(crate::Level::NEWEST), Expect::Anything));
-            }
             _ if self.chance(3) => {
                 self.run(&Operation::UnregisterBroker { node }, Expect::Anything);
             }
@@ -555,10 +552,6 @@ impl World {
     }
 }
 
-fn allows_unclean(image: &Image, topic: &TopicImage) -> bool {
-    !image.is_upgraded() && Defaults::default().allows_unclean(image, topic)
-}
-
 /// Returns the rule that a change of a partition breaks.
 fn wrong_change(
     image: &Image,
@@ -601,9 +594,6 @@ fn wrong_change(
 /// Returns how often the controller had something to do in the end.
 fn run_schedule(seed: u64) -> usize {
     let mut world = World::new(seed);
-    if !seed.is_multiple_of(4) {
-        world.run(&Operation::Upgrade(crate::Level::NEWEST), Expect::Anything);
-    }
 
     // Clusters of one to five brokers.
     let nodes = 1 + i32::try_from(seed % NODES).unwrap();

@@ -3,7 +3,7 @@
 use records::Offset;
 
 use super::*;
-use crate::{Generation, Level, PartitionAtEpoch, Remote, Tier};
+use crate::{Generation, PartitionAtEpoch, Remote, Tier};
 
 fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Refusal> {
     let edits = settings
@@ -17,11 +17,6 @@ fn set(cluster: &mut Cluster, settings: &[(&str, &str)]) -> Result<(), Refusal> 
 fn tiered() -> (Cluster, PartitionAtEpoch) {
     let mut cluster = Cluster::new(3);
     let topic = cluster.create(spread("t", 1, 3)).unwrap().id;
-    assert!(
-        set(&mut cluster, &[("remote.storage.enable", "true")]).is_err(),
-        "an older node would delete by itself"
-    );
-    cluster.run(&Operation::Upgrade(Level::TIERS));
     set(&mut cluster, &[("remote.storage.enable", "true")]).unwrap();
     cluster.run(&Operation::Tier(Tier::Claim(Uuid::from_u128(7))));
     (cluster, PartitionAtEpoch { topic, partition: 0, leader_epoch: 0 })
@@ -96,7 +91,6 @@ fn a_restored_cluster_knows_nothing_of_the_first_bucket() {
     let (mut first, led) = tiered();
     let mut second = Cluster::new(1);
     commit(&mut first, led, None, 10);
-    second.run(&Operation::Upgrade(Level::TIERS));
 
     let restore = crate::decide::restoring(NodeId(1), &first.image.to_records()).unwrap().remove(0);
     assert_eq!(second.run(&restore), Outcome::Noted(Ok(())));

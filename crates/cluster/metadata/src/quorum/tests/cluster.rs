@@ -147,7 +147,7 @@ async fn after_an_announcement_no_node_acts_on_older_metadata() {
     let leader = agreed_leader(&nodes).await;
     nodes.sort_by_key(|node| node.id != leader);
     let [_, new, old] = &nodes[..] else { unreachable!() };
-    until("the level", || new.quorum.image().knows(crate::Level::STREAMS)).await;
+    until("the level", || new.quorum.image().level() == crate::Level::NEWEST).await;
 
     cluster.late.lock().insert(old.id);
     create_topic(&new.quorum, "late").await;

@@ -1,7 +1,7 @@
 //! The window, acknowledgements and the switch from Fetch.
 
 use super::*;
-use crate::partition::session::{Session, Transport};
+use crate::partition::session::Session;
 use crate::partition::window::Ack;
 
 /// Stalls the syncs of a node while it lives.
@@ -93,13 +93,10 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
     else {
         panic!("no position")
     };
-    let session = Session::new(NodeId(1), 0, Transport::Stream);
+    let session = Session::new(NodeId(1), 0);
     partition.attach(&session, client::ReplicaPosition { serial: 7, ..position });
     leader.append(0, "sent").unwrap();
-    session
-        .answer(&leader.replicator.context, 1 << 20, Some(async {}), &|_, _| None)
-        .await
-        .unwrap();
+    session.answer(&leader.replicator.context, 1 << 20, async {}, &|_, _| None).await.unwrap();
     leader.append(0, "not sent").unwrap();
     log::DurableListener::durable(&*partition, partition.log().unwrap().commit().unwrap());
 
@@ -114,20 +111,6 @@ async fn an_acknowledgement_counts_only_for_what_was_sent_after_its_position() {
     cluster.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn followers_switch_from_fetch_to_streams_while_records_are_under_way() {
-    let cluster = Cluster::without_streams();
-    let leader = &cluster.nodes[0];
-    for node in &cluster.nodes {
-        leader.append(0, "before").unwrap();
-        node.replicator.enable_streams();
-        let appended = leader.append(0, "after").unwrap();
-        assert_eq!(outcome(&leader.partition(0), &appended).await, Ok(()));
-    }
-    assert!(cluster.nodes.iter().all(|node| node.bytes(0) == leader.bytes(0)));
-    cluster.stop().await;
-}
-
 #[tokio::test]
 async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
     let cluster = Cluster::new(1);
@@ -139,11 +122,11 @@ async fn a_follower_that_names_its_position_again_hears_the_offsets_again() {
         panic!("no position")
     };
 
-    let session = Session::new(NodeId(1), 0, Transport::Stream);
+    let session = Session::new(NodeId(1), 0);
     for serial in 1..=2 {
         leader.partition(0).attach(&session, client::ReplicaPosition { serial, ..position });
         let parts =
-            session.answer(&leader.replicator.context, 1 << 20, Some(async {}), &|_, _| None).await;
+            session.answer(&leader.replicator.context, 1 << 20, async {}, &|_, _| None).await;
         assert_eq!(Vec::from_iter(parts.unwrap().iter().map(|it| it.position.serial)), [serial]);
     }
     cluster.stop().await;

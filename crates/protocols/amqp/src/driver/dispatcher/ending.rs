@@ -141,16 +141,14 @@ impl Dispatcher {
     /// could answer a declaration first, and the queue would go with that client's messages.
     pub(super) async fn delete(&mut self) -> Result<()> {
         let Queue { topic, id, .. } = *self.queue;
-        let fenced = TopologyRequest::DeleteUnusedQueue(topic, id, self.epoch.0);
-        let is_fenced = self.routing.node().image().knows(fenced.level());
-        let request = if is_fenced { fenced } else { TopologyRequest::DeleteQueue(topic, id) };
+        let request = TopologyRequest::DeleteUnusedQueue(topic, id, self.epoch.0);
 
         let mut outcome = self.routing.change_topology(request.clone()).await;
         for (reply, answer) in self.deferred.drain(..) {
             drop(reply.send(answer));
         }
 
-        while is_fenced && outcome.as_ref().is_err_and(|it| it.is(Kind::Unavailable)) {
+        while outcome.as_ref().is_err_and(|it| it.is(Kind::Unavailable)) {
             sleep(RETRY_PAUSE).await;
             if self.partition.leader_epoch() != self.epoch || self.partition.is_retired() {
                 break;

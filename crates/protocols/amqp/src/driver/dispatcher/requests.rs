@@ -14,7 +14,7 @@ use super::backlog::Backlog;
 use super::members::Member;
 use crate::driver::dead_letters::{Cause, DeadLetter};
 use crate::driver::rpc::{
-    DeliveredRange, Depth, Origin, Outcome, QueueReply, QueueRequest, StreamReading, Update,
+    Attach, DeliveredRange, Depth, Outcome, QueueReply, QueueRequest, Update,
 };
 use crate::driver::slots::{Reply, Request};
 use crate::limits::MEMBER_SILENCE_MAX;
@@ -32,15 +32,7 @@ impl Dispatcher {
         }
 
         match ask {
-            QueueRequest::Attach { .. } => {
-                drop(reply.send(self.attach(ask, Origin::default(), StreamReading::default())));
-            }
-            QueueRequest::AttachFrom(ask, origin) => {
-                drop(reply.send(self.attach(*ask, origin, StreamReading::default())));
-            }
-            QueueRequest::AttachToStream(ask, origin, stream) => {
-                drop(reply.send(self.attach(*ask, origin, *stream)));
-            }
+            QueueRequest::Attach(attach) => drop(reply.send(self.attach(*attach))),
             QueueRequest::Activity => {
                 let consumers = self
                     .members
@@ -215,11 +207,8 @@ impl Dispatcher {
     }
 
     /// Adds a member, and gives it the records that it claims from an earlier dispatcher.
-    fn attach(&mut self, ask: QueueRequest, origin: Origin, stream: StreamReading) -> QueueReply {
-        let QueueRequest::Attach { member: id, node, options, who, was_active, claims } = ask
-        else {
-            return QueueReply::Unknown;
-        };
+    fn attach(&mut self, attach: Attach) -> QueueReply {
+        let Attach { member: id, node, options, who, was_active, claims, origin, stream } = attach;
         if self.members.find(id).is_some() {
             return QueueReply::Attached;
         }

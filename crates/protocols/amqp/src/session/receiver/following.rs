@@ -208,28 +208,22 @@ impl Follower<'_> {
             None
         };
 
-        let mut attach = QueueRequest::Attach {
+        let origin = Origin {
+            connection: self.connection.id(),
+            number: self.number,
+            prefetch: self.inspect(SubscriptionState::prefetch).flatten(),
+            is_settled,
+        };
+        let attach = QueueRequest::Attach(Box::new(crate::driver::rpc::Attach {
             member,
             node: (owner.node, owner.epoch),
             options: Box::new(options),
             who: Box::new(who),
             was_active,
             claims,
-        };
-
-        if self.connection.agent().gateway().image().knows(broker::Level::FRAMES) {
-            let prefetch = self.inspect(SubscriptionState::prefetch).flatten();
-            let origin = Origin {
-                connection: self.connection.id(),
-                number: self.number,
-                prefetch,
-                is_settled,
-            };
-            attach = match stream {
-                Some(stream) => QueueRequest::AttachToStream(Box::new(attach), origin, stream),
-                None => QueueRequest::AttachFrom(Box::new(attach), origin),
-            };
-        }
+            origin,
+            stream: stream.map(|reading| *reading).unwrap_or_default(),
+        }));
 
         let is_attached = matches!(self.ask(attach).await?, QueueReply::Attached);
         Kind::Denied.unless(

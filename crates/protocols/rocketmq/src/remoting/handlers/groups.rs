@@ -123,13 +123,11 @@ pub(crate) async fn connections(call: &Call) -> Result<Frame> {
     }
 
     Code::NoMembers.unless(!connections.is_empty(), "the consumer group is not online")?;
-    if call.gateway().image().knows(broker::Level::FRAMES) {
-        let guests =
-            call.agent.call_member_list(&group, member_list::Call::Guests, call.time_left());
-        connections.extend(guests.await?.members.iter().map(|it| {
-            json!({"clientAddr": it.host, "clientId": it.id, "language": "OTHER", "version": 0})
-        }));
-    }
+
+    let guests = call.agent.call_member_list(&group, member_list::Call::Guests, call.time_left());
+    connections.extend(guests.await?.members.iter().map(
+        |it| json!({"clientAddr": it.host, "clientId": it.id, "language": "OTHER", "version": 0}),
+    ));
 
     let filters = call
         .agent

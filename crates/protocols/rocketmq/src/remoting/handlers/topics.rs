@@ -142,11 +142,7 @@ pub(crate) async fn update(call: &Call) -> Result<Frame> {
         None if asked.starts_with(DEAD_LETTER_PREFIX) => {
             call.agent.create_dead_letter_topic(&topic.name).await?
         }
-        None => {
-            call.agent
-                .create_missing_topic(new_topic(call.gateway(), &topic.name, Some(queues)))
-                .await?
-        }
+        None => call.agent.create_missing_topic(new_topic(&topic.name, Some(queues))).await?,
     };
 
     let known = i32::try_from(image.partitions.len()).unwrap_or(i32::MAX);

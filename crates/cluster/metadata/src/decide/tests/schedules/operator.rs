@@ -58,8 +58,7 @@ impl World {
     }
 
     fn any_led(&self) -> Option<PartitionAtEpoch> {
-        let ((topic, partition), now) =
-            self.any_partition().filter(|_| self.image.is_upgraded())?;
+        let ((topic, partition), now) = self.any_partition()?;
         Some(PartitionAtEpoch { topic, partition, leader_epoch: now.leader_epoch.0 })
     }
 
@@ -88,7 +87,7 @@ impl World {
             4 => report(Trouble::Stuck(self.any_led().into_iter().collect())),
             _ => return self.restore(node),
         };
-        let expect = if self.image.is_upgraded() { Expect::Anything } else { Expect::Nothing };
+        let expect = Expect::Anything;
         self.run(&Operation::Steer(steer), expect);
     }
 
@@ -144,12 +143,8 @@ pub(super) fn wrong_safety(
         old.complete().count().min(Defaults::default().min_in_sync(before, old_topic, number));
     let is_left = |node: &NodeId| now.replicas.contains(node) && !now.isr.contains(node);
     let rules = [
-        ("old nodes get no new records", before.is_upgraded() || now.safety == old.safety),
         ("eligible replicas are replicas outside the ISR", now.safety.eligible.iter().all(is_left)),
-        (
-            "as many stay complete as a commit needs",
-            !only_leave || !before.is_upgraded() || now.complete().count() >= kept,
-        ),
+        ("as many stay complete as a commit needs", !only_leave || now.complete().count() >= kept),
         (
             "tombstones stay for a replica that is away",
             now.safety.settled() <= old.safety.settled() || old.is_whole(),
