@@ -235,7 +235,6 @@ impl Running {
         protocols.stop(StopPhase::StoreSessions, &gateway).await;
         protocols.stop(StopPhase::RefuseConnections, &gateway).await;
 
-        gateway.leave();
         protocols.stop(StopPhase::DrainConnections, &gateway).await;
         protocols.stop(StopPhase::FinishWork, &gateway).await;
 

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
-use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::limits::NODE_WAIT;
-use gateway::rpc::{Reply, Rpc};
-use gateway::{Remote, Result, unavailable};
+use gateway::link::{self};
+use gateway::{Remote, Result};
 use serde::{Deserialize, Serialize};
 
 /// Each client that has logged in holds a clone of the value inside.
@@ -20,14 +19,7 @@ pub(crate) struct Count;
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Counted(usize);
 
-impl Rpc for Count {
-    const ID: &'static [u8] = &[100];
-    type Reply = Counted;
-}
-
-impl Reply for Counted {
-    const ID: &'static [u8] = &[100];
-}
+link::request!(Count, "lines.count", Read, Background => Result<Counted>);
 
 impl Clients {
     pub(crate) async fn count_here(self: Arc<Clients>, _: Count) -> Result<Counted> {
@@ -38,9 +30,8 @@ impl Clients {
 /// The clients of all live nodes.
 pub(crate) async fn count_all(remote: &Remote) -> Result<usize> {
     let image = remote.node().image();
-    let ask = |node| timeout(NODE_WAIT, remote.router.at_node(node, &Count));
+    let ask = |node| remote.router.at_node(node, &Count, NODE_WAIT);
     let answers =
         join_all(Vec::from_iter(image.brokers().filter(|it| !it.fenced).map(|it| ask(it.id))));
-    let silent = || unavailable("a node does not answer");
-    answers.await.into_iter().map(|it| Ok(it.ok_or_else(silent)??.0)).sum()
+    answers.await.into_iter().map(|it| Ok(it?.0)).sum()
 }

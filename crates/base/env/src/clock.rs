@@ -69,6 +69,11 @@ pub async fn timeout<F: Future>(duration: Duration, future: F) -> Option<F::Outp
     tokio::time::timeout(duration, future).await.ok()
 }
 
+/// Like [`timeout`], until a point in time.
+pub async fn timeout_at<F: Future>(deadline: Deadline, future: F) -> Option<F::Output> {
+    tokio::time::timeout_at(deadline.0, future).await.ok()
+}
+
 /// A point in time on the runtime's timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Deadline(tokio::time::Instant);
@@ -89,6 +94,18 @@ impl Deadline {
     #[expect(clippy::disallowed_methods, reason = "env may call the operating system")]
     pub fn has_passed(self) -> bool {
         tokio::time::Instant::now() >= self.0
+    }
+
+    /// The point in time `duration` after this one.
+    #[must_use]
+    pub fn later_by(self, duration: Duration) -> Deadline {
+        Deadline(self.0 + duration.min(NEVER))
+    }
+
+    /// The time from `earlier` to this deadline. Zero if `earlier` is later.
+    #[must_use]
+    pub fn since(self, earlier: Deadline) -> Duration {
+        self.0.saturating_duration_since(earlier.0)
     }
 
     /// How long ago the deadline passed. Zero if it has not.

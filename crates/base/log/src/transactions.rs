@@ -29,7 +29,7 @@ use crate::slice::Wait;
 use crate::validate::{Intake, Origin};
 
 /// The end of a transaction, as its coordinator decided.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Marker {
     /// The producer.
     pub producer_id: ProducerId,

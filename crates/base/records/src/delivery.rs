@@ -8,7 +8,19 @@ use std::ops::Range;
 use crate::ids::{LeaderEpoch, Offset, Timestamp};
 
 /// Identifies the partition that a group consumes as a queue.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone,
+    Copy,
+    Debug,
+    Default,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    serde::Serialize,
+    serde::Deserialize,
+)]
 pub struct QueueId {
     /// The id of the topic.
     pub topic: [u8; 16],
@@ -17,7 +29,9 @@ pub struct QueueId {
 }
 
 /// The stored delivery state of a record. It only ever advances in the order of these variants.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub enum Progress {
     /// This many deliveries have failed, and there will be another. If the hold is a lease, the last delivery may still succeed.
     Failed(i16, Option<Hold>),
@@ -28,7 +42,9 @@ pub enum Progress {
 }
 
 /// Keeps a record from being delivered: a lease, or the wait for a retry.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct Hold {
     /// Identifies the lease, or is 0 for the wait before a retry. A lease that replaces another within one delivery has a higher token.
     pub token: i64,
@@ -37,7 +53,7 @@ pub struct Hold {
 }
 
 /// Records with the same progress.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct StateRange {
     /// The records.
     pub offsets: Range<Offset>,
@@ -86,7 +102,7 @@ impl StateRange {
 }
 
 /// The stored state of a queue, or a change of it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct QueueState {
     /// The queue.
     pub id: QueueId,
@@ -123,7 +139,7 @@ impl QueueState {
 }
 
 /// What a coordinator is asked to do with the state of a queue.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub enum StateOperation {
     /// Forgets all progress and sets the start. Without a state epoch, the coordinator chooses the next one.
     Reset,
@@ -138,7 +154,9 @@ pub enum StateOperation {
 }
 
 /// Why a coordinator refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize,
+)]
 pub enum StateError {
     /// Another broker stores the state.
     #[error("this broker does not store the state of the group's queues")]

@@ -21,10 +21,8 @@ mod node;
 mod offsets;
 mod options;
 mod producer;
-mod queues;
 #[cfg(test)]
 mod testing;
-mod transactions;
 
 pub use admin::Admin;
 pub use admin::configs::{ConfigChange, ConfigEntry, ConfigResource, ConfigResourceKind};
@@ -54,4 +52,3 @@ pub use producer::delivery::{Delivered, Delivery};
 pub use producer::options::{Acks, ProducerOptions};
 pub use producer::record::{NewRecord, RecordHeader};
 pub use records::murmur2::{murmur2, partition_for_key};
-pub use transactions::{EndOfTransaction, NotInTransaction, TransactionMember};

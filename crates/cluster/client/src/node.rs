@@ -91,11 +91,6 @@ impl Connection {
             .map_err(|code| ClientError::broker("Envelope", self.address(), code, None))?;
         Ok(response.response_data.unwrap_or_default())
     }
-
-    /// Returns when the connection is lost.
-    pub async fn closed(&self) {
-        self.0.link.closed().await;
-    }
 }
 
 /// Opens a connection whose first message switches it to another protocol between nodes. Returns it once the node has agreed.
@@ -104,9 +99,23 @@ pub async fn open_node_stream(
     address: &str,
     client_id: &str,
     message: Vec<u8>,
-) -> io::Result<Stream> {
-    let mut stream = connect(net, address).await.map_err(io::Error::other)?;
+) -> Result<Stream, ClientError> {
+    let mut stream = connect(net, address).await?;
+    let lost = |error: io::Error| ClientError::ConnectionLost {
+        address: address.to_owned(),
+        reason: error.to_string(),
+    };
+    let code = exchange_envelope(&mut stream, client_id, message).await.map_err(lost)?;
+    code.ok().map_err(|code| ClientError::broker("Envelope", address, code, None))?;
+    Ok(stream)
+}
 
+/// Sends an Envelope request, and reads its response and no further byte.
+async fn exchange_envelope(
+    stream: &mut Stream,
+    client_id: &str,
+    message: Vec<u8>,
+) -> io::Result<ErrorCode> {
     let request = EnvelopeRequest { request_data: message.into(), ..EnvelopeRequest::default() };
     let encoded = frame::encode_request(ENVELOPE_VERSION, 0, Some(client_id), &request)
         .map_err(io::Error::other)?;
@@ -120,8 +129,5 @@ pub async fn open_node_stream(
     let (_, response) =
         frame::decode_response::<EnvelopeResponse>(response.into(), ENVELOPE_VERSION)
             .map_err(io::Error::other)?;
-    match ErrorCode::from_wire(response.error_code).ok() {
-        Ok(()) => Ok(stream),
-        Err(code) => Err(io::Error::other(ClientError::broker("Envelope", address, code, None))),
-    }
+    Ok(ErrorCode::from_wire(response.error_code))
 }

@@ -118,6 +118,9 @@ pub fn decide(
         Operation::FenceBroker { node, epoch } => {
             Outcome::BrokerFenced(draft.one(brokers::fence(view, *node, *epoch)))
         }
+        Operation::HandOver { node, epoch } => {
+            Outcome::BrokerFenced(draft.one(brokers::hand_over(view, *node, *epoch)))
+        }
         Operation::UnfenceBroker { node, epoch } => {
             Outcome::BrokerFenced(draft.one(brokers::unfence(view, *node, *epoch)))
         }

@@ -7,26 +7,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use env::Random;
+pub use link::NodeId;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
-
-/// A node of the cluster: a broker, a voter, or both.
-#[derive(
-    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub struct NodeId(pub i32);
-
-impl fmt::Display for NodeId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
-    }
-}
-
-impl From<i32> for NodeId {
-    fn from(number: i32) -> NodeId {
-        NodeId(number)
-    }
-}
 
 /// Identifies a topic. A topic that is deleted and created again under the same name gets a new id.
 #[derive(

@@ -66,6 +66,8 @@ pub struct Image {
     /// The damaged replicas of each node, as a sorted list of topic and partition.
     pub(crate) damaged: Arc<BTreeMap<NodeId, Vec<(TopicId, i32)>>>,
     pub(crate) demotions: Arc<BTreeMap<NodeId, crate::latencies::Symptom>>,
+    /// A removed node keeps its entry, so that its id never gets an earlier epoch again.
+    pub(crate) node_epochs: Arc<BTreeMap<NodeId, link::NodeEpoch>>,
     pub(crate) balancing: Balancing,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) policy: Arc<Policy>,
@@ -92,6 +94,12 @@ impl Image {
     #[must_use]
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_ref()
+    }
+
+    /// The epoch in which the cluster accepts a node's writes, or has last done so.
+    #[must_use]
+    pub fn node_epoch(&self, node: NodeId) -> link::NodeEpoch {
+        self.node_epochs.get(&node).copied().unwrap_or_default()
     }
 
     /// Whether an earlier topic had this name. The image knows the last [`crate::limits::DELETED_TOPICS_MAX`] names.
@@ -335,6 +343,9 @@ impl Image {
             records.push(MetadataRecord::Demotion { node, symptom: Some(symptom) });
         }
 
+        for (&node, &epoch) in self.node_epochs.iter() {
+            records.push(MetadataRecord::NodeEpoch { node, epoch });
+        }
         if self.balancing != Balancing::default() {
             records.push(MetadataRecord::Balancing(self.balancing));
         }

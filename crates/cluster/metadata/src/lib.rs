@@ -71,6 +71,7 @@ pub use operation::{
 pub use quorum::{
     Admission, BoxFuture, Change, ClusterClock, MemberStatus, Observer, PeerStatus, Quorum,
     QuorumConfig, QuorumError, QuorumStatus, Reach, SeekOutcome, Seeker, Survivors, Trust, Watch,
+    refuse_old_node,
 };
 pub use record::{MetadataRecord, RecordError};
 pub use refusal::Refusal;

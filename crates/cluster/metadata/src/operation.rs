@@ -92,11 +92,18 @@ pub enum Operation {
         /// leaderships and leaves the in-sync sets. A cluster of one registers unfenced and keeps them.
         fenced: bool,
     },
-    /// Fence a broker, which takes away its leaderships.
+    /// Fence a broker that is lost, which takes away its leaderships and ends its epoch.
     FenceBroker {
         /// The broker.
         node: NodeId,
         /// The broker epoch, so that a delayed request does not fence a newer process.
+        epoch: i64,
+    },
+    /// Fence a broker that stops. It keeps its epoch, so its last writes are still accepted.
+    HandOver {
+        /// The broker.
+        node: NodeId,
+        /// The broker epoch.
         epoch: i64,
     },
     /// Unfence a broker, which lets it lead again.
@@ -449,6 +456,36 @@ pub struct ProducerIdBlock {
 }
 
 impl Operation {
+    /// What the operation does, which decides whether it outlasts its node's epoch, and whether it
+    /// is tried again after the leader was lost.
+    pub(crate) fn effect(&self) -> link::Effect {
+        use crate::steering::Steer;
+        use link::Effect;
+
+        match self {
+            _ if self.is_validation() => Effect::Read,
+            Operation::ChangePolicy(changes) if changes.is_empty() => Effect::Read,
+            // These name the broker epoch or the leader epoch that they are meant for, or depend on
+            // the image alone. A node needs them also while it is fenced.
+            Operation::Bootstrap { .. }
+            | Operation::RegisterBroker { .. }
+            | Operation::FenceBroker { .. }
+            | Operation::HandOver { .. }
+            | Operation::UnfenceBroker { .. }
+            | Operation::AllocateProducerIds { .. }
+            | Operation::Tend
+            | Operation::Upgrade(_)
+            | Operation::ReportLoss { .. }
+            | Operation::Dispute { .. }
+            | Operation::Settle(_)
+            | Operation::Steer(Steer::Report(..) | Steer::Demote(..)) => Effect::Conditional,
+            Operation::Steer(_)
+            | Operation::ChangeTopology { .. }
+            | Operation::Declare(..)
+            | Operation::ChangeCatalog(_) => Effect::IdempotentWrite,
+            _ => Effect::Write,
+        }
+    }
     /// The operation that makes the bucket read-only. It keeps a copy of a cluster from deleting or replacing the objects of the
     /// original.
     #[must_use]
@@ -489,6 +526,7 @@ impl Operation {
             | Operation::DeleteTopics { .. }
             | Operation::RegisterBroker { .. }
             | Operation::FenceBroker { .. }
+            | Operation::HandOver { .. }
             | Operation::UnfenceBroker { .. }
             | Operation::UnregisterBroker { .. }
             | Operation::AllocateProducerIds { .. }

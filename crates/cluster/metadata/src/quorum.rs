@@ -14,13 +14,14 @@
 //! | `clocks` | the time that the majority has |
 //! | `seek`, `join`, `begin` | how a node finds or founds its cluster, becomes a member, and gets ready |
 //! | `folder`, `recover` | whether a data directory is old or foreign, and what an operator can do without a majority |
-//! | `messages`, `peers`, `network`, `answer`, `snapshots_in` | what nodes say to each other |
+//! | `messages`, `peers`, `addresses`, `network`, `answer`, `snapshots_in` | what nodes say to each other |
+//! | `old_nodes` | how nodes of releases without the link are kept out |
 //! | `state_machine`, `published`, `types`, `opened` | replay, images, files |
 //!
 //! Invariants:
 //! - [`Quorum::submit`] returns after its records are committed, replayed on this node, and passed to
 //!   observers.
-//! - An operation is never carried out twice.
+//! - An operation is carried out twice only if its effect allows that, and never after its validity.
 //! - Records are replayed only on the image they were decided against.
 //! - Observers receive every change, in order.
 //! - Nothing is written after a failed write. The quorum then stays out of service on this node until it
@@ -30,6 +31,7 @@
 //! files is held during work on them, and that on the newest snapshot's metadata may be taken under
 //! it. The observers' lock is held while a change is passed to them.
 
+mod addresses;
 mod announce;
 mod announcements;
 mod answer;
@@ -50,6 +52,7 @@ mod messages;
 mod monitor;
 mod network;
 mod node;
+mod old_nodes;
 mod opened;
 mod outliers;
 mod peers;
@@ -83,6 +86,7 @@ use uuid::Uuid;
 pub use clocks::ClusterClock;
 pub use config::QuorumConfig;
 pub use error::QuorumError;
+pub use old_nodes::refuse_old_node;
 pub use published::{Change, Observer, Watch};
 pub use recover::Survivors;
 pub use seek::{Admission, SeekOutcome, Seeker};
@@ -95,13 +99,14 @@ use crate::ids::NodeId;
 use crate::image::Image;
 use crate::limits::OPERATIONS_WAITING_MAX;
 use crate::operation::{Loss, Operation, Outcome};
+use addresses::{Addresses, Sender};
 use contact::{Contact, ISOLATED_AFTER};
 use controller::Controller;
 use folder::{Content, DataDirectory};
 use messages::Message;
 use node::Node;
-use opened::OpenedFiles;
-use peers::{Lane, Peers, Sender};
+use opened::{OpenedFiles, StoredFiles};
+use peers::Peers;
 use types::{Raft, StoredMembership};
 
 /// A boxed future, compiled once in this crate. The body of an `async fn` is compiled again in
@@ -236,7 +241,7 @@ impl Quorum {
         crate::files::recovery::is_empty(&*env.disk, dir)
     }
 
-    /// Opens or creates the files in `dir`. From now on the node can answer others ([`Quorum::handle`]),
+    /// Opens or creates the files in `dir`. From now on the node can answer others ([`Quorum::link`]),
     /// and must do so to become ready, unless it is alone. The image is as old as the files.
     ///
     /// The caller must hold the lock on the log directory: two processes that write to the same
@@ -263,7 +268,10 @@ impl Quorum {
         id: NodeId,
         config: QuorumConfig,
     ) -> Result<Quorum, QuorumError> {
-        let mut opened = OpenedFiles::open(&env, &dir, &config)?;
+        let stored = StoredFiles::read(&env, &dir)?;
+        old_nodes::require_stopped(&env, id, &stored, &config).await?;
+
+        let mut opened = OpenedFiles::open(&env, &dir, stored, &config)?;
         let content = if !opened.log_store_is_empty {
             Content::Entries { has_company: !is_alone(id, &opened.members) }
         } else if config.join.is_empty() || config.address.is_none() {
@@ -298,13 +306,8 @@ impl Quorum {
             cluster_id: config.cluster_id.clone().unwrap_or_default(),
         };
         let published = opened.published;
-        let peers = Arc::new(Peers::new(
-            env.clone(),
-            sender,
-            published.clone(),
-            config.node_listener.clone(),
-            Some(folder.clone()),
-        ));
+        let addresses = Addresses::new(sender, published.clone(), config.node_listener.clone());
+        let peers = Arc::new(Peers::new(env.clone(), addresses, Some(folder.clone())));
         peers.joined(&opened.members);
         let raft = Raft::new(
             id,
@@ -349,6 +352,7 @@ impl Quorum {
             grown: opened.grown,
             snapshot_bytes: config.snapshot_log_bytes,
         });
+        node.peers.link.serve(&node, answer::answer);
         let controller = Controller { node: node.clone(), writer: opened.writer.clone() };
         let running = Running {
             controller: node.env.supervisor.spawn(controller.run(submissions)),
@@ -446,23 +450,6 @@ impl Quorum {
         Box::pin(recover::recover(&self.inner.node, survivors))
     }
 
-    /// Sends another node bytes that are no message of the quorum, and returns its answer or why there is none.
-    pub fn ask(
-        &self,
-        node: NodeId,
-        bytes: Vec<u8>,
-        within: Duration,
-    ) -> BoxFuture<'_, Result<bytes::Bytes, String>> {
-        Box::pin(async move {
-            self.inner
-                .node
-                .peers
-                .ask_plainly(node, bytes, within)
-                .await
-                .map_err(|error| error.to_string())
-        })
-    }
-
     /// Whether the node has to answer other nodes before it is ready.
     #[must_use]
     pub fn waits_for_others(&self) -> bool {
@@ -478,13 +465,10 @@ impl Quorum {
         self.inner.node.submit(operation).await
     }
 
-    /// Answers a message of another node. The reply is opaque. An error means that the message was not
-    /// acted on.
-    pub fn handle(
-        &self,
-        message: bytes::Bytes,
-    ) -> BoxFuture<'static, Result<Vec<u8>, QuorumError>> {
-        Box::pin(answer::answer(self.inner.node.clone(), message))
+    /// This node's link to the cluster. The caller passes it the connections of other nodes.
+    #[must_use]
+    pub fn link(&self) -> &Arc<link::Link> {
+        &self.inner.node.peers.link
     }
 
     /// Whether this node is the only one that was ever in the cluster.
@@ -590,6 +574,7 @@ impl Quorum {
         }
 
         self.leave().await;
+        self.link().close();
         let _ = self.inner.writer.run(|done| Job::Stop { done }).await;
         // The thread has replied to `Stop` and is about to exit.
         running.writer.join();
@@ -605,7 +590,7 @@ impl Quorum {
         for other in self.inner.node.others() {
             let peers = self.inner.node.peers.clone();
             notices.spawn(async move {
-                let _ = peers.ask(other, Lane::Pulse, Message::Leaving, LEAVE_WITHIN).await;
+                let _ = peers.ask(other, Message::Leaving, LEAVE_WITHIN).await;
             });
         }
         let all = async { while notices.join_next().await.is_some() {} };
@@ -617,6 +602,7 @@ impl Drop for Inner {
     /// Aborts the tasks. They hold their own references to the node, so they would keep the quorum running.
     fn drop(&mut self) {
         if let Some(running) = self.running.lock().take() {
+            self.node.peers.link.close();
             running.controller.abort();
             running.tasks.abort();
         }

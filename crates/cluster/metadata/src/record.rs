@@ -312,6 +312,13 @@ pub enum MetadataRecord {
         /// The time.
         time_ms: i64,
     },
+    /// An epoch of a node begins or ends.
+    NodeEpoch {
+        /// The node.
+        node: NodeId,
+        /// Its epoch from now on.
+        epoch: link::NodeEpoch,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -349,6 +356,7 @@ impl MetadataRecord {
             | MetadataRecord::Ailing { .. }
             | MetadataRecord::Damaged { .. }
             | MetadataRecord::Demotion { .. }
+            | MetadataRecord::NodeEpoch { .. }
             | MetadataRecord::StartSettings { .. }
             | MetadataRecord::AgreedSettings(_)
             | MetadataRecord::Directories { .. } => true,

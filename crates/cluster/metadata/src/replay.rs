@@ -339,6 +339,9 @@ impl Image {
                 self.set_damaged(*node, Vec::new());
                 Arc::make_mut(&mut self.demotions).remove(node);
             }
+            MetadataRecord::NodeEpoch { node, epoch } => {
+                Arc::make_mut(&mut self.node_epochs).insert(*node, *epoch);
+            }
             MetadataRecord::Demotion { node, symptom } => {
                 touched.brokers.insert(*node);
                 let demotions = Arc::make_mut(&mut self.demotions);

@@ -11,19 +11,17 @@
 
 pub mod machine;
 mod partition;
-mod peers;
 mod replicator;
 mod throttle;
 mod waiters;
 
-pub use client::{NotInTransaction, ReplicaPosition, TransactionMember};
+pub use client::ReplicaPosition;
 pub use partition::context::{Context, Peer};
 pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
 pub use partition::traffic::Traffic;
 pub use partition::{
     AppendRefusal, Appended, LogSummary, Partition, PartitionId, Storage, Unacknowledged,
 };
-pub use peers::Peers;
 pub use replicator::{FollowerStream, OPEN_STREAM, Replicator, Reports, answer_head};
 pub use throttle::Throttled;
 pub use waiters::{Ticket, WaiterKey, Waiters};

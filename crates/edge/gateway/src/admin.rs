@@ -84,11 +84,10 @@ impl Gateway {
         self.administer::<CertificateRequest>();
         self.administer::<UserRequest>();
 
-        let link = Arc::downgrade(&self.router.link);
+        self.router.link().complete_handlers();
         let gateway = Arc::downgrade(self);
         self.count_letters_of_queues();
         let inbox = self.broker.inbox();
-        inbox.deliver_to(move |message| link.upgrade().is_some_and(|link| link.receive(message)));
         inbox.administer_with(move |caller, request| {
             Some(begin(gateway.upgrade()?, caller, request).unwrap_or_else(|error| {
                 let error = Kind::Unsupported

@@ -94,6 +94,24 @@ impl From<Kind> for i32 {
     }
 }
 
+impl From<link::CallError> for Error {
+    fn from(error: link::CallError) -> Error {
+        use link::{CallError, Cause, Rejection};
+
+        let kind = match error {
+            CallError::Rejected(Rejection::Unsupported) => Kind::Unsupported,
+            CallError::OutcomeUnknown(Cause::TimedOut | Cause::Aborted(Rejection::Expired)) => {
+                Kind::TimedOut
+            }
+            CallError::NotSent(Cause::Malformed) | CallError::OutcomeUnknown(Cause::Malformed) => {
+                Kind::Failed
+            }
+            _ => Kind::Unavailable,
+        };
+        kind.because(error)
+    }
+}
+
 /// A failure.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Error {

@@ -1,6 +1,5 @@
 //! What a search by key or id asks for, and what it finds.
 
-use crate::rpc::Rpc;
 use crate::stored::Response;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
@@ -151,10 +150,7 @@ impl Term {
     }
 }
 
-impl Rpc for SearchStep {
-    const ID: &'static [u8] = &[21];
-    type Reply = Response;
-}
+link::request!(SearchStep, "gateway.search", Read, Background => crate::error::Result<Response>);
 
 #[cfg(test)]
 mod tests {

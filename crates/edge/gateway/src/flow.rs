@@ -18,7 +18,6 @@ use crate::limits::{CALL_TIME_MAX, HELD_AFTER};
 use crate::producer::Producer;
 use crate::router::{RequestDeadlines, Router};
 use crate::stored::Response;
-use crate::tenure::Tenure;
 
 /// The writes of one client, which wait while a disk is full. Clones share their state.
 #[derive(Clone)]
@@ -26,7 +25,7 @@ pub struct Flow(Arc<Inner>);
 
 struct Inner {
     router: Arc<Router>,
-    tenure: Tenure,
+    epoch: link::NodeEpoch,
     /// The number of its appends that are held.
     held: AtomicUsize,
     /// A flow that also counts this flow's held appends.
@@ -54,18 +53,18 @@ impl Drop for HeldGuard<'_> {
 }
 
 impl Flow {
-    /// Creates a flow that takes writes until the node's current tenure ends.
+    /// Creates a flow that takes writes until the node's current epoch ends.
     pub(crate) fn new(router: Arc<Router>) -> Flow {
-        let tenure = router.here.tenures.current();
-        Flow(Arc::new(Inner { router, tenure, held: 0.into(), parent: None }))
+        let epoch = router.link().epoch();
+        Flow(Arc::new(Inner { router, epoch, held: 0.into(), parent: None }))
     }
 
     /// Creates a child flow. While an append of the child is held, this flow counts as held too.
     #[must_use]
     pub fn part(&self) -> Flow {
         let router = self.0.router.clone();
-        let tenure = self.0.tenure;
-        Flow(Arc::new(Inner { router, tenure, held: 0.into(), parent: Some(self.clone()) }))
+        let epoch = self.0.epoch;
+        Flow(Arc::new(Inner { router, epoch, held: 0.into(), parent: Some(self.clone()) }))
     }
 
     /// Whether an append waits for disk space. The answer changes only while the append is polled or dropped.
@@ -88,8 +87,14 @@ impl Flow {
     }
 
     /// Fails once the cluster has fenced this node, because the flow's client may have moved on to another node.
-    pub fn require_tenure(&self) -> Result<()> {
-        self.0.router.here.tenures.require(self.0.tenure)
+    pub fn require_epoch(&self) -> Result<()> {
+        self.0.router.require_epoch(self.0.epoch)
+    }
+
+    /// The node's epoch in which the flow has begun.
+    #[must_use]
+    pub fn epoch(&self) -> link::NodeEpoch {
+        self.0.epoch
     }
 
     /// Appends a batch exactly once to `place`, which is a topic and a partition number.
@@ -112,7 +117,7 @@ impl Flow {
         place: (&str, i32),
         write: impl FnOnce(RequestDeadlines) -> F,
     ) -> Result<T> {
-        self.require_tenure()?;
+        self.require_epoch()?;
 
         let mut write = pin!(write(RequestDeadlines::ENDLESS));
         for _ in 0..CALL_TIME_MAX.as_millis() / HELD_AFTER.as_millis() {

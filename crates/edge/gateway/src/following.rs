@@ -122,8 +122,16 @@ impl Remote {
         let go_on = || {
             Kind::Unavailable.unless(self.renew(partition, known).is_some(), "the log may be cut")
         };
-        let read =
-            self.router.repeat(&place, &Read { partition, from, wait }, deadlines, go_on).await;
+        let read = self
+            .router
+            .repeat(
+                &place,
+                &Read { partition, from, wait },
+                deadlines,
+                self.router.link().epoch(),
+                go_on,
+            )
+            .await;
         match self.renew(partition, known) {
             Some(epoch) => Ok(FollowOutcome::Records(read?, epoch)),
             None => Box::pin(self.cut(partition, known)).await.map(FollowOutcome::Cut),

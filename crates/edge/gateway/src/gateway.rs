@@ -14,7 +14,6 @@ use parking_lot::Mutex;
 
 use crate::error::{Kind, Result};
 use crate::leader::{self, Leader};
-use crate::link::Link;
 use crate::peers::{OwnClients, Peers};
 use crate::remote::Remote;
 use crate::router::Router;
@@ -40,13 +39,12 @@ impl Gateway {
         let replicas = broker.replicas().clone();
         let drivers = broker.drivers().clone();
         let here = Arc::new(Leader::new(node.clone(), replicas, drivers));
-        let link = Arc::new(Link::new(here.clone()));
-        here.serve(&link.services);
+        here.serve();
+        node.link()
+            .serve(&broker, |broker, monitor::GetReport, _| monitor::Report::encoded(broker));
 
-        let router = Arc::new(Router { here, link });
+        let router = Arc::new(Router { here });
         let remote = Arc::new(Remote::new(router.clone(), broker.guard().clone()));
-        // A tenure ends only if somebody looks at each version of the metadata.
-        remote.when_given_up(|| {});
 
         let peers = Arc::new(Peers::new(node.clone(), pipes));
         let surveyor = Arc::new(Surveyor::new(broker.clone(), peers.clone(), remote.clone()));
@@ -61,15 +59,9 @@ impl Gateway {
         })
     }
 
-    /// Notes that the node is about to fence itself in order to stop. The last writes of its clients are still accepted.
-    pub fn leave(&self) {
-        self.router.here.tenures.leave();
-    }
-
     /// Stops the tasks of the gateway and of the protocols. The listeners must be stopped first.
     pub async fn stop(&self) {
         self.remote.stop().await;
-        self.router.link.stop();
     }
 
     /// The cluster with a node's rights, for the driver of a protocol.

@@ -14,14 +14,13 @@ use std::time::Duration;
 
 use broker::groups::queue::{LastAttempt, Lease};
 use broker::{Drivers, Node, Partition, Replicas, TopicImage, TopicRef};
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
 
 use crate::error::{Kind, Result};
-use crate::request::{AwaitMetadata, Pull, Request};
-use crate::rpc::{Services, unserved};
+use crate::relays::Relays;
+use crate::request::{AwaitMetadata, Pull, Read, Request};
 use crate::stored::{Response, TopicAndPartition};
-use crate::tenure::Tenures;
 
 /// The message that a request expects at an offset.
 struct ExpectedMessage {
@@ -35,7 +34,7 @@ pub(crate) struct Leader {
     pub node: Arc<Node>,
     pub replicas: Arc<Replicas>,
     pub drivers: Arc<Drivers>,
-    pub tenures: Tenures,
+    pub relays: Relays,
 }
 
 /// Looks a topic up by name in the node's metadata.
@@ -46,21 +45,42 @@ pub(crate) fn topic(node: &Node, name: &str) -> Result<Arc<TopicImage>> {
 
 impl Leader {
     pub(crate) fn new(node: Arc<Node>, replicas: Arc<Replicas>, drivers: Arc<Drivers>) -> Leader {
-        Leader { tenures: Tenures::new(node.clone()), node, replicas, drivers }
+        Leader { relays: Relays::new(replicas.clone()), node, replicas, drivers }
     }
 
-    /// Registers a handler in `services` for each type of request that gateways send to this node, such as appends and reads.
-    pub(crate) fn serve(self: &Arc<Leader>, services: &Services) {
-        services.add(self, |leader, request| async move {
-            let owner = None;
-            leader.perform_as(owner, request).await
+    /// Begins to serve the requests that gateways send to this node, such as appends and reads.
+    pub(crate) fn serve(self: &Arc<Leader>) {
+        let link = self.node.link();
+        link.serve(self, |leader, request, validity| leader.perform(request, validity.sender));
+        link.serve(self, async |leader: Arc<Leader>, request: Read, validity: link::Validity| {
+            let read = || leader.clone().read(request.clone());
+            leader.relays.read(validity.sender, Response::messages, read).await
         });
-        services.add(self, Leader::read);
-        services.add(self, Leader::end_of_epoch);
-        services.add(self, Leader::await_metadata);
-        services.add(self, Leader::await_records);
-        services.add(self, Leader::find);
-        services.add(self, Leader::transact);
+        link.serve(self, |leader, request, _| leader.end_of_epoch(request));
+        link.serve(self, |leader, request, _| leader.await_metadata(request));
+        link.serve(self, |leader, request, _| leader.await_records(request));
+        link.serve(self, |leader, request, _| leader.find(request));
+        link.serve(self, |leader, request, _| leader.transact(request));
+    }
+
+    /// Performs a request of `sender`, within the memory for messages to that node.
+    async fn perform(
+        self: Arc<Leader>,
+        request: Request,
+        sender: broker::NodeId,
+    ) -> Result<Response> {
+        match request {
+            Request::Pull { .. } | Request::Repeat { .. } => {
+                let read = || self.perform_as(None, request.clone());
+                Box::pin(self.relays.read(sender, Response::messages, read)).await
+            }
+            Request::Lease { .. } => {
+                // The lease's time begins once there is room.
+                let leasing = async { self.perform_as(None, request).await };
+                Box::pin(self.relays.lease(sender, leasing)).await
+            }
+            _ => self.perform_as(None, request).await,
+        }
     }
 
     fn now(&self) -> Duration {
@@ -74,10 +94,10 @@ impl Leader {
     }
 
     /// Waits until this node has applied a version of the metadata.
-    async fn await_metadata(self: Arc<Leader>, request: AwaitMetadata) -> Result<Response> {
+    async fn await_metadata(self: Arc<Leader>, request: AwaitMetadata) -> Result<()> {
         let AwaitMetadata(version) = request;
         let _ = self.node.applied.subscribe().wait_for(|applied| *applied >= version).await;
-        Ok(Response::default())
+        Ok(())
     }
 
     /// Dispatches a request to its handler. With an `owner`, an `End` or a `Recall` touches only that owner's message.
@@ -88,12 +108,6 @@ impl Leader {
     ) -> BoxFuture<'_, Result<Response>> {
         match request {
             Request::Owned { owner, task } => self.perform_as(Some(owner), *task),
-            Request::Append { place, batch, is_delayed } => {
-                let is_transactional = false;
-                // Release 4ae1dc5 knows no reply with a time.
-                let appending = self.append(place, None, batch, is_delayed, is_transactional);
-                appending.map_ok(|stored| Response { timestamp: None, ..stored }).boxed()
-            }
             Request::Store { place, topic, batch, is_delayed } => {
                 let is_transactional = false;
                 self.append(place, Some(topic), batch, is_delayed, is_transactional).boxed()
@@ -112,7 +126,6 @@ impl Leader {
             Request::Recall { place, offset, message_id, due } => {
                 self.recall(place, offset, ExpectedMessage { id: message_id, owner }, due).boxed()
             }
-            Request::Taken => std::future::ready(Err(unserved())).boxed(),
             Request::Lease {
                 source,
                 token,

@@ -18,10 +18,8 @@ pub(crate) const FILTER_BYTES_MAX: usize = 64 << 10;
 /// RabbitMQ: 200 tokens in all.
 /// RocketMQ: none found.
 pub(crate) const FILTER_DEPTH_MAX: usize = 100;
-/// Replies and signals that wait for the connection to one node.
-pub(crate) const RELAY_BYTES_MAX: usize = 64 << 20;
-/// Requests that wait for the connection to one node. A larger one goes alone.
-pub(crate) const RELAY_REQUEST_BYTES_MAX: usize = 16 << 20;
+/// Signals that wait for the connection to one node.
+pub(crate) const SIGNAL_BYTES_MAX: usize = 64 << 20;
 /// The time for one request to a node.
 pub const NODE_WAIT: Duration = Duration::from_secs(15);
 /// How long a request is repeated while leaders change.

@@ -1,5 +1,5 @@
-//! Kafka requests to the nodes of the cluster, with a node's rights: for whole batches, and for administration. Release 4ae1dc5 has no
-//! requests on the link for these.
+//! Kafka requests to the nodes of the cluster, with a node's rights: for whole batches, and for administration. They run the checks
+//! of Kafka's handlers.
 //!
 //! This node is reached through a pipe, because its advertised address may not work from inside a container. A connection carries one
 //! request at a time, so a waiting fetch holds up nobody.
@@ -13,8 +13,8 @@ use client::{ClientOptions, Cluster, Connection, Isolation, Pipes};
 use env::clock::Deadline;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use wire::Request;
 use wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
-use wire::{ApiKey, Request};
 
 use crate::error::{Kind, Result, check, incomplete, no_such};
 use crate::limits::{NODE_WAIT, RETRY_WAIT};
@@ -85,9 +85,7 @@ impl Peers {
             }
         };
 
-        // Nodes do not advertise Envelope.
-        let version = if R::KEY == ApiKey::Envelope { 0 } else { connection.version::<R>()? };
-        let response = connection.send_version(request, version, NODE_WAIT).await?;
+        let response = connection.send(request).await?;
         let mut all = self.idle.lock();
         let idle = all.entry(node).or_default();
         if idle.len() < IDLE_MAX {

@@ -27,7 +27,6 @@ use crate::limits::{BATCHES_IN_FLIGHT_MAX, HELD_AFTER};
 use crate::request::Request;
 use crate::router::{RequestDeadlines, Router};
 use crate::stored::{Response, TopicAndPartition};
-use crate::tenure::Tenure;
 
 /// For a larger message, the copy costs more than the write.
 const MESSAGE_BYTES_MAX: usize = 8 << 10;
@@ -94,7 +93,7 @@ struct PendingAppend {
     /// See [`Producer::append_surely`].
     is_sure: bool,
     deadlines: RequestDeadlines,
-    tenure: Tenure,
+    node_epoch: link::NodeEpoch,
     outcome: oneshot::Sender<Result<Response>>,
 }
 
@@ -108,7 +107,7 @@ impl PendingAppend {
         !self.stays_alone
             && !other.stays_alone
             && self.is_delayed == other.is_delayed
-            && self.tenure == other.tenure
+            && self.node_epoch == other.node_epoch
             && self.deadlines.is_endless() == other.deadlines.is_endless()
     }
 }
@@ -117,7 +116,7 @@ impl PendingAppend {
 #[derive(Clone, Copy)]
 struct Callers<'a> {
     deadlines: RequestDeadlines,
-    tenure: Tenure,
+    node_epoch: link::NodeEpoch,
     /// See [`Producer::append_surely`].
     is_sure: bool,
     /// Empty if the batch is sent in its caller's task.
@@ -170,13 +169,13 @@ impl Producer {
     ) -> Result<Response> {
         let stays_alone = !is_small_message(&batch);
         let writer = self.writer(topic, partition);
-        let tenure = self.router.here.tenures.current();
+        let node_epoch = self.router.link().epoch();
 
         if stays_alone
             && self.router.now() < deadlines.until
             && let Some(mut guard) = writer.take_slot_if_idle()
         {
-            let callers = Callers { deadlines, tenure, is_sure, group: &[] };
+            let callers = Callers { deadlines, node_epoch, is_sure, group: &[] };
             return Box::pin(writer.send(&mut guard.slot, batch, is_delayed, callers)).await;
         }
 
@@ -187,7 +186,7 @@ impl Producer {
             stays_alone,
             is_sure,
             deadlines,
-            tenure,
+            node_epoch,
             outcome,
         });
 
@@ -338,7 +337,7 @@ impl PartitionWriter {
 
         let callers = Callers {
             deadlines: group.iter().map(|it| it.deadlines).max().unwrap_or_default(),
-            tenure: first.tenure,
+            node_epoch: first.node_epoch,
             is_sure: is_joined || first.is_sure,
             group,
         };
@@ -399,30 +398,35 @@ impl PartitionWriter {
 
     /// Sends a request to the leader. While the partition is unavailable, retries for as long as a caller waits.
     async fn store(&self, request: &Request, callers: Callers<'_>) -> Result<Response> {
-        let Callers { deadlines, tenure, is_sure, group } = callers;
-        let require_tenure = || self.router.here.tenures.require(tenure);
+        let Callers { deadlines, node_epoch, is_sure, group } = callers;
+        let require_topic = || self.router.require_topic(self.topic);
         let no_retries = RequestDeadlines { retries_until: Duration::ZERO, ..deadlines };
 
-        let outcome =
-            match self.router.repeat(&self.place, request, no_retries, require_tenure).await {
-                Err(error) if error.is(Kind::Unavailable) => {
-                    self.is_stuck.store(true, Relaxed);
-                    let may_retry = || {
-                        let is_awaited =
-                            group.is_empty() || group.iter().any(|append| !append.is_abandoned());
-                        Kind::Unavailable.unless(is_awaited, "nobody waits for the batch")?;
-                        require_tenure()
-                    };
-                    // The first attempt may be stored, so the messages must not count as refused, or go again one by one.
-                    match self.router.repeat(&self.place, request, deadlines, may_retry).await {
-                        Err(error) if is_sure && is_refusal(&error) => {
-                            Err(unavailable(error.message))
-                        }
-                        outcome => outcome,
-                    }
+        let outcome = match self
+            .router
+            .repeat(&self.place, request, no_retries, node_epoch, require_topic)
+            .await
+        {
+            Err(error) if error.is(Kind::Unavailable) => {
+                self.is_stuck.store(true, Relaxed);
+                let may_retry = || {
+                    let is_awaited =
+                        group.is_empty() || group.iter().any(|append| !append.is_abandoned());
+                    Kind::Unavailable.unless(is_awaited, "nobody waits for the batch")?;
+                    require_topic()
+                };
+                // The first attempt may be stored, so the messages must not count as refused, or go again one by one.
+                match self
+                    .router
+                    .repeat(&self.place, request, deadlines, node_epoch, may_retry)
+                    .await
+                {
+                    Err(error) if is_sure && is_refusal(&error) => Err(unavailable(error.message)),
+                    outcome => outcome,
                 }
-                outcome => outcome,
-            };
+            }
+            outcome => outcome,
+        };
 
         if outcome.is_ok() {
             self.is_stuck.store(false, Relaxed);

@@ -10,7 +10,6 @@ use broker::security::Guard;
 use broker::{Drivers, Node, Partition, Replicas, TopicImage};
 use bytes::Bytes;
 use env::JoinSet;
-use env::clock::timeout;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -23,8 +22,7 @@ use crate::limits::{CATCH_UP_READS_MAX, SPREAD_WAIT};
 use crate::peers::insist;
 use crate::producer::Producer;
 use crate::request::{AwaitMetadata, Position, Pull, PullResult, Request};
-use crate::router::{RequestDeadlines, Router};
-use crate::rpc::Rpc;
+use crate::router::{RequestDeadlines, Router, Rpc};
 use crate::stored::{PartitionId, Response, TopicAndPartition};
 
 /// The cluster as a node may use it. It checks no permission, so the code of a connection never gets it.
@@ -150,7 +148,16 @@ impl Remote {
     /// Calls `evict` whenever the cluster has fenced this node. The node's existing connections can store nothing after that.
     pub fn when_given_up(&self, evict: impl Fn() + Send + 'static) {
         let here = self.router.here.clone();
-        self.spawn(async move { here.tenures.watch(evict).await });
+        self.spawn(async move {
+            let mut applied = here.node.applied.subscribe();
+            let mut known = here.node.link().epoch();
+            while applied.changed().await.is_ok() {
+                let before = std::mem::replace(&mut known, here.node.link().epoch());
+                if before != known && !before.has_ended() {
+                    evict();
+                }
+            }
+        });
     }
 
     /// A topic by its name.
@@ -219,7 +226,10 @@ impl Remote {
         let place = self.place_of(partition)?;
         let topic = partition.topic_id();
         let request = Request::Store { place: place.clone(), topic, batch, is_delayed: false };
-        self.router.at_leader(&place, &request, deadlines).await
+        let epoch = self.router.link().epoch();
+        self.router
+            .repeat(&place, &request, deadlines, epoch, || self.router.require_topic(topic))
+            .await
     }
 
     /// Waits until all live nodes have the metadata that this one has.
@@ -228,7 +238,7 @@ impl Remote {
         let image = self.node().image();
         let request = AwaitMetadata(image.version());
         let others = image.brokers().filter(|it| !it.fenced && it.id != self.node().id);
-        let ask = |node| timeout(SPREAD_WAIT, self.router.at_node(node, &request));
+        let ask = |node| self.router.at_node(node, &request, SPREAD_WAIT);
         join_all(Vec::from_iter(others.map(|it| ask(it.id)))).await;
     }
 }

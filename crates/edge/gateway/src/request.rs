@@ -1,4 +1,4 @@
-//! The requests that the gateway itself serves. Nodes of earlier releases know them by position.
+//! The requests that the gateway itself serves.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,10 +7,11 @@ use std::time::Duration;
 use broker::TopicId;
 use broker::queues::{Disposal, Extension, Verdict};
 use bytes::Bytes;
+use link::Effect;
 use serde::{Deserialize, Serialize};
 
+use crate::error::Result;
 use crate::filter::Expression;
-use crate::rpc::{Effect, Rpc};
 use crate::stored::{PartitionId, Response, Stored, TopicAndPartition};
 
 /// The keys that a consumer reads, each as a queue of its own.
@@ -31,12 +32,6 @@ pub struct Source {
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// A batch without a producer id, while a node of release 4ae1dc5 is in the cluster.
-    Append {
-        place: TopicAndPartition,
-        batch: Bytes,
-        is_delayed: bool,
-    },
     Prepare {
         place: TopicAndPartition,
         batch: Bytes,
@@ -54,8 +49,6 @@ pub(crate) enum Request {
         message_id: String,
         due: i64,
     },
-    /// Never sent. It reserves this variant's number, which a protocol uses as the id of its own request.
-    Taken,
     Lease {
         source: Source,
         token: i64,
@@ -135,21 +128,29 @@ pub(crate) enum Request {
     },
 }
 
-impl Rpc for Request {
-    /// The number of the variant is the id.
-    const ID: &'static [u8] = &[];
-    type Reply = Response;
+impl link::Request for Request {
+    const NAME: &'static str = "gateway";
+    type Response = Result<Response>;
 
     fn effect(&self) -> Effect {
         match self {
-            Request::Pull { .. } | Request::Repeat { .. } => Effect::Read,
-            Request::Lease { .. } => Effect::Lease,
-            Request::Store { topic, .. } => Effect::Write(Some(*topic)),
-            Request::Append { .. }
+            Request::Pull { .. }
+            | Request::Repeat { .. }
+            | Request::Wait { .. }
+            | Request::Locate { .. }
+            | Request::FetchOffset { .. } => Effect::Read,
+            // These name their lease or their message.
+            Request::Lease { .. }
+            | Request::Settle { .. }
+            | Request::End { .. }
+            | Request::Recall { .. } => Effect::Conditional,
+            Request::Store { .. }
             | Request::Prepare { .. }
             | Request::PrepareAgain { .. }
-            | Request::CommitOffset { .. } => Effect::Write(None),
-            _ => Effect::Other,
+            | Request::CommitOffset { .. }
+            | Request::Register { .. }
+            | Request::Seek { .. } => Effect::IdempotentWrite,
+            Request::Owned { task, .. } => task.effect(),
         }
     }
 }
@@ -162,14 +163,7 @@ pub(crate) struct Read {
     pub wait: Duration,
 }
 
-impl Rpc for Read {
-    const ID: &'static [u8] = &[18, 2];
-    type Reply = Response;
-
-    fn effect(&self) -> Effect {
-        Effect::Read
-    }
-}
+link::request!(Read, "gateway.read", Read, Data => Result<Response>);
 
 /// Finds the end of a leader epoch, at a leader of `current` or a later one.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -179,19 +173,13 @@ pub(crate) struct EpochEnd {
     pub current: i32,
 }
 
-impl Rpc for EpochEnd {
-    const ID: &'static [u8] = &[18, 5];
-    type Reply = Response;
-}
+link::request!(EpochEnd, "gateway.epoch_end", Read, Data => Result<Response>);
 
 /// Ends once the node has applied this version of the metadata.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitMetadata(pub u64);
 
-impl Rpc for AwaitMetadata {
-    const ID: &'static [u8] = &[19, 1];
-    type Reply = Response;
-}
+link::request!(AwaitMetadata, "gateway.await_metadata", Read, Data => Result<()>);
 
 /// Waits until one of some partitions has records at its offset. The offset of the answer is 1 then.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -202,10 +190,7 @@ pub(crate) struct AwaitRecords {
     pub wait: Duration,
 }
 
-impl Rpc for AwaitRecords {
-    const ID: &'static [u8] = &[24];
-    type Reply = Response;
-}
+link::request!(AwaitRecords, "gateway.await_records", Read, Data => Result<Response>);
 
 /// A step of a gateway's transaction. Each may be repeated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -222,16 +207,18 @@ pub(crate) enum Step {
     AwaitMarkers(i64),
 }
 
-impl Rpc for Step {
-    const ID: &'static [u8] = &[25];
-    type Reply = Response;
+impl link::Request for Step {
+    const NAME: &'static str = "gateway.transaction";
+    type Response = Result<Response>;
 
     fn effect(&self) -> Effect {
         match self {
+            Step::Probe(_) | Step::AwaitMarkers(_) => Effect::Read,
+            // A fenced node still aborts its transactions, so that their readers need not wait.
+            Step::End { commits: false, .. } => Effect::Conditional,
             Step::Begin { .. } | Step::Store { .. } | Step::End { commits: true, .. } => {
-                Effect::Write(None)
+                Effect::IdempotentWrite
             }
-            _ => Effect::Other,
         }
     }
 }

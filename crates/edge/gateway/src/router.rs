@@ -4,22 +4,31 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::NodeId;
 use broker::groups::OFFSETS_TOPIC;
+use broker::{NodeId, TopicId};
 use env::clock::{sleep, timeout};
-use serde::Serialize;
+use link::{CallError, Link, NodeEpoch, Rejection, Request, Signal, SignalReader};
 
 use crate::error::{Kind, Result, unavailable};
 use crate::leader::{self, Leader};
-use crate::limits::{CALL_TIME_MAX, RELAY_BYTES_MAX};
-use crate::link::Link;
-use crate::rpc::{AnyRpc, Effect, Outcome, Rpc, SignalReader, put, typed};
+use crate::limits::{CALL_TIME_MAX, SIGNAL_BYTES_MAX};
+use crate::relays::Relays;
 use crate::stored::TopicAndPartition;
 
 /// The first pause before a retry. Each further pause is twice as long.
 const RETRY_MIN: Duration = Duration::from_millis(5);
 /// The longest pause before a retry. A request in flight also checks this often for a new leader.
 const RETRY_MAX: Duration = Duration::from_millis(200);
+
+/// A [`Request`] whose handler can fail with the gateway's errors.
+pub trait Rpc: Request<Response = Result<Self::Reply>> {
+    /// What a successful call returns.
+    type Reply: Send;
+}
+
+impl<T: Send, R: Request<Response = Result<T>>> Rpc for R {
+    type Reply = T;
+}
 
 /// The deadlines of a request, on the monotonic clock.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,7 +52,6 @@ impl RequestDeadlines {
 /// Sends requests to any node, with a node's permissions.
 pub struct Router {
     pub(crate) here: Arc<Leader>,
-    pub(crate) link: Arc<Link>,
 }
 
 impl Router {
@@ -60,57 +68,74 @@ impl Router {
         RequestDeadlines { until, retries_until: until }
     }
 
-    /// Serves a kind of request from now on, for as long as its server exists. Every node has to serve what any node asks.
+    /// The link to all nodes, including this one.
+    #[must_use]
+    pub fn link(&self) -> &Arc<Link> {
+        self.here.node.link()
+    }
+
+    /// The memory for messages that a handler returns to another node.
+    #[must_use]
+    pub fn relays(&self) -> &Relays {
+        &self.here.relays
+    }
+
+    /// [`Link::serve`] for a handler that needs nothing but its request. Every node has to serve
+    /// what any node asks.
     pub fn serve<S, R, F>(&self, server: &Arc<S>, handler: fn(Arc<S>, R) -> F)
     where
         S: Send + Sync + 'static,
-        R: Rpc,
-        F: Future<Output = Result<R::Reply>> + Send + 'static,
+        R: Request,
+        F: Future<Output = R::Response> + Send + 'static,
     {
-        self.link.services.add(server, handler);
+        self.link().serve(server, move |server, request, _| handler(server, request));
     }
 
-    /// Receives the signals with this `id` from now on. Calls `begin` once for each group of signals that arrive together.
+    /// Receives the signals with this name from the cluster's nodes. Calls `begin` once for the
+    /// signals that arrive together from a node.
     pub fn receive<S: Send + Sync + 'static>(
         &self,
-        id: u8,
+        name: &str,
         server: &Arc<S>,
-        begin: fn(Arc<S>) -> SignalReader,
+        begin: fn(Arc<S>, NodeId) -> SignalReader,
     ) {
         let server = Arc::downgrade(server);
-        let new_reader = move || server.upgrade().map(begin);
-        self.link.services.add_receiver(id, &(Arc::new(new_reader) as _));
+        let node = Arc::downgrade(&self.here.node);
+        self.link().receive(name, move |sender| {
+            node.upgrade()?.image().broker(sender)?;
+            Some(begin(server.upgrade()?, sender))
+        });
     }
 
-    /// Sends a signal, which goes one way and arrives in order or not at all. Returns how many bytes are queued for the node,
-    /// or `None` if the queue is full. A signal that `may_be_lost` leaves half of the queue to other frames.
-    pub fn signal(
+    /// Sends a signal. Returns how many bytes are queued for the node, or `None` if the queue is
+    /// full. A signal that `may_be_lost` leaves half of the queue to the others.
+    pub fn signal(&self, node: NodeId, signal: &impl Signal, may_be_lost: bool) -> Option<usize> {
+        let backlog_max = if may_be_lost { SIGNAL_BYTES_MAX / 2 } else { SIGNAL_BYTES_MAX };
+        self.link().signal(node, signal, backlog_max)
+    }
+
+    /// Runs a request on a node, once.
+    pub async fn at_node<R: Rpc>(
         &self,
         node: NodeId,
-        id: u8,
-        signal: &impl Serialize,
-        may_be_lost: bool,
-    ) -> Option<usize> {
-        let spare = if may_be_lost { RELAY_BYTES_MAX / 2 } else { 0 };
-        self.link.post_leaving_spare(node, 0, &|frame| put(frame, &[id], signal), spare).ok()
+        request: &R,
+        timeout: Duration,
+    ) -> Result<R::Reply> {
+        self.link().call(node, request, timeout).await?
     }
 
-    /// Runs a request on a node, once. The caller sets a time limit, because the request can be lost.
-    pub async fn at_node<R: Rpc>(&self, node: NodeId, request: &R) -> Result<R::Reply> {
-        typed(self.link.at_node(node, request).await)
-    }
-
-    /// Runs a request at the leader of a partition. Retries through a failover, so the request must be idempotent.
+    /// Runs a request at the leader of a partition, and retries through a failover.
     pub async fn at_leader<R: Rpc>(
         &self,
         place: &TopicAndPartition,
         request: &R,
         deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        typed(self.in_tenure(place, request, request, deadlines).await)
+        self.at_leader_then(place, request, request, deadlines).await
     }
 
-    /// Runs `first` at the leader of a partition, and sends `retry` in its place on every retry.
+    /// Like [`Router::at_leader`], but sends `retry` in the place of `first` on every retry. They
+    /// differ if the request must change once an earlier attempt may have taken effect.
     pub async fn at_leader_then<R: Rpc>(
         &self,
         place: &TopicAndPartition,
@@ -118,65 +143,66 @@ impl Router {
         retry: &R,
         deadlines: RequestDeadlines,
     ) -> Result<R::Reply> {
-        typed(self.in_tenure(place, first, retry, deadlines).await)
+        self.with_retries(place, [first, retry], deadlines, self.link().epoch(), &|| Ok(())).await
     }
 
-    /// Runs a request at the leader of a partition, with retries. Calls `may_try` before each attempt, and stops at its error.
-    pub(crate) async fn repeat<R: Rpc>(
+    /// Like [`Router::at_leader`], for a request that has arrived from its client in `epoch`. Calls
+    /// `may_try` before each attempt, and stops at its error.
+    pub async fn repeat<R: Rpc>(
         &self,
         place: &TopicAndPartition,
         request: &R,
         deadlines: RequestDeadlines,
+        epoch: NodeEpoch,
         may_try: impl Fn() -> Result<()> + Sync,
     ) -> Result<R::Reply> {
-        typed(self.with_retries(place, request, request, deadlines, &may_try).await)
+        self.with_retries(place, [request, request], deadlines, epoch, &may_try).await
     }
 
-    /// Runs a request at the leader of a partition. The first attempt sends `first`, and each later one sends `retry`. They differ if
-    /// the request must change once an earlier attempt may have taken effect.
-    ///
-    /// A write is attempted only during this node's current *tenure*, which ends when the cluster fences the node. Its clients then go
-    /// to other nodes, and what they had sent here must not be stored after what they send there.
-    async fn in_tenure(
-        &self,
-        partition: &TopicAndPartition,
-        first: &dyn AnyRpc,
-        retry: &dyn AnyRpc,
-        deadlines: RequestDeadlines,
-    ) -> Outcome {
-        let tenures = &self.here.tenures;
-        let tenure = if first.effect().is_write() { Some(tenures.current()) } else { None };
-        let may_try = || match tenure {
-            Some(tenure) => tenures.require(tenure),
-            None => Ok(()),
-        };
-        self.with_retries(partition, first, retry, deadlines, &may_try).await
+    /// Fails for good once the cluster has ended this node's `epoch`.
+    pub fn require_epoch(&self, epoch: NodeEpoch) -> Result<()> {
+        Kind::Unavailable.unless(epoch.is_current(self.link().epoch()), Rejection::StaleEpoch)
+    }
+
+    /// Fails once a topic is deleted. Its name could lead to a new topic.
+    pub(crate) fn require_topic(&self, topic: TopicId) -> Result<()> {
+        let exists = self.here.node.image().topic_by_id(topic).is_some();
+        Kind::NoTopic.unless(exists, "The topic was deleted.")
     }
 
     /// Sends `first` to the leader of a partition, and then `retry` with growing pauses while the partition is unavailable.
-    async fn with_retries(
+    async fn with_retries<R: Rpc>(
         &self,
         place: &TopicAndPartition,
-        first: &dyn AnyRpc,
-        retry: &dyn AnyRpc,
+        [first, retry]: [&R; 2],
         deadlines: RequestDeadlines,
+        epoch: NodeEpoch,
         may_try: &(dyn Fn() -> Result<()> + Sync),
-    ) -> Outcome {
+    ) -> Result<R::Reply> {
         let mut request = first;
         let mut pause = RETRY_MIN;
         loop {
+            let effect = request.effect();
             // The order of these two checks matters: a node regains contact only after it has learned that it was fenced.
-            let is_cut_off_write = request.effect().is_write() && self.here.node.is_cut_off();
+            let is_cut_off_write = effect.needs_epoch() && self.here.node.is_cut_off();
+            if effect.needs_epoch() {
+                self.require_epoch(epoch)?;
+            }
             may_try()?;
 
-            let outcome = if is_cut_off_write {
-                Err(unavailable("the node cannot reach a majority of the cluster"))
-            } else {
-                self.try_leader(place, request, deadlines).await
+            let error = match self.leader(place) {
+                _ if is_cut_off_write => {
+                    unavailable("the node cannot reach a majority of the cluster")
+                }
+                Ok(leader) => match self.try_leader(place, leader, request, deadlines, epoch).await
+                {
+                    Err(error) if effect.may_repeat() => error,
+                    outcome => return outcome,
+                },
+                Err(error) => error,
             };
-            let is_unavailable = outcome.as_ref().is_err_and(|error| error.is(Kind::Unavailable));
-            if !is_unavailable || self.now() + pause >= deadlines.retries_until {
-                return outcome;
+            if !error.is(Kind::Unavailable) || self.now() + pause >= deadlines.retries_until {
+                return Err(error);
             }
 
             sleep(pause).await;
@@ -203,33 +229,38 @@ impl Router {
     }
 
     /// Makes one attempt at the partition's current leader. Fails at the deadline, or as soon as another node leads.
-    async fn try_leader(
+    async fn try_leader<R: Rpc>(
         &self,
         place: &TopicAndPartition,
-        request: &dyn AnyRpc,
+        leader: NodeId,
+        request: &R,
         deadlines: RequestDeadlines,
-    ) -> Outcome {
-        // A frame can be lost, so even an attempt of an endless request ends. That request is then retried.
+        epoch: NodeEpoch,
+    ) -> Result<R::Reply> {
+        // Each attempt of an endless request has a deadline too. That request is then retried.
         let is_endless = deadlines.is_endless();
-        let until = if is_endless { self.now() + CALL_TIME_MAX } else { deadlines.until };
+        let now = self.now();
+        let until = if is_endless { now + CALL_TIME_MAX } else { deadlines.until };
         let timeout_kind = if is_endless { Kind::Unavailable } else { Kind::TimedOut };
+        let timed_out =
+            || timeout_kind.because("the replicas of the partition did not answer in time");
 
-        if let Effect::Write(Some(topic)) = request.effect() {
-            let exists = self.here.node.image().topic_by_id(topic).is_some();
-            Kind::NoTopic.unless(exists, "The topic was deleted.")?;
-        }
-
-        let leader = self.leader(place)?;
-        let mut reply = pin!(self.link.at_node(leader, request));
+        let validity = self.link().validity_in(epoch, until.saturating_sub(now));
+        let mut reply = pin!(self.link().send(leader, request, validity));
+        let mut next_check = RETRY_MAX.min(until.saturating_sub(now));
         loop {
-            let next_check = RETRY_MAX.min(until.saturating_sub(self.now()));
-            if let Some(outcome) = timeout(next_check, &mut reply).await {
-                return outcome;
+            match timeout(next_check, &mut reply).await {
+                Some(Ok(outcome)) => return outcome,
+                Some(Err(CallError::OutcomeUnknown(link::Cause::Aborted(Rejection::Expired)))) => {
+                    return Err(timed_out());
+                }
+                Some(Err(error)) => return Err(error.into()),
+                None => next_check = RETRY_MAX.min(until.saturating_sub(self.now())),
             }
 
-            let has_time = self.now() < until;
-            timeout_kind
-                .unless(has_time, "the replicas of the partition did not answer in time")?;
+            if next_check.is_zero() {
+                return Err(timed_out());
+            }
             let is_same_leader = self.leader(place)? == leader;
             Kind::Unavailable.unless(is_same_leader, "the partition has a new leader")?;
         }

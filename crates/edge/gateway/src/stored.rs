@@ -59,6 +59,13 @@ pub struct Response {
     pub timestamp: Option<i64>,
 }
 
+impl Response {
+    /// Its messages, which count against the memory for deliveries.
+    pub fn messages(&mut self) -> &mut [Stored] {
+        &mut self.messages
+    }
+}
+
 impl From<Offset> for Response {
     fn from(offset: Offset) -> Response {
         Response { offset: offset.0, ..Response::default() }

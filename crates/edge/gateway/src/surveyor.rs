@@ -8,15 +8,13 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use broker::{Broker, NodeId, TopicId};
-use bytes::Bytes;
 use dead_letters::{Consumed, LEDGER, Tally};
 use env::clock::timeout;
 use futures_util::future::{BoxFuture, join_all};
-use monitor::{History, QUESTION, Report, Survey};
+use monitor::{GetReport, History, Report, Survey};
 use parking_lot::Mutex;
 use records::Offset;
 use tokio::sync::{Notify, watch};
-use wire::messages::envelope::EnvelopeRequest;
 
 use crate::peers::Peers;
 use crate::remote::Remote;
@@ -229,9 +227,7 @@ async fn report(surveyor: &Surveyor, node: NodeId) -> Option<Report> {
     if node == surveyor.broker.node() {
         return Report::of(&surveyor.broker).await;
     }
-    let question =
-        EnvelopeRequest { request_data: Bytes::from_static(QUESTION), ..Default::default() };
-    let answer =
-        timeout(REPORT_WAIT, surveyor.peers.ask(node, &question)).await?.ok()?.response_data?;
-    env::blocking(move || Report::decode(&answer)).await.ok()?
+    let encoded =
+        surveyor.broker.member().link().call(node, &GetReport, REPORT_WAIT).await.ok()??;
+    env::blocking(move || encoded.decode()).await.ok()?
 }

@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use broker::TopicImage;
 use broker::transactions::{Producer, TRANSACTION_STATE_TOPIC};
-use broker::{TopicId, TopicImage};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use records::{ProducerEpoch, ProducerId};
@@ -112,11 +112,10 @@ impl Transactor {
         }
     }
 
-    /// Runs a step at the leader of a partition as a write of `flow`, with retries until the flow's tenure ends.
+    /// Runs a step at the leader of a partition as a write of `flow`, with retries until the flow's epoch ends.
     async fn write(&self, flow: &Flow, place: &TopicAndPartition, step: Step) -> Result<Response> {
         let task = &step;
-        let write =
-            |deadlines| self.router.repeat(place, task, deadlines, || flow.require_tenure());
+        let write = |deadlines| self.router.repeat(place, task, deadlines, flow.epoch(), || Ok(()));
         flow.write((&place.0, place.1), write).await
     }
 }
@@ -137,13 +136,13 @@ impl Transaction<'_> {
         let place = (topic.name.clone(), partition);
         let batch = batch.map_err(|it| Kind::Invalid.because(it))?;
         let task = Step::Store { place: place.clone(), topic: topic.id, batch, is_delayed };
-        let go_on = || self.require_topic(topic.id).and_then(|()| self.flow.require_tenure());
-        self.transactor.router.repeat(&place, &task, self.deadlines, go_on).await.map(drop)
-    }
-
-    fn require_topic(&self, topic: TopicId) -> Result<()> {
-        let exists = self.transactor.router.here.node.image().topic_by_id(topic).is_some();
-        Kind::NoTopic.unless(exists, "the topic was deleted")
+        let router = &self.transactor.router;
+        router
+            .repeat(&place, &task, self.deadlines, self.flow.epoch(), || {
+                router.require_topic(topic.id)
+            })
+            .await
+            .map(drop)
     }
 
     /// Commits the transaction. Returns false if the transaction is aborted instead. An error leaves the outcome unknown.

@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 
 use broker::NodeId;
 use broker::access::{Action, Resource, principal_of};
-use env::clock::timeout;
 use gateway::{Agent, Kind, Result, no_such, unavailable};
 use serde::{Deserialize, Serialize};
 
@@ -148,8 +147,10 @@ pub async fn close(agent: &Agent, id: &str) -> Result<()> {
 
     let router = &agent.gateway().remote().router;
     let ask = NodeRequest::Close(number);
-    let reply = timeout(NODE_WAIT, router.at_node(node, &ask)).await;
-    match reply.ok_or_else(|| unavailable(format_args!("Node {node} does not answer.")))?? {
+    let reply = router.at_node(node, &ask, NODE_WAIT).await;
+    match reply.map_err(|error| {
+        unavailable(format_args!("Node {node} does not answer: {}", error.message))
+    })? {
         NodeReply::Closed(Some(what)) => {
             agent.audit("CloseConnection", &format!("{id}: {what}"), Ok(()))
         }

@@ -188,8 +188,8 @@ impl Inspector {
 
         let asking = by_leader.into_iter().map(|(leader, places)| async move {
             let ask = NodeRequest::Heads(places.clone());
-            match timeout(LEADER_WAIT, self.remote.router.at_node(leader, &ask)).await {
-                Some(Ok(NodeReply::Heads(heads))) => Vec::from_iter(places.into_iter().zip(heads)),
+            match self.remote.router.at_node(leader, &ask, LEADER_WAIT).await {
+                Ok(NodeReply::Heads(heads)) => Vec::from_iter(places.into_iter().zip(heads)),
                 _ => Vec::new(),
             }
         });
@@ -214,8 +214,8 @@ impl Inspector {
         };
 
         let ask = NodeRequest::InQueue(name.to_owned(), location.partition, offset);
-        let asking = async { self.remote.router.at_node(leader?, &ask).await.ok() };
-        let reply = timeout(LEADER_WAIT, asking).await.flatten();
+        let reply =
+            async { self.remote.router.at_node(leader?, &ask, LEADER_WAIT).await.ok() }.await;
         match if let Some(NodeReply::Standings(mut found)) = reply { found.pop() } else { None } {
             Some(it) => DeliveryStatus { reader, ..it },
             None => DeliveryStatus::new(
@@ -235,7 +235,7 @@ impl Inspector {
     ) -> Option<ScanResult> {
         let leader = pending.partition.in_image(&self.remote.node().image())?.leader?;
         let ask = NodeRequest::Scan(Box::new(pending), count);
-        match timeout(within, self.remote.router.at_node(leader, &ask)).await? {
+        match self.remote.router.at_node(leader, &ask, within).await {
             Ok(NodeReply::Scanned(scanned)) => Some(scanned),
             _ => None,
         }

@@ -4,9 +4,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use broker::NodeId;
-use env::clock::timeout;
 use futures_util::future::join_all;
-use gateway::rpc::{Reply, Rpc};
+use gateway::link::{self, Effect};
 use gateway::{Agent, Kind, PartitionId, Result};
 use serde::{Deserialize, Serialize};
 
@@ -63,13 +62,17 @@ pub(crate) enum NodeReply {
     Findings(Vec<Finding>),
 }
 
-impl Rpc for NodeRequest {
-    const ID: &'static [u8] = &[26];
-    type Reply = NodeReply;
-}
+impl link::Request for NodeRequest {
+    const NAME: &'static str = "insight";
+    type Response = gateway::Result<NodeReply>;
 
-impl Reply for NodeReply {
-    const ID: &'static [u8] = &[12];
+    fn effect(&self) -> Effect {
+        if matches!(self, NodeRequest::Close(_)) { Effect::IdempotentWrite } else { Effect::Read }
+    }
+
+    fn class(&self) -> link::TrafficClass {
+        link::TrafficClass::Background
+    }
 }
 
 /// Selects the first `count` connections of a node that match.
@@ -199,9 +202,9 @@ pub(crate) async fn ask_all_within(agent: &Agent, ask: &NodeRequest, time: Durat
             if !is_up {
                 return None;
             }
-            gateway.remote().router.at_node(node.id, ask).await.ok()
+            gateway.remote().router.at_node(node.id, ask, time).await.ok()
         };
-        (node.id, timeout(time, asking).await.flatten())
+        (node.id, asking.await)
     });
 
     let mut answers = Answers { replies: Vec::new(), missing: Vec::new() };

@@ -7,10 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use broker::NodeId;
 use broker::security::Guard;
-use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::Remote;
-use gateway::rpc::{Reply, Rpc};
+use gateway::link::{self};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -24,14 +23,7 @@ pub(crate) struct KeysRequest;
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct NodeKeys(BTreeMap<String, String>);
 
-impl Rpc for KeysRequest {
-    const ID: &'static [u8] = &[30];
-    type Reply = NodeKeys;
-}
-
-impl Reply for NodeKeys {
-    const ID: &'static [u8] = &[17];
-}
+link::request!(KeysRequest, "mirrors.node_keys", Read, Background => gateway::Result<NodeKeys>);
 
 impl NodeKeys {
     pub(crate) fn of(guard: &Guard) -> NodeKeys {
@@ -109,8 +101,7 @@ impl KeysInUse {
 }
 
 async fn ask(remote: &Remote, node: NodeId) -> (NodeId, Option<NodeKeys>) {
-    let reply = timeout(KEYS_WAIT, remote.router.at_node(node, &KeysRequest)).await;
-    (node, reply.and_then(Result::ok))
+    (node, remote.router.at_node(node, &KeysRequest, KEYS_WAIT).await.ok())
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use gateway::rpc::{Reply, Rpc};
+use gateway::link::{self};
 use gateway::{Result, unavailable};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
@@ -32,14 +32,7 @@ pub struct Claim {
 #[derive(Serialize, Deserialize)]
 pub struct Granted(pub bool);
 
-impl Rpc for Claim {
-    const ID: &'static [u8] = &[29];
-    type Reply = Granted;
-}
-
-impl Reply for Granted {
-    const ID: &'static [u8] = &[16];
-}
+link::request!(Claim, "mirrors.copy_back_lease", IdempotentWrite, Data => Result<Granted>);
 
 struct Lease {
     token: u64,
@@ -83,7 +76,7 @@ impl LeaseService {
     pub(crate) async fn claim(&self, claim: &Claim) -> Result<bool> {
         let controller = self.remote.node().image().controller();
         let controller = controller.ok_or_else(|| unavailable("The cluster has no controller."))?;
-        Ok(self.remote.router.at_node(controller, claim).await?.0)
+        Ok(self.remote.router.at_node(controller, claim, gateway::limits::NODE_WAIT).await?.0)
     }
 }
 

@@ -5,10 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use broker::{Image, TopicId, TopicImage, TopicRef};
-use env::clock::timeout;
 use futures_util::future::{BoxFuture, join_all};
 use gateway::Result;
-use gateway::rpc::{Reply, Rpc};
+use gateway::link::{self};
 use insight::{Inspect, Inspector, Need, Reader};
 use metadata::mirrors::{Choice, Mirror, MirroredPartition, Phase, Stage};
 use serde::{Deserialize, Serialize};
@@ -82,14 +81,7 @@ struct LeaderReport {
     progress: Progress,
 }
 
-impl Rpc for ReportRequest {
-    const ID: &'static [u8] = &[28];
-    type Reply = NodeReport;
-}
-
-impl Reply for NodeReport {
-    const ID: &'static [u8] = &[14];
-}
+link::request!(ReportRequest, "mirrors.report", Read, Background => gateway::Result<NodeReport>);
 
 /// Answers a [`ReportRequest`]: the progress of the mirror's partitions that this node leads, and the problems that this node has seen.
 pub(crate) async fn report(
@@ -156,10 +148,10 @@ impl Mirrors {
         let asking = image
             .brokers()
             .filter(|it| !it.fenced)
-            .map(|it| timeout(REPORT_WITHIN, self.remote.router.at_node(it.id, &request)));
+            .map(|it| self.remote.router.at_node(it.id, &request, REPORT_WITHIN));
         let mut led = HashMap::new();
         let mut problems = Vec::new();
-        for reported in join_all(Vec::from_iter(asking)).await.into_iter().flatten().flatten() {
+        for reported in join_all(Vec::from_iter(asking)).await.into_iter().flatten() {
             led.extend(reported.partitions);
             problems.extend(reported.problems);
         }

@@ -11,8 +11,8 @@ use metadata::balance::{Plan, Situation, Tolerance, Usage, plan};
 use metadata::{
     Image, NodeId, Operation, Outcome, Reason, Refusal, Round, Service, Steer, TopicId,
 };
-use replicas::among_nodes::NodeUsage;
 use replicas::error::QuorumUnavailable;
+use replicas::requests::NodeUsage;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;

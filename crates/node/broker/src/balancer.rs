@@ -139,7 +139,7 @@ impl Balancer {
         }
 
         let full_percent = self.cluster.node.config().balance.full_percent;
-        let is_full = |used: replicas::among_nodes::NodeUsage| {
+        let is_full = |used: replicas::requests::NodeUsage| {
             used.usage.disks.iter().any(|disk| disk.percent_with(0) >= full_percent)
         };
         dead_count > 0

@@ -37,6 +37,7 @@ use crate::configs::Settings;
 use crate::inbox::Inbox;
 use crate::membership::Membership;
 use crate::policy::Accounts;
+use crate::recovery::cluster::RecoveryNode;
 use replicas::registration::{NodeRegistration, announce_until_agreed, register};
 
 /// A running node. Its parts hold handles to each other, and never to it.
@@ -53,6 +54,7 @@ pub struct Broker {
     settings: Arc<Settings>,
     accounts: Accounts,
     cluster: Arc<Cluster>,
+    pub(crate) recovery: Arc<RecoveryNode>,
     membership: Arc<Membership>,
     inbox: Inbox,
     connections: Arc<activity::Connections>,
@@ -66,6 +68,7 @@ pub(crate) struct OpenedNode {
     pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) claimed: ClaimedLogDirs,
     pub(crate) quorum: Quorum,
+    pub(crate) recovery: Arc<RecoveryNode>,
     pub(crate) guard: Arc<Guard>,
     pub(crate) bucket: Option<Bucket>,
 }
@@ -84,7 +87,8 @@ impl Broker {
 
     /// Waits for the quorum, registers the node, opens its partitions, starts the background work, and asks to be unfenced.
     async fn register_and_open(opened: OpenedNode) -> Result<Arc<Broker>, StartError> {
-        let OpenedNode { env, config, endpoints, claimed, quorum, guard, bucket } = opened;
+        let OpenedNode { env, config, endpoints, claimed, quorum, recovery, guard, bucket } =
+            opened;
         let known_before = quorum.image();
         let started_at = env.clock.monotonic();
 
@@ -117,7 +121,8 @@ impl Broker {
         }
 
         let node = Arc::new(Node::new(env, quorum, config));
-        let broker = Arc::new(Broker::assemble(node.clone(), guard, log_dirs, bucket, start));
+        let broker =
+            Arc::new(Broker::assemble(node.clone(), guard, recovery, log_dirs, bucket, start));
         if is_doubted {
             broker.replicas.replicator.context.doubt_folder();
         }
@@ -134,6 +139,9 @@ impl Broker {
         .await;
         opened.map_err(|error| StartError::Registration(error.to_string()))?;
 
+        broker.replicas.serve();
+        broker.drivers.serve();
+        broker.cluster.serve();
         broker.spawn(changes);
         // From here on, it can lead partitions.
         if !is_alone
@@ -149,6 +157,7 @@ impl Broker {
     fn assemble(
         node: Arc<Node>,
         guard: Arc<Guard>,
+        recovery: Arc<RecoveryNode>,
         log_dirs: LogDirs,
         bucket: Option<Bucket>,
         start: Start,
@@ -178,6 +187,7 @@ impl Broker {
                 start,
             }),
             membership: Arc::new(Membership::new(replicas.clone())),
+            recovery,
             inbox: Inbox::default(),
             connections: activity::Connections::new(node.env.clone()),
             tasks: Mutex::new(JoinSet::supervised(&node.env.supervisor)),

@@ -147,7 +147,8 @@ impl Condition {
         let has_majority = !quorum.is_cut_off();
         let image = quorum.image();
         let is_silent = |peer: &&PeerStatus| {
-            !has_majority && matches!(peer.reach, Reach::Silent | Reach::Refuses(_))
+            !has_majority
+                && matches!(peer.reach, Reach::Silent | Reach::Refuses(_) | Reach::RunsOldRelease)
         };
 
         // The advice for a lost majority includes a recovery, which would do harm if the fault is this node's own.
@@ -162,6 +163,7 @@ impl Condition {
                 Some(&format!("walser start --join {address}")),
             )
         }));
+        problems.extend(status.peers.iter().filter_map(old_release));
         Condition {
             node: Some(node.0),
             is_waiting: false,
@@ -237,6 +239,7 @@ fn no_majority(status: &QuorumStatus) -> Problem {
                 format!("{who} does not vote, because its data directory is empty, old or a copy.")
             }
             Reach::Refuses(reason) => format!("{who} refuses it: {reason}."),
+            Reach::RunsOldRelease => format!("{who} runs an old release."),
             Reach::Silent => format!("{who} does not answer."),
         };
     }
@@ -256,6 +259,20 @@ fn no_majority(status: &QuorumStatus) -> Problem {
                and that all nodes trust the same CA. Only if the other nodes are gone for good, recover the cluster, \
                which may lose records that only they had.";
     critical("no_majority", summary, fix, Some("walser cluster recover"))
+}
+
+/// The problem of a node that was not stopped for the upgrade from 1.0.0.
+fn old_release(peer: &PeerStatus) -> Option<Problem> {
+    (peer.reach == Reach::RunsOldRelease).then(|| {
+        warning(
+            "old_release",
+            format!(
+                "Node {} runs release 1.0.0 or older, so it takes no part in this cluster.",
+                peer.node
+            ),
+            "Stop it, and start it with this release.",
+        )
+    })
 }
 
 /// The partitions without a leader, counted by what they wait for.

@@ -18,6 +18,7 @@ mod node_keys;
 mod policy;
 pub mod questions;
 mod recovery;
+mod requests;
 mod starting;
 mod tokens;
 mod vetting;
@@ -28,7 +29,9 @@ pub use broker::Broker;
 pub use cluster::{Cluster, ElectionResults};
 pub use condition::{Condition, Problem};
 pub use configs::{AlterRefusal, AlterRequest, RequestedChange, RequestedEdit, Settings};
-pub use inbox::{ADMINISTERED, Inbox, RELAYED};
+pub use drivers::transactions::NotInTransaction;
+pub use inbox::{ADMINISTERED, Inbox};
+pub use link;
 pub use membership::Membership;
 pub use messages::NodeMessages;
 pub use policy::Accounts;
@@ -63,7 +66,7 @@ pub use replicas::{
     search, sources, stored,
 };
 pub use replication::{
-    AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerStream,
-    NotInTransaction, OPEN_STREAM, Partition, ReplicaPosition, Storage, Traffic, answer_head,
+    AnswerFault, AnswerPart, AnswerRecords, AppendRefusal, Appended, FollowerStream, OPEN_STREAM,
+    Partition, ReplicaPosition, Storage, Traffic, answer_head,
 };
 pub use {access, activity, bucket, config, security};

@@ -130,7 +130,7 @@ impl Membership {
         }
         let Some(registered) = image.broker(self.node.id) else { return };
 
-        let leave = Operation::FenceBroker { node: self.node.id, epoch: registered.epoch };
+        let leave = Operation::HandOver { node: self.node.id, epoch: registered.epoch };
         match env::clock::timeout(HAND_OVER_WAIT, self.node.submit(leave)).await {
             Some(Ok(_)) => {}
             Some(Err(error)) => tracing::warn!(%error, "other nodes could not take over in time"),

@@ -1,16 +1,12 @@
-//! Answers the messages of other nodes and the questions of tools, also while the node starts.
+//! Answers the questions of tools, and finds the link for other nodes, also while the node starts.
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use replicas::asking::PREFIX;
-use replicas::error::QuorumUnavailable;
 use serde::Serialize;
 
 use crate::broker::Broker;
 use crate::condition::Condition;
-use crate::inbox::RELAYED;
-use crate::questions::{self, Question};
+use crate::questions::{self, PREFIX, Question};
 use crate::recovery::cluster::RecoveryNode;
 use crate::waiting::{Stage, WaitingNode};
 
@@ -24,33 +20,26 @@ pub enum NodeMessages {
 }
 
 impl NodeMessages {
-    /// Answers one message.
+    /// Answers a message that opens no link. `None` if this node does not know it.
     #[env::boxed]
-    pub async fn answer(&self, message: Bytes) -> Result<Vec<u8>, QuorumUnavailable> {
-        if questions::is_question(&message) {
-            return Ok(Box::pin(answer(self, &message)).await);
+    pub async fn answer(&self, message: &[u8]) -> Option<Vec<u8>> {
+        if questions::is_question(message) {
+            return Some(answer(self, message).await);
         }
-        let answer = match self {
-            NodeMessages::Running(broker) if let Some(relayed) = message.strip_prefix(RELAYED) => {
-                let refused = || QuorumUnavailable("no front end takes the message".to_owned());
-                return broker.inbox().offer(relayed).then(Vec::new).ok_or_else(refused);
-            }
-            NodeMessages::Running(broker) if message.starts_with(replicas::among_nodes::PREFIX) => {
-                let answer = Box::pin(broker.replicas().answer_node(&message)).await;
-                return answer.ok_or_else(|| {
-                    QuorumUnavailable("the request is not for this node".to_owned())
-                });
-            }
-            NodeMessages::Running(broker) => broker.replicas().node.quorum.handle(message).await,
+        metadata::refuse_old_node(message)
+    }
+
+    /// The link that takes the connections of other nodes. `None` at the very beginning of a start.
+    #[must_use]
+    pub fn link(&self) -> Option<Arc<link::Link>> {
+        match self {
+            NodeMessages::Running(broker) => Some(broker.member().link().clone()),
             NodeMessages::Starting(waiting) => match waiting.stage() {
-                Stage::Begun => {
-                    return Err(QuorumUnavailable("the node has just begun to start".to_owned()));
-                }
-                Stage::Seeking(seeker) => seeker.answer(&message),
-                Stage::Open(_, quorum) => quorum.handle(message).await,
+                Stage::Begun => None,
+                Stage::Seeking(seeker) => Some(seeker.link().clone()),
+                Stage::Open(_, quorum) => Some(quorum.link().clone()),
             },
-        };
-        answer.map_err(|error| QuorumUnavailable(error.to_string()))
+        }
     }
 
     async fn condition(&self) -> Condition {
@@ -65,20 +54,12 @@ impl NodeMessages {
     }
 
     /// A handle for questions about the recovery of the cluster. `None` until the node's metadata is open.
-    fn asked(&self) -> Option<RecoveryNode> {
+    fn asked(&self) -> Option<Arc<RecoveryNode>> {
         match self {
-            NodeMessages::Running(broker) => {
-                let node = &broker.replicas().node;
-                Some(RecoveryNode::new(
-                    &node.env,
-                    node.id,
-                    node.quorum.clone(),
-                    &node.config_at_start,
-                ))
-            }
+            NodeMessages::Running(broker) => Some(broker.recovery.clone()),
             NodeMessages::Starting(waiting) => {
                 let Stage::Open(node, quorum) = waiting.stage() else { return None };
-                Some(RecoveryNode::new(&waiting.0.env, node, quorum, waiting.config()))
+                Some(Arc::new(RecoveryNode::new(&waiting.0.env, node, quorum, waiting.config())))
             }
         }
     }
@@ -112,22 +93,15 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
                 let outcome = running()?.cluster().steer_balancer(command).await;
                 json(&outcome.map_err(|error| error.to_string()))
             }
-            Question::PlanCluster { is_forwarded } => json(&asked()?.plan(is_forwarded).await),
+            Question::PlanCluster => json(&asked()?.plan().await),
             Question::RecoverCluster { survivors, newest } => {
                 json(&asked()?.recover(survivors, newest).await)
             }
-            Question::Drivers(question) => json(&running()?.drivers().answer(question).await),
-            Question::Bucket => json(&Ok(running()?.cluster().bucket_problems())),
-            Question::Start => json(&Ok(running()?.cluster().start_report())),
-            Question::Saved => json(&asked()?.saved().await),
             Question::PlanPartitions { topic } => {
                 json(&running()?.cluster().plan_partitions(topic.as_deref()).await)
             }
             Question::RecoverPartitions(choices) => {
                 json(&running()?.cluster().recover_partitions(&choices).await)
-            }
-            Question::Holdings { node, partitions } => {
-                json(&running()?.cluster().clone().holdings(node, partitions).await)
             }
         }
     };

@@ -1,13 +1,14 @@
-//! What an operator's tools and other nodes ask a node, mostly about recovery, in JSON inside an Envelope request.
+//! What an operator's tools ask a node, mostly about recovery, in JSON inside an Envelope request.
 //!
 //! A node answers while it starts too, because a cluster without a majority has no other way to be asked. The front end
 //! checks the caller's rights: [`changes_nothing`] tells what needs fewer.
 
-use drivers::DriverQuestion;
-use metadata::{NodeId, PartitionAtEpoch, TopicId};
-use replicas::asking::PREFIX;
-pub use replicas::asking::read_answer;
+use metadata::{NodeId, PartitionAtEpoch};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+
+/// A question begins with these bytes.
+pub(crate) const PREFIX: &[u8] = b"\xff\xffask1";
 
 /// The client id with which a tool gets an answer from a node that is still starting.
 pub const CLIENT_ID: &str = "walser-operator";
@@ -19,10 +20,7 @@ pub enum Question {
     /// What is wrong: a [`crate::Condition`].
     Condition,
     /// What a recovery of the cluster would do: a [`crate::ClusterPlan`].
-    PlanCluster {
-        /// Whether another node has passed the question on to the one with the newest metadata.
-        is_forwarded: bool,
-    },
+    PlanCluster,
     /// Recover the cluster. The answer is empty.
     RecoverCluster {
         /// The survivors of the plan that a person has confirmed.
@@ -43,24 +41,7 @@ pub enum Question {
         as_if_asked: bool,
     },
     /// Steer the placement. The answer is empty.
-    #[serde(rename = "wish")]
     Balance(crate::balance::BalanceCommand),
-    /// Between nodes: what the replicas hold.
-    Holdings {
-        /// The node that is meant.
-        node: NodeId,
-        /// The partitions.
-        partitions: Vec<(TopicId, i32)>,
-    },
-    /// Between nodes: the [`crate::Problem`]s with the bucket.
-    Bucket,
-    /// Between nodes: the saved high watermarks, and whether the data directory has lost records.
-    Saved,
-    /// Between nodes: which replicas were complete when the node started.
-    Start,
-    /// Between nodes: what their drivers ask each other.
-    #[serde(untagged)]
-    Drivers(DriverQuestion),
 }
 
 /// The replica that a person has chosen.
@@ -76,8 +57,15 @@ impl Question {
     /// The bytes for an Envelope request.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        replicas::asking::encode(self)
+        // Questions always have a JSON form.
+        [PREFIX, &serde_json::to_vec(self).unwrap_or_default()].concat()
     }
+}
+
+/// Reads an answer, or the reason why there is none.
+pub fn read_answer<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
+    serde_json::from_slice(bytes)
+        .map_err(|error| format!("the node's answer cannot be read: {error}"))?
 }
 
 /// Whether a message is a [`Question`].

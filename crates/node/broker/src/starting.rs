@@ -16,6 +16,7 @@ use security::Guard;
 use tokio::sync::watch;
 
 use crate::broker::{Broker, OpenedNode};
+use crate::recovery::cluster::RecoveryNode;
 use crate::waiting::{Stage, StartingState, WaitingNode, defaults};
 use config::BrokerConfig;
 use replicas::log_dirs::{ClaimedLogDirs, METADATA_DIR};
@@ -121,6 +122,8 @@ impl Starting {
             return Err(error.into());
         }
 
+        let recovery = Arc::new(RecoveryNode::new(env, node, quorum.clone(), &config));
+        recovery.serve();
         stage.send_replace(Stage::Open(node, quorum.clone()));
         Ok(OpenedNode {
             env: env.clone(),
@@ -128,6 +131,7 @@ impl Starting {
             endpoints,
             claimed,
             quorum,
+            recovery,
             guard: guard.clone(),
             bucket,
         })
@@ -190,16 +194,16 @@ async fn identify(
     }
 
     let wanted = (config.node_id_is_set || identity.is_some()).then_some(NodeId(config.node_id));
-    let seeker = Arc::new(Seeker::new(
-        env,
-        address.to_owned(),
-        quorum.join.clone(),
-        config.is_on_join_list,
-        wanted,
-    ));
+    let seeker =
+        Seeker::new(env, address.to_owned(), quorum.join.clone(), config.is_on_join_list, wanted);
 
     stage.send_replace(Stage::Seeking(seeker.clone()));
-    match seeker.seek().await? {
+    let outcome = seeker.seek().await;
+    // Other nodes connect again, and reach the quorum once it is open.
+    stage.send_replace(Stage::Begun);
+    seeker.link().close();
+
+    match outcome? {
         SeekOutcome::Cluster(admission) => {
             if let Some(identity) = identity {
                 identity.check(

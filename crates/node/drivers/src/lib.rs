@@ -4,8 +4,6 @@
 //! All their state is in logs, so another leader goes on where this one stopped. They know no protocol.
 
 mod accounts;
-mod answering;
-mod asking;
 pub mod coordinator;
 pub mod delay;
 mod drivers;
@@ -14,8 +12,9 @@ mod group_operations;
 pub mod groups;
 mod positions;
 pub mod queues;
+mod requests;
 pub mod retained;
+mod serving;
 pub mod transactions;
 
-pub use asking::DriverQuestion;
 pub use drivers::Drivers;

@@ -10,12 +10,11 @@ use futures_util::future::join_all;
 use log::LogError;
 use metadata::{Image, NodeId, PartitionImage, TopicId};
 use records::{LeaderEpoch, Offset};
-use replicas::asking::ask;
 use replicas::topics::SHARE_STATE_TOPIC;
 use replicas::{Replicas, TopicRef};
 use replication::Partition;
 
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch};
+use crate::requests::{ANSWER_WITHIN, EndsOfEpochs, Epoch};
 
 /// The epoch that began with the last unclean election of a partition; zero if it had none.
 pub(crate) fn forced_epoch(image: &Image, topic: TopicId, partition: i32) -> LeaderEpoch {
@@ -95,11 +94,8 @@ pub(crate) async fn ends_of_epochs(
     }
 
     let asking = by_leader.into_iter().map(async |(leader, epochs)| {
-        if leader == replicas.node.id {
-            return ends_of_led_epochs(replicas, epochs).await;
-        }
-        let question = DriverQuestion::EndsOfEpochs(epochs);
-        ask(&replicas.node.quorum, leader, &question, ANSWER_WITHIN).await.unwrap_or_default()
+        let request = EndsOfEpochs(epochs);
+        replicas.node.link().call(leader, &request, ANSWER_WITHIN).await.unwrap_or_default()
     });
     let ends = join_all(Vec::from_iter(asking)).await.into_iter().flatten();
     ends.map(|(epoch, end)| (epoch, Offset(end))).collect()

@@ -15,5 +15,5 @@ pub mod requests;
 mod survey;
 
 pub use history::{Election, History, Series};
-pub use report::{Disk, Extent, Group, Position, QUESTION, Report, groups};
+pub use report::{Disk, Extent, GetReport, Group, Position, Report, groups};
 pub use survey::{NodeFigures, ReplicaCounts, Survey, TopicFigures};

@@ -1,7 +1,5 @@
 //! What only one node knows: the offsets of the partitions that it leads, the groups that it coordinates, and its
 //! disks.
-//!
-//! Nodes exchange reports in postcard. A change to these types needs a new version in [`QUESTION`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +11,22 @@ use broker::{Broker, Drivers, Image, LogDir, Node, TopicId};
 use env::clock::{Deadline, timeout};
 use serde::{Deserialize, Serialize};
 
-/// Asks a node for its report: a byte that begins no message of the quorum, and a version.
-pub const QUESTION: &[u8] = &[0xC5, 1];
+/// Asks a node for its report. The response is `None` if the process is ending.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetReport;
+link::request!(GetReport, "monitor.report", Read, Background => Option<EncodedReport>);
+
+/// A [`Report`] in postcard. A large one takes too long to decode on a thread that serves clients.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct EncodedReport(bytes::Bytes);
+
+impl EncodedReport {
+    /// Decodes the report.
+    #[must_use]
+    pub fn decode(&self) -> Option<Report> {
+        postcard::from_bytes(&self.0).ok()
+    }
+}
 
 /// A coordinator that lacks replicas answers late. The report goes on without that group's offsets.
 const GROUP_WAIT: Duration = Duration::from_millis(500);
@@ -111,17 +123,10 @@ impl Report {
         Some(report)
     }
 
-    /// The answer to [`QUESTION`].
-    #[env::boxed]
-    pub async fn answer(broker: &Arc<Broker>) -> Vec<u8> {
-        let report = Box::pin(Report::of(broker)).await;
-        report.and_then(|it| postcard::to_stdvec(&it).ok()).unwrap_or_default()
-    }
-
-    /// Reads another node's answer.
-    #[must_use]
-    pub fn decode(answer: &[u8]) -> Option<Report> {
-        postcard::from_bytes(answer).ok()
+    /// The response to [`GetReport`].
+    pub async fn encoded(broker: Arc<Broker>) -> Option<EncodedReport> {
+        let report = Report::of(&broker).await?;
+        Some(EncodedReport(postcard::to_stdvec(&report).ok()?.into()))
     }
 }
 

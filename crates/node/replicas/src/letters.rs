@@ -47,6 +47,15 @@ pub fn check_dead_letter_topic(node: &Node, name: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// Appends a batch of dead letters at the leader of its partition.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct AppendLetters {
+    topic: metadata::TopicId,
+    partition: i32,
+    batch: Bytes,
+}
+link::request!(AppendLetters, "letters.append", Write, Data => Result<(), String>);
+
 impl Replicas {
     /// Returns the topic `name` if it accepts dead letters. Creates a missing topic if it `is_required`, or if the settings allow that.
     #[env::boxed]
@@ -88,17 +97,24 @@ impl Replicas {
         let leader =
             self.node.image().topic_by_id(topic.id).and_then(|it| it.partition(number)?.leader);
         let leader = leader.ok_or("the partition of the dead-letter topic has no leader")?;
-        if leader != self.node.id {
-            return Ok(self
-                .peers
-                .append(leader, (&topic.name, topic.id.0), number, batch)
-                .await??);
-        }
+        let request = AppendLetters { topic: topic.id, partition: number, batch };
+        let timeout = self.node.config().share_write_timeout;
+        Ok(self.node.link().call(leader, &request, timeout).await??)
+    }
 
-        let partition = topic.partition(number)?;
-        let appended = append(&partition, &batch, Acks::All, None)?;
-        let stored = acknowledged(&partition, appended.acknowledged_at, appended.epoch);
-        let stored = env::clock::timeout(self.node.config().share_write_timeout, stored).await;
-        Ok(stored.ok_or("the replicas of the dead-letter topic do not answer")??)
+    /// Appends dead letters to a partition that this node leads, and waits for all in-sync replicas.
+    pub(crate) async fn append_letters(
+        self: Arc<Self>,
+        request: AppendLetters,
+    ) -> Result<(), String> {
+        let appending = async {
+            let partition =
+                self.topic(TopicRef::Id(request.topic))?.partition(request.partition)?;
+            let appended = append(&partition, &request.batch, Acks::All, None)?;
+            Ok::<_, Failure>(
+                acknowledged(&partition, appended.acknowledged_at, appended.epoch).await?,
+            )
+        };
+        appending.await.map_err(|failure| failure.to_string())
     }
 }

@@ -3,10 +3,8 @@
 //! [`Node`] has the settings and the metadata, and [`Replicas`] the partitions. The other parts work in the
 //! background, and hold handles to these two. The layer above takes part only as an [`Observer`].
 
-pub mod among_nodes;
 pub mod append;
 pub mod apply;
-pub mod asking;
 pub mod budget;
 pub mod cleaner;
 pub mod cleaner_state;
@@ -36,6 +34,7 @@ pub mod refusals;
 pub mod registration;
 pub mod repair;
 mod replicas;
+pub mod requests;
 pub mod schema_gate;
 pub mod scrub;
 pub mod search;

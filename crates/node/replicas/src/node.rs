@@ -75,6 +75,12 @@ impl Node {
         self.quorum.image()
     }
 
+    /// The link to all nodes, including this one.
+    #[must_use]
+    pub fn link(&self) -> &Arc<link::Link> {
+        self.quorum.link()
+    }
+
     /// Whether the metadata quorum cannot be reached, so that another node may lead the partitions of this
     /// one by now.
     #[must_use]

@@ -19,9 +19,9 @@ use metadata::{NodeId, PartitionImage, Trouble};
 use replication::Partition;
 use tokio::sync::{Notify, Semaphore};
 
-use crate::among_nodes::CHECKED_WITHIN;
-use crate::among_nodes::{Request, unreadable};
 use crate::replicas::Replicas;
+use crate::requests::CHECKED_WITHIN;
+use crate::requests::{CheckReplica, ReadBatches, unreadable};
 
 /// How long another node may take to read a megabyte.
 const READ_WITHIN: Duration = Duration::from_secs(5);
@@ -227,7 +227,7 @@ impl Repairer {
         'pieces: loop {
             let missing = repair.missing();
             let mut best = Outcome::Hopeless;
-            let request = Request::Batches {
+            let request = ReadBatches {
                 topic: id.topic_id,
                 partition: id.index,
                 from: missing.start.0,
@@ -236,7 +236,7 @@ impl Repairer {
 
             for node in self.others() {
                 let answer = if self.replicas.node.image().is_alive(node) {
-                    self.replicas.ask::<Option<Vec<u8>>>(node, request, READ_WITHIN).await
+                    self.replicas.node.link().call(node, &request, READ_WITHIN).await.ok()
                 } else {
                     None
                 };
@@ -292,8 +292,11 @@ impl Repairer {
             let answer = match image.broker(node).filter(|it| is_in_sync && !it.fenced) {
                 Some(broker) => self
                     .replicas
-                    .ask::<Option<i64>>(node, Request::Check { topic, partition }, CHECKED_WITHIN)
+                    .node
+                    .link()
+                    .call(node, &CheckReplica { topic, partition }, CHECKED_WITHIN)
                     .await
+                    .ok()
                     .map(|end| (end, broker.epoch)),
                 None => None,
             };

@@ -8,7 +8,7 @@ use std::time::Duration;
 use archive::Cache;
 use bucket::Bucket;
 use metadata::{NodeId, Operation, Outcome};
-use replication::{Partition, Peers, Replicator};
+use replication::{Partition, Replicator};
 
 use crate::budget::Budget;
 use crate::cleaner_state::Cleaners;
@@ -32,8 +32,6 @@ pub struct Replicas {
     pub topics: TopicTable,
     /// Copies from leaders, and serves followers.
     pub replicator: Arc<Replicator>,
-    /// The node's own requests to other leaders.
-    pub peers: Peers,
     /// The threads that compact its logs.
     pub cleaners: Cleaners,
     /// Runs reads that have to wait for a disk.
@@ -76,7 +74,6 @@ impl Replicas {
         let replicator = Replicator::new(node.env.clone(), node.id);
         replicator.set_lag_max(Duration::from_millis(config.replica_lag_time_max_ms));
         Replicas {
-            peers: Peers::new(node.env.clone(), node.id, replicator.clone()),
             topics: TopicTable::default(),
             cleaners: Cleaners::new(&node.env, log_dirs.dirs()),
             cold_reads: ColdReads::default(),

@@ -40,14 +40,21 @@ pub(crate) enum Reply {
     Later(Parked),
     /// The client expects no reply (acks=0).
     Nothing,
-    /// After this reply, the connection is a stream to a follower.
+    /// After this reply, the connection carries a protocol between nodes.
     Upgrade(Box<Upgrade>),
 }
 
-/// The last reply on a connection, and the stream that takes the connection over.
+/// The last reply on a connection, and the protocol that takes the connection over.
 pub(crate) struct Upgrade {
     pub(crate) answer: Answer,
-    pub(crate) follower: broker::FollowerStream,
+    pub(crate) protocol: NodeProtocol,
+}
+
+/// What another node turns its connection into.
+#[derive(Debug)]
+pub(crate) enum NodeProtocol {
+    Link(broker::link::Hello),
+    Replication(broker::FollowerStream),
 }
 
 impl Answer {

@@ -21,6 +21,7 @@ use std::time::Duration;
 use broker::access::{Action, Resource};
 use broker::budget::{Awaited, Tally};
 use broker::limits::{FREE_OUTPUT_BYTES, OUTPUT_BYTES_MAX};
+use broker::link::NodeEpoch;
 use env::clock::{Deadline, Timer};
 use env::net::Stream;
 use wire::ApiKey;
@@ -28,7 +29,7 @@ use wire::ApiKey;
 use self::ended::CloseCause;
 use self::pipeline::Pipeline;
 use self::watch::{CheckInput, WaitsFor, Watch};
-use crate::answer::{Answer, Closing, Reply, Upgrade};
+use crate::answer::{Answer, Closing, NodeProtocol, Reply, Upgrade};
 use crate::dispatch::dispatch;
 use crate::follower_stream;
 use crate::input::{BadLength, Input};
@@ -52,6 +53,9 @@ pub(crate) struct Connection {
     closing: Option<CloseCause>,
     /// The requests are those of another node, and take memory from the budget for nodes.
     is_from_node: bool,
+    /// The node's epoch when a request began to hold up those behind it. They have arrived in that
+    /// epoch, so they must not run in a later one.
+    blocked_in: Option<NodeEpoch>,
 }
 
 impl Connection {
@@ -72,6 +76,7 @@ impl Connection {
             session,
             closing: None,
             is_from_node: false,
+            blocked_in: None,
             shared,
             stream,
         }
@@ -79,21 +84,36 @@ impl Connection {
 
     /// Serves the connection until it ends.
     pub(crate) async fn serve(mut self) -> CloseCause {
-        let follower = match std::future::poll_fn(|context| self.poll(context)).await {
-            CloseCause::Upgraded(follower) => follower,
+        let protocol = match std::future::poll_fn(|context| self.poll(context)).await {
+            CloseCause::Upgraded(protocol) => protocol,
             ended => return ended,
         };
 
         self.input.shrink();
         // Boxed, so that other connections do not pay for its size.
-        let served = Box::pin(follower_stream::serve(
-            &self.shared.broker,
-            &follower,
-            &mut self.stream,
-            &mut self.session,
-        ))
-        .await;
+        let served = Box::pin(self.serve_node(&protocol)).await;
         served.map_or_else(CloseCause::Io, |()| CloseCause::LoggedOut)
+    }
+
+    /// Serves a connection that another node has upgraded, until it fails or that node's login ends.
+    async fn serve_node(&mut self, protocol: &NodeProtocol) -> std::io::Result<()> {
+        let Connection { shared, session, stream, .. } = self;
+        let hello = match protocol {
+            NodeProtocol::Link(hello) => hello,
+            NodeProtocol::Replication(follower) => {
+                return follower_stream::serve(&shared.broker, follower, stream, session).await;
+            }
+        };
+
+        let mut serving = std::pin::pin!(shared.broker.member().link().accept(stream, hello));
+        std::future::poll_fn(|context| {
+            if session.is_logged_out(context) {
+                Poll::Ready(Ok(()))
+            } else {
+                serving.as_mut().poll(context)
+            }
+        })
+        .await
     }
 
     /// Dispatches requests, sends replies and reads from the socket, until the connection has to wait or ends.
@@ -148,7 +168,12 @@ impl Connection {
                 Poll::Ready(Ok(0)) => self.closing = Some(CloseCause::ByPeer),
                 Poll::Ready(Ok(received)) => self.watch.received(received),
                 Poll::Ready(Err(error)) => return Poll::Ready(CloseCause::Io(error)),
-                Poll::Pending => return self.sleep(context, !self.input.waits_for_budget()),
+                Poll::Pending => {
+                    if self.pipeline.is_empty() && !self.input.waits_for_budget() {
+                        self.blocked_in = None;
+                    }
+                    return self.sleep(context, !self.input.waits_for_budget());
+                }
             }
         }
     }
@@ -184,6 +209,16 @@ impl Connection {
                 return true;
             }
 
+            let link = self.shared.broker.member().link();
+            if self.blocked_in.is_some_and(|epoch| epoch != link.epoch()) {
+                self.closing = Some(CloseCause::Fenced);
+                break;
+            }
+
+            // Leader epochs and sequence numbers order records.
+            let api = self.input.next_api_key();
+            let is_of_records =
+                [ApiKey::Produce, ApiKey::Fetch].map(|key| Some(key.number())).contains(&api);
             let frame = match self.input.next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => break,
@@ -200,11 +235,14 @@ impl Connection {
                 Ok(Reply::Now(answer)) => self.pipeline.push(answer),
                 Ok(Reply::Nothing) => {}
                 Ok(Reply::Upgrade(upgrade)) => {
-                    let Upgrade { answer, follower } = *upgrade;
+                    let Upgrade { answer, protocol } = *upgrade;
                     self.queue(answer);
-                    self.closing = Some(CloseCause::Upgraded(Box::new(follower)));
+                    self.closing = Some(CloseCause::Upgraded(Box::new(protocol)));
                 }
                 Ok(Reply::Later(parked)) => {
+                    if !is_of_records {
+                        self.blocked_in.get_or_insert_with(|| link.epoch());
+                    }
                     let is_first = self.pipeline.is_empty();
                     self.pipeline.park(parked);
                     // Behind another parked request it is polled once that one is answered.

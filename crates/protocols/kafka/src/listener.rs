@@ -95,6 +95,7 @@ async fn serve(
 
     match ended {
         CloseCause::ByPeer | CloseCause::Outdated | CloseCause::Upgraded(_) => {}
+        CloseCause::Fenced => tracing::debug!(%peer, "connection closed: the node was fenced"),
         CloseCause::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         CloseCause::BadLength(len) => {
             broker::refusals::count("kafka", "socket.request.max.bytes");

@@ -10,6 +10,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
+use broker::link::Hello;
 use broker::security::limits::LOGIN_WITHIN;
 use broker::security::{Admitted, Guard};
 use broker::{NodeMessages, WaitingNode};
@@ -25,7 +26,7 @@ use wire::{ApiKey, Message, frame};
 
 use crate::handlers::envelope;
 
-/// The largest message: an entry of the metadata log, and a part of a snapshot, are smaller.
+/// The largest request. Entries and snapshots travel on the link.
 const FRAME_BYTES_MAX: usize = 80 << 20;
 
 /// Serves a listener while the node starts. Only other nodes get answers.
@@ -113,7 +114,18 @@ async fn answer_all(node: StartingNode, stream: Stream, address: IpAddr) -> Opti
                 }
                 ApiKey::Envelope => {
                     let request = EnvelopeRequest::decode_exact(request, version).ok()?;
-                    let answer = messages.answer(request.request_data).await;
+                    if let Some(hello) = Hello::decode(&request.request_data) {
+                        let link = messages.link()?;
+                        let opened = frame::encode_response(
+                            version,
+                            id,
+                            &envelope::response(Some(Vec::new())),
+                        )
+                        .ok()?;
+                        stream.write_all(&opened.to_bytes()?).await.ok()?;
+                        return link.accept(&mut stream, &hello).await.ok();
+                    }
+                    let answer = messages.answer(&request.request_data).await;
                     frame::encode_response(version, id, &envelope::response(answer)).ok()?
                 }
                 _ => return None,
@@ -127,7 +139,7 @@ async fn answer_all(node: StartingNode, stream: Stream, address: IpAddr) -> Opti
     }
 }
 
-/// A response that advertises no API but ApiVersions itself.
+/// A response that advertises no API but ApiVersions itself, and says that the node is Walser.
 fn versions() -> ApiVersionsResponse {
     let versions = ApiVersionsRequest::VERSIONS;
     let api_versions = ApiVersion {
@@ -135,5 +147,15 @@ fn versions() -> ApiVersionsResponse {
         min_version: *versions.start(),
         max_version: *versions.end(),
     };
-    ApiVersionsResponse { api_keys: vec![api_versions], ..ApiVersionsResponse::default() }
+    let walser = wire::messages::api_versions::FinalizedFeatureKey {
+        name: wire::Str::from_static(wire::WALSER),
+        max_version_level: broker::read::STORED_SINCE,
+        min_version_level: 1,
+    };
+    ApiVersionsResponse {
+        api_keys: vec![api_versions],
+        finalized_features: vec![walser],
+        finalized_features_epoch: 0,
+        ..ApiVersionsResponse::default()
+    }
 }

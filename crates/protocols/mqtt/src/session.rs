@@ -279,7 +279,7 @@ impl MqttAgent {
                 }
                 Reply::Held(holder) => {
                     // After a freeze, the holder may be the next connection of this very client.
-                    session.flow.require_tenure()?;
+                    session.flow.require_epoch()?;
                     remote.evict(holder, Eviction::TakenOver).await;
                     claim.replaces = Some(holder);
                 }

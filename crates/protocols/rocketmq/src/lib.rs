@@ -54,7 +54,7 @@ pub fn attach(gateway: &Gateway) {
         notification_sink: Default::default(),
     });
 
-    remote.router.serve(&driver, Driver::answer);
+    remote.router.link().serve(&driver, Driver::answer);
     remote.router.serve(&driver, Driver::ask_producer);
     remote.spawn(trace::write(remote.clone(), events));
     gateway.attach(&driver);

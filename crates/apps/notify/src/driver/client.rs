@@ -1,7 +1,7 @@
 //! The client of the ledgers, with a node's rights: which partition has a user, and what its leader does with a request.
 
 use super::shards::Ledgers;
-use gateway::rpc::{self, Effect, Rpc};
+use gateway::link::{self};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -46,18 +46,7 @@ pub(crate) struct AskLedger(i32, Request);
 #[derive(Serialize, Deserialize)]
 pub(crate) struct LedgerReply(std::result::Result<Reply, Refusal>);
 
-impl Rpc for AskLedger {
-    const ID: &'static [u8] = &[20];
-    type Reply = LedgerReply;
-
-    fn effect(&self) -> Effect {
-        Effect::Write(None)
-    }
-}
-
-impl rpc::Reply for LedgerReply {
-    const ID: &'static [u8] = &[7];
-}
+link::request!(AskLedger, "notify.ledger", IdempotentWrite, Data => gateway::Result<LedgerReply>);
 
 /// This node's inbox streams on one partition, and the task that wakes them.
 pub(crate) struct Feed {

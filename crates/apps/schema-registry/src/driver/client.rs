@@ -1,7 +1,7 @@
 //! Sends requests to the registry's leader.
 
 use super::shard::Schemas;
-use gateway::rpc::{self, Effect, Rpc};
+use gateway::link::{self, Effect};
 use gateway::{Remote, unavailable};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
@@ -46,18 +46,14 @@ impl Ask {
     }
 }
 
-impl Rpc for Ask {
-    const ID: &'static [u8] = &[23];
-    type Reply = Json;
+impl link::Request for Ask {
+    const NAME: &'static str = "schemas";
+    type Response = gateway::Result<Json>;
 
     /// A node that the cluster has excluded must not repeat a change, which could undo a later one.
     fn effect(&self) -> Effect {
-        if self.may_write { Effect::Write(None) } else { Effect::Other }
+        if self.may_write { Effect::IdempotentWrite } else { Effect::Read }
     }
-}
-
-impl rpc::Reply for Json {
-    const ID: &'static [u8] = &[9];
 }
 
 impl RegistryClient {

@@ -130,11 +130,6 @@ impl Link {
 }
 
 impl Link {
-    /// Returns when one of the tasks has ended, after which the other ends as well.
-    pub(crate) async fn closed(&self) {
-        self.queue.closed().await;
-    }
-
     /// Ends both tasks, which closes the socket and fails outstanding requests.
     pub(super) fn end(&self) {
         for task in &self.tasks {

@@ -30,7 +30,9 @@ impl Start {
 pub type Starts = BTreeMap<TopicPartition, Start>;
 
 /// The identity of a producer, for the coordinator and for partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, serde::Serialize, serde::Deserialize,
+)]
 pub struct Producer {
     /// The producer id.
     pub id: ProducerId,

@@ -8,6 +8,7 @@ use super::defaults::is_relaxed;
 use super::mutant::{Mutant, is_planted};
 use super::partitions::{BrokerChange, DataLoss, partition_changes};
 use crate::ids::NodeId;
+use crate::image::Image;
 use crate::image::broker::{BrokerImage, Directory, Endpoint};
 use crate::image::topic::TopicImage;
 use crate::operation::Loss;
@@ -65,14 +66,17 @@ pub(super) fn register(
 
     let next = i64::try_from(image.version()).unwrap_or(i64::MAX - 1) + 1;
     let epoch = registered.map_or(next, |registered| next.max(registered.epoch + 1));
-    let mut records = vec![MetadataRecord::RegisterBroker {
-        node,
-        epoch,
-        incarnation: new.incarnation,
-        endpoints: new.endpoints.to_vec(),
-        rack: new.rack.map(str::to_owned),
-        fenced: new.fenced,
-    }];
+    let mut records = vec![
+        MetadataRecord::RegisterBroker {
+            node,
+            epoch,
+            incarnation: new.incarnation,
+            endpoints: new.endpoints.to_vec(),
+            rack: new.rack.map(str::to_owned),
+            fenced: new.fenced,
+        },
+        begin_epoch(image, node),
+    ];
     if before != after {
         records.push(MetadataRecord::Directories { node, directories: after.to_vec() });
     }
@@ -123,8 +127,29 @@ fn is_successor(before: &[Directory], after: &[Directory]) -> bool {
     !after.is_empty() && after.iter().all(is_known)
 }
 
+fn begin_epoch(image: &Image, node: NodeId) -> MetadataRecord {
+    MetadataRecord::NodeEpoch { node, epoch: image.node_epoch(node).next() }
+}
+
+pub(super) fn end_epoch(image: &Image, node: NodeId) -> MetadataRecord {
+    MetadataRecord::NodeEpoch { node, epoch: image.node_epoch(node).ended() }
+}
+
+/// Fences a broker that is lost. That also ends its epoch, so its waiting writes become void.
+pub(super) fn fence(view: View<'_>, node: NodeId, epoch: i64) -> Decision<()> {
+    let (mut records, ()) = hand_over(view, node, epoch)?;
+    if !records.is_empty() {
+        records.push(end_epoch(view.image, node));
+    }
+    Ok((records, ()))
+}
+
 /// Fences a broker, and takes its leaderships and its ISR memberships away.
-pub(super) fn fence(view @ View { image, .. }: View<'_>, node: NodeId, epoch: i64) -> Decision<()> {
+pub(super) fn hand_over(
+    view @ View { image, .. }: View<'_>,
+    node: NodeId,
+    epoch: i64,
+) -> Decision<()> {
     if check_epoch(image, node, epoch)?.fenced {
         return Ok((Vec::new(), ()));
     }
@@ -144,6 +169,9 @@ pub(super) fn unfence(
         return Ok((Vec::new(), ()));
     }
     let mut records = vec![MetadataRecord::UnfenceBroker { node }];
+    if image.node_epoch(node).has_ended() {
+        records.push(begin_epoch(image, node));
+    }
     let is_alive = true;
     records.extend(partition_changes(view, &BrokerChange::unharmed(node, is_alive)));
     Ok((records, ()))
@@ -158,6 +186,7 @@ pub(super) fn unregister(view @ View { image, .. }: View<'_>, node: NodeId) -> D
     let mut records = partition_changes(view, &BrokerChange::unharmed(node, is_alive));
     records.extend(crate::shared_settings::outlast(image, |other| *other != node));
     records.push(MetadataRecord::UnregisterBroker { node });
+    records.push(end_epoch(image, node));
     if image.balancing().is_awake {
         records.extend(crate::decide::balancing::begin(view, Round::Due));
     }

@@ -58,6 +58,7 @@ pub(crate) fn recover(image: &Image, survivors: &NodeList, id: Uuid) -> Vec<Meta
     let gone = image.brokers().map(|broker| broker.id).filter(|node| !survives(node));
     for node in gone {
         records.push(MetadataRecord::UnregisterBroker { node });
+        records.push(super::brokers::end_epoch(image, node));
         // The key is not revoked, because a lost node that comes back has to learn of the recovery.
         if image.policy.node_keys().contains_key(&node.0) {
             let forgetting = access::Change::SetNodeKey(node.0, None);

@@ -15,7 +15,7 @@ use env::clock::{sleep, timeout};
 use super::contact::SESSION_SILENCE;
 use super::messages::Message;
 use super::node::Node;
-use super::peers::{AskError, Lane};
+use super::peers::AskError;
 use super::{BoxFuture, Quorum};
 use crate::ids::NodeId;
 use crate::image::Image;
@@ -62,7 +62,7 @@ impl Quorum {
 async fn announce(node: Arc<Node>, other: NodeId, version: u64) {
     loop {
         let message = Message::Announce { version };
-        match node.peers.ask(other, Lane::Pulse, message, SESSION_SILENCE).await {
+        match node.peers.ask(other, message, SESSION_SILENCE).await {
             Ok(_) | Err(AskError::Absent(_)) => return,
             Err(_) => sleep(RETRY_PAUSE).await,
         }

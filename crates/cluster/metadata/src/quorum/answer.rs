@@ -1,7 +1,6 @@
 //! Answers messages of other nodes.
 //!
-//! A message for another node or another cluster is refused. An error means that the message was not
-//! acted on.
+//! A message for another node or another cluster is refused.
 //!
 //! A node that cannot rely on its data directory may have forgotten whom it voted for. It votes for nobody, and accepts entries
 //! only from a leader that a majority of the others has followed since this process began.
@@ -9,46 +8,51 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use link::{Members, Validity};
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
 
 use super::clocks::Timing;
 use super::contact::VOTER_SILENCE;
 use super::error::QuorumError;
-use super::folder::{ClusterMatch, Stamp};
+use super::folder::ClusterMatch;
 use super::join;
-use super::messages::{Appended, Envelope, Message, Ping, Pong, Reply, WireLogId, WireVote};
+use super::messages::{
+    Appended, Envelope, Message, Ping, Pong, Reply, Response, WireLogId, WireVote,
+};
 use super::node::Node;
 use super::status::Reach;
 use super::types::{LogId, Vote};
 use crate::files::segment;
 use crate::ids::NodeId;
-use crate::level::Levels;
 use crate::operation::Operation;
 
-/// Decodes a message of another node, acts on it if it is meant for this node, and returns the encoded reply.
-pub(super) async fn answer(node: Arc<Node>, bytes: bytes::Bytes) -> Result<Vec<u8>, QuorumError> {
-    let (envelope, stamp, body) = Envelope::decode(&bytes)?;
+/// Acts on a message of another node, if it is meant for this one.
+pub(super) async fn answer(node: Arc<Node>, envelope: Envelope, validity: Validity) -> Response {
     if let Some(reason) = misdirected(&node, &envelope) {
-        return Reply::Refused { reason }.encode(None);
+        return Reply::Refused { reason }.unstamped();
     }
 
-    let reply = match observe_peer(&node, &envelope, stamp.as_ref()) {
+    let reply = match observe_peer(&node, &envelope) {
         _ if node.has_left.load(Ordering::Acquire) || node.folder.is_halted() => {
-            return Reply::Stopping.encode(None);
+            return Reply::Stopping.unstamped();
         }
         ClusterMatch::Different => {
-            return Reply::Refused { reason: stranger(&node, &envelope) }.encode(None);
+            return Reply::Refused { reason: stranger(&node, &envelope) }.unstamped();
         }
         ClusterMatch::LeftBehind => {
             Reply::Refused { reason: "the cluster was recovered without it".to_owned() }
         }
-        ClusterMatch::Same => act(&node, &envelope, body).await?,
+        ClusterMatch::Same => match act(&node, &envelope, validity).await {
+            Ok(reply) => reply,
+            Err(error) => return Reply::Failed { reason: error.to_string() }.unstamped(),
+        },
     };
-    reply.encode(Some(&node.folder.stamp()))
+    reply.stamped(node.folder.stamp())
 }
 
 /// Checks whether the sender of a message belongs to this cluster. If so, records its address and that it is alive.
-fn observe_peer(node: &Node, envelope: &Envelope, stamp: Option<&Stamp>) -> ClusterMatch {
+fn observe_peer(node: &Node, envelope: &Envelope) -> ClusterMatch {
+    let stamp = Some(&envelope.stamp);
     let Some(from) = envelope.from else { return ClusterMatch::Same };
     let cluster_match = node.folder.observe_peer(Some(from), stamp);
     if cluster_match == ClusterMatch::Same {
@@ -62,9 +66,9 @@ fn observe_peer(node: &Node, envelope: &Envelope, stamp: Option<&Stamp>) -> Clus
 /// The reason to refuse a message: it is for another node or cluster, or its sender uses an id that is taken. `None` if it is in
 /// order.
 fn misdirected(node: &Node, envelope: &Envelope) -> Option<String> {
-    let own = node.peers.cluster_id();
+    let own = node.peers.addresses.cluster_id();
     let theirs = &envelope.cluster_id;
-    if node.peers.sender.address.is_empty() {
+    if node.peers.own_address().is_empty() {
         return Some(
             "this node takes no other nodes, because it has no listener for them".to_owned(),
         );
@@ -113,19 +117,20 @@ fn stranger(node: &Node, envelope: &Envelope) -> String {
     {
         tracing::error!("{advice}");
     }
-    format!("the data directory {dir} at {} belongs to another cluster", node.peers.sender.address)
+    format!("the data directory {dir} at {} belongs to another cluster", node.peers.own_address())
 }
 
 /// Carries out a message from a node of this cluster.
-async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply, QuorumError> {
+async fn act(
+    node: &Arc<Node>,
+    envelope: &Envelope,
+    validity: Validity,
+) -> Result<Reply, QuorumError> {
     let from = envelope.from;
     Ok(match &envelope.message {
-        Message::Seek { node: wanted } => join::enrol(
-            node,
-            *wanted,
-            &envelope.address,
-            postcard::from_bytes(body).unwrap_or(Levels::OWN),
-        ),
+        Message::Seek { node: wanted, levels } => {
+            join::enrol(node, *wanted, &envelope.address, *levels)
+        }
         Message::Probe => Reply::Probed {
             last: node.last_entry(),
             has_leader: node.has_leader(),
@@ -151,7 +156,7 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
             }
             Reply::Noted
         }
-        Message::Ping(ping) => pong(node, from, ping, body).await?,
+        Message::Ping(ping, timing) => pong(node, from, ping, timing.clone()).await?,
         Message::Latencies(theirs) => {
             let now = node.contact.now();
             if let Some(from) = from {
@@ -173,7 +178,7 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
                 last: response.last_log_id.map(WireLogId::from),
             }
         }
-        Message::Append { vote, previous, committed } => {
+        Message::Append { vote, previous, committed, entries: body } => {
             let entries = if body.is_empty() { Vec::new() } else { entries(body)? };
             let log_ids = entries.iter().map(|entry| WireLogId::from(entry.log_id));
             check_history(node, *vote, log_ids.chain(*previous).chain(*committed))?;
@@ -198,11 +203,11 @@ async fn act(node: &Arc<Node>, envelope: &Envelope, body: &[u8]) -> Result<Reply
                 }
             })
         }
-        Message::Snapshot { vote, position, is_last } => {
-            let vote = node.incoming.take(node, *vote, *position, body, *is_last).await?;
+        Message::Snapshot { vote, position, is_last, piece } => {
+            let vote = node.incoming.take(node, *vote, *position, piece, *is_last).await?;
             Reply::SnapshotTaken { vote }
         }
-        Message::Submit { operations } => submit(node, operations).await,
+        Message::Submit(operation) => submit(node, operation, validity).await,
     })
 }
 
@@ -253,19 +258,15 @@ async fn pong(
     node: &Node,
     from: Option<NodeId>,
     ping: &Ping,
-    body: &[u8],
+    timing: Timing,
 ) -> Result<Reply, QuorumError> {
     node.check_running()?;
-    let timing = postcard::from_bytes::<Timing>(body).ok();
-    let is_timed = timing.is_some();
     let vote = WireVote::from(&node.raft.server_metrics().borrow().vote);
     let version = node.published.image().version();
 
     if let Some(from) = from.filter(|from| (ping.term, *from) >= (vote.term, vote.node)) {
         // Before the contact begins, so that a starting node serves nobody with a wrong time.
-        if let Some(timing) = timing {
-            node.clock.follow(node.id, timing);
-        }
+        node.clock.follow(node.id, timing);
 
         // Also before the contact is extended: another node may act on this version already.
         node.note_version(ping.version);
@@ -281,7 +282,7 @@ async fn pong(
     }
 
     let pong = Pong { vote, clock_ms: node.contact.now_ms(), version };
-    Ok(if is_timed { Reply::TimedPong(pong, node.clock.read()) } else { Reply::Pong(pong) })
+    Ok(Reply::Pong(pong, node.clock.read()))
 }
 
 /// Whether this voter would elect the node `from` now, whose log ends with the entry `last`.
@@ -305,27 +306,15 @@ fn would_elect(node: &Node, from: Option<NodeId>, last: Option<WireLogId>) -> bo
         && node.check_running().is_ok()
 }
 
-/// Carries out operations that another node forwards.
-async fn submit(node: &Node, operations: &[Operation]) -> Reply {
+/// Carries out an operation that another node forwards.
+async fn submit(node: &Node, operation: &Operation, validity: Validity) -> Reply {
     if !node.leads() {
         return Reply::Refused { reason: format!("node {} does not lead the quorum", node.id) };
     }
 
-    let mut waiting = Vec::with_capacity(operations.len());
-    for operation in operations {
-        waiting.push(node.enqueue(operation.clone(), true).await);
+    let result = node.decide_with(operation.clone(), validity).await;
+    if let (Operation::UnregisterBroker { node: removed }, Ok(_)) = (operation, &result) {
+        node.take_vote(*removed).await;
     }
-
-    let mut results = Vec::with_capacity(waiting.len());
-    for (operation, outcome) in operations.iter().zip(waiting) {
-        let result = match outcome {
-            Ok(outcome) => outcome.await.unwrap_or(Err(QuorumError::Stopped)),
-            Err(error) => Err(error),
-        };
-        if let (Operation::UnregisterBroker { node: removed }, Ok(_)) = (operation, &result) {
-            node.take_vote(*removed).await;
-        }
-        results.push(result.map_err(super::messages::Fault::from));
-    }
-    Reply::Submitted(results)
+    Reply::Submitted(Box::new(result.map_err(super::messages::Fault::from)))
 }

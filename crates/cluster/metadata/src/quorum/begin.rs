@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::error::QuorumError;
 use super::seek::LISTEN_FOR;
 use super::types::{Batch, Voter};
-use super::{Quorum, StartMode, join, peers};
+use super::{Quorum, StartMode, addresses, join};
 use crate::files::incarnation::Trust;
 use crate::ids::base64url;
 use crate::level::Level;
@@ -64,8 +64,9 @@ impl Quorum {
             .await?
             == 0
         {
-            let address = &self.inner.node.peers.sender.address;
-            let voter = if address.is_empty() { Voter::default() } else { peers::voter(address) };
+            let address = self.inner.node.peers.own_address();
+            let voter =
+                if address.is_empty() { Voter::default() } else { addresses::voter(address) };
             raft.initialize(BTreeMap::from([(node, voter)]))
                 .await
                 .map_err(|error| failed(error.to_string()))?;
@@ -138,7 +139,7 @@ impl Quorum {
                 "the leader has not sent the cluster metadata within {} s. Check that this node reaches {members}, and \
                  that they reach it at {}",
                 START_WAIT.as_secs(),
-                self.inner.node.peers.sender.address
+                self.inner.node.peers.own_address()
             ),
         })
     }

@@ -83,7 +83,7 @@ impl Controller {
                 Ok(()) => {}
                 Err(Failure::Final(error)) => {
                     for submission in waiting.drain(..) {
-                        let _ = submission.reply.send(Err(error.clone()));
+                        submission.complete(Err(error.clone()));
                     }
                 }
                 Err(Failure::NotTaken(reason)) => {
@@ -131,7 +131,7 @@ impl Controller {
             } else {
                 QuorumError::NoLeader { reason: reason.to_owned() }
             };
-            let _ = submission.reply.send(Err(error));
+            submission.complete(Err(error));
         }
     }
 
@@ -151,9 +151,7 @@ impl Controller {
 
         if !has_room {
             let refused = waiting.drain(..outcomes.len());
-            refused.for_each(|refused| {
-                let _ = refused.reply.send(Err(QuorumError::Full));
-            });
+            refused.for_each(|refused| refused.complete(Err(QuorumError::Full)));
             return Ok(());
         }
 
@@ -169,14 +167,14 @@ impl Controller {
             Ok(Applied::Replayed | Applied::Nothing) => {
                 let version = self.node.published.image().version();
                 for (submission, outcome) in waiting.drain(..outcomes.len()).zip(outcomes) {
-                    let _ = submission.reply.send(outcome.map(|outcome| (outcome, version)));
+                    submission.complete(outcome.map(|outcome| (outcome, version)));
                 }
                 Ok(())
             }
             Err(Failure::Final(error)) => {
                 // Only these operations may have been carried out.
                 for submission in waiting.drain(..outcomes.len()) {
-                    let _ = submission.reply.send(Err(error.clone()));
+                    submission.complete(Err(error.clone()));
                 }
                 Ok(())
             }
@@ -237,6 +235,16 @@ impl Controller {
         let mut bytes = 0;
         let mut outcomes = Vec::with_capacity(waiting.len());
         for submission in waiting {
+            // Another node stops waiting for a forwarded operation when its caller's time is up.
+            let is_abandoned = submission.is_forwarded && submission.reply.is_closed();
+            let checked = submission.validity.check(|node| image.node_epoch(node));
+            if let Some(rejection) =
+                checked.err().or(is_abandoned.then_some(link::Rejection::Expired))
+            {
+                outcomes.push(Err(QuorumError::Rejected(rejection)));
+                continue;
+            }
+
             let (more, outcome) = self.decide_one(&image, &submission.operation);
             if let Some(level) = image.missing_level(&more) {
                 outcomes.push(Err(QuorumError::NotUpgraded { level }));

@@ -99,6 +99,9 @@ pub enum QuorumError {
         /// The level that the records need.
         level: crate::level::Level,
     },
+    /// The operation came too late, or the leader does not know it. Nothing was written.
+    #[error("{0}; nothing was changed")]
+    Rejected(link::Rejection),
     /// The quorum was stopped.
     #[error("the quorum is stopped")]
     Stopped,
@@ -110,6 +113,7 @@ impl QuorumError {
     pub fn is_retriable(&self) -> bool {
         match self {
             QuorumError::NoLeader { .. } | QuorumError::Full | QuorumError::Stopped => true,
+            QuorumError::Rejected(rejection) => *rejection != link::Rejection::Unsupported,
             QuorumError::Open { .. }
             | QuorumError::OtherNode { .. }
             | QuorumError::Storage { .. }

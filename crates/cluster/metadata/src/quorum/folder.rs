@@ -31,7 +31,7 @@ use crate::safety::Identity;
 /// one.
 const INCARNATIONS_SKIPPED: u64 = 1_000_000;
 
-/// What a node says about itself with every message and reply. Release 4ae1dc5 says nothing.
+/// What a node says about itself with every message and reply.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Stamp {
     pub(super) identity: Option<Identity>,

@@ -12,11 +12,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use env::JoinSet;
+use link::TrafficClass;
 
 use super::contact::LEADER_SILENCE;
 use super::messages::{Message, Reply, WireVote};
 use super::node::{Leadership, Node};
-use super::peers::{AskError, Lane};
+use super::peers::AskError;
 use crate::ids::NodeId;
 
 /// How long voters wait for the winner of an election before the next one, and at most as long again.
@@ -70,12 +71,12 @@ pub(super) async fn follow(node: Arc<Node>, leadership: Leadership) {
 async fn watch(node: &Node, leader: NodeId) {
     let mut pause = RETRY;
     while !node.contact.leader_lost(LEADER_SILENCE) {
-        match node.peers.ask(leader, Lane::Pulse, Message::Hello, QUICK).await {
+        match node.peers.ask(leader, Message::Hello, QUICK).await {
             Ok(_) => {
                 pause = RETRY;
                 tokio::select! {
                     () = node.contact.until_lost() => {}
-                    () = node.peers.closed(leader, Lane::Pulse) => {}
+                    () = node.peers.link.disconnected(leader, TrafficClass::Heartbeat) => {}
                 }
             }
             Err(AskError::Absent(_)) => node.contact.leader_gone(),
@@ -92,7 +93,7 @@ async fn stand(node: &Arc<Node>, leadership: Leadership) -> bool {
     let last = node.last_entry();
     let _candidacy = node.candidacy.begin();
     let would_elect = |reply: &Reply| matches!(reply, Reply::WouldElect(true));
-    if !majority(node, Lane::Pulse, &Message::Canvass { last }, QUICK, would_elect).await {
+    if !majority(node, &Message::Canvass { last }, QUICK, would_elect).await {
         return false;
     }
     env::clock::sleep(node.contact.lease()).await;
@@ -103,7 +104,7 @@ async fn stand(node: &Arc<Node>, leadership: Leadership) -> bool {
     // Only an election raises this node's term. So a later vote must not prevent one, or the node with the longest log
     // could stay behind in terms for ever.
     let has_stored = |reply: &Reply| matches!(reply, Reply::Voted { granted, vote: theirs, .. } if *granted || *theirs > vote);
-    if !majority(node, Lane::Log, &Message::Vote { vote, last }, VOTE_WITHIN, has_stored).await
+    if !majority(node, &Message::Vote { vote, last }, VOTE_WITHIN, has_stored).await
         || !is_current(node, leadership).await
     {
         return false;
@@ -128,7 +129,6 @@ async fn is_current(node: &Node, leadership: Leadership) -> bool {
 /// Asks all voters, and returns whether a majority agrees, this node included.
 async fn majority(
     node: &Arc<Node>,
-    lane: Lane,
     message: &Message,
     within: Duration,
     agrees: impl Fn(&Reply) -> bool,
@@ -138,7 +138,7 @@ async fn majority(
     for voter in members.voter_ids().filter(|voter| *voter != node.id) {
         let node = node.clone();
         let message = message.clone();
-        asked.spawn(async move { (voter, node.peers.ask(voter, lane, message, within).await) });
+        asked.spawn(async move { (voter, node.peers.ask(voter, message, within).await) });
     }
 
     let mut agreed = vec![node.id];
@@ -162,7 +162,7 @@ pub(super) async fn search(node: &Arc<Node>) {
     let mut asked = JoinSet::new();
     for other in node.others() {
         let node = node.clone();
-        asked.spawn(async move { node.peers.ask(other, Lane::Pulse, Message::Hello, QUICK).await });
+        asked.spawn(async move { node.peers.ask(other, Message::Hello, QUICK).await });
     }
 
     let mut is_reached = false;
@@ -188,6 +188,6 @@ async fn introduce(node: &Arc<Node>, reply: Reply) {
         && leader != node.id
     {
         node.peers.heard(leader, &address);
-        let _ = node.peers.ask(leader, Lane::Pulse, Message::Hello, QUICK).await;
+        let _ = node.peers.ask(leader, Message::Hello, QUICK).await;
     }
 }

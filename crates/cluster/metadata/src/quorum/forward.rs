@@ -1,22 +1,22 @@
 //! Forwards operations to the leader.
 //!
-//! Operations that wait at the same time travel in one message and share one log entry there. If the leader
-//! dies before it answers, they may have been carried out. Only operations that do no harm when they are
-//! carried out twice are then tried again.
+//! Each operation is a request of its own, with the validity that its caller gave it. The leader
+//! commits those that arrive together as one entry. If it dies before it answers, they may have
+//! been carried out. Only operations whose [`link::Effect`] allows it are then tried again.
 
 use std::time::Duration;
+
+use futures_util::future::join_all;
+use link::Rejection;
 
 use super::contact::LEADER_SILENCE;
 use super::controller::Failure;
 use super::error::QuorumError;
 use super::messages::{Fault, Message, Reply};
 use super::node::{Node, Submission};
-use super::peers::{AskError, Lane};
+use super::peers::AskError;
 use crate::ids::NodeId;
-use crate::operation::Operation;
-
-/// How long the leader may take. It answers by itself if it loses its majority.
-const ANSWER_WITHIN: Duration = Duration::from_secs(60);
+use crate::operation::Outcome;
 
 /// How long the committed change may take to arrive here.
 const REPLAY_WITHIN: Duration = Duration::from_secs(10);
@@ -35,37 +35,20 @@ impl Node {
             return Err(Failure::NotTaken(format!("node {} does not lead the quorum", self.id)));
         }
 
-        let operations = waiting.iter().map(|submission| submission.operation.clone()).collect();
-        let message = Message::Submit { operations };
-        let asked = tokio::select! {
-            asked = self.peers.ask(leader, Lane::Operations, message, ANSWER_WITHIN) => asked,
-            () = self.leader_changed(leader) => {
-                self.peers.give_up(leader, Lane::Operations);
-                Err(AskError::Unanswered(format!("node {leader} was lost before it answered")))
-            }
-        };
-
-        let results = match asked {
-            Ok(Reply::Submitted(results)) if results.len() == waiting.len() => results,
-            Ok(_) => vec![Err(Fault::Unconfirmed("unexpected answer".to_owned())); waiting.len()],
-            Err(
-                AskError::Absent(reason) | AskError::Failed(reason) | AskError::Refused(reason),
-            ) => {
-                return Err(Failure::NotTaken(reason));
-            }
-            Err(AskError::Unanswered(reason)) => {
-                vec![Err(Fault::Unconfirmed(reason)); waiting.len()]
-            }
-        };
+        let forwarding = waiting.iter().map(|submission| self.forward_one(leader, submission));
+        let results = join_all(Vec::from_iter(forwarding)).await;
 
         let newest = results.iter().flatten().map(|(_, version)| *version).max().unwrap_or(0);
         let is_replayed =
             env::clock::timeout(REPLAY_WITHIN, self.published.replayed(newest)).await.is_some();
         let mut again = None;
-        for (submission, result) in std::mem::take(waiting).into_iter().zip(results) {
+        for (mut submission, result) in std::mem::take(waiting).into_iter().zip(results) {
             let result = match result {
                 Err(Fault::NotLeader(reason)) => Err(reason),
-                Err(Fault::Unconfirmed(reason)) if may_repeat(&submission.operation) => Err(reason),
+                Err(Fault::Unconfirmed(reason)) if submission.operation.effect().may_repeat() => {
+                    submission.may_have_effect = !submission.operation.is_validation();
+                    Err(reason)
+                }
                 Ok(_) if !is_replayed => Ok(Err(QuorumError::Unconfirmed {
                     reason: "the leader made the change, but it has not arrived at this node"
                         .to_owned(),
@@ -73,9 +56,7 @@ impl Node {
                 result => Ok(result.map_err(QuorumError::from)),
             };
             match result {
-                Ok(result) => {
-                    let _ = submission.reply.send(result);
-                }
+                Ok(result) => submission.complete(result),
                 Err(reason) => {
                     again = Some(reason);
                     waiting.push(submission);
@@ -83,6 +64,31 @@ impl Node {
             }
         }
         again.map_or(Ok(()), |reason| Err(Failure::NotTaken(reason)))
+    }
+
+    /// Sends one operation. Returns its outcome, and the version of the image that has it.
+    async fn forward_one(
+        &self,
+        leader: NodeId,
+        submission: &Submission,
+    ) -> Result<(Outcome, u64), Fault> {
+        let message = Message::Submit(Box::new(submission.operation.clone()));
+        let reply = tokio::select! {
+            reply = self.peers.ask_with(leader, message, submission.validity) => reply,
+            () = self.leader_changed(leader) => {
+                Err(AskError::Unanswered(format!("node {leader} was lost before it answered")))
+            }
+        };
+
+        match reply {
+            Ok(Reply::Submitted(result)) => *result,
+            Ok(_) => Err(Fault::Unconfirmed("unexpected answer".to_owned())),
+            Err(AskError::Unanswered(reason)) => Err(Fault::Unconfirmed(reason)),
+            Err(AskError::Rejected(
+                rejection @ (Rejection::StaleEpoch | Rejection::Unsupported),
+            )) => Err(Fault::Rejected(rejection)),
+            Err(not_taken) => Err(Fault::NotLeader(not_taken.to_string())),
+        }
     }
 
     /// Returns when `leader` is lost or no longer leads.
@@ -93,24 +99,4 @@ impl Node {
         }
         env::clock::sleep(LAST_CHANCE).await;
     }
-}
-
-/// Whether the outcome is the same if the operation is carried out twice, or the difference does no harm.
-fn may_repeat(operation: &Operation) -> bool {
-    operation.is_validation()
-        || matches!(
-            operation,
-            Operation::RegisterBroker { .. }
-                | Operation::FenceBroker { .. }
-                | Operation::UnfenceBroker { .. }
-                | Operation::AllocateProducerIds { .. }
-                | Operation::Tend
-                | Operation::ReportLoss { .. }
-                | Operation::Dispute { .. }
-                | Operation::Settle(_)
-                | Operation::Steer(_)
-                | Operation::ChangeTopology { .. }
-                | Operation::Declare(..)
-                | Operation::ChangeCatalog(_)
-        )
 }

@@ -8,12 +8,12 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::addresses::voter;
 use super::contact::{LEADER_SILENCE, VOTER_SILENCE};
 use super::messages::Reply;
 use super::node::Node;
-use super::peers::voter;
 use crate::ids::NodeId;
-use crate::level::Levels;
+use crate::level::{Level, Levels};
 
 /// How long a majority may take to accept a new member.
 const ADD_WITHIN: Duration = Duration::from_secs(10);
@@ -23,7 +23,8 @@ const ADD_WITHIN: Duration = Duration::from_secs(10);
 pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: Levels) -> Reply {
     let level = node.published.image().level();
     let Levels { oldest, newest } = levels;
-    if !(oldest..=newest).contains(&level) {
+    // The leader raises a level below the oldest at once.
+    if !(oldest..=newest).contains(&level.max(Level::OLDEST)) {
         let reason = format!(
             "the cluster has version {level}, and this node knows {oldest} to {newest}; start it with the release of the others"
         );
@@ -32,14 +33,7 @@ pub(super) fn enrol(node: &Node, wanted: Option<NodeId>, address: &str, levels: 
 
     let was_there =
         |other: &NodeId| node.peers.address(*other).is_some_and(|known| known == address);
-    match choose_id(node, wanted.or_else(|| node.others().into_iter().rfind(was_there))) {
-        Reply::Admitted { cluster_id, node: id } => Reply::Enrolled {
-            cluster_id,
-            node: id,
-            identity: node.published.image().identity().cloned(),
-        },
-        other => other,
-    }
+    choose_id(node, wanted.or_else(|| node.others().into_iter().rfind(was_there)))
 }
 
 /// Picks an id for a new node, or checks the one that its operator chose.
@@ -47,7 +41,7 @@ fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
     // A new leader may not have replayed the cluster's id yet, or the ids that are in use.
     let replayed = node.raft.data_metrics().borrow().last_applied;
     let is_current = replayed.is_some_and(|last| last.leader_id.term == node.leadership().term);
-    if !node.leads() || !is_current || node.published.image().cluster_id().is_empty() {
+    if !node.leads() || !is_current || node.published.image().level() < Level::OLDEST {
         return Reply::Leader(node.known_leader());
     }
 
@@ -70,7 +64,11 @@ fn choose_id(node: &Node, wanted: Option<NodeId>) -> Reply {
     used.extend(replicas.flat_map(|partition| partition.replicas.iter().copied()));
     let last = used.last().map_or(0, |last| last.0);
     let id = wanted.unwrap_or_else(|| node.promise_id(last));
-    Reply::Admitted { cluster_id: image.cluster_id().to_owned(), node: id }
+    Reply::Enrolled {
+        cluster_id: image.cluster_id().to_owned(),
+        node: id,
+        identity: image.identity().cloned(),
+    }
 }
 
 /// Answers a node that introduces itself, and makes it a member if it is none.

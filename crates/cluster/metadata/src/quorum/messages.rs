@@ -1,18 +1,14 @@
-//! What nodes say to each other about the quorum, and its encoding.
-//!
-//! A message is a version byte, an [`Envelope`] in postcard, and a body without a length. In version 2, a [`Stamp`] comes before
-//! the envelope. A node sends it once all nodes know it. A reply always has version 1, and its stamp instead of a body, where
-//! release 4ae1dc5 does not look. The [`Levels`] of its sender follow the stamp, where release 4a70d7a does not look. Neither
-//! release reads the body of a `Seek`, which has the levels, or of a `Ping`, which has a `Timing`.
+//! What nodes say to each other about the quorum. Each message is a request on the link.
 //!
 //! Entries travel as a frame of the log and snapshots as pieces of the file, so that their checksums and limits hold in transit
 //! too. The types are our own: openraft's may change with its versions.
 
+use bytes::Bytes;
+use link::{Effect, Rejection, Request, TrafficClass};
 use openraft::CommittedLeaderId;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::clocks::Reading;
+use super::clocks::{Reading, Timing};
 use super::error::QuorumError;
 use super::folder::Stamp;
 use super::status::MemberStatus;
@@ -22,12 +18,6 @@ use crate::latencies::Latencies;
 use crate::level::{Level, Levels};
 use crate::operation::{Operation, Outcome};
 use crate::safety::Identity;
-
-/// The version of replies, and of messages without a stamp.
-const VERSION: u8 = 1;
-
-/// The version of messages with a stamp.
-const STAMPED: u8 = 2;
 
 /// A message with its sender and receiver.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -40,7 +30,41 @@ pub(super) struct Envelope {
     pub(super) address: String,
     /// `None` if the sender only knows the address.
     pub(super) to: Option<NodeId>,
+    pub(super) stamp: Stamp,
     pub(super) message: Message,
+}
+
+/// A reply, with what its sender says about itself.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Response {
+    pub(super) reply: Reply,
+    /// `None` from a node that is no member of the sender's cluster, or stops.
+    pub(super) stamp: Option<Stamp>,
+    pub(super) levels: Levels,
+}
+
+impl Request for Envelope {
+    const NAME: &'static str = "quorum";
+    type Response = Response;
+
+    fn effect(&self) -> Effect {
+        match &self.message {
+            Message::Submit(operation) => operation.effect(),
+            Message::Canvass { .. } | Message::Probe => Effect::Read,
+            // Terms and incarnations order the others, and a fenced node needs them to return.
+            _ => Effect::Conditional,
+        }
+    }
+
+    fn class(&self) -> TrafficClass {
+        match self.message {
+            Message::Vote { .. }
+            | Message::Append { .. }
+            | Message::Snapshot { .. }
+            | Message::Submit(_) => TrafficClass::Consensus,
+            _ => TrafficClass::Heartbeat,
+        }
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -50,19 +74,25 @@ pub(super) enum Message {
     /// The sender is about to stop.
     Leaving,
     /// A heartbeat of the leader.
-    Ping(Ping),
+    Ping(Ping, Timing),
     /// Asks whether the voter would elect the sender. Changes nothing.
     Canvass { last: Option<WireLogId> },
     /// Asks for a vote.
     Vote { vote: WireVote, last: Option<WireLogId> },
-    /// Entries, as a frame in the body, or none.
-    Append { vote: WireVote, previous: Option<WireLogId>, committed: Option<WireLogId> },
-    /// A piece of a snapshot, in the body.
-    Snapshot { vote: WireVote, position: u64, is_last: bool },
-    /// Operations of the sender's callers.
-    Submit { operations: Vec<Operation> },
-    /// Like `Admit`, from a node that may found the cluster if there is none.
-    Seek { node: Option<NodeId> },
+    /// Entries, as a frame of the log, or no bytes.
+    Append {
+        vote: WireVote,
+        previous: Option<WireLogId>,
+        committed: Option<WireLogId>,
+        entries: Bytes,
+    },
+    /// A piece of a snapshot.
+    Snapshot { vote: WireVote, position: u64, is_last: bool, piece: Bytes },
+    /// An operation of one of the sender's callers.
+    Submit(Box<Operation>),
+    /// Asks for the cluster's id and a node id, which may be proposed. The sender may found the
+    /// cluster if there is none.
+    Seek { node: Option<NodeId>, levels: Levels },
     /// Asks what a node has left of the cluster. Changes nothing.
     Probe,
     /// The sender's latencies, for a voter.
@@ -71,27 +101,20 @@ pub(super) enum Message {
     Announce { version: u64 },
 }
 
-impl Message {
-    /// Whether the message is always sent with a stamp, because release 4ae1dc5 does not know it anyway.
-    pub(super) fn needs_stamp(&self) -> bool {
-        matches!(self, Message::Seek { .. } | Message::Probe)
-    }
-}
-
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum Reply {
     /// The message was not acted on.
     Refused { reason: String },
+    /// The receiver could not act on the message.
+    Failed { reason: String },
     /// The receiver is stopping.
     Stopping,
-    /// To `Admit`.
-    Admitted { cluster_id: String, node: NodeId },
-    /// To `Admit` and `Hello`: the leader is another node, if there is one.
+    /// To `Seek` and `Hello`: the leader is another node, if there is one.
     Leader(Option<(NodeId, String)>),
     /// To `Hello`, `Leaving` and `Announce`.
     Noted,
     /// To `Ping`.
-    Pong(Pong),
+    Pong(Pong, Reading),
     /// To `Canvass`.
     WouldElect(bool),
     /// To `Vote`.
@@ -100,16 +123,14 @@ pub(super) enum Reply {
     Appended(Appended),
     /// To `Snapshot`.
     SnapshotTaken { vote: WireVote },
-    /// To `Submit`: one result per operation, and the version of the image that has them.
-    Submitted(Vec<Result<(Outcome, u64), Fault>>),
+    /// To `Submit`: the outcome, and the version of the image that has it.
+    Submitted(Box<Result<(Outcome, u64), Fault>>),
     /// To `Seek`: the sender may join.
     Enrolled { cluster_id: String, node: NodeId, identity: Option<Identity> },
     /// To `Seek`: the receiver's data directory is empty too. `founder` is the address of the node that it waits for.
     Empty { address: String, process: u128, founder: Option<String> },
     /// To `Probe`.
     Probed { last: Option<WireLogId>, has_leader: bool, may_vote: bool },
-    /// To a `Ping` with a body.
-    TimedPong(Pong, Reading),
     /// To `Latencies`: the voter's own latencies.
     Latencies(Latencies),
 }
@@ -186,6 +207,7 @@ pub(super) enum Fault {
         bytes_max: u64,
     },
     NotUpgraded(Level),
+    Rejected(Rejection),
     /// Anything after which the operation may have been carried out.
     Unconfirmed(String),
 }
@@ -224,6 +246,7 @@ impl From<QuorumError> for Fault {
             QuorumError::NoLeader { reason } => Fault::NotLeader(reason),
             QuorumError::Stopped => Fault::NotLeader("the leader is stopping".to_owned()),
             QuorumError::Full => Fault::Full,
+            QuorumError::Rejected(rejection) => Fault::Rejected(rejection),
             QuorumError::NotUpgraded { level } => Fault::NotUpgraded(level),
             QuorumError::TooLarge { bytes, bytes_max } => {
                 Fault::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) }
@@ -240,6 +263,7 @@ impl From<Fault> for QuorumError {
         match fault {
             Fault::NotLeader(reason) => QuorumError::NoLeader { reason },
             Fault::Full => QuorumError::Full,
+            Fault::Rejected(rejection) => QuorumError::Rejected(rejection),
             Fault::NotUpgraded(level) => QuorumError::NotUpgraded { level },
             Fault::TooLarge { bytes, bytes_max } => {
                 QuorumError::TooLarge { bytes: count(bytes), bytes_max: count(bytes_max) }
@@ -250,77 +274,25 @@ impl From<Fault> for QuorumError {
 }
 
 impl Envelope {
-    pub(super) fn encode(
-        &self,
-        stamp: Option<&Stamp>,
-        body: &[u8],
-    ) -> Result<Vec<u8>, QuorumError> {
-        let mut bytes = match stamp {
-            Some(stamp) => put(&(stamp, self), vec![STAMPED])?,
-            None => put(self, vec![VERSION])?,
-        };
-        bytes.extend(body);
-        Ok(bytes)
-    }
-
-    /// Decodes a message into its envelope, its stamp if it has one, and its body.
-    pub(super) fn decode(bytes: &[u8]) -> Result<(Envelope, Option<Stamp>, &[u8]), QuorumError> {
-        match bytes.split_first() {
-            Some((&VERSION, rest)) => take(rest).map(|(envelope, body)| (envelope, None, body)),
-            Some((&STAMPED, rest)) => {
-                take(rest).map(|((stamp, envelope), body)| (envelope, Some(stamp), body))
-            }
-            other => Err(unknown_version(other)),
+    /// A message that does not say who sends it, or to whom.
+    pub(super) fn anonymous(message: Message) -> Envelope {
+        Envelope {
+            cluster_id: String::new(),
+            from: None,
+            address: String::new(),
+            to: None,
+            stamp: Stamp::default(),
+            message,
         }
     }
 }
 
 impl Reply {
-    pub(super) fn encode(&self, stamp: Option<&Stamp>) -> Result<Vec<u8>, QuorumError> {
-        let bytes = put(self, vec![VERSION])?;
-        match stamp {
-            Some(stamp) => put(&(stamp, Levels::OWN), bytes),
-            None => Ok(bytes),
-        }
+    pub(super) fn stamped(self, stamp: Stamp) -> Response {
+        Response { reply: self, stamp: Some(stamp), levels: Levels::OWN }
     }
 
-    pub(super) fn decode(bytes: &[u8]) -> Result<(Reply, Option<Stamp>, Levels), QuorumError> {
-        match bytes.split_first() {
-            Some((&VERSION, rest)) => match take(rest)? {
-                (reply, []) => Ok((reply, None, Levels::OWN)),
-                (reply, stamp) => take(stamp).map(|(stamp, rest)| {
-                    (reply, Some(stamp), postcard::from_bytes(rest).unwrap_or(Levels::OWN))
-                }),
-            },
-            other => Err(unknown_version(other)),
-        }
+    pub(super) fn unstamped(self) -> Response {
+        Response { reply: self, stamp: None, levels: Levels::OWN }
     }
-}
-
-/// Encodes the body of a message. The receiver takes an empty one for that of an earlier release.
-pub(super) fn body<T: Serialize>(value: &T) -> Vec<u8> {
-    put(value, Vec::new()).unwrap_or_default()
-}
-
-fn put<T: Serialize>(value: &T, bytes: Vec<u8>) -> Result<Vec<u8>, QuorumError> {
-    postcard::to_extend(value, bytes)
-        .map_err(|error| QuorumError::Message { reason: error.to_string() })
-}
-
-/// Decodes a value, and returns it with the remaining bytes. The lengths in it are checked against the bytes that are left.
-fn take<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, &[u8]), QuorumError> {
-    postcard::take_from_bytes(bytes)
-        .map_err(|error| QuorumError::Message { reason: error.to_string() })
-}
-
-fn unknown_version(first: Option<(&u8, &[u8])>) -> QuorumError {
-    let reason = match first {
-        Some((version, _)) => {
-            format!(
-                "it has version {version}, which this node does not know; run the same release on all nodes"
-            )
-        }
-        None => "it is empty".to_owned(),
-    };
-    QuorumError::Message { reason }
 }

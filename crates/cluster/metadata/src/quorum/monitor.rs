@@ -11,7 +11,6 @@ use env::clock::sleep;
 use super::messages::{Message, Reply};
 use super::node::Node;
 use super::outliers::{Comparison, Report};
-use super::peers::Lane;
 use super::readings::REPORT_VALID_FOR;
 use crate::ids::NodeId;
 use crate::latencies::Latencies;
@@ -102,9 +101,7 @@ pub(super) async fn run(node: Arc<Node>) {
 async fn exchange(node: Arc<Node>, voter: NodeId) -> NodeId {
     let sent = node.contact.now();
     let message = Message::Latencies(node.readings.own(sent));
-    if let Ok(Reply::Latencies(theirs)) =
-        node.peers.ask(voter, Lane::Latencies, message, REPORT_VALID_FOR).await
-    {
+    if let Ok(Reply::Latencies(theirs)) = node.peers.ask(voter, message, REPORT_VALID_FOR).await {
         let now = node.contact.now();
         node.readings.heard(voter, theirs, now);
         node.readings

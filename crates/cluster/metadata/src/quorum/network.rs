@@ -19,7 +19,7 @@ use openraft::raft::{
 use openraft::{OptionalSend, Snapshot};
 
 use super::messages::{Appended, Message, Reply, WireLogId, WireVote};
-use super::peers::{AskError, Lane, Peers};
+use super::peers::{AskError, Peers};
 use super::types::{LogId, NOBODY, Types, Vote, Voter};
 use crate::files::segment;
 use crate::ids::NodeId;
@@ -60,13 +60,8 @@ impl RaftNetworkFactory<Types> for Network {
 type RpcError<E> = RPCError<NodeId, Voter, E>;
 
 impl Link {
-    async fn ask(
-        &self,
-        message: Message,
-        body: &[u8],
-        within: Duration,
-    ) -> Result<Reply, Unreachable> {
-        let asked = self.peers.ask_with(self.target, Lane::Log, message, body, within).await;
+    async fn ask(&self, message: Message, within: Duration) -> Result<Reply, Unreachable> {
+        let asked = self.peers.ask(self.target, message, within).await;
         asked.map_err(|error| Unreachable::new(&error))
     }
 }
@@ -92,18 +87,19 @@ impl RaftNetwork<Types> for Link {
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<NodeId>, RpcError<RaftError<NodeId>>> {
         let own = WireVote::from(&request.vote);
-        let message = Message::Append {
-            vote: own,
-            previous: request.prev_log_id.map(WireLogId::from),
-            committed: request.leader_commit.map(WireLogId::from),
-        };
-        let body = if request.entries.is_empty() {
+        let entries = if request.entries.is_empty() {
             Vec::new()
         } else {
             segment::encode_frame(&request.entries)
         };
+        let message = Message::Append {
+            vote: own,
+            previous: request.prev_log_id.map(WireLogId::from),
+            committed: request.leader_commit.map(WireLogId::from),
+            entries: entries.into(),
+        };
 
-        match self.ask(message, &body, STORE_WITHIN).await? {
+        match self.ask(message, STORE_WITHIN).await? {
             Reply::Appended(appended) => Ok(match appended {
                 Appended::All => AppendEntriesResponse::Success,
                 Appended::UpTo(id) => AppendEntriesResponse::PartialSuccess(id.map(LogId::from)),
@@ -133,7 +129,7 @@ impl RaftNetwork<Types> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<NodeId>, StreamingError<Types, Fatal<NodeId>>> {
-        let content = snapshot.snapshot.into_inner();
+        let content = bytes::Bytes::from(snapshot.snapshot.into_inner());
         let link = &*self;
         let send = async move {
             let mut newest = WireVote::from(&vote);
@@ -141,11 +137,14 @@ impl RaftNetwork<Types> for Link {
             let mut pieces = content.chunks(MESSAGE_BYTES).peekable();
             while let Some(piece) = pieces.next() {
                 let is_last = pieces.peek().is_none();
-                let message = Message::Snapshot { vote: WireVote::from(&vote), position, is_last };
+                let message = Message::Snapshot {
+                    vote: WireVote::from(&vote),
+                    position,
+                    is_last,
+                    piece: content.slice_ref(piece),
+                };
                 let within = if is_last { INSTALL_WITHIN } else { STORE_WITHIN };
-                let Reply::SnapshotTaken { vote: theirs } =
-                    link.ask(message, piece, within).await?
-                else {
+                let Reply::SnapshotTaken { vote: theirs } = link.ask(message, within).await? else {
                     return Err(unexpected());
                 };
 
@@ -171,7 +170,7 @@ impl RaftNetwork<Types> for Link {
     ) -> Result<VoteResponse<NodeId>, RpcError<RaftError<NodeId>>> {
         let vote = WireVote::from(&request.vote);
         let last = request.last_log_id.map(WireLogId::from);
-        match self.ask(Message::Vote { vote, last }, &[], STORE_WITHIN).await? {
+        match self.ask(Message::Vote { vote, last }, STORE_WITHIN).await? {
             Reply::Voted { vote: theirs, granted, last } => {
                 Ok(VoteResponse::new(answered_vote(vote, theirs), last.map(LogId::from), granted))
             }

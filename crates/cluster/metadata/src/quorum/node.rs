@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use env::{Env, Random};
+use link::Validity;
 use openraft::error::Fatal;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -28,6 +29,10 @@ use crate::operation::{Operation, Outcome};
 
 /// How long a caller waits for a leader.
 const LEADER_WAIT: Duration = Duration::from_secs(10);
+
+/// How long an operation may take effect after its caller has submitted it. The leader answers
+/// sooner by itself if it loses its majority.
+const OPERATION_TIME_MAX: Duration = Duration::from_secs(60);
 
 /// How long the removal of a node waits until the node has lost its vote.
 const VOTE_TAKEN_WITHIN: Duration = Duration::from_secs(5);
@@ -214,37 +219,49 @@ impl Node {
         Some((leader, self.peers.address(leader)?))
     }
 
-    /// Queues an operation. Forwarded ones are not forwarded again.
-    pub(super) async fn enqueue(
+    /// Queues an operation, and waits for its outcome and the version of the image that has it.
+    async fn enqueue(
         &self,
         operation: Operation,
+        validity: Validity,
         is_forwarded: bool,
-    ) -> Result<oneshot::Receiver<Result<(Outcome, u64), QuorumError>>, QuorumError> {
+    ) -> Result<(Outcome, u64), QuorumError> {
         let queue = self.queue.lock().clone().ok_or(QuorumError::Stopped)?;
         let (reply, outcome) = oneshot::channel();
-        let deadline = self.contact.now() + LEADER_WAIT;
-        let submission = Submission { operation, reply, deadline, is_forwarded };
+        let submission = Submission {
+            validity: validity.for_effect(operation.effect()),
+            operation,
+            reply,
+            deadline: self.contact.now() + LEADER_WAIT,
+            is_forwarded,
+            may_have_effect: false,
+        };
         queue.send(submission).await.map_err(|_| QuorumError::Stopped)?;
-        Ok(outcome)
+        outcome.await.unwrap_or(Err(QuorumError::Stopped))
+    }
+
+    /// The validity of an operation that is submitted now.
+    fn validity(&self) -> Validity {
+        self.peers.link.validity(OPERATION_TIME_MAX)
     }
 
     /// Queues an operation, and waits for its outcome. After the removal of a node, also waits until that has lost its vote.
     pub(super) async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumError> {
+        let validity = self.validity();
         let removed = match operation {
             Operation::UnregisterBroker { node }
             | Operation::Steer(crate::steering::Steer::Dismiss(node)) => Some(node),
             _ => None,
         };
         let _own_fence = match operation {
-            Operation::FenceBroker { node, .. } if node == self.id => {
+            Operation::HandOver { node, .. } if node == self.id => {
                 Some(self.announcements.own_fence.write().await)
             }
             _ => None,
         };
 
         let is_forwarded = false;
-        let outcome = self.enqueue(operation, is_forwarded).await?;
-        let outcome = outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0;
+        let (outcome, _) = self.enqueue(operation, validity, is_forwarded).await?;
         if let Some(removed) = removed {
             self.take_vote(removed).await;
         }
@@ -254,9 +271,17 @@ impl Node {
     /// Submits an operation that this node wants as the leader. It is never forwarded: if another node leads by now, that one has
     /// its own knowledge of the other nodes, so the operation fails.
     pub(super) async fn decide(&self, operation: Operation) -> Result<Outcome, QuorumError> {
+        Ok(self.decide_with(operation, self.validity()).await?.0)
+    }
+
+    /// Like [`Node::decide`], for an operation that has its validity already.
+    pub(super) async fn decide_with(
+        &self,
+        operation: Operation,
+        validity: Validity,
+    ) -> Result<(Outcome, u64), QuorumError> {
         let is_forwarded = true;
-        let outcome = self.enqueue(operation, is_forwarded).await?;
-        Ok(outcome.await.unwrap_or(Err(QuorumError::Stopped))?.0)
+        self.enqueue(operation, validity, is_forwarded).await
     }
 
     /// An id above `used` for a new node. Two nodes that ask at the same time get different ones.
@@ -325,10 +350,30 @@ pub(super) struct Submission {
     pub(super) operation: Operation,
     /// Receives the outcome, and the version of the image that has it.
     pub(super) reply: oneshot::Sender<Result<(Outcome, u64), QuorumError>>,
+    /// The leader checks this against the image on which it decides the operation.
+    pub(super) validity: Validity,
     /// When the caller stops waiting for a leader.
     pub(super) deadline: Duration,
     /// Whether another node forwarded it, which then looks for the leader itself.
     pub(super) is_forwarded: bool,
+    /// Whether an earlier attempt may have been carried out.
+    pub(super) may_have_effect: bool,
+}
+
+impl Submission {
+    /// Tells the caller the result. No error claims that nothing was changed if that is unknown.
+    pub(super) fn complete(self, result: Result<(Outcome, u64), QuorumError>) {
+        let result = result.map_err(|error| match error {
+            QuorumError::NoLeader { reason } if self.may_have_effect => {
+                QuorumError::Unconfirmed { reason }
+            }
+            QuorumError::Rejected(rejection) if self.may_have_effect => {
+                QuorumError::Unconfirmed { reason: rejection.to_string() }
+            }
+            error => error,
+        });
+        let _ = self.reply.send(result);
+    }
 }
 
 /// The pieces of an arriving snapshot. A new snapshot replaces an unfinished one. The lock is held for a copy.

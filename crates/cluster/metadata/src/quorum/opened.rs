@@ -39,20 +39,36 @@ pub(super) struct OpenedFiles {
     pub(super) alone: Arc<AtomicBool>,
 }
 
-impl OpenedFiles {
-    /// Recovers the vote, the newest snapshot and the log in `dir`, checks that they fit together, and starts the writer thread.
-    pub(super) fn open(
-        env: &Env,
-        dir: &Path,
-        config: &QuorumConfig,
-    ) -> Result<OpenedFiles, QuorumError> {
+/// The content of the files, before the quorum writes to them.
+pub(super) struct StoredFiles {
+    vote: Option<types::Vote>,
+    pub(super) snapshot: Option<Snapshot>,
+    pub(super) log: recovery::RecoveredLog,
+}
+
+impl StoredFiles {
+    /// Reads the vote, the newest snapshot and the log in `dir`, and checks that they fit together.
+    pub(super) fn read(env: &Env, dir: &Path) -> Result<StoredFiles, QuorumError> {
         let disk = &*env.disk;
         disk.create_dir_all(dir).map_err(FileError::io(dir))?;
         let vote = vote::read(disk, dir)?;
         let snapshot = snapshot::read_newest(disk, dir)?;
-        let kept_from = snapshot::kept_from(disk, dir)?;
         let log = recovery::recover(disk, dir)?;
         check_consistent(dir, vote.as_ref(), snapshot.as_ref(), &log)?;
+        Ok(StoredFiles { vote, snapshot, log })
+    }
+}
+
+impl OpenedFiles {
+    /// Makes the files durable as they were read, and starts the writer thread.
+    pub(super) fn open(
+        env: &Env,
+        dir: &Path,
+        StoredFiles { vote, snapshot, log }: StoredFiles,
+        config: &QuorumConfig,
+    ) -> Result<OpenedFiles, QuorumError> {
+        let disk = &*env.disk;
+        let kept_from = snapshot::kept_from(disk, dir)?;
         recovery::sync_recovered(disk, dir, &log)?;
         let committed = committed::read(disk, dir)?.filter(|id| log.contains(id));
 

@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use link::TrafficClass;
+
 use super::contact::{PING_EVERY, SESSION_SILENCE, VOTER_SILENCE};
 use super::members;
-use super::messages::{Message, Ping, Reply, WireVote, body};
+use super::messages::{Message, Ping, Reply, WireVote};
 use super::node::Node;
-use super::peers::{AskError, Lane};
+use super::peers::AskError;
 use super::sessions::Sessions;
 use super::stall::Stall;
 use super::status::{MemberStatus, Reach};
@@ -63,14 +65,10 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, own_vote: WireVote)
             version,
             members: node.sessions.members(&node),
         };
-        let ping = Message::Ping(ping);
-        let timing = body(&node.clock.timing_for(peer));
-        let reply = node.peers.ask_with(peer, Lane::Pulse, ping, &timing, SESSION_SILENCE).await;
-        if let Ok(Reply::TimedPong(_, reading)) = &reply {
-            node.clock.compare(node.id, node.others().len() + 1, peer, *reading, sent);
-        }
-        match reply {
-            Ok(Reply::Pong(pong) | Reply::TimedPong(pong, _)) => {
+        let ping = Message::Ping(ping, node.clock.timing_for(peer));
+        match node.peers.ask(peer, ping, SESSION_SILENCE).await {
+            Ok(Reply::Pong(pong, reading)) => {
+                node.clock.compare(node.id, node.others().len() + 1, peer, reading, sent);
                 // A stalled node's answers do not count until it is fenced, so its contact ends first.
                 if is_stalled(&node, peer, &mut stall, pong.version) {
                     let _ = node.raft.trigger().heartbeat().await;
@@ -82,7 +80,7 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, own_vote: WireVote)
                     node.sessions.get(peer).is_some_and(|session| session.answer.is_none());
                 let counted = (node.peers.reach(peer) == Reach::Answers).then_some(own_vote);
                 if node.sessions.answered(peer, sent, node.contact.now(), &pong, counted) {
-                    node.peers.give_up(peer, Lane::Log);
+                    node.peers.link.disconnect(peer, TrafficClass::Consensus);
                 }
                 // Tells the node what is committed. Its answer tells this one if another was elected.
                 if pong.version < version || pong.vote.term > own_vote.term {
@@ -94,7 +92,7 @@ pub(super) async fn ping_peer(node: Arc<Node>, peer: NodeId, own_vote: WireVote)
                 }
                 tokio::select! {
                     () = env::clock::sleep(PING_EVERY) => {}
-                    () = node.peers.closed(peer, Lane::Pulse) => {}
+                    () = node.peers.link.disconnected(peer, TrafficClass::Heartbeat) => {}
                 }
             }
             Err(AskError::Absent(_)) => {

@@ -13,10 +13,10 @@ use openraft::EntryPayload;
 use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use uuid::Uuid;
 
+use super::addresses::voter;
 use super::error::QuorumError;
 use super::messages::{Message, Reply};
 use super::node::Node;
-use super::peers::{Lane, voter};
 use super::types::{Batch, Entry, LogId, Membership, NOBODY, Types, Vote, log_id};
 use crate::files::entry::records_len;
 use crate::ids::NodeId;
@@ -48,9 +48,9 @@ pub(super) async fn survivors(node: &Arc<Node>) -> Result<Survivors, QuorumError
     let mut asked = JoinSet::new();
     for &other in &others {
         let node = node.clone();
-        asked.spawn(async move {
-            (other, node.peers.ask(other, Lane::Pulse, Message::Probe, ANSWER_WITHIN).await)
-        });
+        asked.spawn(
+            async move { (other, node.peers.ask(other, Message::Probe, ANSWER_WITHIN).await) },
+        );
     }
 
     let replies = asked.join_all().await;

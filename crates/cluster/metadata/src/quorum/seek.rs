@@ -15,11 +15,13 @@ use std::time::Duration;
 use env::Env;
 use parking_lot::Mutex;
 
+use super::addresses::{Addresses, Sender};
 use super::error::QuorumError;
-use super::messages::{Envelope, Message, Reply};
-use super::peers::{AskError, Peers, Sender};
+use super::messages::{Envelope, Message, Reply, Response};
+use super::peers::{AskError, Peers};
 use super::published::PublishedImage;
 use crate::ids::NodeId;
+use crate::level::Levels;
 use crate::safety::Identity;
 
 /// How long a node asks if it is refused, or if a list without the node itself gives no answer at all.
@@ -103,31 +105,35 @@ impl Seeker {
         members: Vec<String>,
         is_listed: bool,
         wanted: Option<NodeId>,
-    ) -> Seeker {
+    ) -> Arc<Seeker> {
         let sender = Sender { node: None, address, cluster_id: String::new() };
-        Seeker {
+        let addresses = Addresses::new(sender, Arc::new(PublishedImage::default()), String::new());
+        let seeker = Arc::new(Seeker {
             env: env.clone(),
-            peers: Peers::new(
-                env.clone(),
-                sender,
-                Arc::new(PublishedImage::default()),
-                String::new(),
-                None,
-            ),
+            peers: Peers::new(env.clone(), addresses, None),
             members,
             wanted,
             process: u128::from_be_bytes(env.random.id()),
             state: Mutex::new(State { is_listed, ..State::default() }),
-        }
+        });
+        seeker
+            .link()
+            .serve(&seeker, async |seeker: Arc<Seeker>, envelope, _| seeker.answer(envelope));
+        seeker
+    }
+
+    /// The link on which the node answers while it looks for its cluster.
+    #[must_use]
+    pub fn link(&self) -> &Arc<link::Link> {
+        &self.peers.link
     }
 
     /// Answers a message of another node.
-    pub fn answer(&self, message: &[u8]) -> Result<Vec<u8>, QuorumError> {
-        let (envelope, ..) = Envelope::decode(message)?;
+    fn answer(&self, envelope: Envelope) -> Response {
         let mut state = self.state.lock();
         let reply = match envelope.message {
             Message::Seek { .. } => {
-                let address = self.peers.sender.address.clone();
+                let address = self.peers.own_address().to_owned();
                 Reply::Empty { address, process: self.process, founder: state.founder.clone() }
             }
             _ => {
@@ -140,7 +146,7 @@ impl Seeker {
                 Reply::Stopping
             }
         };
-        reply.encode(None)
+        reply.unstamped()
     }
 
     /// The addresses that the node waits for, each with the reason.
@@ -186,7 +192,7 @@ impl Seeker {
     /// Records the answers of one round, and returns whether this node founds the cluster: all others are empty too, and name it
     /// as the founder.
     fn founds(&self, seen: &BTreeMap<String, AddressStatus>, waited: Duration) -> bool {
-        let own_address = &self.peers.sender.address;
+        let own_address = &self.peers.addresses.sender.address;
         let mut state = self.state.lock();
         state.is_listed |= seen.values().any(|seen| matches!(seen, AddressStatus::Itself));
         let others = || seen.iter().filter(|(_, seen)| !matches!(seen, AddressStatus::Itself));
@@ -232,9 +238,6 @@ impl Seeker {
                 Ok(Reply::Enrolled { cluster_id, node, identity }) => {
                     return Ok(Admission { cluster_id, node, identity, leader: address });
                 }
-                Ok(Reply::Admitted { cluster_id, node }) => {
-                    return Ok(Admission { cluster_id, node, identity: None, leader: address });
-                }
                 Ok(Reply::Empty { process, .. }) if process == self.process => {
                     AddressStatus::Itself
                 }
@@ -255,7 +258,13 @@ impl Seeker {
     }
 
     async fn ask(&self, address: &str) -> Result<Reply, AskError> {
-        self.peers.ask_at(address, Message::Seek { node: self.wanted }, ANSWER_WITHIN).await
+        self.peers
+            .ask_at(
+                address,
+                Message::Seek { node: self.wanted, levels: Levels::OWN },
+                ANSWER_WITHIN,
+            )
+            .await
     }
 }
 

@@ -56,6 +56,8 @@ pub enum Reach {
     CatchesUp,
     /// The process at its address refuses this node, for this reason.
     Refuses(String),
+    /// It runs release 1.0.0 or older, and cannot be in this cluster.
+    RunsOldRelease,
     /// It has not answered lately.
     Silent,
 }

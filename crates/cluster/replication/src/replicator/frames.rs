@@ -4,16 +4,12 @@
 //! message as they are. Fields are encoded by position, so a change needs a new [`OPEN_STREAM`].
 
 use std::io::{self, ErrorKind};
-use std::pin::pin;
-use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::Bytes;
 use client::{ReplicaFault, ReplicaPart, ReplicaPosition, ReplicaRecords};
-use env::net::Stream;
 use records::{LeaderEpoch, Offset};
 use serde::{Deserialize, Serialize};
-use tokio::io::AsyncReadExt;
 use uuid::Uuid;
 
 use crate::partition::session::{AnswerFault, AnswerPart};
@@ -25,10 +21,6 @@ pub const OPEN_STREAM: &[u8] = b"\xff\xffstream1";
 pub(super) const HEARTBEAT: Duration = Duration::from_millis(500);
 
 const LEN_BYTES: usize = 4;
-/// The buffer space for one read, while the length of the next frame is unknown.
-const READ_BYTES_MIN: usize = 32 << 10;
-/// The buffer grows by at most this for one read, whatever length a frame declares.
-const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Follows [`OPEN_STREAM`].
 #[derive(Serialize, Deserialize)]
@@ -225,62 +217,6 @@ pub(super) fn decode_answer(frame: &Bytes) -> io::Result<Vec<(ReplicaPart, Strea
     heads.into_iter().map(decode).collect()
 }
 
-/// Cuts the bytes of a socket into frames.
-pub(super) struct Frames {
-    buffer: BytesMut,
-    len_max: usize,
-}
-
-impl Frames {
-    pub fn up_to(len_max: usize) -> Frames {
-        Frames { buffer: BytesMut::new(), len_max }
-    }
-
-    /// Reads from the socket until a whole frame has arrived, and returns it without its length.
-    pub fn poll_next(
-        &mut self,
-        context: &mut Context<'_>,
-        socket: &mut Stream,
-    ) -> Poll<io::Result<Bytes>> {
-        loop {
-            if let Some(frame) = self.take()? {
-                return Poll::Ready(Ok(frame));
-            }
-            ready!(socket.poll_readable(context))?;
-
-            let missing =
-                self.next_len().map_or(READ_BYTES_MIN, |len| LEN_BYTES + len - self.buffer.len());
-            self.buffer.reserve(missing.min(READ_BYTES_MAX));
-            if ready!(pin!(socket.read_buf(&mut self.buffer)).poll(context))? == 0 {
-                return Poll::Ready(Err(ErrorKind::UnexpectedEof.into()));
-            }
-        }
-    }
-
-    /// The next frame, if all of it has arrived.
-    pub fn take(&mut self) -> io::Result<Option<Bytes>> {
-        let Some(len) = self.next_len() else { return Ok(None) };
-        if len > self.len_max {
-            return Err(ErrorKind::InvalidData.into());
-        }
-        if self.buffer.len() - LEN_BYTES < len {
-            return Ok(None);
-        }
-
-        self.buffer.advance(LEN_BYTES);
-        let frame = self.buffer.split_to(len).freeze();
-        if self.buffer.is_empty() && self.buffer.capacity() > 8 * READ_BYTES_MIN.max(len) {
-            // A large frame has left this.
-            self.buffer = BytesMut::new();
-        }
-        Ok(Some(frame))
-    }
-
-    fn next_len(&self) -> Option<usize> {
-        usize::try_from(u32::from_be_bytes(*self.buffer.first_chunk()?)).ok()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -314,13 +250,5 @@ mod tests {
                 _ = decode_answer(&changed.into());
             }
         }
-    }
-
-    #[test]
-    fn a_frame_above_the_limit_is_refused_before_it_has_arrived() {
-        let mut frames = Frames::up_to(10);
-        frames.buffer.extend([0, 0, 0, 1, 7, 0, 0, 0, 11]);
-        assert_eq!(frames.take().unwrap().unwrap(), [7][..]);
-        assert!(frames.take().is_err());
     }
 }

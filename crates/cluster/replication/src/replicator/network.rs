@@ -34,7 +34,8 @@ impl Network for Connections {
     fn open_stream(&self, address: String, hello: Vec<u8>) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
             let opening = client::open_node_stream(&self.env.net, &address, &self.client_id, hello);
-            env::clock::timeout(CONNECT_TIMEOUT, opening).await.ok_or(io::ErrorKind::TimedOut)?
+            let opened = env::clock::timeout(CONNECT_TIMEOUT, opening).await;
+            opened.ok_or(io::ErrorKind::TimedOut)?.map_err(io::Error::other)
         })
     }
 }

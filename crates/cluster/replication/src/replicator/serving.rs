@@ -11,9 +11,10 @@ use metadata::{NodeId, TopicId};
 use tokio::sync::Notify;
 
 use super::Replicator;
-use super::frames::{Frames, HEARTBEAT, Hello, Position, Report};
+use super::frames::{HEARTBEAT, Hello, Position, Report};
 use crate::partition::context::Context;
 use crate::partition::session::{AnswerPart, Find, Session};
+use link::FrameReader;
 
 /// Soft limit for an answer. New records wait behind one that a follower needs to catch up.
 const ANSWER_BYTES_MAX: usize = 2 << 20;
@@ -31,7 +32,7 @@ pub struct FollowerStream {
 /// Reads what the follower of a stream sends.
 pub struct Reports<'a> {
     stream: &'a FollowerStream,
-    frames: Frames,
+    frames: FrameReader,
     beat: Timer,
 }
 
@@ -55,7 +56,7 @@ impl FollowerStream {
     pub fn reports(&self) -> Reports<'_> {
         Reports {
             stream: self,
-            frames: Frames::up_to(REPORT_BYTES_MAX),
+            frames: FrameReader::up_to(REPORT_BYTES_MAX),
             beat: Timer::at(Deadline::after(HEARTBEAT)),
         }
     }

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use env::clock::{Deadline, Timer, sleep, timeout};
 use env::net::Stream;
+use link::FrameReader;
 use tokio::io::AsyncWriteExt;
 
 use super::copies::{FollowedPartitions, RETRY_AFTER};
 use super::fetcher::{Fetcher, Route};
-use super::frames::{Frames, HEARTBEAT, Hello, Position, Report, decode_answer};
+use super::frames::{HEARTBEAT, Hello, Position, Report, decode_answer};
 
 /// A leader has failed if no answer is complete for so many heartbeats.
 const SILENT_BEATS_MAX: u32 = 12;
@@ -24,7 +25,7 @@ impl Fetcher {
     ) -> io::Result<()> {
         let hello = Hello { node: self.context.node.0, node_epoch: route.node_epoch };
         let mut socket = self.network.open_stream(route.address.clone(), hello.encode()?).await?;
-        let mut frames = Frames::up_to(usize::MAX);
+        let mut frames = FrameReader::up_to(usize::MAX);
         let mut beat = Timer::at(Deadline::after(HEARTBEAT));
         let mut silent_beats = 0;
         let mut is_woken = true;

@@ -7,7 +7,6 @@ use broker::access::{Action, Resource};
 use broker::{NodeId, TopicId, TopicImage};
 use bytes::Bytes;
 use client::Isolation;
-use env::clock::timeout;
 use wire::ErrorCode;
 use wire::messages::fetch::{
     AbortedTransaction, FetchPartition, FetchRequest, FetchTopic, PartitionData,
@@ -90,10 +89,11 @@ impl Agent {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
             let is_committed = isolation == Isolation::ReadCommitted;
             let task = AwaitRecords { topic: topic.id, from: from.to_vec(), is_committed, wait };
-            let waited =
-                timeout(wait + NODE_WAIT, self.gateway.router.at_node(leader, &task)).await;
-            let reply = waited
-                .ok_or_else(|| unavailable("The leader does not answer."))?
+            let reply = self
+                .gateway
+                .router
+                .at_node(leader, &task, wait + NODE_WAIT)
+                .await
                 .map_err(|error| unavailable(error.message))?;
             let has_records = reply.offset > 0;
 

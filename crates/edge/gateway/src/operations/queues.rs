@@ -1,6 +1,5 @@
 //! Leases and settles single messages, reads them by offset, and commits or cancels half and delayed messages.
 
-use crate::rpc::Reply;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -94,7 +93,7 @@ impl Agent {
             self.gateway.budget().deliveries().until_room().await;
         }
 
-        let mut done = router.at_node(node, &task).await?;
+        let mut done = router.at_node(node, &task, CALL_TIME_MAX).await?;
         if is_lite || done.messages.is_empty() || keep(room, &mut done.messages) {
             if !is_lite && time > SHORT_LEASE {
                 for message in &done.messages {
@@ -111,7 +110,7 @@ impl Agent {
             let offset = message.offset;
             let disposition = Disposition::Suspend(Duration::ZERO);
             let task = Request::Settle { place, group, offset, token, disposition };
-            async move { router.at_node(node, &task).await }
+            async move { router.at_node(node, &task, CALL_TIME_MAX).await }
         });
         Box::pin(futures_util::future::join_all(Vec::from_iter(releases))).await;
         Ok(Response { is_early: true, ..Response::default() })
@@ -122,15 +121,16 @@ impl Agent {
     pub async fn repeat(&self, node: NodeId, source: Source, token: i64) -> Result<Response> {
         self.require_reading(&source.group, &source.topic)?;
         let task = Request::Repeat { source: source.clone(), token };
-        let read = || self.gateway.router.at_node(node, &task);
-        Ok(self.delivered(stored::within(self.room(&source.topic), Reply::messages, read).await?))
+        let read = || self.gateway.router.at_node(node, &task, CALL_TIME_MAX);
+        Ok(self
+            .delivered(stored::within(self.room(&source.topic), Response::messages, read).await?))
     }
 
     /// Ends when a lease may find messages.
     #[env::boxed]
     pub async fn wait(&self, node: NodeId, source: Source) -> Result<()> {
         self.require_reading(&source.group, &source.topic)?;
-        self.gateway.router.at_node(node, &Request::Wait { source }).await.map(drop)
+        self.gateway.router.at_node(node, &Request::Wait { source }, CALL_TIME_MAX).await.map(drop)
     }
 
     /// Ends or extends the lease of a message, given its offset and token.
@@ -212,7 +212,7 @@ impl Agent {
         let wait = wait.min(within * 9 / 10);
         let task = Request::Pull { place: place.clone(), offset, count, filter, wait };
         let read = || self.at_leader(&place, task.clone(), within);
-        let done = stored::within(self.room(&place.0), Reply::messages, read).await?;
+        let done = stored::within(self.room(&place.0), Response::messages, read).await?;
 
         // The ACLs may have changed during the wait.
         self.require(Action::Read, Resource::topic(&place.0))?;

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use env::JoinSet;
 use metadata::NodeId;
-use replicas::asking::ask;
 
 use super::{Problem, critical, warning};
 use crate::cluster::Cluster;
-use crate::questions::Question;
+use crate::requests::BucketProblems;
 
 const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
@@ -81,10 +80,8 @@ impl Cluster {
         let mut asked = JoinSet::new();
         let is_used = self.has_tiered_topics();
         for node in nodes.filter(|it| is_used && *it != self.node.id) {
-            let quorum = self.node.quorum.clone();
-            asked.spawn(async move {
-                ask::<Vec<Problem>>(&quorum, node, &Question::Bucket, ANSWER_WITHIN).await
-            });
+            let link = self.node.link().clone();
+            asked.spawn(async move { link.call(node, &BucketProblems, ANSWER_WITHIN).await });
         }
         asked.join_all().await.into_iter().flatten().flatten().collect()
     }

@@ -4,18 +4,18 @@
 //! watermarks, which understate what they hold.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use log::{LogDir, Watermarks};
 use metadata::{Image, NodeId, TopicId, TopicImage, Trust};
 use serde::{Deserialize, Serialize};
 
-use crate::questions::Question;
+use crate::requests::{PlanCluster, ReadSaved, RecoverCluster};
 use crate::waiting::defaults;
 use config::BrokerConfig;
 use env::Env;
 use metadata::{Defaults, Quorum};
-use replicas::asking::ask;
 use std::path::PathBuf;
 
 /// How long a survivor may take to answer, with its own questions to the others.
@@ -85,6 +85,7 @@ struct Survivor {
 }
 
 /// A node that answers questions about the recovery of the cluster. Its metadata is open, but it may still be starting.
+#[derive(Debug)]
 pub(crate) struct RecoveryNode {
     pub(crate) env: Env,
     pub(crate) node: NodeId,
@@ -121,31 +122,41 @@ impl RecoveryNode {
         env::blocking(read).await.map_err(|error| error.to_string())
     }
 
-    /// Plans a recovery of the cluster. Forwards the question, at most once, to the survivor with the newest metadata.
-    pub(crate) async fn plan(&self, is_forwarded: bool) -> Result<ClusterPlan, String> {
+    /// Begins to serve the requests of other nodes. A node does so while it starts too, because a
+    /// cluster without a majority has no running node.
+    pub(crate) fn serve(self: &Arc<Self>) {
+        let link = self.quorum.link();
+        link.serve(self, async |node: Arc<Self>, ReadSaved, _| node.saved().await);
+        link.serve(self, async |node: Arc<Self>, PlanCluster, _| node.plan_here().await);
+        link.serve(self, async |node: Arc<Self>, RecoverCluster(survivors), _| {
+            node.recover_here(survivors).await
+        });
+    }
+
+    async fn call<T, R: link::Request<Response = Result<T, String>>>(
+        &self,
+        node: NodeId,
+        request: &R,
+    ) -> Result<T, String> {
+        let response = self.quorum.link().call(node, request, ANSWER_WITHIN).await;
+        response.map_err(|error| format!("node {node}: {error}"))?
+    }
+
+    /// Has the survivor with the newest metadata plan a recovery of the cluster.
+    pub(crate) async fn plan(&self) -> Result<ClusterPlan, String> {
+        let found = self.quorum.survivors().await.map_err(|error| error.to_string())?;
+        self.call(found.newest, &PlanCluster).await
+    }
+
+    async fn plan_here(&self) -> Result<ClusterPlan, String> {
         let found = self.quorum.survivors().await.map_err(|error| error.to_string())?;
         if found.newest != self.node {
-            if is_forwarded {
-                return Err(
-                    "the survivors do not all reach each other; repair that first".to_owned()
-                );
-            }
-            return ask(
-                &self.quorum,
-                found.newest,
-                &Question::PlanCluster { is_forwarded: true },
-                ANSWER_WITHIN,
-            )
-            .await;
+            return Err("the survivors do not all reach each other; repair that first".to_owned());
         }
 
         let mut survivors = BTreeMap::new();
         for &node in &found.nodes {
-            let Saved { is_whole, is_empty, offsets } = if node == self.node {
-                self.saved().await?
-            } else {
-                ask(&self.quorum, node, &Question::Saved, ANSWER_WITHIN).await?
-            };
+            let Saved { is_whole, is_empty, offsets } = self.call(node, &ReadSaved).await?;
             let offsets = offsets.into_iter().collect();
             survivors.insert(node, Survivor { is_whole, is_empty, offsets });
         }
@@ -210,22 +221,16 @@ impl RecoveryNode {
         risks.collect()
     }
 
-    /// Recovers the cluster with `survivors` as its only nodes. Forwards the request to `newest`, unless that is this node.
+    /// Has `newest` recover the cluster with `survivors` as its only nodes.
     pub(crate) async fn recover(
         &self,
         survivors: Vec<NodeId>,
         newest: NodeId,
     ) -> Result<(), String> {
-        if newest != self.node {
-            return ask(
-                &self.quorum,
-                newest,
-                &Question::RecoverCluster { survivors, newest },
-                ANSWER_WITHIN,
-            )
-            .await;
-        }
+        self.call(newest, &RecoverCluster(survivors)).await
+    }
 
+    async fn recover_here(&self, survivors: Vec<NodeId>) -> Result<(), String> {
         // In a task of its own, because the node's start continues at once and closes the connection that waits for this.
         let quorum = self.quorum.clone();
         let recovery = env::spawn(async move { quorum.recover(&survivors).await });

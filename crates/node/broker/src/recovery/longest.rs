@@ -20,10 +20,9 @@ use serde::{Deserialize, Serialize};
 use super::waits::SecondReplicaWaits;
 use crate::cluster::Cluster;
 use crate::cluster::ElectionResults;
-use crate::questions::{Choice, Question};
+use crate::questions::Choice;
 use crate::waiting::defaults;
 use replicas::TopicRef;
-use replicas::asking::ask;
 use replicas::error::QuorumUnavailable;
 
 /// How long a node may take to open its logs and answer.
@@ -216,16 +215,11 @@ impl PartitionPlan {
 }
 
 impl Cluster {
-    /// The epochs and offsets of this node's replicas of `partitions`, in the same order. Fails if this node is not `node`.
+    /// The epochs and offsets of this node's replicas of `partitions`, in the same order.
     pub(crate) async fn holdings(
         self: Arc<Cluster>,
-        node: NodeId,
         partitions: Vec<Key>,
     ) -> Result<Vec<ReplicaState>, String> {
-        if node != self.node.id {
-            return Err(format!("this is node {}, not node {node}", self.node.id));
-        }
-
         self.node.catch_up().await;
         let state = move |(topic, number): Key| {
             let replica = self
@@ -286,17 +280,13 @@ impl Cluster {
         for (node, partitions) in by_node {
             let cluster = self.clone();
             asked.spawn(async move {
-                let states = if node == cluster.node.id {
-                    cluster.holdings(node, partitions.clone()).await
-                } else {
-                    let question = Question::Holdings { node, partitions: partitions.clone() };
-                    tokio::select! {
-                        biased;
-                        states = ask(&cluster.node.quorum, node, &question, ANSWER_WITHIN) => states,
-                        // The next survey counts it as down.
-                        () = cluster.until_fenced(node) => Err(format!("node {node} is down")),
-                    }
-                };
+                let request = crate::requests::Holdings(partitions.clone());
+let states = tokio::select! {
+    biased;
+    states = cluster.node.link().call(node, &request, ANSWER_WITHIN) => states.ok().and_then(Result::ok),
+    // The next survey counts it as down.
+    () = cluster.until_fenced(node), if node != cluster.node.id => None,
+};
                 partitions.into_iter().map(move |key| (node, key)).zip(states.unwrap_or_default())
             });
         }

@@ -5,11 +5,10 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use metadata::{Image, NodeId, PartitionImage, TopicImage};
-use replicas::asking::ask;
 
 use crate::cluster::Cluster;
 use crate::complete_at_start::{Key, StartReport, was_complete_since_start};
-use crate::questions::Question;
+use crate::requests::ReportStart;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 
@@ -97,11 +96,7 @@ impl SecondReplicaWaits {
         }
 
         let asking = epochs.keys().copied().map(async |node| {
-            let report = if node == cluster.node.id {
-                cluster.start_report()
-            } else {
-                ask(&cluster.node.quorum, node, &Question::Start, ANSWER_WITHIN).await.ok()?
-            };
+            let report = cluster.node.link().call(node, &ReportStart, ANSWER_WITHIN).await.ok()?;
             Some((node, report))
         });
         self.starts = join_all(Vec::from_iter(asking)).await.into_iter().flatten().collect();

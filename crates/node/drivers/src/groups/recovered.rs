@@ -7,11 +7,10 @@
 use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError, ShareChange};
 use metadata::{Image, TopicId};
 use records::LeaderEpoch;
-use replicas::asking::ask;
 
 use super::{Groups, OFFSETS_TOPIC};
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Epoch};
 use crate::positions::{ends_of_epochs, last_loss, last_state_recovery, shard_of};
+use crate::requests::{ANSWER_WITHIN, Epoch, UsedBefore};
 
 impl Groups {
     /// Lowers each fetched offset to the end of the epoch in which it was committed, if its partition has lost records since.
@@ -88,12 +87,11 @@ impl Groups {
         }
         let Some(shard) = shard_of(&image, OFFSETS_TOPIC, group) else { return Ok(false) };
         let coordinator = shard.leader.ok_or("the group has no coordinator")?;
-        if coordinator == node.id {
-            return self.used_before_here(group, topic, recovery).await;
-        }
-
-        let question = DriverQuestion::UsedBefore(group.to_owned(), topic, recovery);
-        ask(&node.quorum, coordinator, &question, ANSWER_WITHIN).await
+        let request = UsedBefore { group: group.to_owned(), topic, recovery };
+        node.link()
+            .call(coordinator, &request, ANSWER_WITHIN)
+            .await
+            .map_err(|error| error.to_string())?
     }
 
     /// Answers [`Groups::used_before_recovery`] on the node that coordinates the group. `recovery` is the leader epoch of the recovery.

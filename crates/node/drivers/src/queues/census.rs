@@ -12,10 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::table::Queues;
 use super::terms::ConsumerStyle;
-use crate::asking::{CountRequest, DriverQuestion, TopicPartition};
 use crate::groups::GroupError;
+use crate::requests::{CountQueues, TopicPartition};
 use replicas::TopicRef;
-use replicas::asking::ask;
 use replicas::topics::SHARE_STATE_TOPIC;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -102,13 +101,9 @@ impl Queues {
         let mut asking = JoinSet::new();
         for (leader, queues) in by_leader {
             let driver = self.clone();
-            let uncounted = CountRequest { group: group.to_owned(), queues };
+            let uncounted = CountQueues { group: group.to_owned(), queues };
             asking.spawn(async move {
-                if leader == driver.node.id {
-                    return driver.count_led_queues(uncounted).await;
-                }
-                let question = DriverQuestion::CountQueues(uncounted);
-                ask(&driver.node.quorum, leader, &question, ANSWER_WITHIN).await.unwrap_or_default()
+                driver.node.link().call(leader, &uncounted, ANSWER_WITHIN).await.unwrap_or_default()
             });
         }
         asking.join_all().await.into_iter().flatten().collect()
@@ -116,9 +111,9 @@ impl Queues {
 
     /// Counts the unfinished records in each queue that any node has asked about. Leaves out the queues whose partitions this node does not lead.
     #[env::boxed]
-    pub async fn count_led_queues(
+    pub(crate) async fn count_led_queues(
         self: Arc<Queues>,
-        asked: CountRequest,
+        asked: CountQueues,
     ) -> Vec<(TopicPartition, Census)> {
         let driver = self.clone();
         let counting = self.replicas.cold_reads.run(move || {

@@ -12,14 +12,13 @@ use futures_util::future::join_all;
 use metadata::{TopicId, topology};
 use records::Offset;
 use replicas::Topic;
-use replicas::asking::ask;
 use replicas::topics::SHARE_STATE_TOPIC;
 
 use super::routed::progress_names;
 use super::table::Queues;
 use super::terms::{DeletedTopic, reader_of};
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, Extent};
 use crate::drops::{Reader, Reason};
+use crate::requests::{ANSWER_WITHIN, CountWaiting, Extent};
 
 impl Queues {
     /// Records the offsets of a deleted topic and the backlog of its open queues, before its files go. They are reported later.
@@ -109,10 +108,9 @@ impl Queues {
         let shards = image.topic(SHARE_STATE_TOPIC).into_iter().flat_map(|it| &it.partitions);
         let leaders = BTreeSet::from_iter(shards.filter_map(|it| it.leader));
 
-        let question = DriverQuestion::CountWaiting(deleted.id, deleted.extents.clone());
+        let request = CountWaiting { topic: deleted.id, extents: deleted.extents.clone() };
         let others = leaders.into_iter().filter(|it| *it != self.node.id);
-        let asking =
-            others.map(|node| ask::<Vec<_>>(&self.node.quorum, node, &question, ANSWER_WITHIN));
+        let asking = others.map(|node| self.node.link().call(node, &request, ANSWER_WITHIN));
         let answers = join_all(Vec::from_iter(asking)).await.into_iter().flatten().flatten();
 
         for (name, partition, count) in

@@ -6,14 +6,12 @@
 use std::sync::atomic::Ordering;
 
 use coordinators::queue::keyed;
-use env::JoinSet;
 use records::delivery::{QueueId, QueueState, StateOperation};
 
 use super::table::Queues;
 use super::terms::topic_id;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, StaleQueues};
 use crate::groups::GroupError;
-use replicas::asking::ask;
+use crate::requests::{ANSWER_WITHIN, ForgetQueues};
 
 impl Queues {
     /// Resets or deletes the stored state of queues, and then tells all nodes to drop them from memory. It tells them after a failure
@@ -25,7 +23,7 @@ impl Queues {
         queues: &[QueueState],
     ) -> Result<Vec<QueueState>, GroupError> {
         let outcome = self.queue_state_with_retries(group, operation, queues).await;
-        let outdated = StaleQueues {
+        let outdated = ForgetQueues {
             group: group.to_owned(),
             queues: queues.iter().map(|it| (topic_id(it.id.topic), it.id.partition)).collect(),
             with_keyed: operation == StateOperation::Delete,
@@ -33,21 +31,15 @@ impl Queues {
         self.forget_queues(&outdated);
 
         let image = self.node.image();
-        let mut told = JoinSet::new();
-        for node in image.brokers().filter(|it| !it.fenced && it.id != self.node.id).map(|it| it.id)
-        {
-            let quorum = self.node.quorum.clone();
-            let question = DriverQuestion::ForgetQueues(outdated.clone());
-            told.spawn(async move { ask::<()>(&quorum, node, &question, ANSWER_WITHIN).await });
-        }
-
-        told.join_all().await;
+        let others = image.brokers().filter(|it| !it.fenced && it.id != self.node.id);
+        let telling = others.map(|other| self.node.link().call(other.id, &outdated, ANSWER_WITHIN));
+        futures_util::future::join_all(Vec::from_iter(telling)).await;
         outcome
     }
 
     /// Drops queues from the memory of this node.
-    pub fn forget_queues(&self, outdated: &StaleQueues) {
-        let StaleQueues { group, queues, with_keyed } = outdated;
+    pub(crate) fn forget_queues(&self, outdated: &ForgetQueues) {
+        let ForgetQueues { group, queues, with_keyed } = outdated;
         let is_affected =
             |name: &str| name == group || (*with_keyed && keyed::group_of(name) == group);
         let affected: Vec<_> =

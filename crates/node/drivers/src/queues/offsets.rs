@@ -174,25 +174,25 @@ impl Queues {
             }
         }
 
-        let here = |(topic, number): &TopicPartition| {
-            let partition =
-                self.replicas.topic(TopicRef::Name(topic)).ok()?.partition(*number).ok()?;
-            Some(
-                partition.log_start()
-                    ..find(&partition, OffsetAt::Latest, Isolation::Uncommitted).ok()?.offset?,
-            )
-        };
-
         let mut ends = HashMap::new();
         for (leader, (ids, partitions)) in by_leader {
-            let found = if leader == self.node.id {
-                partitions.iter().map(here).collect()
-            } else {
-                self.replicas.peers.held_offsets(leader, &partitions).await.unwrap_or_default()
-            };
+            let request = crate::requests::LogRanges(partitions);
+            let found = self
+                .node
+                .link()
+                .call(leader, &request, crate::requests::ANSWER_WITHIN)
+                .await
+                .unwrap_or_default();
             ends.extend(ids.into_iter().zip(found).filter_map(|(id, end)| Some((id, end?))));
         }
         ends
+    }
+
+    /// The range from the log start to the high watermark. `None` unless this node leads the partition.
+    pub(crate) fn led_log_range(&self, (topic, number): &TopicPartition) -> Option<Range<Offset>> {
+        let partition = self.replicas.topic(TopicRef::Name(topic)).ok()?.partition(*number).ok()?;
+        let end = find(&partition, OffsetAt::Latest, Isolation::Uncommitted).ok()?.offset?;
+        Some(partition.log_start()..end)
     }
 }
 

@@ -15,6 +15,7 @@ use super::table::Queues;
 use super::terms::topic_id;
 use crate::coordinator::DueTask;
 use crate::positions::last_state_recovery;
+use crate::requests::{AccessQueueState, REPLICATED_WITHIN};
 use replicas::append::acknowledged;
 use replicas::offsets::delete_records;
 use replicas::topics::SHARE_STATE_TOPIC;
@@ -91,15 +92,21 @@ impl Queues {
             tracing::debug!(%refusal, "the topic for the state of queues was not created");
         }
 
-        let destination = self.queue_shard_of(group).and_then(|shard| {
-            Some((self.node.image().topic(SHARE_STATE_TOPIC)?.partition(shard)?.leader?, shard))
-        });
-        let answer = match destination {
-            Some((leader, _)) if leader == self.node.id => {
+        let leader = self
+            .queue_shard_of(group)
+            .and_then(|shard| self.node.image().topic(SHARE_STATE_TOPIC)?.partition(shard)?.leader);
+        let answer = match leader {
+            // This is the path of every acknowledgement, and a queue's state names its leader epoch.
+            Some(leader) if leader == self.node.id && operation == StateOperation::Write => {
                 return self.queue_state_here(group, operation, queues).await;
             }
-            Some(destination) => {
-                self.replicas.peers.queue_state(destination, group, operation, queues).await.ok()
+            Some(leader) => {
+                let request = AccessQueueState {
+                    group: group.to_owned(),
+                    operation,
+                    queues: queues.to_vec(),
+                };
+                self.node.link().call(leader, &request, REPLICATED_WITHIN).await.ok()
             }
             None => None,
         };

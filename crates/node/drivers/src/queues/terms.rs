@@ -13,8 +13,8 @@ use records::delivery::QueueId;
 use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
-use crate::asking::Extent;
 use crate::drops::Reader;
+use crate::requests::Extent;
 
 /// How often a subscription stores new leases, and checks for a reset that its node was not told of. It ends after `IDLE_SWEEPS_MAX`
 /// such periods without a request.

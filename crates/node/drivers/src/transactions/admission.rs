@@ -10,7 +10,10 @@ use std::time::Duration;
 
 use env::clock::Deadline;
 use log::AppendError;
-use replication::{AppendRefusal, NotInTransaction, Partition, TransactionMember};
+use replication::{AppendRefusal, Partition};
+use serde::{Deserialize, Serialize};
+
+use crate::requests::{JoinTransaction, REPLICATED_WITHIN};
 
 use super::driver::Transactions;
 use crate::groups::{CommitOffsets, GroupError, GroupReply, GroupRequest};
@@ -32,7 +35,7 @@ const RETRY_FOR: Duration = Duration::from_millis(100);
 const ADDED_BY_LEADERS_SINCE: i8 = 2;
 
 /// A producer that appends in a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Participant {
     /// The transactional id.
     pub transactional_id: String,
@@ -40,6 +43,25 @@ pub struct Participant {
     pub producer: Producer,
     /// The client's transaction version.
     pub version: i8,
+}
+
+/// Why a partition does not belong to a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum NotInTransaction {
+    /// The last transaction is still being ended. The coordinator can be asked again in a moment.
+    Concurrent,
+    /// The coordinator cannot answer now, or another node coordinates the transaction.
+    Unavailable,
+    /// The client did not add the partition, and has to abort the transaction.
+    Missing,
+    /// There is no transaction that the partition could belong to.
+    InvalidState,
+    /// Another producer has taken over.
+    Fenced,
+    /// The transactional id does not have this producer id.
+    InvalidMapping,
+    /// The request cannot be carried out.
+    Refused,
 }
 
 impl Transactions {
@@ -129,25 +151,28 @@ impl Transactions {
         let leader = number
             .and_then(|number| image.topic(TRANSACTION_STATE_TOPIC)?.partition(number)?.leader);
         let Some(leader) = leader else { return all(NotInTransaction::Unavailable) };
-        let verify_only = participant.version < ADDED_BY_LEADERS_SINCE;
-        let Participant { transactional_id, producer, version } = participant.clone();
+        let request =
+            JoinTransaction { participant: participant.clone(), partitions: partitions.to_vec() };
+        let outcomes = self.node.link().call(leader, &request, REPLICATED_WITHIN).await;
+        outcomes.unwrap_or_else(|error| {
+            tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
+            all(NotInTransaction::Unavailable)
+        })
+    }
 
-        if leader != self.node.id {
-            let producer_id = producer.id;
-            let producer_epoch = producer.epoch;
-            let member =
-                TransactionMember { transactional_id, producer_id, producer_epoch, verify_only };
-            let answer = self.replicas.peers.join_transaction(leader, &member, partitions).await;
-            return answer.unwrap_or_else(|error| {
-                tracing::debug!(%leader, %error, "the coordinator of a transaction does not answer");
-                all(NotInTransaction::Unavailable)
-            });
-        }
+    /// Handles [`Transactions::ask_coordinator`] at the coordinator.
+    pub(crate) async fn join_here(
+        &self,
+        JoinTransaction { participant, partitions }: JoinTransaction,
+    ) -> Vec<Result<(), NotInTransaction>> {
+        let all = |refused| partitions.iter().map(|_| Err(refused)).collect();
+        let Participant { transactional_id, producer, version } = participant;
+        let verify_only = version < ADDED_BY_LEADERS_SINCE;
 
         let request = TransactionRequest::AddPartitions(AddPartitionsRequest {
             transactional_id,
             producer,
-            partitions: partitions.to_vec(),
+            partitions: partitions.clone(),
             version,
             verify_only,
             losses: Vec::new(),

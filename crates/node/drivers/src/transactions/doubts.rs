@@ -17,12 +17,11 @@ use log::Log;
 use metadata::NodeId;
 use records::{LeaderEpoch, Offset, ProducerId};
 use replicas::TopicRef;
-use replicas::asking::{encode, read_answer};
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, OpenTransaction, TopicPartition};
 use crate::positions::forced_epoch;
+use crate::requests::{ANSWER_WITHIN, OpenInPartitions, OpenTransaction, TopicPartition};
 
 /// A commit waits this long for the leaders of its partitions, which outlasts a failover. Then its client has to try again.
 const LEADERS_WITHIN: Duration = Duration::from_secs(5);
@@ -140,13 +139,8 @@ impl Transactions {
         }
 
         let asking = by_leader.into_iter().map(async |(leader, partitions)| {
-            let open: Vec<Option<OpenTransaction>> = if leader == self.node.id {
-                self.open_in_led(producer, &partitions).await.ok()?
-            } else {
-                let question = encode(&DriverQuestion::Transaction(producer.0, partitions.clone()));
-                let asked = self.replicas.peers.question(leader, question);
-                read_answer(&env::clock::timeout(ANSWER_WITHIN, asked).await?.ok()?).ok()?
-            };
+            let request = OpenInPartitions { producer, partitions: partitions.clone() };
+            let open = self.node.link().call(leader, &request, ANSWER_WITHIN).await.ok()?.ok()?;
             Some(
                 partitions
                     .into_iter()

@@ -17,13 +17,12 @@ use coordinators::transactions::{
 use log::{Marker, ProducerEntry};
 use metadata::{Image, NodeId};
 use records::ProducerId;
-use replicas::asking::ask;
 use replicas::topics::TRANSACTION_STATE_TOPIC;
 use replication::Partition;
 
 use super::driver::Transactions;
-use crate::asking::{ANSWER_WITHIN, DriverQuestion, TopicPartition};
 use crate::positions::{forced_epoch, last_loss};
+use crate::requests::{ANSWER_WITHIN, OpenAtCoordinator, TopicPartition};
 
 /// The time between two checks. The coordinators are asked only about a transaction that did not change between two checks.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
@@ -105,13 +104,9 @@ impl Transactions {
 
         let mut known = Vec::new();
         for (leader, shards) in by_leader {
-            known.extend(if leader == self.node.id {
-                self.open_here(&shards, &producers).await?
-            } else {
-                let question =
-                    DriverQuestion::OpenTransactions { shards, producers: producers.clone() };
-                ask(&self.node.quorum, leader, &question, ANSWER_WITHIN).await?
-            });
+            let request = OpenAtCoordinator { shards, producers: producers.clone() };
+            let open = self.node.link().call(leader, &request, ANSWER_WITHIN).await;
+            known.extend(open.map_err(|error| error.to_string())??);
         }
         Ok(known)
     }

@@ -17,6 +17,7 @@ use replication::{AppendRefusal, Appended, Partition, Unacknowledged};
 use super::driver::Transactions;
 use crate::coordinator::DueTask;
 use crate::groups::OFFSETS_TOPIC;
+use crate::requests::{REPLICATED_WITHIN, WriteMarkers};
 use coordinators::transactions::{Ending, MarkersWritten, TopicPartition};
 use replicas::TopicRef;
 use replicas::append::acknowledged;
@@ -46,7 +47,7 @@ pub enum MarkerFault {
 impl MarkerFault {
     /// Whether the partition needs the marker no more: its producer has gone on, or another coordinator has
     /// ended the transaction.
-    fn is_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         matches!(
             self,
             MarkerFault::Append(AppendRefusal::Log(
@@ -252,15 +253,8 @@ impl Transactions {
         marker: &Marker,
         partitions: &[TopicPartition],
     ) -> Vec<bool> {
-        if leader == self.node.id {
-            let outcomes = self.write_markers(marker, partitions).await;
-            let is_done = |outcome: Result<(), MarkerFault>| match outcome {
-                Ok(()) => true,
-                Err(fault) => fault.is_outdated(),
-            };
-            return outcomes.into_iter().map(is_done).collect();
-        }
-        match self.replicas.peers.write_markers(leader, marker, partitions).await {
+        let request = WriteMarkers { marker: *marker, partitions: partitions.to_vec() };
+        match self.node.link().call(leader, &request, REPLICATED_WITHIN).await {
             Ok(is_written) => is_written,
             Err(error) => {
                 tracing::debug!(%leader, %error, "no end markers written");

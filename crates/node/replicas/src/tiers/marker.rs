@@ -14,8 +14,8 @@ use replication::Partition;
 
 use super::notes::Marker;
 use super::{Job, Tiers};
-use crate::among_nodes::Request;
 use crate::replicas::Replicas;
+use crate::requests::FindMarker;
 
 /// How long a round waits for the answer of another node. The previous answer stays in force after that.
 const ANSWER_WITHIN: Duration = Duration::from_secs(2);
@@ -96,8 +96,7 @@ impl Tiers {
     }
 
     async fn ask_for_marker(&self, node: NodeId) {
-        let answer = self.replicas.ask::<Marker>(node, Request::Marker, ANSWER_WITHIN).await;
-        if let Some(marker) = answer {
+        if let Ok(marker) = self.node().link().call(node, &FindMarker, ANSWER_WITHIN).await {
             self.replicas.markers.lock().insert(node, marker);
         }
     }

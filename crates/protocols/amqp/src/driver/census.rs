@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use broker::NodeId;
 use broker::topology::Limit;
-use env::clock::timeout;
 use futures_util::future::join_all;
-use gateway::rpc::{Reply, Rpc};
+use gateway::link::{self};
 use gateway::{Result, unavailable};
 use serde::{Deserialize, Serialize};
 
@@ -56,14 +55,7 @@ pub(crate) struct Process {
     pub ports: Vec<OpenPort>,
 }
 
-impl Rpc for CensusRequest {
-    const ID: &'static [u8] = &[19, 3];
-    type Reply = CensusReply;
-}
-
-impl Reply for CensusReply {
-    const ID: &'static [u8] = &[15];
-}
+link::request!(CensusRequest, "amqp.census", Read, Background => Result<CensusReply>);
 
 /// Answers a census request about this node.
 pub(super) async fn answer(routing: Arc<Routing>, request: CensusRequest) -> Result<CensusReply> {
@@ -131,8 +123,7 @@ impl Routing {
         let image = self.node().image();
         let live = image.brokers().filter(|it| !it.fenced || it.id == self.node().id);
         let asking = live.map(|node| async move {
-            let answer = timeout(ANSWER_WAIT, self.remote.router.at_node(node.id, request)).await;
-            (node.id, answer.and_then(Result::ok))
+            (node.id, self.remote.router.at_node(node.id, request, ANSWER_WAIT).await.ok())
         });
         join_all(Vec::from_iter(asking)).await
     }

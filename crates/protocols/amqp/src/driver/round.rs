@@ -337,9 +337,8 @@ pub(crate) async fn reply(
     numbers: &[i32],
 ) -> Option<Vec<i32>> {
     let task = DirectReplies(to.token, numbers.iter().map(|it| all.bytes_of(*it)).collect());
-    let asking = routing.remote.router.at_node(to.node, &task);
-    let QueueReply::Updated { sent, .. } = env::clock::timeout(NODE_WAIT, asking).await?.ok()?
-    else {
+    let asking = routing.remote.router.at_node(to.node, &task, NODE_WAIT);
+    let QueueReply::Updated { sent, .. } = asking.await.ok()? else {
         return Some(Vec::new());
     };
     Some(numbers.iter().copied().skip(sent.try_into().unwrap_or(usize::MAX)).collect())

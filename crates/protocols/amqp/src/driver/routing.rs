@@ -4,6 +4,7 @@
 
 use super::rpc::DispatcherRequest;
 use env::clock::timeout;
+use gateway::link::Request as _;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -109,6 +110,8 @@ impl Routing {
         let task = DispatcherRequest((queue.topic, queue.id, partition), ask);
         let deadlines =
             RequestDeadlines { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
+        let router = &self.remote.router;
+        let epoch = router.link().epoch();
         let mut pause = Duration::from_millis(1);
         loop {
             let name = {
@@ -120,9 +123,15 @@ impl Routing {
                     .name
                     .clone()
             };
-            match self.remote.router.at_leader(&(name, partition), &task, deadlines).await {
+            match router.repeat(&(name, partition), &task, deadlines, epoch, || Ok(())).await {
                 Ok(answer) => return Ok(answer),
-                Err(error) if self.now() >= deadlines.until => return Err(error),
+                Err(error)
+                    if self.now() >= deadlines.until
+                        || (task.effect().needs_epoch()
+                            && router.require_epoch(epoch).is_err()) =>
+                {
+                    return Err(error);
+                }
                 Err(_) => sleep(pause).await,
             }
             pause = RETRY_PAUSE.min(2 * pause);

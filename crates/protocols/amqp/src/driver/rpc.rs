@@ -3,7 +3,7 @@
 //! A consumer is a *member* at the dispatcher of each partition of its queue. A member has at most one [`QueueRequest::Take`] and one
 //! [`QueueRequest::Update`] in flight, and may repeat both.
 
-use gateway::rpc::{Effect, Reply, Rpc};
+use gateway::link::{self, Effect};
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -15,13 +15,22 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DispatcherRequest(pub (TopicId, u64, i32), pub QueueRequest);
 
-impl Rpc for DispatcherRequest {
-    const ID: &'static [u8] = &[19, 0];
-    type Reply = QueueReply;
+impl link::Request for DispatcherRequest {
+    const NAME: &'static str = "amqp.dispatcher";
+    type Response = gateway::Result<QueueReply>;
 
-    /// A purge counts as a write, because a late one would drop messages that arrived after its client had timed out.
     fn effect(&self) -> Effect {
-        if matches!(self.1, QueueRequest::Purge) { Effect::Write(None) } else { Effect::Other }
+        match self.1 {
+            QueueRequest::Count { .. }
+            | QueueRequest::CountAll
+            | QueueRequest::Describe(_)
+            | QueueRequest::Activity => Effect::Read,
+            // These name their member, and a fenced node still has to release what it holds.
+            QueueRequest::Attach(_) | QueueRequest::Take { .. } | QueueRequest::Update { .. } => {
+                Effect::Conditional
+            }
+            QueueRequest::Purge | QueueRequest::StoreDeadLetters => Effect::IdempotentWrite,
+        }
     }
 }
 
@@ -30,19 +39,7 @@ impl Rpc for DispatcherRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct DirectReplies(pub u128, pub Vec<Bytes>);
 
-impl Rpc for DirectReplies {
-    const ID: &'static [u8] = &[19, 2];
-    type Reply = QueueReply;
-}
-
-impl Reply for QueueReply {
-    const ID: &'static [u8] = &[5];
-
-    /// Release 4a70d7a does not count direct replies.
-    fn of_older_node() -> Option<QueueReply> {
-        Some(QueueReply::Unknown)
-    }
-}
+link::request!(DirectReplies, "amqp.direct_replies", Conditional, Data => gateway::Result<QueueReply>);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum QueueRequest {

@@ -236,7 +236,7 @@ pub(crate) fn route_into<'a>(
         !connection.routing().node().is_cut_off(),
         "the node cannot reach a majority of the cluster",
     )?;
-    flow.require_tenure()?;
+    flow.require_epoch()?;
 
     let reply = if message.exchange.is_empty() { parse_reply_address(message.key) } else { None };
     let mut queues = route(image.topology(), exchange, &keys, &properties, message.jms);

@@ -23,6 +23,8 @@ pub(crate) enum CloseCause {
     Isolated,
     /// The login has ended, or a waiting request has lost a permission that it needs.
     LoggedOut,
-    /// A follower has turned the connection into a replication stream.
-    Upgraded(Box<broker::FollowerStream>),
+    /// The cluster has fenced the node while requests waited, so their client may have moved on.
+    Fenced,
+    /// Another node has turned the connection into a link or a replication stream.
+    Upgraded(Box<crate::answer::NodeProtocol>),
 }

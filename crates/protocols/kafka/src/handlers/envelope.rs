@@ -1,4 +1,4 @@
-//! Envelope (58), version 0: a message between nodes, for the metadata quorum.
+//! Envelope (58), version 0: opens a link or a replication stream between nodes.
 //!
 //! Kafka forwards clients' requests in it. Here it carries messages that only nodes understand, so it is served only on the
 //! listener for nodes, and is not advertised to clients. The exception is the command line: on any listener, it uses this API to
@@ -6,10 +6,11 @@
 
 use std::sync::Arc;
 
+use broker::link::Hello;
 use wire::ErrorCode;
 use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
 
-use crate::answer::{Reply, Upgrade};
+use crate::answer::{NodeProtocol, Reply, Upgrade};
 use crate::call::Call;
 use crate::shared::Shared;
 
@@ -19,7 +20,7 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
     if let Some(request) = request.request_data.strip_prefix(broker::ADMINISTERED)
         && let Some(answer) = shared.broker.inbox().administer(call.caller(&shared.broker), request)
     {
-        return Reply::later(async move { call.answer(&response(Ok(answer.await))) });
+        return Reply::later(async move { call.answer(&response(Some(answer.await))) });
     }
 
     let is_question = broker::questions::is_question(&request.request_data);
@@ -35,16 +36,13 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: EnvelopeRequest)
         return open_stream(shared, &call, hello);
     }
 
-    if request.request_data == monitor::QUESTION {
-        let broker = shared.broker.clone();
-        return Reply::later(async move {
-            call.answer(&response(Ok(monitor::Report::answer(&broker).await)))
-        });
+    if let Some(hello) = Hello::decode(&request.request_data) {
+        return upgrade(&call, NodeProtocol::Link(hello));
     }
 
     let messages = broker::NodeMessages::Running(shared.broker.clone());
     Reply::later(async move {
-        let answer = messages.answer(request.request_data).await;
+        let answer = messages.answer(&request.request_data).await;
         call.answer(&response(answer))
     })
 }
@@ -55,22 +53,17 @@ fn open_stream(shared: &Shared, call: &Call, hello: &[u8]) -> Reply {
         let error_code = ErrorCode::StaleBrokerEpoch.number();
         return Reply::Now(call.answer(&EnvelopeResponse { error_code, ..Default::default() }));
     };
-    let answer = call.answer(&EnvelopeResponse::default());
-    Reply::Upgrade(Box::new(Upgrade { answer, follower }))
+    upgrade(call, NodeProtocol::Replication(follower))
 }
 
-/// The response with the answer of the quorum.
-pub(crate) fn response(
-    answer: Result<Vec<u8>, broker::error::QuorumUnavailable>,
-) -> EnvelopeResponse {
-    match answer {
-        Ok(data) => EnvelopeResponse { response_data: Some(data.into()), ..Default::default() },
-        Err(error) => {
-            tracing::debug!(%error, "a message of another node was refused");
-            EnvelopeResponse {
-                error_code: ErrorCode::InvalidRequest.number(),
-                ..Default::default()
-            }
-        }
-    }
+fn upgrade(call: &Call, protocol: NodeProtocol) -> Reply {
+    let answer = call.answer(&EnvelopeResponse::default());
+    Reply::Upgrade(Box::new(Upgrade { answer, protocol }))
+}
+
+/// The response with an answer, or with the refusal of a message that this node does not know.
+pub(crate) fn response(answer: Option<Vec<u8>>) -> EnvelopeResponse {
+    // `InvalidRequest` would make this node look like one of release 1.0.0.
+    let error = if answer.is_some() { ErrorCode::None } else { ErrorCode::UnsupportedVersion };
+    EnvelopeResponse { error_code: error.number(), response_data: answer.map(Into::into) }
 }

@@ -8,7 +8,7 @@ use broker::config::Rule;
 use broker::coordinator::partition_for;
 use broker::internal::SESSIONS_TOPIC;
 use broker::{CreateTopic, NodeId, TopicImage};
-use env::clock::{sleep, timeout};
+use env::clock::sleep;
 use futures_util::future::try_join_all;
 use gateway::limits::CALL_TIME_MAX;
 use gateway::{Eviction, Flow, Position, Remote, RequestDeadlines, Result, incomplete};
@@ -195,8 +195,7 @@ impl ShardClient {
     /// Tells `node` once to end the connections with these tokens. Returns whether it has confirmed that in time.
     async fn try_evict(&self, node: NodeId, tokens: Vec<u64>, why: Eviction) -> bool {
         let request = Evict(tokens, why);
-        let asking = self.router.at_node(node, &request);
         self.node().image().is_alive(node)
-            && matches!(timeout(EVICTION_WAIT, asking).await, Some(Ok(_)))
+            && self.router.at_node(node, &request, EVICTION_WAIT).await.is_ok()
     }
 }

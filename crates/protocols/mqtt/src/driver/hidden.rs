@@ -11,10 +11,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use env::clock::{Deadline, sleep, timeout};
+use env::clock::{Deadline, sleep};
 use futures_util::future::join_all;
+use gateway::Rpc;
 use gateway::limits::{NODE_WAIT, RETRY_PAUSE};
-use gateway::rpc::Rpc;
 use gateway::{Disposition, Result};
 
 use super::client::ShardClient;
@@ -177,7 +177,7 @@ impl SuspendedMessages {
             names.iter().map(|it| (*it, ReaderState::Nobody)).collect();
         let mut connected = BTreeSet::new();
         for answer in ask_nodes(remote, question).await {
-            let Reply::Takers(members, flags) = answer?.ok()? else { return None };
+            let Reply::Takers(members, flags) = answer.ok()? else { return None };
             connected.extend(members);
             for (reader, flag) in readers.values_mut().zip(flags) {
                 let here =
@@ -210,13 +210,10 @@ impl SuspendedMessages {
     }
 }
 
-/// Sends `task` to all live nodes. An answer is `None` after a timeout.
-pub(crate) async fn ask_nodes<R: Rpc>(
-    remote: &ShardClient,
-    task: R,
-) -> Vec<Option<Result<R::Reply>>> {
+/// Sends `task` to all live nodes.
+pub(crate) async fn ask_nodes<R: Rpc>(remote: &ShardClient, task: R) -> Vec<Result<R::Reply>> {
     let image = remote.node().image();
-    let ask = |node| timeout(NODE_WAIT, remote.router.at_node(node, &task));
+    let ask = |node| remote.router.at_node(node, &task, NODE_WAIT);
     let live = image.brokers().filter(|it| !it.fenced);
     join_all(Vec::from_iter(live.map(|it| ask(it.id)))).await
 }

@@ -2,29 +2,25 @@
 
 use std::sync::Arc;
 
-use gateway::rpc::{self, Effect, Rpc};
-use gateway::{Disposition, Eviction, PartitionId, Response};
+use gateway::link::{self, Effect};
+use gateway::{Disposition, Eviction, PartitionId, Response, Result};
 use serde::{Deserialize, Serialize};
 
 use crate::machine::{Reply, Request};
-
-impl rpc::Reply for Reply {
-    const ID: &'static [u8] = &[4];
-}
 
 /// A request to a shard of the sessions.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AskShard(pub i32, pub Request);
 
-impl Rpc for AskShard {
-    const ID: &'static [u8] = &[18, 0];
-    type Reply = Reply;
+impl link::Request for AskShard {
+    const NAME: &'static str = "mqtt.shard";
+    type Response = Result<Reply>;
 
     /// A late claim or deletion would end the session that the client has begun at another node. Other changes name their holder.
     fn effect(&self) -> Effect {
         match self.1.plain() {
-            Request::Claim(..) | Request::Delete(_) => Effect::Write(None),
-            _ => Effect::Other,
+            Request::Claim(..) | Request::Delete(_) => Effect::IdempotentWrite,
+            _ => Effect::Conditional,
         }
     }
 }
@@ -33,10 +29,7 @@ impl Rpc for AskShard {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Evict(pub Vec<u64>, pub Eviction);
 
-impl Rpc for Evict {
-    const ID: &'static [u8] = &[18, 1];
-    type Reply = Response;
-}
+link::request!(Evict, "mqtt.evict", Conditional, Data => Result<Response>);
 
 /// The queue of a shared subscription in one partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -55,14 +48,7 @@ pub(crate) struct LeaseShared {
     pub filter: Arc<str>,
 }
 
-impl Rpc for LeaseShared {
-    const ID: &'static [u8] = &[18, 3];
-    type Reply = Response;
-
-    fn effect(&self) -> Effect {
-        Effect::Lease
-    }
-}
+link::request!(LeaseShared, "mqtt.lease", Conditional, Data => Result<Response>);
 
 /// Decides about leases, given their offsets and tokens.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -71,10 +57,7 @@ pub(crate) struct Settle {
     pub dispositions: Vec<(i64, i64, Disposition)>,
 }
 
-impl Rpc for Settle {
-    const ID: &'static [u8] = &[18, 4];
-    type Reply = Response;
-}
+link::request!(Settle, "mqtt.settle", Conditional, Data => Result<Response>);
 
 /// Asks which names of a topic the node's members of a share take.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -84,16 +67,10 @@ pub(crate) struct AskReadiness {
     pub names: Vec<Box<str>>,
 }
 
-impl Rpc for AskReadiness {
-    const ID: &'static [u8] = &[18, 6];
-    type Reply = Reply;
-}
+link::request!(AskReadiness, "mqtt.readiness", Read, Data => Result<Reply>);
 
 /// Tells a node that the shared subscription with this generation has a new member, or one that takes messages again.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MemberReturned(pub u64);
 
-impl Rpc for MemberReturned {
-    const ID: &'static [u8] = &[18, 7];
-    type Reply = Response;
-}
+link::request!(MemberReturned, "mqtt.member_returned", Conditional, Data => Result<Response>);

@@ -43,7 +43,16 @@ impl Selector for Selection {
 pub(crate) fn serve(client: &Arc<ShardClient>, shares: &Arc<Shares>) {
     let router = &client.router;
     router.serve(client, ShardClient::answer);
-    router.serve(client, ShardClient::lease_shared);
+    router.link().serve(
+        client,
+        async |client: Arc<ShardClient>, request, validity: gateway::link::Validity| {
+            client
+                .router
+                .relays()
+                .lease(validity.sender, client.clone().lease_shared(request))
+                .await
+        },
+    );
     router.serve(client, ShardClient::settle_all);
     router.serve(client, |it, Evict(tokens, why)| async move {
         it.inboxes.evict(&tokens, why).await;

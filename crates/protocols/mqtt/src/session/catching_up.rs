@@ -10,7 +10,6 @@ use broker::access::Action;
 use env::clock::sleep;
 use futures_util::FutureExt;
 use gateway::limits::RETRY_PAUSE;
-use gateway::rpc::Reply;
 use gateway::stored::within;
 use gateway::{AbortOnDrop, PartitionId, Response, Result};
 use names::Trie;
@@ -174,7 +173,7 @@ impl Session {
                         let _turn = fanout.remote.turn(mapped.id, from).await;
                         fanout.remote.read(mapped.id, from, READ_WAIT).await
                     };
-                    let outcome = within(room, Reply::messages, read).await;
+                    let outcome = within(room, gateway::Response::messages, read).await;
                     pause_after_failure(outcome).await
                 });
                 catch_up.read = Some(PartitionRead { partition, from, response });
@@ -298,7 +297,7 @@ impl Session {
                 return Ok(None);
             }
 
-            let read = within(agent.room(&mapped.rule.topic), Reply::messages, || {
+            let read = within(agent.room(&mapped.rule.topic), gateway::Response::messages, || {
                 remote.read(mapped.id, offset, READ_WAIT)
             })
             .await?;

@@ -3,7 +3,7 @@
 //! Each change of a node's interests has the next version, and is sent under the lock that made it. A node that sees a gap
 //! keeps what it has, and asks for the whole table.
 
-use gateway::rpc::SignalReader;
+use gateway::link::SignalReader;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,12 +22,12 @@ use crate::limits::FLUSH_WAIT;
 
 impl SubjectRouter {
     /// The signals that arrive together share a round.
-    pub(crate) fn signal_reader(self: Arc<SubjectRouter>) -> SignalReader {
+    pub(crate) fn signal_reader(self: Arc<SubjectRouter>, from: NodeId) -> SignalReader {
         let mut round = Round::default();
-        Box::new(move |from, bytes| {
-            let (signal, rest) = postcard::take_from_bytes(bytes).ok()?;
-            self.take_signal(from, signal, &mut round);
-            Some(rest)
+        Box::new(move |bytes| {
+            if let Ok(signal) = postcard::from_bytes(bytes) {
+                self.take_signal(from, signal, &mut round);
+            }
         })
     }
 

@@ -3,7 +3,6 @@
 //! Lock order: a shard of actors, the table, a feed or a client, a sink. So nothing calls a shard under the table's lock.
 
 use super::shards::Actors;
-use super::signal::SIGNAL;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -104,12 +103,12 @@ impl SubjectRouter {
 
     /// Sends a control signal to a node, also if the link is overloaded.
     pub(crate) fn tell(&self, node: i32, signal: &Signal<'_>) {
-        let _ = self.remote().router.signal(NodeId(node), SIGNAL, signal, false);
+        let _ = self.remote().router.signal(NodeId(node), signal, false);
     }
 
     /// Sends a signal that carries a message, unless the link is overloaded. Returns whether it was sent.
     pub(crate) fn send(&self, node: i32, signal: &Signal<'_>, round: &mut Round) -> bool {
-        let backlog = self.remote().router.signal(NodeId(node), SIGNAL, signal, true);
+        let backlog = self.remote().router.signal(NodeId(node), signal, true);
         round.is_crowded |= backlog.is_none_or(|it| it > CROWDED_LINK_BYTES);
         if backlog.is_none() {
             Dropped::Overloaded.count();

@@ -9,8 +9,12 @@ use actors::{Call, Figures};
 use serde::{Deserialize, Serialize};
 use subjects::Message;
 
-/// The id of signals on the link.
-pub(crate) const SIGNAL: u8 = 6;
+/// The name of signals on the link.
+pub(crate) const SIGNAL: &str = "subjects";
+
+impl gateway::link::Signal for Signal<'_> {
+    const NAME: &'static str = SIGNAL;
+}
 
 /// A user at an address, for checking the ACLs on subjects.
 #[derive(Debug, Serialize, Deserialize)]

@@ -3,10 +3,9 @@
 use actors::Id;
 use broker::access::Action;
 use broker::internal::ACTORS_TOPIC;
-use env::clock::timeout;
 use futures_util::future::try_join_all;
 use gateway::limits::NODE_WAIT;
-use gateway::rpc::{Reply, Rpc};
+use gateway::link::{self};
 use gateway::{Remote, Result, no_such, unavailable};
 use serde::{Deserialize, Serialize};
 use subjects::Peer;
@@ -28,14 +27,7 @@ pub struct ActorState {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct AskState(Id);
 
-impl Rpc for AskState {
-    const ID: &'static [u8] = &[27];
-    type Reply = ActorState;
-}
-
-impl Reply for ActorState {
-    const ID: &'static [u8] = &[13];
-}
+link::request!(AskState, "actors.state", Read, Data => Result<ActorState>);
 
 pub(crate) fn serve(remote: &std::sync::Arc<Remote>) {
     remote.router.serve(remote, |remote, AskState(id)| async move {
@@ -69,11 +61,10 @@ impl NatsAgent {
         let leaders: Option<std::collections::BTreeSet<_>> = shards.map(|it| it.leader).collect();
         let leaders =
             leaders.ok_or_else(|| unavailable("A partition of __actors has no leader."))?;
-        let asking =
-            try_join_all(Vec::from_iter(leaders.into_iter().map(|it| router.at_node(it, &ask))));
-        let all = timeout(NODE_WAIT, asking)
-            .await
-            .ok_or_else(|| unavailable("A node does not answer."))??;
+        let asking = try_join_all(Vec::from_iter(
+            leaders.into_iter().map(|it| router.at_node(it, &ask, NODE_WAIT)),
+        ));
+        let all = asking.await?;
         Ok(all.into_iter().find(|it| *it != ActorState::default()).unwrap_or_default())
     }
 }

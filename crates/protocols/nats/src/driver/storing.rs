@@ -123,7 +123,7 @@ impl Backlog {
         loop {
             let round = self.next_round();
             self.store_round(&flow, &round).await;
-            if flow.require_tenure().is_err() {
+            if flow.require_epoch().is_err() {
                 self.state.lock().lost = Some(flow.clone());
                 if let Some(sink) = self.sink.upgrade() {
                     sink.notify(Notice::End);

@@ -120,9 +120,7 @@ impl TransactionChecks {
                     half: Stored::new(number, 1, half.clone()),
                     only_proven,
                 };
-                if let Some(Ok(_)) =
-                    timeout(ASK_TIMEOUT, self.driver.remote.router.at_node(node, &task)).await
-                {
+                if self.driver.remote.router.at_node(node, &task, ASK_TIMEOUT).await.is_ok() {
                     self.driver.trace.record(&event("checked"));
                     return true;
                 }

@@ -1,7 +1,7 @@
 //! The requests between nodes for RocketMQ. The encoding identifies variants by position, so new variants go to the end.
 
 use futures_util::future::BoxFuture;
-use gateway::rpc::{Effect, Reply, Rpc};
+use gateway::link::{self, Effect};
 use gateway::{Pull, PullResult, Response};
 use std::sync::Arc;
 
@@ -18,10 +18,7 @@ pub(crate) struct CheckRequest {
     pub only_proven: bool,
 }
 
-impl Rpc for CheckRequest {
-    const ID: &'static [u8] = &[4];
-    type Reply = Response;
-}
+link::request!(CheckRequest, "rocketmq.check", Conditional, Data => gateway::Result<Response>);
 
 /// A request on behalf of consumers that pull.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,19 +38,23 @@ pub(crate) enum NodeReply {
     Delivered(bool),
 }
 
-impl Rpc for NodeRequest {
-    const ID: &'static [u8] = &[22];
-    type Reply = NodeReply;
+impl link::Request for NodeRequest {
+    const NAME: &'static str = "rocketmq";
+    type Response = gateway::Result<NodeReply>;
 
     fn effect(&self) -> Effect {
-        if matches!(self, NodeRequest::Pull(_)) { Effect::Read } else { Effect::Other }
+        match self {
+            NodeRequest::Pull(_) | NodeRequest::Bounds(_) => Effect::Read,
+            // A late one would move consumers that have gone on since.
+            NodeRequest::Notify(Notification::Moved(..)) => Effect::Write,
+            NodeRequest::MemberList(..) | NodeRequest::Notify(_) => Effect::Conditional,
+        }
     }
 }
 
-impl Reply for NodeReply {
-    const ID: &'static [u8] = &[8];
-
-    fn messages(&mut self) -> &mut [Stored] {
+impl NodeReply {
+    /// Its messages, which count against the memory for deliveries.
+    pub(crate) fn messages(&mut self) -> &mut [Stored] {
         match self {
             NodeReply::Pulled(pulled) => &mut pulled.messages,
             _ => &mut [],

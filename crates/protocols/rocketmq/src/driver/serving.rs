@@ -22,12 +22,24 @@ pub(crate) struct Driver {
 
 impl Driver {
     /// Carries out a request that a node's RocketMQ front end has sent to this node.
-    pub(crate) async fn answer(self: Arc<Driver>, ask: NodeRequest) -> Result<NodeReply> {
+    pub(crate) async fn answer(
+        self: Arc<Driver>,
+        ask: NodeRequest,
+        validity: gateway::link::Validity,
+    ) -> Result<NodeReply> {
         Ok(match ask {
             NodeRequest::MemberList(group, call) => {
                 Box::pin(self.call_member_list(group, call)).await?
             }
-            NodeRequest::Pull(pull) => NodeReply::Pulled(self.remote.read_led(pull).await?),
+            NodeRequest::Pull(pull) => {
+                let read =
+                    async || Ok(NodeReply::Pulled(self.remote.read_led(pull.clone()).await?));
+                self.remote
+                    .router
+                    .relays()
+                    .read(validity.sender, NodeReply::messages, || read())
+                    .await?
+            }
             NodeRequest::Bounds(place) => Box::pin(self.bounds(place)).await?,
             NodeRequest::Notify(notification) => NodeReply::Delivered(
                 self.notification_sink

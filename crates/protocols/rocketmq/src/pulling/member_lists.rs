@@ -8,7 +8,6 @@ use broker::NodeId;
 use broker::access::{Action, Resource};
 use broker::groups::member_list::{Answer, Call, Commit};
 use bytes::Bytes;
-use env::clock::timeout;
 use futures_util::future::join_all;
 use gateway::{Kind, Result, TopicAndPartition, incomplete};
 
@@ -125,9 +124,6 @@ impl RocketAgent {
     async fn notify_node(&self, node: NodeId, notification: Notification) -> bool {
         let router = &self.driver.remote.router;
         let request = NodeRequest::Notify(notification);
-        matches!(
-            timeout(TELL_WAIT, router.at_node(node, &request)).await,
-            Some(Ok(NodeReply::Delivered(true)))
-        )
+        matches!(router.at_node(node, &request, TELL_WAIT).await, Ok(NodeReply::Delivered(true)))
     }
 }

@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// until the cluster works.
 pub(crate) async fn run(args: &RecoverClusterArgs) -> Result<(), Failure> {
     let node = Node::reach(&args.remote).await?;
-    let plan: ClusterPlan = node.ask(&Question::PlanCluster { is_forwarded: false }).await?;
+    let plan: ClusterPlan = node.ask(&Question::PlanCluster).await?;
     let is_json = args.remote.output == OutputFormat::Json;
     if is_json {
         let partitions = rows(&plan).json();

@@ -2,18 +2,15 @@
 //! loopback. Their listener knows only the requests that nodes send each other.
 
 use std::collections::BTreeSet;
-use std::sync::OnceLock;
 
-use bytes::{Bytes, BytesMut};
 use env::net::Stream;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use link::{Hello, Link, TrafficClass};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::runtime::Runtime;
-use wire::frame::{self, RequestHeader};
-use wire::messages::{api_versions, envelope};
-use wire::{ApiKey, ErrorCode, Message as _};
+use wire::messages::envelope::{EnvelopeRequest, EnvelopeResponse};
+use wire::{Message as _, frame};
 
 use super::*;
-use crate::quorum::messages::Envelope;
 use crate::{Endpoint, Security};
 
 /// Nodes whose messages get lost, in both directions.
@@ -73,8 +70,7 @@ impl TestCluster {
             };
 
             let quorum = Quorum::open(env, dir, id, config).await.unwrap();
-            let serving = Arc::new(OnceLock::new());
-            let _ = serving.set(quorum.clone());
+            let serving = quorum.link().clone();
             tokio::spawn(async move {
                 while let Ok((stream, _)) = listener.accept().await {
                     tokio::spawn(serve(stream, serving.clone(), id, cut.clone(), late.clone()));
@@ -182,76 +178,50 @@ pub(super) async fn agreed_leader(nodes: &[TestNode]) -> NodeId {
     agreed().unwrap_or(NodeId(-1))
 }
 
+/// Opens a connection of the link, and carries its bytes as the faults of the test allow.
 async fn serve(
     mut stream: Stream,
-    quorum: Arc<OnceLock<Quorum>>,
+    link: Arc<Link>,
     id: NodeId,
     cut: Cut,
     late: Late,
-) {
-    let mut buffer = BytesMut::new();
-    loop {
-        while let Some(mut body) = frame::take_frame(&mut buffer, 1 << 30).unwrap() {
-            let header = frame::decode_request_header(&mut body).unwrap();
-            let answer = match header.api_key {
-                ApiKey::ApiVersions => versions(&header),
-                ApiKey::Envelope => {
-                    let version = header.api_version;
-                    let request = envelope::EnvelopeRequest::decode_exact(body, version).unwrap();
-                    let Envelope { from, message, .. } =
-                        Envelope::decode(&request.request_data).unwrap().0;
-                    let is_cut = |node: &NodeId| cut.lock().contains(node);
-                    if is_cut(&id) || from.as_ref().is_some_and(is_cut) {
-                        std::future::pending::<()>().await;
-                    }
+) -> Option<()> {
+    let mut request = vec![0; stream.read_u32().await.ok()? as usize];
+    stream.read_exact(&mut request).await.ok()?;
+    let mut request = request.into();
+    frame::decode_request_header(&mut request).unwrap();
+    let hello = Hello::decode(&EnvelopeRequest::decode_exact(request, 0).unwrap().request_data)?;
+    let response = frame::encode_response(0, 0, &EnvelopeResponse::default()).unwrap();
+    stream.write_all(&response.to_bytes()?).await.ok()?;
 
-                    while matches!(message, Message::Append { .. }) && late.lock().contains(&id) {
-                        env::clock::sleep(Duration::from_millis(5)).await;
-                    }
-
-                    let answered = quorum.get().unwrap().handle(request.request_data).await;
-                    if is_cut(&id) {
-                        std::future::pending::<()>().await;
-                    }
-
-                    let response = match answered {
-                        Ok(reply) => envelope::EnvelopeResponse {
-                            response_data: Some(reply.into()),
-                            ..Default::default()
-                        },
-                        Err(_) => envelope::EnvelopeResponse {
-                            error_code: ErrorCode::UnknownServerError.number(),
-                            ..Default::default()
-                        },
-                    };
-                    encode_answer(&header, &response)
-                }
-                other => panic!("nodes do not send {other:?}"),
-            };
-            if stream.write_all(&answer).await.is_err() {
-                return;
-            }
-        }
-        match stream.read_buf(&mut buffer).await {
-            Ok(0) | Err(_) => return,
-            Ok(_) => {}
-        }
+    let is_cut = || [Some(id), hello.from].iter().flatten().any(|node| cut.lock().contains(node));
+    let is_late = || hello.class == TrafficClass::Consensus && late.lock().contains(&id);
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (from_dialer, to_dialer) = tokio::io::split(stream);
+    let (from_link, to_link) = tokio::io::split(near);
+    let mut far = Stream::Simulated(far);
+    tokio::select! {
+        _ = link.accept(&mut far, &hello) => None,
+        ended = carry(from_dialer, to_link, is_cut, is_late) => ended,
+        ended = carry(from_link, to_dialer, is_cut, || false) => ended,
     }
 }
 
-fn encode_answer<R: wire::Response>(header: &RequestHeader, response: &R) -> Bytes {
-    let encoded = frame::encode_response(header.api_version, header.correlation_id, response);
-    encoded.unwrap().to_bytes().unwrap()
-}
-
-fn versions(header: &RequestHeader) -> Bytes {
-    let api = |key: &ApiKey| {
-        let (min_version, max_version) = key.versions().into_inner();
-        api_versions::ApiVersion { api_key: key.number(), min_version, max_version }
-    };
-    let response = api_versions::ApiVersionsResponse {
-        api_keys: ApiKey::ALL.iter().filter(|key| !key.versions().is_empty()).map(api).collect(),
-        ..Default::default()
-    };
-    encode_answer(header, &response)
+async fn carry(
+    mut source: impl AsyncRead + Unpin,
+    mut target: impl AsyncWrite + Unpin,
+    is_cut: impl Fn() -> bool,
+    is_late: impl Fn() -> bool,
+) -> Option<()> {
+    let mut chunk = vec![0; 1 << 16];
+    loop {
+        let count = source.read(&mut chunk).await.ok().filter(|count| *count > 0)?;
+        if is_cut() {
+            std::future::pending::<()>().await;
+        }
+        while is_late() {
+            env::clock::sleep(Duration::from_millis(5)).await;
+        }
+        target.write_all(&chunk[..count]).await.ok()?;
+    }
 }

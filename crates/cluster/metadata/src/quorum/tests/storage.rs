@@ -57,20 +57,12 @@ async fn log_size_triggers_a_snapshot() {
     quorum.shutdown().await;
 }
 
-/// openraft's test suite uses `u64` node ids.
-impl From<u64> for NodeId {
-    fn from(number: u64) -> NodeId {
-        NodeId(i32::try_from(number).unwrap())
-    }
-}
-
 struct Stores;
 
 impl StoreBuilder<types::Types, LogStore, StateMachine, TestDir> for Stores {
     async fn build(&self) -> Result<(TestDir, LogStore, StateMachine), types::StorageError> {
         let test_dir = TestDir::new("suite");
-        let opened =
-            OpenedFiles::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
+        let opened = open_files(&test_dir);
         Ok((test_dir, opened.log, opened.state_machine))
     }
 }
@@ -93,8 +85,7 @@ async fn truncated_entries_stay_truncated() {
         log.entries.iter().map(|entry| (entry.log_id.leader_id.term, entry.log_id.index)).collect()
     };
     let recovered = || recovery::recover(&*test_dir.env.disk, &test_dir.dir).unwrap();
-    let mut opened =
-        OpenedFiles::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
+    let mut opened = open_files(&test_dir);
     let log = &mut opened.log;
     log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
     log.truncate(types::log_id(1, NODE, 6)).await.unwrap();
@@ -127,8 +118,7 @@ async fn a_snapshot_of_a_later_term_replaces_a_longer_log() {
         log_id: types::log_id(term, NODE, index),
         payload: openraft::EntryPayload::Blank,
     };
-    let mut opened =
-        OpenedFiles::open(&test_dir.env, &test_dir.dir, &QuorumConfig::default()).unwrap();
+    let mut opened = open_files(&test_dir);
     opened.log.blocking_append((0..10).map(|index| blank(1, index))).await.unwrap();
 
     opened.log.purge(types::log_id(2, NODE, 5)).await.unwrap();
@@ -227,4 +217,9 @@ fn deleting_a_missing_snapshot_is_not_an_error() {
         assert_eq!(kept, (index > 1).then(|| index - 1));
     }
     assert_eq!(test_dir.names().len(), 2, "{:?}", test_dir.names());
+}
+
+fn open_files(TestDir { env, dir, .. }: &TestDir) -> OpenedFiles {
+    let stored = StoredFiles::read(env, dir).unwrap();
+    OpenedFiles::open(env, dir, stored, &QuorumConfig::default()).unwrap()
 }

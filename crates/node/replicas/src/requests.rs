@@ -1,42 +1,55 @@
-//! What nodes ask each other about their replicas, in postcard inside an Envelope request.
-//!
-//! The answers contain records, so only a node may ask. Release 4ae1dc5 knows none of these requests.
+//! What nodes request from each other about their replicas.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use log::Pace;
 use metadata::balance::{DiskUse, Usage};
 use metadata::{NodeId, TopicId};
 use records::Offset;
 use replication::Partition;
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::COLD_READ_BYTES;
 use crate::pace::{Stop, Throttle};
 use crate::replicas::Replicas;
+use crate::tiers::notes::Marker;
 use crate::topic_table::TopicRef;
-
-/// A request begins with these bytes, and no other message does.
-pub const PREFIX: &[u8] = b"\xff\xffnode1";
 
 /// How long another node may take to check a whole replica.
 pub(crate) const CHECKED_WITHIN: Duration = Duration::from_secs(6 * 3_600);
 
-/// A request, with the type of its answer.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) enum Request {
-    /// A [`NodeUsage`].
-    NodeUsage { with_sizes: bool },
-    /// The first intact batches of a range of offsets, as `Option<Vec<u8>>`.
-    Batches { topic: TopicId, partition: i32, from: i64, end: i64 },
-    /// Checks a whole replica. Its log end if nothing is damaged, as `Option<i64>`.
-    Check { topic: TopicId, partition: i32 },
-    /// Whether the node's bucket is the cluster's, as a [`crate::tiers::notes::Marker`].
-    Marker,
+/// Asks a node for its disk usage.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReportUsage {
+    with_sizes: bool,
 }
+link::request!(ReportUsage, "replicas.usage", Read, Background => Option<NodeUsage>);
+
+/// Reads the first intact batches of a range of offsets.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReadBatches {
+    pub(crate) topic: TopicId,
+    pub(crate) partition: i32,
+    pub(crate) from: i64,
+    pub(crate) end: i64,
+}
+link::request!(ReadBatches, "replicas.batches", Read, Background => Option<Bytes>);
+
+/// Checks a whole replica. The response is its log end if nothing is damaged.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CheckReplica {
+    pub(crate) topic: TopicId,
+    pub(crate) partition: i32,
+}
+link::request!(CheckReplica, "replicas.check", Read, Background => Option<i64>);
+
+/// Asks whether the node's bucket is the cluster's.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct FindMarker;
+link::request!(FindMarker, "replicas.bucket_marker", Read, Background => Marker);
 
 /// The disk usage and the repair counts of a node.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -62,20 +75,25 @@ impl Pace for WhileOpen<'_> {
 }
 
 impl Replicas {
-    /// Sends a request to a node, which may be this one. `None` if it does not answer `within` that time.
-    pub(crate) async fn ask<T: DeserializeOwned>(
-        self: &Arc<Self>,
-        node: NodeId,
-        request: Request,
-        within: Duration,
-    ) -> Option<T> {
-        let message = postcard::to_extend(&(node, request), PREFIX.to_vec()).ok()?;
-        let answer = if node == self.node.id {
-            self.answer_node(&message).await?.into()
-        } else {
-            env::clock::timeout(within, self.node.quorum.ask(node, message, within)).await?.ok()?
-        };
-        postcard::from_bytes(&answer).ok()
+    /// Begins to serve the requests of all nodes, including this one.
+    pub fn serve(self: &Arc<Self>) {
+        let link = self.node.link();
+        link.serve(self, async |replicas: Arc<Self>, ReportUsage { with_sizes }, _| {
+            env::blocking(move || replicas.usage(with_sizes)).await.ok()
+        });
+        link.serve(self, async |replicas: Arc<Self>, request: ReadBatches, _| {
+            let replica = replicas.replica(request.topic, request.partition)?;
+            let offsets = Offset(request.from)..Offset(request.end);
+            env::blocking(move || batches(&replica, offsets)).await.ok()?
+        });
+        link.serve(self, async |replicas: Arc<Self>, request: CheckReplica, _| {
+            let replica = replicas.replica(request.topic, request.partition)?;
+            env::blocking(move || replicas.check(&replica)).await.ok()?
+        });
+        link.serve(self, async |replicas: Arc<Self>, FindMarker, _| {
+            replicas.marker_at(replicas.node.id)
+        });
+        link.serve(self, |replicas, letters, _| replicas.append_letters(letters));
     }
 
     /// Asks a node for its disk usage and, with `with_sizes`, the sizes of its replicas. `None` if it does not answer in time.
@@ -85,38 +103,13 @@ impl Replicas {
         with_sizes: bool,
         within: Duration,
     ) -> Option<NodeUsage> {
-        self.ask(node, Request::NodeUsage { with_sizes }, within).await
+        self.node.link().call(node, &ReportUsage { with_sizes }, within).await.ok()?
     }
 
     /// Has `node` read its whole replica of a partition. Returns true if it answers that it found no damage.
     pub async fn is_intact(self: &Arc<Self>, node: NodeId, topic: TopicId, partition: i32) -> bool {
-        let checked =
-            self.ask::<Option<i64>>(node, Request::Check { topic, partition }, CHECKED_WITHIN);
-        checked.await.flatten().is_some()
-    }
-
-    /// Answers a message that begins with [`PREFIX`]. `None` if it is malformed, or meant for another node.
-    pub async fn answer_node(self: &Arc<Self>, message: &[u8]) -> Option<Vec<u8>> {
-        let (node, request): (NodeId, Request) =
-            postcard::from_bytes(message.strip_prefix(PREFIX)?).ok()?;
-        if node != self.node.id {
-            return None;
-        }
-
-        let replicas = self.clone();
-        let answer = move || match request {
-            Request::NodeUsage { with_sizes } => postcard::to_stdvec(&replicas.usage(with_sizes)),
-            Request::Batches { topic, partition, from, end } => postcard::to_stdvec(
-                &replicas
-                    .replica(topic, partition)
-                    .and_then(|it| batches(&it, Offset(from)..Offset(end))),
-            ),
-            Request::Check { topic, partition } => postcard::to_stdvec(
-                &replicas.replica(topic, partition).and_then(|it| replicas.check(&it)),
-            ),
-            Request::Marker => postcard::to_stdvec(&replicas.marker_at(node)),
-        };
-        env::blocking(answer).await.ok()?.ok()
+        let request = CheckReplica { topic, partition };
+        matches!(self.node.link().call(node, &request, CHECKED_WITHIN).await, Ok(Some(_)))
     }
 
     fn replica(&self, topic: TopicId, partition: i32) -> Option<Arc<Partition>> {
@@ -171,9 +164,9 @@ pub(crate) fn unreadable(log: &log::Log) -> impl Iterator<Item = log::Damage> {
 }
 
 /// Reads the first batches of `offsets`, with checksums verified, for the repair of another replica. `None` if they cannot be read.
-fn batches(replica: &Arc<Partition>, offsets: std::ops::Range<Offset>) -> Option<Vec<u8>> {
+fn batches(replica: &Arc<Partition>, offsets: std::ops::Range<Offset>) -> Option<Bytes> {
     match replica.log().ok()?.read(offsets.start, offsets.end, COLD_READ_BYTES, true) {
-        Ok(slice) => Some(slice.load().ok()?.into()),
+        Ok(slice) => slice.load().ok(),
         Err(error) => {
             if error.is_damage() {
                 replica.report_damage();

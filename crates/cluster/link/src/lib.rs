@@ -1,0 +1,37 @@
+//! The one way in which a node sends requests to the nodes of its cluster, itself included.
+//!
+//! A [`Request`] declares its [`Effect`], and travels with an id and a [`Validity`]: the epoch of
+//! its sender, and a deadline. The receiver checks both before each step of the handler. So a
+//! request that a frozen node or the network has held back changes nothing, and no feature needs a
+//! guard of its own.
+//!
+//! The link sends nothing twice, and stores nothing. `docs/design/link.md` has the reasons.
+//!
+//! | file | what it has |
+//! |---|---|
+//! | `request`, `validity`, `error` | what callers and handlers see |
+//! | `link`, `handlers` | calls, and the table of what this node serves |
+//! | `outgoing`, `incoming` | the two ends of a connection |
+//! | `frames`, `socket`, `clock_offset` | bytes, and deadlines on another node's clock |
+
+mod clock_offset;
+mod error;
+mod frames;
+mod handlers;
+mod incoming;
+mod link;
+mod outgoing;
+mod request;
+mod socket;
+mod validity;
+
+pub use error::{CallError, Cause, Rejection};
+pub use frames::{Hello, OPEN_LINK};
+pub use handlers::SignalReader;
+pub use link::{Link, Members};
+pub use request::{Effect, Request, Signal, TrafficClass};
+pub use socket::FrameReader;
+pub use validity::{NodeEpoch, NodeId, Validity};
+
+#[cfg(test)]
+mod tests;

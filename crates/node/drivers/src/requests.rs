@@ -1,0 +1,161 @@
+//! What the drivers of one node request from those of another, or from their own.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use link::{Effect, Request};
+use log::Marker;
+use metadata::TopicId;
+use records::delivery::{QueueState, StateOperation, StateOutcome};
+use records::{Offset, ProducerId};
+use serde::{Deserialize, Serialize};
+
+use crate::queues::Census;
+use crate::transactions::{NotInTransaction, Participant};
+
+/// How long another node may take to answer. A node that takes longer is about to lose its partitions.
+pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+
+/// How long a node may take if it waits for the replicas of a partition before it answers.
+pub(crate) const REPLICATED_WITHIN: Duration = Duration::from_secs(10);
+
+/// A topic and a partition.
+pub(crate) type TopicPartition = (Arc<str>, i32);
+
+/// A partition, the start of its log, and its end.
+pub(crate) type Extent = (i32, i64, i64);
+
+/// A topic, a partition and a leader epoch.
+pub(crate) type Epoch = (TopicId, i32, i32);
+
+/// Drops queues from memory, because their stored state was changed without their leaders.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ForgetQueues {
+    pub(crate) group: String,
+    pub(crate) queues: Vec<(TopicId, i32)>,
+    /// Whether the group's keyed queues of these partitions are gone too.
+    pub(crate) with_keyed: bool,
+}
+
+// The queues are opened again from their stored state, so nothing is lost.
+link::request!(ForgetQueues, "queues.forget", Read, Data => ());
+
+/// Counts the records of queues at their leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CountQueues {
+    pub(crate) group: String,
+    /// Each queue with its stored start offset and its lag.
+    pub(crate) queues: Vec<(TopicPartition, i64, i64)>,
+}
+
+link::request!(CountQueues, "queues.count", Read, Data => Vec<(TopicPartition, Census)>);
+
+/// Counts the records that the stored queues of a deleted topic have waited for.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CountWaiting {
+    pub(crate) topic: TopicId,
+    pub(crate) extents: Vec<Extent>,
+}
+
+// The response has the name, the partition and the count of each queue.
+link::request!(CountWaiting, "queues.count_waiting", Read, Data => Vec<(Arc<str>, i32, i64)>);
+
+/// Runs an operation on the stored state of a group's queues, at the leader of its shard.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct AccessQueueState {
+    pub(crate) group: String,
+    pub(crate) operation: StateOperation,
+    pub(crate) queues: Vec<QueueState>,
+}
+
+impl Request for AccessQueueState {
+    const NAME: &'static str = "queues.state";
+    type Response = Vec<StateOutcome>;
+
+    fn effect(&self) -> Effect {
+        match self.operation {
+            StateOperation::Summarize => Effect::Read,
+            // These name the leader epoch of each queue.
+            StateOperation::Open | StateOperation::Write => Effect::Conditional,
+            StateOperation::Reset | StateOperation::Delete => Effect::IdempotentWrite,
+        }
+    }
+}
+
+/// Asks a leader for the range from the log start to the high watermark of each partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LogRanges(pub(crate) Vec<TopicPartition>);
+
+// The response has `None` for a partition that the node does not lead.
+link::request!(LogRanges, "partitions.ranges", Read, Data => Vec<Option<Range<Offset>>>);
+
+/// Asks a leader where leader epochs have ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct EndsOfEpochs(pub(crate) Vec<Epoch>);
+
+// The response has each epoch that the node can tell, with its end offset.
+link::request!(EndsOfEpochs, "partitions.ends_of_epochs", Read, Data => Vec<(Epoch, i64)>);
+
+/// Asks a coordinator whether a share group used a topic before a recovery of its queue state.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct UsedBefore {
+    pub(crate) group: String,
+    pub(crate) topic: TopicId,
+    /// The leader epoch of the recovery.
+    pub(crate) recovery: i32,
+}
+
+link::request!(UsedBefore, "groups.used_before", Read, Data => Result<bool, String>);
+
+/// Asks a leader which transaction a producer has open in each partition.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OpenInPartitions {
+    pub(crate) producer: ProducerId,
+    pub(crate) partitions: Vec<TopicPartition>,
+}
+
+/// A transaction that is open in a partition.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct OpenTransaction {
+    pub(crate) producer_epoch: i16,
+    /// The offset of its first record.
+    pub(crate) offset: i64,
+    /// The leader epoch of that record, unless it is deleted.
+    pub(crate) epoch: Option<i32>,
+    /// Whether it began before the partition's last unclean election.
+    pub(crate) is_across_loss: bool,
+}
+
+link::request!(OpenInPartitions, "transactions.open_in_partitions", Read, Data => Result<Vec<Option<OpenTransaction>>, String>);
+
+/// Asks a coordinator which partitions the open transactions of some producers have.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct OpenAtCoordinator {
+    /// The node has to lead all these partitions of `__transaction_state`.
+    pub(crate) shards: Vec<i32>,
+    pub(crate) producers: Vec<i64>,
+}
+
+link::request!(OpenAtCoordinator, "transactions.open_at_coordinator", Read, Data => Result<Vec<(i64, TopicPartition)>, String>);
+
+/// Asks a coordinator to add partitions to a transaction, or whether the client has added them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct JoinTransaction {
+    pub(crate) participant: Participant,
+    pub(crate) partitions: Vec<TopicPartition>,
+}
+
+// A late one would begin a transaction that its producer has given up.
+link::request!(JoinTransaction, "transactions.join", IdempotentWrite, Data => Vec<Result<(), NotInTransaction>>);
+
+/// Asks a leader to write the marker that ends a transaction.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct WriteMarkers {
+    pub(crate) marker: Marker,
+    pub(crate) partitions: Vec<TopicPartition>,
+}
+
+// The response says for each partition whether it needs the marker no more.
+// A late one would end the producer's next transaction in the same epoch.
+link::request!(WriteMarkers, "transactions.write_markers", IdempotentWrite, Data => Vec<bool>);
