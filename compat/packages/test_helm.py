@@ -3,6 +3,7 @@
 import base64
 import json
 import re
+import shutil
 import subprocess
 import tomllib
 
@@ -70,6 +71,25 @@ def test_refusal(name):
     values, words = REFUSALS[name]
     with pytest.raises(Refused, match=re.escape(words)):
         render(values, "--kube-version=1.34.0")
+
+
+def test_a_rolling_restart_from_an_old_release_is_refused(tmp_path):
+    copy = shutil.copytree(CHART, tmp_path / "chart")
+
+    def upgrade(values, running, annotations):
+        current = {"metadata": {"annotations": annotations}, "spec": {"replicas": 0}, "status": {"replicas": running}}
+        check = f'{{{{ include "walser.requireStop" (list . (fromJson `{json.dumps(current)}`)) }}}}'
+        (copy / "templates" / "probe.yaml").write_text(check)
+        chart.output_of(chart.helm_program(), "template", "walser", copy, "--values=-", text=json.dumps(values))
+
+    with pytest.raises(Refused, match="kubectl scale statefulset walser --replicas=0"):
+        upgrade({}, 3, {})
+    upgrade({}, 0, {})
+    upgrade({}, 3, render({})["StatefulSet/walser"]["metadata"]["annotations"])
+
+    old_image = {"image": {"tag": "1.0.0"}}
+    upgrade(old_image, 3, {})
+    assert "annotations" not in render(old_image)["StatefulSet/walser"]["metadata"]
 
 
 def test_the_chart_has_the_version_of_the_broker():

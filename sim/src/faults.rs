@@ -39,6 +39,8 @@ pub(crate) enum Kind {
     BucketOutage,
     /// The node reaches no other node. Clients still reach it.
     Isolation,
+    /// An isolation until the node is fenced. What it has sent meanwhile arrives after its return.
+    HeldRequests,
     OneWayCut,
     SlowLinks,
     Reset,
@@ -102,6 +104,7 @@ impl Kind {
                 | Kind::DiskError
                 | Kind::Freeze
                 | Kind::Isolation
+                | Kind::HeldRequests
         )
     }
 }
@@ -202,6 +205,7 @@ impl Faults {
                 self.pause_ms_max * 4,
             ]),
         );
+        let time = if kind == Kind::HeldRequests { dice::ms(2_500..=6_000) } else { time };
         self.active.push(Fault::begin(world, kind, node, time)?);
 
         if kind == Kind::Restore {

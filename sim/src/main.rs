@@ -4,6 +4,7 @@
 //! has the design.
 
 mod dice;
+mod epochs;
 mod faults;
 mod history;
 mod host;
@@ -41,6 +42,8 @@ fn run() -> Result<()> {
     history::note(&format!("{plan:?}"));
     env::scheduler::install(Box::leak(Box::new(OneAtATime {
         has_tiny_limits: plan.has_tiny_limits,
+        accepts_late_requests: std::env::args()
+            .any(|argument| argument == "--accept-late-requests"),
     })));
 
     // Dropping the world would run destructors whose errors hide the verdict.

@@ -51,6 +51,8 @@ pub(crate) struct Quality {
     pub cuts: u32,
     /// Each adds random delays, so connections overtake each other.
     pub slowdowns: u64,
+    /// What a cut has held back arrives late, and well before the end of its connection.
+    pub holds_requests: bool,
     /// A connection ends when this changes.
     pub resets: u64,
     /// One in so many packets is lost. That delays its connection alone, and sometimes ends it.
@@ -175,7 +177,12 @@ impl Route {
         let (from_near, to_near) = split(near);
         let (from_far, to_far) = split(Stream::Simulated(far));
         let there = copy(self.link, self.there.clone(), from_near, to_far);
-        let back = copy(self.link.back(), self.back, from_far, to_near);
+        let quality = self.there.clone();
+        let back = async {
+            let copied = copy(self.link.back(), self.back, from_far, to_near).await;
+            // Held requests still arrive after their sender has closed the connection.
+            if quality.borrow().holds_requests { Ok(()) } else { copied }
+        };
         let resets = self.there.borrow().resets;
         tokio::select! {
             _ = async { tokio::try_join!(there, back) } => {}
@@ -207,13 +214,20 @@ async fn copy(
             }
         }
         sleep(dice::ms(0..=1 + slowdowns * dice::pick(&[0, 0, 20, 500]))).await;
+        let was_cut = !quality.borrow().is_open();
         _ = quality.wait_for(Quality::is_open).await;
-
+        let is_held = was_cut && quality.borrow().holds_requests;
+        if is_held {
+            sleep(dice::ms(0..=dice::pick(&[0, 0, 3_000]))).await;
+        }
         history::digest((link, &buffer[..count]));
         if count == 0 {
             return target.shutdown().await;
         }
         target.write_all(&buffer[..count]).await?;
+        if is_held {
+            sleep(dice::ms(0..=500)).await;
+        }
     }
 }
 

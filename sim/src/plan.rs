@@ -87,7 +87,7 @@ impl Plan {
         faults.retain(|kind| has_tiers || *kind != Kind::BucketOutage);
         faults.push(dice::pick(&[Kind::Kill, Kind::PowerCut, Kind::Freeze, Kind::Isolation]));
 
-        Plan {
+        let mut plan = Plan {
             size: dice::pick(&[3, 3, 3, 3, 4, 5]),
             workloads: Workload::ALL.into_iter().filter(|_| dice::one_in(6)).collect(),
             faults,
@@ -102,7 +102,16 @@ impl Plan {
                 .iter()
                 .map(|(name, values)| format!("{name}={}", dice::pick(values)))
                 .collect(),
+        };
+
+        // These are drawn last, so that the seeds of `seeds.txt` keep the rest of their plans.
+        if dice::one_in(4) {
+            plan.faults.push(Kind::HeldRequests);
         }
+        if dice::one_in(if plan.faults.contains(&Kind::HeldRequests) { 2 } else { 8 }) {
+            plan.workloads.push(Workload::Purges);
+        }
+        plan
     }
 
     /// All protocols on three healthy nodes; see [`crate::syncs`].
@@ -121,7 +130,12 @@ impl Plan {
             faulty_time: Duration::ZERO,
             loses_one_in: None,
             // Retention would wait for the lock of a trim that is syncing, and so block the simulator.
-            settings: calmest.filter(|it| !it.starts_with("log.retention")).collect(),
+            // With few partitions, transactions share one, and a verification waits for the sync of another transaction.
+            settings: calmest
+                .filter(|it| {
+                    !it.starts_with("log.retention") && !it.starts_with("transaction.state")
+                })
+                .collect(),
         }
     }
 

@@ -81,6 +81,7 @@ impl Wake for Turns {
 
 pub(crate) struct OneAtATime {
     pub has_tiny_limits: bool,
+    pub accepts_late_requests: bool,
 }
 
 impl Scheduler for OneAtATime {
@@ -103,6 +104,10 @@ impl Scheduler for OneAtATime {
 
     fn has_tiny_limits(&self) -> bool {
         self.has_tiny_limits
+    }
+
+    fn accepts_late_requests(&self) -> bool {
+        self.accepts_late_requests
     }
 
     fn owns_this_thread(&self) -> bool {

@@ -35,6 +35,7 @@ pub(crate) enum Workload {
     Groups,
     HalfMessages,
     Mqtt,
+    Purges,
     Shares,
     Stomp,
     Transactions,
@@ -58,7 +59,7 @@ impl Workload {
     pub(crate) fn protocol(self) -> &'static str {
         match self {
             Workload::Actors => "nats",
-            Workload::Amqp => "amqp",
+            Workload::Amqp | Workload::Purges => "amqp",
             Workload::HalfMessages => "rocketmq-remoting",
             Workload::Mqtt => "mqtt",
             Workload::Stomp => "stomp",
@@ -100,6 +101,7 @@ impl Clients {
                 Workload::Groups => spawn(groups::run(clients)),
                 Workload::HalfMessages => spawn(half_messages::run(clients)),
                 Workload::Mqtt => spawn(mqtt::run(clients)),
+                Workload::Purges => spawn(amqp::purges::run(clients)),
                 Workload::Shares => spawn(shares::run(clients)),
                 Workload::Stomp => spawn(stomp::run(clients)),
                 Workload::Transactions => spawn(transactions::run(clients)),

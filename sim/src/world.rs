@@ -106,6 +106,9 @@ impl World {
                     None => {}
                 }
             }
+            if self.plan.workloads.contains(&crate::workloads::Workload::Purges) {
+                crate::epochs::observe(self);
+            }
             history::switch_to(CLIENTS, now);
             self.clients.tick(now);
         }

@@ -20,6 +20,8 @@ It also counts the syncs that each acknowledgement waits for.
   --seeds N     runs so many seeds on all cores, and prints the command for each failure
   --minutes N   does the same for some time
   --from SEED   the first of those; the default is 1
+  --accept-late-requests
+                takes out the link's check, so some seeds of a series have to fail
   --twice       runs each twice, and demands the same hash
   --debug       uses the build of the tests instead of an optimized one";
 
@@ -27,8 +29,13 @@ It also counts the syncs that each acknowledgement waits for.
 const SECONDS_MAX: &str = "300";
 
 /// The counters of the workloads and rare paths that the fixed seeds have to reach.
-const REACHED: &str = "actors amqp delays groups half_messages kafka mqtt1 mqtt2 shares stomp transactions \
+const REACHED: &str = "actors amqp delays groups half_messages kafka purges void_requests mqtt1 mqtt2 shares stomp transactions \
     aborts compactions demotions hung_disks majorities promotions repairs restores snapshots takeovers truncations uploads";
+
+const ACCEPT_LATE: &str = "--accept-late-requests";
+
+/// Seeds that hold a purge back until its node is fenced.
+const LATE_REQUEST_SEEDS: [u64; 1] = [1];
 
 #[derive(Default)]
 struct Options {
@@ -38,6 +45,7 @@ struct Options {
     from: Option<u64>,
     is_repeated: bool,
     is_debug: bool,
+    accepts_late_requests: bool,
 }
 
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
@@ -57,6 +65,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             "--debug" => options.is_debug = true,
             "--minutes" => options.minutes = Some(number()?),
             "--from" => options.from = Some(number()?),
+            ACCEPT_LATE => options.accepts_late_requests = true,
             "--twice" => options.is_repeated = true,
             "--help" | "-h" => {
                 println!("{HELP}");
@@ -76,7 +85,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
     let has_passed = if let Some(seed) = options.seed {
         Simulator::build(options.is_debug)?.command(seed).arg("--history").status()?.success()
     } else if is_series {
-        let simulator = Simulator::build(options.is_debug)?;
+        let mut simulator = Simulator::build(options.is_debug)?;
+        simulator.flags.extend(options.accepts_late_requests.then_some(ACCEPT_LATE));
         let begun = Instant::now();
         let seeds = (options.from.unwrap_or(1)..=u64::MAX)
             .take(options.seeds.unwrap_or(u64::MAX).try_into()?)
@@ -103,6 +113,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             missed.is_empty() || !tally.has_passed(),
             "no seed of sim/seeds.txt reaches {missed:?}; add one"
         );
+        simulator.require_late_request_found()?;
         tally.has_passed()
     };
     Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE })
@@ -117,6 +128,7 @@ struct Simulator {
     program: PathBuf,
     /// Seeds the random numbers of the standard library.
     library: PathBuf,
+    flags: Vec<&'static str>,
     is_debug: bool,
 }
 
@@ -138,14 +150,29 @@ impl Simulator {
             .arg(root.join("sim/seeded.c"))
             .status();
         ensure!(compiled.context("cannot start cc")?.success(), "sim/seeded.c does not compile");
-        Ok(Simulator { program: folder.join("walser-sim"), library, is_debug })
+        Ok(Simulator { program: folder.join("walser-sim"), library, is_debug, flags: Vec::new() })
     }
 
     fn command(&self, seed: u64) -> Command {
         let mut command = Command::new("timeout");
-        command.args(["--foreground", SECONDS_MAX]).arg(&self.program);
+        command.args(["--foreground", SECONDS_MAX]).arg(&self.program).args(&self.flags);
         command.env("LD_PRELOAD", &self.library).env("WALSER_SIM_SEED", seed.to_string());
         command
+    }
+
+    /// Fails unless one of a few seeds loses a message once the link checks no request.
+    fn require_late_request_found(&self) -> Result<()> {
+        for seed in LATE_REQUEST_SEEDS {
+            let output = self.command(seed).arg(ACCEPT_LATE).output()?;
+            let said = [output.stdout, output.stderr].concat();
+            if String::from_utf8_lossy(&said).contains("has lost the confirmed message") {
+                println!("seed {seed} finds a late request if the link accepts it");
+                return Ok(());
+            }
+        }
+        bail!(
+            "no seed finds a late request, so the simulation proves nothing about the link; see docs/design/simulation.md"
+        )
     }
 
     /// The last line of a run.

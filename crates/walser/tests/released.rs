@@ -90,6 +90,11 @@ async fn every_protocol_of_b71702a_after_a_kill() {
     protocols::opens("b71702a").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_refuses_to_start_beside_an_old_one_and_changes_nothing() {
+    protocols::refuses_old_node("b71702a").await;
+}
+
 #[tokio::test]
 async fn a_bucket_and_a_mirror_of_b71702a_after_a_kill() {
     buckets::node_opens("b71702a").await;

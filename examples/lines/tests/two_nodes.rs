@@ -76,7 +76,7 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
     }
 
     let refusal = count(&env, second.addresses[0]).await.unwrap_err();
-    assert!(refusal.message.contains("built without the protocol"), "{refusal:?}");
+    assert!(refusal.is(gateway::Kind::Unsupported), "{refusal:?}");
     walser_lines::attach(first.gateway());
     for node in [&first, &second] {
         assert_eq!(count(&env, node.addresses[0]).await.unwrap(), 1);

@@ -40,7 +40,9 @@ impl Fault {
                 [Link { from: node, to: other }, Link { from: other, to: node }]
             }));
         match kind {
-            Kind::Isolation => links.retain(|link| link.from != CLIENTS && link.to != CLIENTS),
+            Kind::Isolation | Kind::HeldRequests => {
+                links.retain(|link| link.from != CLIENTS && link.to != CLIENTS)
+            }
             Kind::OneWayCut | Kind::Reset => {
                 let certain = dice::pick(&links);
                 links.retain(|link| *link == certain || dice::one_in(4));
@@ -89,6 +91,10 @@ impl Fault {
             Kind::Isolation | Kind::OneWayCut => {
                 self.change_links(world, |quality| quality.cuts += 1);
             }
+            Kind::HeldRequests => self.change_links(world, |quality| {
+                quality.cuts += 1;
+                quality.holds_requests = true;
+            }),
             Kind::SlowLinks => self.change_links(world, |quality| quality.slowdowns += 1),
             Kind::Reset => self.change_links(world, |quality| quality.resets += 1),
             Kind::Join => world.add(world.plan.size + 1)?,
@@ -115,7 +121,7 @@ impl Fault {
                 host.disk.free_space();
             }
             Kind::BucketOutage => world.shared.is_down.store(false, Ordering::Relaxed),
-            Kind::Isolation | Kind::OneWayCut => {
+            Kind::Isolation | Kind::HeldRequests | Kind::OneWayCut => {
                 self.change_links(world, |quality| quality.cuts -= 1);
             }
             Kind::SlowLinks => self.change_links(world, |quality| quality.slowdowns -= 1),

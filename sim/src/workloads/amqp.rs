@@ -1,5 +1,7 @@
 //! AMQP 0-9-1 with two durable queues: a publisher with confirms, one whose transactions span both, and a consumer of each.
 
+pub(super) mod purges;
+
 use anyhow::{Result, ensure};
 use broker::config::Protocol;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -132,7 +134,15 @@ struct Channel {
 
 impl Channel {
     /// Also declares the queues.
-    async fn open(mut line: Line) -> Result<Channel> {
+    async fn open(line: Line) -> Result<Channel> {
+        let mut channel = Channel::connect(line).await?;
+        for queue in QUEUES {
+            channel.call(DECLARE, &[RESERVED, queue, DURABLE, EMPTY_TABLE]).await?;
+        }
+        Ok(channel)
+    }
+
+    async fn connect(mut line: Line) -> Result<Channel> {
         line.write_all(b"AMQP\0\0\x09\x01").await?;
         let mut channel = Channel { line, number: 0 };
         channel.expect(START).await?;
@@ -147,18 +157,19 @@ impl Channel {
 
         channel.number = 1;
         channel.call(OPEN_CHANNEL, &[&[0]]).await?;
-        for queue in QUEUES {
-            channel.call(DECLARE, &[RESERVED, queue, DURABLE, EMPTY_TABLE]).await?;
-        }
         Ok(channel)
     }
 
     async fn publish(&mut self, queue: &[u8], number: u64) -> Result<()> {
+        self.publish_with(queue, number, 0).await
+    }
+
+    async fn publish_with(&mut self, queue: &[u8], number: u64, flags: u8) -> Result<()> {
         let body = number.to_string();
         let header =
             [&PUBLISH[..2], RESERVED, &(body.len() as u64).to_be_bytes(), PERSISTENT].concat();
 
-        self.send(PUBLISH, &[RESERVED, &[0], queue, &[0]]).await?;
+        self.send(PUBLISH, &[RESERVED, &[0], queue, &[flags]]).await?;
         self.write(HEADER_FRAME, &header).await?;
         self.write(BODY_FRAME, body.as_bytes()).await
     }

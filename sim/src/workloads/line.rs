@@ -17,6 +17,12 @@ pub(super) type Line = BufReader<Stream>;
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 impl Clients {
+    /// Connects to any node, and returns its number too.
+    pub(super) async fn connect_to_any(&self, protocol: Protocol) -> Result<(usize, Line)> {
+        let node = 1 + dice::below(self.plan.size);
+        Ok((node, BufReader::new(self.env.net.connect(address(node, protocol.port)).await?)))
+    }
+
     /// Runs `session` on one connection after another, until it succeeds.
     pub(super) async fn dial<F: Future<Output = Result<()>>>(
         &self,
@@ -25,10 +31,9 @@ impl Clients {
         session: impl Fn(Line) -> F,
     ) {
         retry(client, || async {
-            let node = 1 + dice::below(self.plan.size);
-            let stream = self.env.net.connect(address(node, protocol.port)).await?;
+            let (node, line) = self.connect_to_any(protocol).await?;
             tracing::debug!("{client} connects to node {node}");
-            session(BufReader::new(stream)).await.with_context(|| format!("node {node}"))
+            session(line).await.with_context(|| format!("node {node}"))
         })
         .await;
     }

@@ -16,6 +16,9 @@ pub trait Scheduler: Sync {
 
     /// Whether this run takes the tiny value of each [`limit`].
     fn has_tiny_limits(&self) -> bool;
+
+    /// See [`accepts_late_requests`].
+    fn accepts_late_requests(&self) -> bool;
 }
 
 static SCHEDULER: OnceLock<&dyn Scheduler> = OnceLock::new();
@@ -30,6 +33,13 @@ pub fn install(scheduler: &'static dyn Scheduler) {
 #[must_use]
 pub fn limit<T>(usual: T, tiny: T) -> T {
     if installed().is_some_and(Scheduler::has_tiny_limits) { tiny } else { usual }
+}
+
+/// Whether a simulation has taken out the link's check, to show that it finds late requests.
+#[inline]
+#[must_use]
+pub fn accepts_late_requests() -> bool {
+    installed().is_some_and(Scheduler::accepts_late_requests)
 }
 
 #[inline]

@@ -94,8 +94,7 @@ impl Validity {
 
     /// Fails once the request may no longer take effect. `epoch_of` reads the metadata.
     pub fn check(&self, epoch_of: impl FnOnce(NodeId) -> NodeEpoch) -> Result<(), Rejection> {
-        if cfg!(walser_unchecked_link) {
-            // The simulation plants this bug, to show that it finds late requests.
+        if env::scheduler::accepts_late_requests() {
             return Ok(());
         }
         if self.epoch.is_some_and(|epoch| !epoch.is_current(epoch_of(self.sender))) {

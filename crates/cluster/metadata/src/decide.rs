@@ -198,6 +198,9 @@ pub fn decide(
                 });
             }))
         }
+        Operation::RenewLeader(led) => {
+            Outcome::Noted(elections::renew(view, *led).map(|records| draft.write(records)))
+        }
         Operation::ForceLeaders(choices) => {
             Outcome::LeadersElected(elections::force(&mut draft, choices))
         }

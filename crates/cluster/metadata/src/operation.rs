@@ -184,6 +184,8 @@ pub enum Operation {
         /// The partitions, each with the epoch of its leader.
         partitions: Vec<PartitionAtEpoch>,
     },
+    /// Begin a new leader epoch with the same leader, which voids the requests that name this one.
+    RenewLeader(PartitionAtEpoch),
     /// Elect replicas that may lack committed records, for partitions without a leader.
     ForceLeaders(Vec<ForcedLeader>),
     /// Record that all replicas have passed an offset ([`crate::Safety::settled`]). Does nothing for a partition with a
@@ -478,6 +480,7 @@ impl Operation {
             | Operation::ReportLoss { .. }
             | Operation::Dispute { .. }
             | Operation::Settle(_)
+            | Operation::RenewLeader(_)
             | Operation::Steer(Steer::Report(..) | Steer::Demote(..)) => Effect::Conditional,
             Operation::Steer(_)
             | Operation::ChangeTopology { .. }
@@ -543,6 +546,7 @@ impl Operation {
             | Operation::Mirror(_)
             | Operation::ReportLoss { .. }
             | Operation::Dispute { .. }
+            | Operation::RenewLeader(_)
             | Operation::ForceLeaders(_)
             | Operation::Settle(_)
             | Operation::Steer(_)

@@ -17,6 +17,7 @@ mod waiters;
 
 pub use client::ReplicaPosition;
 pub use partition::context::{Context, Peer};
+pub use partition::seal::Seal;
 pub use partition::session::{AnswerFault, AnswerPart, AnswerRecords, Find};
 pub use partition::traffic::Traffic;
 pub use partition::{

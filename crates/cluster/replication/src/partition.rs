@@ -32,6 +32,7 @@ mod mirror;
 mod opening;
 mod reports;
 mod safety;
+pub(crate) mod seal;
 pub(crate) mod session;
 mod tiers;
 pub(crate) mod traffic;
@@ -99,6 +100,8 @@ pub struct Partition {
     opening: Mutex<OpenState>,
     cutting: Mutex<()>,
     leading: RwLock<Option<LeaderInfo>>,
+    /// The number of its [`seal::Seal`]s.
+    seals: std::sync::atomic::AtomicU32,
     /// Changes before the high watermark moves in the new epoch; see [`crate::machine::is_committed`].
     leader_epoch: AtomicI32,
     /// The log was open in this process, so `high_watermark` and `log_start` are correct. False if a
@@ -287,6 +290,7 @@ impl Partition {
             opening: Mutex::default(),
             cutting: Mutex::default(),
             leading: RwLock::default(),
+            seals: Default::default(),
             leader_epoch: AtomicI32::new(LeaderEpoch::NONE.0),
             known: AtomicBool::new(false),
             traffic: traffic::Traffic::default(),

@@ -254,6 +254,9 @@ impl Router {
                 Some(Err(CallError::OutcomeUnknown(link::Cause::Aborted(Rejection::Expired)))) => {
                     return Err(timed_out());
                 }
+                Some(Err(CallError::Rejected(Rejection::Expired))) if self.now() >= until => {
+                    return Err(timed_out());
+                }
                 Some(Err(error)) => return Err(error.into()),
                 None => next_check = RETRY_MAX.min(until.saturating_sub(self.now())),
             }

@@ -37,6 +37,7 @@ pub use messages::NodeMessages;
 pub use policy::Accounts;
 pub use recovery::cluster::{ClusterPlan, PartitionRisk, Risk};
 pub use recovery::longest::{PartitionPlan, ReplicaState};
+pub use replication::Seal;
 pub use starting::Starting;
 pub use tokens::TokenRefusal;
 pub use waiting::WaitingNode;
@@ -50,8 +51,8 @@ pub use log::{
 pub use metadata::limits::PARTITIONS_PER_OPERATION_MAX;
 pub use metadata::{
     BrokerImage, ConfigResource, CreatedTopic, Endpoint, Feature, Image, Level, MemberStatus,
-    MetadataRecord, NewReplicas, NodeId, PartitionImage, Placing, QuorumStatus, Reason, Refusal,
-    Security, Service, TopicId, TopicImage, check_topic_name,
+    MetadataRecord, NewReplicas, NodeId, Operation, PartitionAtEpoch, PartitionImage, Placing,
+    QuorumStatus, Reason, Refusal, Security, Service, TopicId, TopicImage, check_topic_name,
 };
 pub use metadata::{internal, mirrors, topology};
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};

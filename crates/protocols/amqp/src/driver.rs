@@ -4,6 +4,7 @@
 //! appends a copy of each to its queues. Each node also lists its `clients` and counts their `traffic`. The `census` adds those up over
 //! all nodes, for limits and monitoring.
 
+pub(crate) mod capacity;
 pub(crate) mod census;
 pub(crate) mod clients;
 pub(crate) mod dead_letters;
@@ -14,6 +15,7 @@ pub(crate) mod inspect;
 pub(crate) mod round;
 pub(crate) mod routing;
 pub(crate) mod rpc;
+mod sealing;
 mod serving;
 pub(crate) mod slots;
 pub(crate) mod traffic;

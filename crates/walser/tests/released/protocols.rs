@@ -25,7 +25,7 @@ const NATS: u16 = KAFKA + 4;
 const GUARD_PORT: u16 = 20739;
 
 /// The version of a cluster whose nodes all run this build.
-const VERSION: u64 = 9;
+const VERSION: u64 = 10;
 
 /// Begins the lines that change when the scheduled notice is sent or expires.
 const UNTIL_DUE: &str = "until due: ";
@@ -48,6 +48,40 @@ pub async fn opens(commit: &str) {
         let found = describe(&nodes[0]);
         assert_eq!(still_true(&found), still_true(&expected), "restarted: {is_restarted}");
     }
+}
+
+/// Starts node 1 while node 2 answers as the released builds do to a message that they do not know.
+pub async fn refuses_old_node(commit: &str) {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    use wire::messages::envelope::EnvelopeResponse;
+
+    let _ports = reserve_ports(GUARD_PORT).await;
+    let [sandbox, untouched] = ["refused", "untouched"].map(Sandbox::new);
+    for copy in [&sandbox, &untouched] {
+        archive::unpack(&archive::file(commit, "protocols.tar.zst"), &copy.path(""));
+    }
+
+    let mut old_node = Env::system().net.listen(([127, 0, 0, 1], KAFKA + 10).into()).await.unwrap();
+    let answering = env::spawn(async move {
+        let (mut stream, _) = old_node.accept().await.unwrap();
+        let mut request = vec![0; stream.read_u32().await.unwrap() as usize];
+        stream.read_exact(&mut request).await.unwrap();
+        let error_code = wire::ErrorCode::InvalidRequest.number();
+        let response = EnvelopeResponse { error_code, ..EnvelopeResponse::default() };
+        let frame = wire::frame::encode_response(0, 0, &response).unwrap();
+        stream.write_all(&frame.to_bytes().unwrap()).await.unwrap();
+    });
+
+    let refusal = crate::support::finished(command(&sandbox, 1), "");
+    answering.await.unwrap();
+    assert!(refusal.err.contains("Stop all nodes"), "{}", refusal.err);
+
+    let diff = Command::new("diff")
+        .arg("-r")
+        .args([untouched.path(""), sandbox.path("")])
+        .output()
+        .unwrap();
+    assert!(diff.status.success(), "{}", String::from_utf8_lossy(&diff.stdout));
 }
 
 fn still_true(text: &str) -> Vec<&str> {

@@ -1,4 +1,5 @@
 {{- $current := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "walser.name" .) }}
+{{- include "walser.requireStop" (list . $current) }}
 {{- $before := dig "spec" "replicas" 0 $current | int }}
 {{- $after := int .Values.replicas }}
 {{- /* The run after an upgrade fails the release if a removed node has joined anew before its pod was deleted.

@@ -24,6 +24,10 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "walser.metadata" (list . "") | nindent 2 }}
+  {{- if include "walser.hasLink" . }}
+  annotations:
+    walser/link: "1"
+  {{- end }}
 spec:
   replicas: {{ .Values.replicas }}
   serviceName: {{ include "walser.name" . }}-nodes

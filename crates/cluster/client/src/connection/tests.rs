@@ -19,7 +19,7 @@ async fn connect(broker: &FakeBroker) -> Connection {
 
 #[tokio::test]
 async fn speaks_the_newest_version_of_both() {
-    for (cap, metadata, asked) in [(i16::MAX, 13, vec![4]), (3, 3, vec![4, 3]), (0, 0, vec![4, 0])]
+    for (cap, metadata, asked) in [(i16::MAX, 13, vec![5]), (3, 3, vec![5, 3]), (0, 0, vec![5, 0])]
     {
         let broker = FakeBroker::start_with_versions_to(cap).await;
         let connection = connect(&broker).await;

@@ -167,6 +167,14 @@ pub(super) fn dispute(
     Ok(partition_change_in(view, topic, led.partition, partition, &broker_change))
 }
 
+/// Gives the leader of a partition a new epoch.
+pub(super) fn renew(view: View<'_>, led: PartitionAtEpoch) -> Result<Vec<MetadataRecord>, Refusal> {
+    let (topic, partition) = in_epoch(view, led)?;
+    let mut next = partition.clone();
+    lead(&mut next, partition.leader);
+    Ok(view.change(topic, led.partition, next, None))
+}
+
 /// Finds the partition that `led` names. Refuses if its leader epoch is no longer the one in `led`.
 pub(super) fn in_epoch(
     view: View<'_>,

@@ -456,7 +456,10 @@ fn state(partition: &PartitionImage) -> (i32, i32, i32, Vec<i32>) {
 #[test]
 fn leadership_moves_to_live_replicas() {
     let mut cluster = Cluster::new(3);
-    cluster.create(manual("t", &[(0, &[1, 2, 3]), (1, &[1, 2, 3])])).unwrap();
+    let topic = manual("t", &[(0, &[1, 2, 3]), (1, &[1, 2, 3])]);
+    cluster
+        .create(NewTopic { configs: strings(&[("min.insync.replicas", "1")]), ..topic })
+        .unwrap();
     let epoch = |cluster: &Cluster, node| cluster.image.broker(NodeId(node)).unwrap().epoch;
     let fence = |cluster: &mut Cluster, node| {
         let epoch = epoch(cluster, node);

@@ -53,9 +53,10 @@ pub(crate) fn decide(
             })
         }
         TopologyRequest::DeleteQueue(topic, _) => return Ok(Some(remove_queue(image, topic))),
-        TopologyRequest::DeleteUnusedQueue(topic, _, epoch) => {
-            let first = image.topic_by_id(topic).and_then(|it| it.partition(0));
-            let is_current = first.is_some_and(|it| it.leader_epoch.0 == epoch);
+        TopologyRequest::DeleteUnusedQueue(topic, _, epochs) => {
+            let partitions =
+                image.topic_by_id(topic).into_iter().flat_map(|topic| &topic.partitions);
+            let is_current = partitions.map(|partition| partition.leader_epoch.0).eq(epochs);
             return Ok(is_current.then(|| remove_queue(image, topic)));
         }
         TopologyRequest::NoteConsumer(topic, _) | TopologyRequest::ForgetConsumer(topic, _) => {

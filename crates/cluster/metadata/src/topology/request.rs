@@ -78,9 +78,9 @@ pub enum TopologyRequest {
     SetParameter(Parameter),
     /// Undo [`TopologyRequest::NoteConsumer`], because a client has declared the queue while it had no consumer.
     ForgetConsumer(TopicId, u64),
-    /// [`TopologyRequest::DeleteQueue`] for a queue that the leader of its partition 0 has found unused in this leader epoch. It
-    /// changes nothing in a later epoch, because clients may have used the queue at the next leader.
-    DeleteUnusedQueue(TopicId, u64, i32),
+    /// [`TopologyRequest::DeleteQueue`] for a queue whose partitions were found empty or unused in these leader epochs. It
+    /// changes nothing in later ones, because clients may have used the queue at the next leader.
+    DeleteUnusedQueue(TopicId, u64, Vec<i32>),
 }
 
 impl TopologyRequest {

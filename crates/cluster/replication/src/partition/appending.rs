@@ -98,6 +98,9 @@ impl Partition {
         if leading.is_some_and(|it| it.writer != writer) {
             return Err(AppendRefusal::Mirrored);
         }
+        if self.is_sealed() {
+            return Err(AppendRefusal::NotLeader);
+        }
 
         let LeaderInfo { epoch, is_replicated, .. } = Partition::admit(*leading, replicas_min)?;
         log.touch();

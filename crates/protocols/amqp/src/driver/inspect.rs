@@ -25,7 +25,8 @@ use records::Offset;
 use records::delivery::QueueId;
 
 use crate::agent::AmqpAgent;
-use crate::driver::round::{FreeCapacity, check_keys, route};
+use crate::driver::capacity;
+use crate::driver::round::{check_keys, route};
 use crate::driver::routing::Routing;
 use crate::driver::rpc::{ConsumerView, Depth, QueueReply, QueueRequest};
 use crate::driver::slots::Slot;
@@ -191,9 +192,11 @@ impl QueueInspector {
 
         let mut level = 0;
         if location.offset.is_none()
-            && let Some(Ok(Some(capacity))) =
-                timeout(COUNT_WAIT, FreeCapacity::of(&self.0, queue)).await
-            && capacity.is_full()
+            && capacity::rejects_at_limit(queue)
+            && let Some(Ok(depth)) =
+                timeout(COUNT_WAIT, self.0.depth(queue, QueueRequest::Count { is_use: false }))
+                    .await
+            && capacity::is_full(queue, &depth)
         {
             return Some(DeliveryStatus::new(
                 reader,

@@ -8,7 +8,7 @@ use crate::message::SelectorInput;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, QueueArguments, Topology, table};
+use broker::topology::{Envelope, Exchange, Hop, Overflow, Queue, Topology, table};
 use broker::{Image, NodeId, TopicImage};
 use bytes::Bytes;
 use fields::{Properties, Value};
@@ -18,8 +18,9 @@ use gateway::limits::{CALL_TIME_MAX, NODE_WAIT, PACKED_BYTES_MAX};
 use gateway::{Error, Flow, Kind, RecoveryCheck, Result};
 use records::{Batch, BatchBuilder, Codec, Record, Timestamp};
 
+use super::capacity::{Room, rejects_at_limit};
 use super::routing::Routing;
-use super::rpc::{QueueReply, QueueRequest};
+use super::rpc::QueueReply;
 use crate::limits::{ROUND_COPIES_BYTES_MAX, ROUND_COPIES_MAX, ROUTING_WORDS_MAX};
 use crate::message::{DispatchInfo, Jms, Message, SELECTOR};
 use crate::naming::REPLY_QUEUE;
@@ -51,6 +52,8 @@ pub(crate) struct Report {
     /// The most serious error. One with an unknown outcome takes precedence over a refusal.
     pub error: Option<Error>,
     pub parts: Vec<PartitionAppend>,
+    /// The ids of the queues that were deleted before they had their messages.
+    pub deleted: Vec<u64>,
 }
 
 /// A copy of a message that a queue lacks.
@@ -94,12 +97,22 @@ impl MissCause {
 impl Report {
     /// Checks each append again, and adds the copies to `missed` that a recovery of their partition may have discarded since.
     pub(crate) fn confirm(mut self, routing: &Routing) -> Report {
-        for PartitionAppend { queue, numbers, appended } in std::mem::take(&mut self.parts) {
+        let parts = std::mem::take(&mut self.parts);
+        for PartitionAppend { queue, numbers, appended } in &parts {
             if let Err(error) = appended.confirm(routing.node()) {
-                self.note(queue.id, &numbers, error);
+                self.note(queue.id, numbers, error);
             }
         }
+        self.parts = parts;
         self
+    }
+
+    /// Says for each copy which record it is of, and whether its queue was still there.
+    pub(crate) fn copies(&self) -> impl Iterator<Item = (i32, bool)> {
+        self.parts.iter().flat_map(|part| {
+            let has_queue = !self.deleted.contains(&part.queue.id);
+            part.numbers.iter().map(move |number| (*number, has_queue))
+        })
     }
 
     /// Records that an error has kept these messages out of a queue.
@@ -272,22 +285,22 @@ impl Round {
             }
         };
 
-        let routing = &*routing;
+        let routing = &routing;
         let all = &Records::of(&bytes);
         let delayed = &delayed[..];
         let flow = flow.as_ref();
         let storing = parts.into_iter().map(|((_, partition), (queue, mut numbers))| async move {
-            let refused = if exceeds_limits {
-                Ok(Vec::new())
+            let refused = if exceeds_limits || !rejects_at_limit(&queue) {
+                Ok((Vec::new(), None))
             } else {
                 refuse_overflow(routing, &queue, all, &mut numbers).await
             };
             let (failures, refused) = match refused {
-                Ok(refused) => (
+                Ok((refused, _room)) => (
                     append(routing, flow, &queue, partition, all, &numbers, delayed).await,
                     refused,
                 ),
-                Err(error) => (vec![(std::mem::take(&mut numbers), error)], Vec::new()),
+                Err(error) => (vec![(numbers.clone(), error)], Vec::new()),
             };
             let appended = RecoveryCheck::now(routing.node(), queue.topic, partition);
             (failures, refused, PartitionAppend { queue, numbers, appended })
@@ -299,8 +312,12 @@ impl Round {
             let queue = part.queue.clone();
             report.parts.push(part);
             // A failure does not count if the queue was deleted meanwhile, because its messages are gone in any case.
-            for (numbers, error) in failures {
-                if exists(&routing.node().image(), &queue) {
+            // A topic that the queue does not own still takes them then.
+            let may_be_missing = !failures.is_empty() || !queue.owns_topic;
+            if may_be_missing && !exists(&routing.node().image(), &queue) {
+                report.deleted.push(queue.id);
+            } else {
+                for (numbers, error) in failures {
                     report.note(queue.id, &numbers, error);
                 }
             }
@@ -379,6 +396,11 @@ impl<'a> Records<'a> {
         self.get(number).bytes.len()
     }
 
+    /// The bytes of a record that count against the limit of a queue.
+    pub(crate) fn body_bytes(&self, number: i32) -> i64 {
+        DispatchInfo::of(&self.get(number).record).bytes
+    }
+
     fn bytes_of(&self, number: i32) -> Bytes {
         self.batch.slice_ref(self.get(number).bytes)
     }
@@ -404,57 +426,19 @@ impl<'a> Records<'a> {
     }
 }
 
-/// Tracks the room in a queue that rejects messages at its limit. It starts from a snapshot, so concurrent publishers can each fill the
-/// queue.
-pub(crate) struct FreeCapacity<'a> {
-    rules: &'a QueueArguments,
-    ready: i64,
-    bytes: i64,
-}
-
-impl<'a> FreeCapacity<'a> {
-    /// Counts the messages in a queue. `None` if the queue has no limit at which it rejects messages.
-    pub(crate) async fn of(
-        routing: &Routing,
-        queue: &'a Queue,
-    ) -> Result<Option<FreeCapacity<'a>>> {
-        let rules = &queue.rules;
-        if rules.overflow == Overflow::DropHead || !rules.is_limited() {
-            return Ok(None);
-        }
-        let depth = Box::pin(routing.depth(queue, QueueRequest::Count { is_use: false })).await?;
-        Ok(Some(FreeCapacity { rules, ready: depth.ready, bytes: depth.bytes }))
-    }
-
-    /// Whether no record fits.
-    pub(crate) fn is_full(&self) -> bool {
-        self.rules.length_max.is_some_and(|it| self.ready >= it)
-            || self.rules.bytes_max.is_some_and(|it| self.bytes >= it)
-    }
-
-    /// Reserves room for the record with this number. Returns false if it does not fit.
-    pub(crate) fn take(&mut self, all: &Records<'_>, number: i32) -> bool {
-        let ready = self.ready + 1;
-        let bytes = self.bytes + DispatchInfo::of(&all.get(number).record).bytes;
-        let fits = self.rules.length_max.is_none_or(|it| ready <= it)
-            && self.rules.bytes_max.is_none_or(|it| bytes <= it);
-        if fits {
-            self.ready = ready;
-            self.bytes = bytes;
-        }
-        fits
-    }
-}
-
-/// Removes the records that a queue has no room for from `numbers`, and returns them.
+/// Reserves room in a queue that rejects messages at its limit. Removes the records that do not fit
+/// from `numbers`, and returns them with the room of the others.
 async fn refuse_overflow(
-    routing: &Routing,
-    queue: &Queue,
+    routing: &Arc<Routing>,
+    queue: &Arc<Queue>,
     all: &Records<'_>,
     numbers: &mut Vec<i32>,
-) -> Result<Vec<i32>> {
-    let Some(mut capacity) = FreeCapacity::of(routing, queue).await? else { return Ok(Vec::new()) };
-    Ok(numbers.extract_if(.., |it| !capacity.take(all, *it)).collect())
+) -> Result<(Vec<i32>, Option<Room>)> {
+    let sizes = numbers.iter().map(|number| all.body_bytes(*number)).collect();
+    let room = routing.reserve(queue, sizes).await?;
+    let mut fits = room.fits.iter();
+    let refused = numbers.extract_if(.., |_| fits.next() != Some(&true)).collect();
+    Ok((refused, Some(room)))
 }
 
 /// Appends the records with these numbers to one partition of a queue, in order. Returns those that are not stored, with the errors. It
@@ -471,7 +455,7 @@ async fn append(
     let remote = &routing.remote;
     let mut failures = Vec::new();
     let Some(topic) = routing.node().image().topic_by_id(queue.topic).cloned() else {
-        return failures;
+        return vec![(numbers.to_vec(), Kind::NoTopic.because("The topic was deleted."))];
     };
 
     let bytes_max = routing.batch_bytes_max(&topic);

@@ -4,7 +4,6 @@
 
 use super::rpc::DispatcherRequest;
 use env::clock::timeout;
-use gateway::link::Request as _;
 use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
@@ -43,6 +42,8 @@ const DELETIONS_MAX: usize = 64;
 pub(crate) struct Routing {
     pub(crate) remote: Arc<Remote>,
     pub(crate) dispatchers: Dispatchers,
+    pub(super) seals: super::sealing::Seals,
+    pub(super) ledgers: super::capacity::Ledgers,
     pub(crate) transactor: Transactor,
     /// The open connections, by their tokens.
     pub(crate) connections: Mutex<HashMap<u64, Arc<Client>>>,
@@ -82,6 +83,8 @@ impl Routing {
             began_at: remote.router.now(),
             remote,
             dispatchers: Dispatchers::default(),
+            seals: Default::default(),
+            ledgers: Default::default(),
             connections: Mutex::default(),
             all_connections,
             traffic: Traffic::default(),
@@ -108,8 +111,19 @@ impl Routing {
         ask: QueueRequest,
     ) -> Result<QueueReply> {
         let task = DispatcherRequest((queue.topic, queue.id, partition), ask);
+        self.at_partition(queue, partition, &task, CALL_TIME_MAX).await
+    }
+
+    /// Sends a request to the leader of a queue's partition, and retries for up to `timeout`.
+    pub(super) async fn at_partition<R: gateway::Rpc>(
+        &self,
+        queue: &Queue,
+        partition: i32,
+        task: &R,
+        timeout: Duration,
+    ) -> Result<R::Reply> {
         let deadlines =
-            RequestDeadlines { until: self.now() + CALL_TIME_MAX, retries_until: Duration::ZERO };
+            RequestDeadlines { until: self.now() + timeout, retries_until: Duration::ZERO };
         let router = &self.remote.router;
         let epoch = router.link().epoch();
         let mut pause = Duration::from_millis(1);
@@ -123,7 +137,7 @@ impl Routing {
                     .name
                     .clone()
             };
-            match router.repeat(&(name, partition), &task, deadlines, epoch, || Ok(())).await {
+            match router.repeat(&(name, partition), task, deadlines, epoch, || Ok(())).await {
                 Ok(answer) => return Ok(answer),
                 Err(error)
                     if self.now() >= deadlines.until
@@ -153,22 +167,13 @@ impl Routing {
 
     /// Counts or purges all partitions of a queue.
     pub(crate) async fn depth(&self, queue: &Queue, ask: QueueRequest) -> Result<Depth> {
-        let mut sum = Depth::default();
         let asking: Vec<_> =
             self.partitions_of(queue).map(|it| self.ask(queue, it, ask.clone())).collect();
-        for answer in join_all(asking).await.into_iter().rev() {
-            let QueueReply::Counted(Depth { ready, bytes, unacknowledged, consumers }) = answer?
-            else {
-                return Err(incomplete());
-            };
-            sum = Depth {
-                ready: sum.ready + ready,
-                bytes: sum.bytes + bytes,
-                unacknowledged: sum.unacknowledged + unacknowledged,
-                consumers,
-            };
-        }
-        Ok(sum)
+        let depth_of = |answer: Result<QueueReply>| match answer? {
+            QueueReply::Counted(depth) => Ok(depth),
+            _ => Err(incomplete()),
+        };
+        join_all(asking).await.into_iter().map(depth_of).sum()
     }
 
     /// Changes the topology. Returns once all live nodes route by it, because the next message may come through any.

@@ -22,7 +22,7 @@ impl link::Request for DispatcherRequest {
     fn effect(&self) -> Effect {
         match self.1 {
             QueueRequest::Count { .. }
-            | QueueRequest::CountAll
+            | QueueRequest::CountAll { .. }
             | QueueRequest::Describe(_)
             | QueueRequest::Activity => Effect::Read,
             // These name their member, and a fenced node still has to release what it holds.
@@ -61,8 +61,10 @@ pub(crate) enum QueueRequest {
         is_use: bool,
     },
     Purge,
-    /// Like `Count`, but also counts as ready the records that wait for their dead letters or behind an open transaction.
-    CountAll,
+    /// Like `Count`, but also counts as ready the records behind an open transaction, and perhaps those that wait for their dead letters.
+    CountAll {
+        with_dead_letters: bool,
+    },
     /// Prepares the deletion of the queue. Answers once the pending dead letters are stored, beyond the limits of their target queues if
     /// need be. It does not wait for dead letters that are unroutable or refused.
     StoreDeadLetters,
@@ -284,6 +286,19 @@ pub struct Depth {
     pub unacknowledged: i64,
     /// Its consumers.
     pub consumers: Vec<ConsumerView>,
+}
+
+impl std::iter::Sum for Depth {
+    /// Adds up the partitions of a queue. Each has all consumers, so the first one lists them.
+    fn sum<I: Iterator<Item = Depth>>(partitions: I) -> Depth {
+        let add = |sum: Depth, next: Depth| Depth {
+            ready: sum.ready + next.ready,
+            bytes: sum.bytes + next.bytes,
+            unacknowledged: sum.unacknowledged + next.unacknowledged,
+            consumers: sum.consumers,
+        };
+        partitions.reduce(add).unwrap_or_default()
+    }
 }
 
 /// A consumer of a queue.

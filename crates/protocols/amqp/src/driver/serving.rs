@@ -14,10 +14,12 @@ use gateway::{Eviction, Result, unavailable};
 use records::Offset;
 use tokio::sync::{mpsc, oneshot};
 
+use super::capacity::Release;
 use super::dispatcher::run;
 use super::routing::Routing;
 use super::rpc::{Depth, QueueReply, QueueRequest};
-use super::slots::{IdleSummary, Key, Request, Slot, needs_running_dispatcher};
+use super::sealing::Unseal;
+use super::slots::{IdleSummary, Key, Reply, Request, Slot, needs_running_dispatcher};
 use crate::limits::TAKE_WAIT;
 
 /// The longest and the shortest time between two patrols.
@@ -27,7 +29,18 @@ const PATROL_MIN: Duration = Duration::from_millis(50);
 impl Routing {
     /// Serves the requests of `rpc` at this node.
     pub(crate) fn serve(self: &Arc<Routing>) {
-        self.remote.router.serve(self, Routing::answer);
+        let link = self.node().link();
+        link.serve(self, Routing::answer);
+        link.serve(self, Routing::seal);
+        link.serve(self, async |routing: Arc<Routing>, request: Unseal, _| {
+            routing.unseal(&request);
+            Ok(())
+        });
+        link.serve(self, Routing::grant_room);
+        link.serve(self, async |routing: Arc<Routing>, request: Release, _| {
+            routing.release_room(&request);
+            Ok(())
+        });
         self.remote.router.serve(self, super::census::answer);
         self.remote.router.serve(self, |it, replies| async move { Ok(it.take_replies(replies)) });
     }
@@ -45,12 +58,17 @@ impl Routing {
     }
 
     /// Passes a request to a dispatcher on this node, and waits for its answer. Counts and purges also cover the delayed messages.
-    async fn answer(self: Arc<Routing>, request: DispatcherRequest) -> Result<QueueReply> {
+    pub(super) async fn answer(
+        self: Arc<Routing>,
+        request: DispatcherRequest,
+        validity: gateway::link::Validity,
+    ) -> Result<QueueReply> {
         let DispatcherRequest((topic, id, number), ask) = request;
         let is_take = matches!(ask, QueueRequest::Take { .. });
-        let (reply, answer) = oneshot::channel();
+        let (sender, answer) = oneshot::channel();
+        let reply = Reply { sender, validity };
         let (delayed, delayed_bytes) = match &ask {
-            QueueRequest::Count { .. } | QueueRequest::CountAll => {
+            QueueRequest::Count { .. } | QueueRequest::CountAll { .. } => {
                 Box::pin(self.delayed((topic, id, number), false)).await?
             }
             QueueRequest::Purge => {
@@ -178,6 +196,13 @@ async fn until_stable(routing: &Routing, partition: &Arc<Partition>) {
 /// starting one, where it can.
 fn send(routing: &Arc<Routing>, key @ (topic, id, number): Key, request: Request) -> Result<()> {
     let mut slots = routing.dispatchers.lock();
+    // Under the lock, so that the count after a seal includes each consumer that has passed here.
+    if matches!(request, Some((QueueRequest::Attach(_), _)))
+        && routing.led_partition(topic, number)?.is_sealed()
+    {
+        return Err(unavailable("the queue is about to be deleted"));
+    }
+
     let summary = match slots.get(&key) {
         Some(Slot::Running(requests)) => {
             return requests.send(request).map_err(|_| unavailable("the node stops"));

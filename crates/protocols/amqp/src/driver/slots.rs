@@ -12,7 +12,24 @@ use super::rpc::{QueueReply, QueueRequest};
 
 /// A request with the channel for its answer. `None` asks the dispatcher to look at the metadata again.
 pub(crate) type Request = Option<(QueueRequest, Reply)>;
-pub(crate) type Reply = oneshot::Sender<QueueReply>;
+/// The caller of a request.
+pub(crate) struct Reply {
+    pub sender: oneshot::Sender<QueueReply>,
+    /// The dispatcher checks this in the step in which it drops messages.
+    pub validity: gateway::link::Validity,
+}
+
+impl Reply {
+    /// Answers the caller. Returns the answer if the caller has left.
+    pub(crate) fn send(self, answer: QueueReply) -> Result<(), QueueReply> {
+        self.sender.send(answer)
+    }
+
+    /// Whether the caller has left.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.sender.is_closed()
+    }
+}
 
 /// Identifies a dispatcher: the topic id, the queue id and the partition.
 pub(crate) type Key = (TopicId, u64, i32);

@@ -28,7 +28,8 @@ use records::sequence;
 use super::connection::HostConnection;
 use super::publisher::{Publisher, route_into};
 use super::receiver::{Receiver, Settlement};
-use crate::driver::round::{FreeCapacity, MissCause, Records, ReplyAddress, Round, exists, reply};
+use crate::driver::capacity::{Room, rejects_at_limit};
+use crate::driver::round::{MissCause, Records, ReplyAddress, Round, exists, reply};
 use crate::driver::routing::Routing;
 use crate::limits::{
     COMMIT_ATTEMPTS_MAX, COMMIT_BYTES_PER_SECOND, COMMIT_PARTITIONS_PER_SECOND, COMMIT_TIMEOUT_MAX,
@@ -72,7 +73,9 @@ struct RoundRecords<'a> {
 
 /// A commit whose messages are all routed.
 struct Plan<'a> {
-    routing: &'a Routing,
+    routing: &'a Arc<Routing>,
+    /// The room that the commit has reserved in queues with a limit.
+    rooms: parking_lot::Mutex<Vec<Room>>,
     flow: &'a Flow,
     targets: Vec<Target<'a>>,
     /// The partitions that are written at a time.
@@ -176,7 +179,8 @@ impl Commit {
 
         let largest = batches.iter().map(Bytes::len).max().unwrap_or(1);
         let plan = Plan {
-            routing,
+            routing: connection.routing(),
+            rooms: Default::default(),
             flow: &flow,
             targets: targets.into_values().flatten().collect(),
             parallel: (ROUND_COPIES_BYTES_MAX / largest).clamp(2, ROUND_COPIES_MAX),
@@ -327,23 +331,26 @@ impl<'a> Plan<'a> {
     async fn admit_to_queue(&self, targets: &[Target<'a>]) -> Result<()> {
         let Target { queue, topic, batch_bytes_max, .. } = &targets[0];
         let name = &queue.declared.name;
-        let mut capacity = FreeCapacity::of(self.routing, queue).await?;
         let mut has_delay = false;
-        let mut refused = 0;
         for round in targets.iter().flat_map(|it| &it.rounds) {
             Kind::TooLarge.unless(
                 round.numbers.iter().all(|it| round.all.size_of(*it) <= *batch_bytes_max),
                 format_args!("a message is larger than max.message.bytes of queue {name}"),
             )?;
-            if let Some(capacity) = &mut capacity {
-                refused +=
-                    round.numbers.iter().filter(|it| !capacity.take(round.all, **it)).count();
-            }
             has_delay |= round.has_delay(&round.numbers);
         }
 
-        DropReason::count_refused(refused, name);
-        Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
+        if rejects_at_limit(queue) {
+            let rounds = targets.iter().flat_map(|target| &target.rounds);
+            let sizes = rounds
+                .flat_map(|round| round.numbers.iter().map(|number| round.all.body_bytes(*number)))
+                .collect();
+            let room = self.routing.reserve(queue, sizes).await?;
+            let refused = room.fits.iter().filter(|fits| !**fits).count();
+            DropReason::count_refused(refused, name);
+            Kind::Conflict.unless(refused == 0, format_args!("queue {name} is full"))?;
+            self.rooms.lock().push(room);
+        }
         if has_delay {
             Box::pin(self.routing.allow_delays(queue, topic)).await?;
         }

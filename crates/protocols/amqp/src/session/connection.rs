@@ -446,20 +446,45 @@ impl HostConnection {
             Err(error) if error.is(Kind::NotFound) => return Ok(0),
             queue => queue?,
         };
-        let mut depth = self.check_deletion(&queue, if_unused, if_empty).await?;
+        let check = |depth: &Depth| {
+            let name = &queue.declared.name;
+            Kind::Conflict.unless(
+                !if_unused || depth.consumers.is_empty(),
+                format_args!("queue {name} in use"),
+            )?;
+            Kind::Conflict
+                .unless(!if_empty || depth.ready == 0, format_args!("queue {name} not empty"))
+        };
+
+        // This first look spares a queue that is in use its seal. Without conditions, a deletion needs no leader.
+        let is_conditional = if_unused || if_empty;
+        let has_leaders =
+            self.routing().partitions_of(&queue).all(|it| self.has_leader(&queue, it));
+        let ask = if if_empty {
+            QueueRequest::CountAll { with_dead_letters: true }
+        } else {
+            QueueRequest::Count { is_use: false }
+        };
+        let depth = if has_leaders || is_conditional {
+            or_empty(self.routing().depth(&queue, ask).await)?
+        } else {
+            Depth::default()
+        };
+        check(&depth)?;
         if queue.rules.dead_letter_exchange.is_some() {
             // An operator can delete a queue although its dead letters cannot be stored, for example to free a disk.
             let led =
                 self.routing().partitions_of(&queue).filter(|it| self.has_leader(&queue, *it));
             let _ = Box::pin(self.routing().store_dead_letters_of(&queue, led.collect())).await;
-            if if_unused || if_empty {
-                depth = self.check_deletion(&queue, if_unused, if_empty).await?;
-            }
         }
 
-        self.change("DeleteQueue", name, TopologyRequest::DeleteQueue(queue.topic, queue.id))
-            .await
-            .map(|_| depth.ready)
+        let delete = |request| self.change("DeleteQueue", name, request);
+        if is_conditional {
+            return Ok(
+                or_empty(Box::pin(self.routing().delete_if(&queue, check, delete)).await)?.ready
+            );
+        }
+        delete(TopologyRequest::DeleteQueue(queue.topic, queue.id)).await.map(|_| depth.ready)
     }
 
     fn has_leader(&self, queue: &Queue, partition: i32) -> bool {
@@ -467,36 +492,6 @@ impl HostConnection {
         let index = partition.unsigned_abs();
         topic
             .is_ok_and(|it| it.partitions.get(index as usize).is_some_and(|it| it.leader.is_some()))
-    }
-
-    /// Counts a queue, and fails if that breaks a condition of its deletion. Without conditions, it needs no leader.
-    async fn check_deletion(
-        &self,
-        queue: &Queue,
-        if_unused: bool,
-        if_empty: bool,
-    ) -> Result<Depth> {
-        let has_leaders = self.routing().partitions_of(queue).all(|it| self.has_leader(queue, it));
-        let ask =
-            if if_empty { QueueRequest::CountAll } else { QueueRequest::Count { is_use: false } };
-        let depth = if has_leaders || if_unused || if_empty {
-            self.routing()
-                .depth(queue, ask)
-                .await
-                .or_else(|it| if it.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(it) })?
-        } else {
-            Depth::default()
-        };
-
-        Kind::Conflict.unless(
-            !if_unused || depth.consumers.is_empty(),
-            format_args!("queue {} in use", queue.declared.name),
-        )?;
-        Kind::Conflict.unless(
-            !if_empty || depth.ready == 0,
-            format_args!("queue {} not empty", queue.declared.name),
-        )?;
-        Ok(depth)
     }
 
     /// Deletes a queue that a front end has declared for a subscription of this client. The permission to create it is enough.
@@ -602,4 +597,9 @@ impl HostConnection {
             .cloned()
             .collect()
     }
+}
+
+/// The counts of a queue, which are zero if another client has deleted it meanwhile.
+fn or_empty(depth: Result<Depth>) -> Result<Depth> {
+    depth.or_else(|error| if error.is(Kind::NotFound) { Ok(Depth::default()) } else { Err(error) })
 }

@@ -40,6 +40,8 @@ pub struct Publisher {
     pub(crate) connection: HostConnection,
     pub(crate) flow: Flow,
     last: u64,
+    /// The numbers of the unreported messages that have to reach a queue.
+    mandatory: VecDeque<u64>,
     waiting: VecDeque<WaitingRound>,
     storing: Option<StoringRound>,
     /// The number of the last message whose outcome is reported.
@@ -82,6 +84,7 @@ impl Publisher {
             connection,
             flow,
             last: 0,
+            mandatory: VecDeque::new(),
             waiting: VecDeque::new(),
             storing: None,
             reported: 0,
@@ -145,6 +148,15 @@ impl Publisher {
         Ok(is_routed)
     }
 
+    /// Like [`Publisher::publish`]. The message is refused later if all its queues are deleted before they have it.
+    pub fn publish_mandatory(&mut self, message: &Message<'_>) -> Result<bool> {
+        let is_routed = self.publish(message)?;
+        if is_routed {
+            self.mandatory.push_back(self.last);
+        }
+        Ok(is_routed)
+    }
+
     /// Fails if [`Publisher::publish`] would. A transaction can ask this when a message arrives.
     pub fn check(&self, message: &Message<'_>) -> Result<()> {
         let image = self.connection.agent().gateway().image();
@@ -180,6 +192,10 @@ impl Publisher {
             }
             DropReason::Full.count(replies, DropDetails::detail(FULL));
 
+            if !report.deleted.is_empty() {
+                let is_mandatory = |number: &u64| self.mandatory.binary_search(number).is_ok();
+                refused.extend(without_queue(&report, numbers).filter(is_mandatory));
+            }
             refused.sort_unstable();
             refused.dedup();
             numbers.dedup();
@@ -195,8 +211,20 @@ impl Publisher {
             .front()
             .and_then(|it| it.numbers.first())
             .map_or(self.last, |next| next - 1);
+        self.mandatory.drain(..self.mandatory.partition_point(|number| *number <= self.reported));
         Poll::Ready(Progress { through: self.reported, refused, error })
     }
+}
+
+/// The messages whose queues were all deleted. `numbers` has the message of each record.
+fn without_queue(report: &Report, numbers: &[u64]) -> impl Iterator<Item = u64> {
+    let mut has_queue = std::collections::BTreeMap::<u64, bool>::new();
+    for (record, is_there) in report.copies() {
+        if let Some(number) = numbers.get(record.unsigned_abs() as usize) {
+            *has_queue.entry(*number).or_default() |= is_there;
+        }
+    }
+    has_queue.into_iter().filter(|(_, has_queue)| !has_queue).map(|(number, _)| number)
 }
 
 /// The header that names the publisher of a delayed message, whose denials count when it is due.

@@ -572,7 +572,7 @@ fn only_the_current_leader_deletes_an_unused_queue() {
         let epoch =
             || bench.broker.image().topic("orders").unwrap().partition(0).unwrap().leader_epoch.0;
         let delete = async |epoch| {
-            let request = TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, epoch);
+            let request = TopologyRequest::DeleteUnusedQueue(queue.topic, queue.id, vec![epoch]);
             let operation = Operation::ChangeTopology { request, directories: None, author: None };
             bench.broker.member().submit(operation).await.unwrap();
         };

@@ -2,6 +2,7 @@
 
 #![expect(clippy::unwrap_used, reason = "a test says what broke by panicking")]
 
+mod conditions;
 mod expiry;
 mod permissions;
 
@@ -251,15 +252,21 @@ fn overtake_commit(recovered: &str) {
 #[test]
 fn a_refusal_of_a_leader_aborts_what_the_others_have() {
     live(&Sim::new(1), async |mut bench| {
-        let too_late = Message { due_ms: Some(i64::MAX), ..message("credits") };
+        // A commit writes to its queues in the order of their random ids.
+        let mut queues = TRANSFER;
+        queues.sort_by_key(|name| {
+            bench.connection.queue(name, broker::access::Action::Describe).unwrap().id
+        });
+        let [first, second] = queues;
+        let too_late = Message { due_ms: Some(i64::MAX), ..message(second) };
         for _ in 0..3 {
-            let refused = bench.commit(&[message("debits"), too_late.clone()], &[]).await;
+            let refused = bench.commit(&[message(first), too_late.clone()], &[]).await;
             assert_eq!(refused.unwrap_err().kind, Kind::Invalid);
         }
         bench.commit(&TRANSFER.map(message), &[]).await.unwrap();
         assert_eq!(bench.counts().await, [1, 1, 0]);
         // Each transaction has left a record and a marker, and all had one producer.
-        let log = bench.partition("debits").log().unwrap();
+        let log = bench.partition(first).log().unwrap();
         assert_eq!((log.log_end().0, log.active_producers().len()), (8, 1));
     });
 }

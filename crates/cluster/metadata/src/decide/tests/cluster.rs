@@ -155,14 +155,13 @@ fn delayed_registration_is_refused() {
 #[test]
 fn replica_that_lost_its_data_leaves_the_isr() {
     let mut cluster = with_directories();
-    cluster.create(manual("t", &[(0, &[1, 2, 3])])).unwrap();
+    let configs = strings(&[("min.insync.replicas", "1")]);
+    cluster.create(NewTopic { configs, ..manual("t", &[(0, &[1, 2, 3])]) }).unwrap();
     cluster.create(manual("single", &[(0, &[1])])).unwrap();
     cluster.fence(3);
     cluster.fence(2);
     cluster.register_with(1, 50, true, &[1], &[1]).unwrap();
     assert_eq!(cluster.leader_and_isr(), (-1, vec![]));
-    let replicas = &cluster.topic("t").partition(0).unwrap().replicas;
-    assert_eq!(replicas.last(), Some(&NodeId(1)), "the last choice of an unclean election");
     cluster.unfence(1);
     cluster.unfence(2);
     assert_eq!(cluster.leader_and_isr(), (-1, vec![]));
@@ -171,8 +170,7 @@ fn replica_that_lost_its_data_leaves_the_isr() {
 
     let all = |result| vec![(0, result)];
     assert_eq!(cluster.elect(None, false), all(Err(Refusal::PreferredLeaderNotAvailable)));
-    assert_eq!(cluster.elect(None, true), all(Ok(())));
-    assert_eq!(cluster.leader_and_isr(), (2, vec![2]));
+    assert_eq!(cluster.elect(None, true), all(Err(Refusal::EligibleLeadersNotAvailable)));
 }
 
 /// A replica also loses its data if its directory is not listed any more. What was in it starts again in the home
@@ -224,8 +222,8 @@ fn elections_on_request() {
 
     cluster.unfence(1);
     assert_eq!(cluster.leader_and_isr(), (-1, vec![2]));
-    assert_eq!(cluster.elect(None, true), [(0, Ok(()))]);
-    assert_eq!(cluster.leader_and_isr(), (1, vec![1]));
+    let refused = Err(Refusal::EligibleLeadersNotAvailable);
+    assert_eq!(cluster.elect(None, true), [(0, refused)], "that needs a comparison of the logs");
 }
 
 #[test]
@@ -240,8 +238,9 @@ fn topic_may_allow_unclean_elections() {
         cluster.fence(2);
         cluster.unfence(2);
         cluster.fence(1);
-        let expected = if allowed { (2, vec![2]) } else { (-1, vec![1]) };
-        assert_eq!(cluster.leader_and_isr(), expected, "{topic:?} {default:?}");
+        assert_eq!(cluster.leader_and_isr(), (-1, vec![1]), "that needs a comparison of the logs");
+        let allows = crate::Defaults::default().allows_unclean(&cluster.image, cluster.topic("t"));
+        assert_eq!(allows, allowed, "{topic:?} {default:?}");
     };
 
     check(&[], &[], false);

@@ -141,7 +141,13 @@ impl Dispatcher {
     /// could answer a declaration first, and the queue would go with that client's messages.
     pub(super) async fn delete(&mut self) -> Result<()> {
         let Queue { topic, id, .. } = *self.queue;
-        let request = TopologyRequest::DeleteUnusedQueue(topic, id, self.epoch.0);
+        // Only this partition decides, so the others may have any epoch.
+        let image = self.routing.node().image();
+        let others =
+            image.topic_by_id(topic).into_iter().flat_map(|topic| topic.partitions.iter().skip(1));
+        let epochs = [self.epoch.0].into_iter().chain(others.map(|other| other.leader_epoch.0));
+        let request = TopologyRequest::DeleteUnusedQueue(topic, id, epochs.collect());
+        drop(image);
 
         let mut outcome = self.routing.change_topology(request.clone()).await;
         for (reply, answer) in self.deferred.drain(..) {

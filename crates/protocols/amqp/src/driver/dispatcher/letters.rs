@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use crate::driver::dead_letters::{Attempt, DeadLetter};
 use crate::driver::rpc::QueueReply;
-use crate::driver::slots::Reply;
+
+type Reply = tokio::sync::oneshot::Sender<QueueReply>;
 
 /// The first and the longest pause while a queue has no room for dead letters.
 const PAUSE_MIN: Duration = Duration::from_millis(4);

@@ -71,7 +71,7 @@ impl Dispatcher {
                 ),
             },
             QueueRequest::Count { .. }
-            | QueueRequest::CountAll
+            | QueueRequest::CountAll { .. }
             | QueueRequest::Purge
             | QueueRequest::StoreDeadLetters => self.postponed.push((ask, reply)),
             QueueRequest::Describe(member) => {
@@ -130,12 +130,14 @@ impl Dispatcher {
             }
 
             // A purge that has failed for its client must not drop the messages that were sent since.
-            if matches!(ask, QueueRequest::Purge) && reply.is_closed() {
+            let is_void =
+                || reply.is_closed() || self.routing.node().link().check(&reply.validity).is_err();
+            if matches!(ask, QueueRequest::Purge) && is_void() {
                 continue;
             }
 
             if matches!(ask, QueueRequest::StoreDeadLetters) {
-                self.letters.store_all(reply);
+                self.letters.store_all(reply.sender);
                 continue;
             }
 
@@ -152,8 +154,12 @@ impl Dispatcher {
             let held: i64 =
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
             let hidden = match ask {
-                QueueRequest::CountAll => {
-                    let letters: i64 = self.letters.len().try_into().unwrap_or(0);
+                QueueRequest::CountAll { with_dead_letters } => {
+                    let letters: i64 = if with_dead_letters {
+                        self.letters.len().try_into().unwrap_or(0)
+                    } else {
+                        0
+                    };
                     letters
                         + (self.partition.high_watermark() - self.partition.last_stable()).max(0)
                 }

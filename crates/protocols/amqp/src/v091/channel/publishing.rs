@@ -34,7 +34,9 @@ impl Channel {
         let Mode::Transactions(transaction) = &mut self.mode else {
             let frames = [method, properties, body];
             let (message, is_mandatory) = self.message_of(&frames)?;
-            if !self.publisher.publish(&message)? && is_mandatory {
+            if !is_mandatory {
+                self.publisher.publish(&message)?;
+            } else if !self.publisher.publish_mandatory(&message)? {
                 self.send_back(&message);
             }
             return Ok(());

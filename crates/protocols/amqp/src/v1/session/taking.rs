@@ -220,8 +220,10 @@ impl Session {
             let message = routed(&self.setup.connection, &address, &message)?;
             let Some(id) = arrival.transaction else {
                 // The sender of a topic does not learn that it has no subscriber.
-                let is_taken =
-                    self.publisher.publish(&message)? || matches!(*address, Address::Topic(_));
+                let is_taken = match *address {
+                    Address::Topic(_) => self.publisher.publish(&message).map(|_| true)?,
+                    _ => self.publisher.publish_mandatory(&message)?,
+                };
                 return Ok((!is_taken).then_some(RELEASED));
             };
             self.publisher.check(&message)?;

@@ -430,7 +430,7 @@ async fn only_a_valid_token_makes_a_node() {
     let joined = node.other_guard(&[&token(1)]).await.unwrap();
     let response =
         node.connect_from(&joined.env_of_node()).await.call(0, &EnvelopeRequest::default()).await;
-    assert_eq!(response.error_code, ErrorCode::InvalidRequest.number(), "the quorum has read it");
+    assert_eq!(response.error_code, ErrorCode::UnsupportedVersion.number(), "the node has read it");
 
     let valid = token(1);
     let expired = token(0);

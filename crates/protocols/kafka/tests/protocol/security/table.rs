@@ -102,10 +102,7 @@ macro_rules! check {
 async fn topics(check: &mut Check) {
     check! { check;
         ProduceRequest = ["write topic x", "write transactional-id x"];
-        FetchRequest = ["read topic x"] => |it| {
-            (it.replica_id, it.replica_state, it.session_epoch) = (-1, Default::default(), -1);
-        };
-        FetchRequest = [NODE];
+        FetchRequest = ["read topic x"] => |it| it.session_epoch = -1;
         ListOffsetsRequest = ["describe topic x"];
         OffsetForLeaderEpochRequest = ["describe topic x"];
         MetadataRequest = ["describe topic x"];
