@@ -37,13 +37,19 @@ fn run() -> Result<()> {
     let seed = std::env::var("WALSER_SIM_SEED").context("run this with 'cargo xtask sim'")?;
     dice::seed(seed.parse()?);
 
-    let counts_syncs = std::env::args().any(|argument| argument == "--syncs");
-    let plan = Box::leak(Box::new(if counts_syncs { Plan::for_syncs() } else { Plan::choose() }));
+    let has_flag = |flag: &str| std::env::args().any(|argument| argument == flag);
+    let counts_syncs = has_flag("--syncs");
+    let plan = Box::leak(Box::new(if counts_syncs {
+        Plan::for_syncs()
+    } else if has_flag("--hold-requests") {
+        Plan::for_late_requests()
+    } else {
+        Plan::choose()
+    }));
     history::note(&format!("{plan:?}"));
     env::scheduler::install(Box::leak(Box::new(OneAtATime {
         has_tiny_limits: plan.has_tiny_limits,
-        accepts_late_requests: std::env::args()
-            .any(|argument| argument == "--accept-late-requests"),
+        accepts_late_requests: has_flag("--accept-late-requests"),
     })));
 
     // Dropping the world would run destructors whose errors hide the verdict.

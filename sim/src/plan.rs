@@ -114,6 +114,20 @@ impl Plan {
         plan
     }
 
+    /// Three nodes that are fenced in turn while they purge a queue.
+    pub(crate) fn for_late_requests() -> Plan {
+        Plan {
+            size: 3,
+            workloads: vec![Workload::Purges],
+            faults: vec![Kind::HeldRequests],
+            has_tiers: false,
+            has_mirror: false,
+            faulty_time: Duration::from_secs(40),
+            loses_one_in: None,
+            ..Plan::choose()
+        }
+    }
+
     /// All protocols on three healthy nodes; see [`crate::syncs`].
     pub(crate) fn for_syncs() -> Plan {
         let calmest =

@@ -20,6 +20,8 @@ It also counts the syncs that each acknowledgement waits for.
   --seeds N     runs so many seeds on all cores, and prints the command for each failure
   --minutes N   does the same for some time
   --from SEED   the first of those; the default is 1
+  --hold-requests
+                makes each seed of a series fence nodes while they purge a queue
   --accept-late-requests
                 takes out the link's check, so some seeds of a series have to fail
   --twice       runs each twice, and demands the same hash
@@ -34,8 +36,10 @@ const REACHED: &str = "actors amqp delays groups half_messages kafka purges void
 
 const ACCEPT_LATE: &str = "--accept-late-requests";
 
-/// Seeds that hold a purge back until its node is fenced.
-const LATE_REQUEST_SEEDS: [u64; 1] = [1];
+const HOLD_REQUESTS: &str = "--hold-requests";
+
+/// So many seeds of [`HOLD_REQUESTS`] may run until one finds a late request.
+const LATE_REQUEST_SEEDS_MAX: u64 = 40;
 
 #[derive(Default)]
 struct Options {
@@ -45,7 +49,7 @@ struct Options {
     from: Option<u64>,
     is_repeated: bool,
     is_debug: bool,
-    accepts_late_requests: bool,
+    flags: Vec<&'static str>,
 }
 
 #[expect(clippy::disallowed_methods, reason = "automation, not the broker")]
@@ -65,7 +69,8 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
             "--debug" => options.is_debug = true,
             "--minutes" => options.minutes = Some(number()?),
             "--from" => options.from = Some(number()?),
-            ACCEPT_LATE => options.accepts_late_requests = true,
+            ACCEPT_LATE => options.flags.push(ACCEPT_LATE),
+            HOLD_REQUESTS => options.flags.push(HOLD_REQUESTS),
             "--twice" => options.is_repeated = true,
             "--help" | "-h" => {
                 println!("{HELP}");
@@ -86,7 +91,7 @@ pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
         Simulator::build(options.is_debug)?.command(seed).arg("--history").status()?.success()
     } else if is_series {
         let mut simulator = Simulator::build(options.is_debug)?;
-        simulator.flags.extend(options.accepts_late_requests.then_some(ACCEPT_LATE));
+        simulator.flags = options.flags;
         let begun = Instant::now();
         let seeds = (options.from.unwrap_or(1)..=u64::MAX)
             .take(options.seeds.unwrap_or(u64::MAX).try_into()?)
@@ -160,13 +165,15 @@ impl Simulator {
         command
     }
 
-    /// Fails unless one of a few seeds loses a message once the link checks no request.
+    /// Finds a seed that loses a message once the link checks no request. That seed has to pass with the check.
     fn require_late_request_found(&self) -> Result<()> {
-        for seed in LATE_REQUEST_SEEDS {
-            let output = self.command(seed).arg(ACCEPT_LATE).output()?;
+        for seed in 1..=LATE_REQUEST_SEEDS_MAX {
+            let output = self.command(seed).args([HOLD_REQUESTS, ACCEPT_LATE]).output()?;
             let said = [output.stdout, output.stderr].concat();
             if String::from_utf8_lossy(&said).contains("has lost the confirmed message") {
                 println!("seed {seed} finds a late request if the link accepts it");
+                let checked = self.command(seed).arg(HOLD_REQUESTS).status()?;
+                ensure!(checked.success(), "seed {seed} fails with {HOLD_REQUESTS}");
                 return Ok(());
             }
         }

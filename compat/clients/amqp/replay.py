@@ -1,10 +1,11 @@
 """Stream queues where only Walser can be asked: on a Kafka topic, through a failover, with retention, and in the other protocols."""
 
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 
 import bare
 import pika
+from confluent_kafka import Producer
 from corners import url
 from proton import Described, symbol
 from proton.reactor import Filter
@@ -112,6 +113,39 @@ def transactions(_: Lab, scene: Scene) -> None:
     consumer.is_quiet()
 
 
+def open_transaction(lab: Lab, scene: Scene) -> None:
+    """A consumer that starts at `next` gets nothing that waits behind an open Kafka transaction."""
+    queue = scene.queue(queue_type="stream")
+    producer = Producer({"bootstrap.servers": lab.brokers.bootstrap, "transactional.id": queue})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(queue, b"older")
+    producer.flush(30)
+    consumer = reader(scene, queue, "next")
+    consumer.is_quiet()
+    producer.commit_transaction(30)
+    scene.send(queue, "newer")
+    consumer.gets("newer")
+
+
+def limit_in_transaction(lab: Lab, scene: Scene) -> None:
+    """Messages behind an open Kafka transaction count against the byte limit of their queue."""
+    queue = scene.queue(max_length_bytes=5000, overflow="reject-publish")
+    producer = Producer({"bootstrap.servers": lab.brokers.bootstrap, "transactional.id": queue})
+    producer.init_transactions(30)
+    producer.begin_transaction()
+    producer.produce(queue, b"open")
+    producer.flush(30)
+    channel, confirmed = scene.channel(), 0
+    channel.confirm_delivery()
+    for _ in range(10):
+        with suppress(pika.exceptions.NackError):
+            channel.basic_publish("", queue, b"x" * 1000)
+            confirmed += 1
+    producer.abort_transaction(30)
+    expect("the confirmed messages", confirmed, 4)
+
+
 def retention(lab: Lab, scene: Scene) -> None:
     """A policy replaces `x-max-age`, and the argument counts again without it. Acknowledgements delete nothing."""
     lab.walser("amqp", "policy", "set", "keep", f"^{scene.name()}$", "max-age=1D", "--apply-to=streams")
@@ -167,7 +201,7 @@ def forged_offset(_: Lab, scene: Scene) -> None:
 def replay(lab: Lab) -> None:
     """All but the failover, on the same nodes."""
     lab.start({"log.retention.check.interval.ms": "1000"})
-    take(lab, kafka_topic, stalled, transactions, retention, other_protocols, no_stream, forged_offset)
+    take(lab, kafka_topic, stalled, transactions, open_transaction, limit_in_transaction, retention, other_protocols, no_stream, forged_offset)
 
 
 def replay_failover(lab: Lab) -> None:

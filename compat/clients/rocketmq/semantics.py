@@ -29,6 +29,9 @@ def leases(lab: Lab) -> None:
     heads = consumer.take(2, attempt_id="x")
     expect("the first of each group", bodies(heads), ["a1", "b1"])
     expect("a repeated attempt", consumer.take(2, attempt_id="x"), heads)
+    moved = Stub(lab.addresses[0], "leases")
+    moved.client = consumer.client
+    expect("that attempt at the first node", moved.take(2, attempt_id="x"), heads)
     producer.ack(heads[1:])
     expired = consumer.take(1, invisible_duration=ms(1000))
     again = consumer.take(1)

@@ -82,12 +82,12 @@ def own(shell: Shell) -> None:
     same("a password among the settings", "changeit" in shell.walser("config list --broker 1"), False)
 
     shell.said("a", "a certificate expires soon")
-    expect(shell.walser("cluster status"), "warning: a certificate of node 1 expires in 9 days")
+    expect(shell.walser("cluster status"), "of node 1 expires within 10 days")
     (shell.work / "a.p12").write_text("half written")
     shell.said("a", "the old ones stay in use")
     shell.settle()
     shell.certify("a", "/O=Example, Inc./CN=a")
-    until("the warning is gone", lambda: not shell.json("cluster status")["warnings"])
+    until("the warning is gone", lambda: "certificate" not in str(shell.json("cluster status")["warnings"]))
 
 
 def issued(shell: Shell) -> None:

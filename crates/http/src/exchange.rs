@@ -63,6 +63,31 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Query<T> {
 impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Json<T> {
     fn read(head: &Parts, body: Bytes) -> Result<Self> {
         <()>::read(head, Bytes::new())?;
+        Json::of_body(head, &body)
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        operation.takes_json(|schemas| schemas.subschema_for::<T>());
+    }
+}
+
+impl<Q, T> Input for (Query<Q>, Json<T>)
+where
+    Q: DeserializeOwned + JsonSchema + Send + 'static,
+    T: DeserializeOwned + JsonSchema + Send + 'static,
+{
+    fn read(head: &Parts, body: Bytes) -> Result<Self> {
+        Ok((Query(query(head)?), Json::of_body(head, &body)?))
+    }
+
+    fn describe(operation: &mut Operation<'_>) {
+        Query::<Q>::describe(operation);
+        Json::<T>::describe(operation);
+    }
+}
+
+impl<T: DeserializeOwned> Json<T> {
+    fn of_body(head: &Parts, body: &[u8]) -> Result<Self> {
         let media = header(&head.headers, "content-type").and_then(|it| it.split(';').next());
         if !media.is_some_and(|it| it.trim().eq_ignore_ascii_case(JSON)) {
             return Err(Code::UnsupportedType.says(
@@ -74,13 +99,9 @@ impl<T: DeserializeOwned + JsonSchema + Send + 'static> Input for Json<T> {
             return Err(invalid("The body must be a JSON object."));
         }
 
-        serde_json::from_slice(&body)
+        serde_json::from_slice(body)
             .map(Json)
             .map_err(|error| invalid(format!("The body is invalid: {error}.")))
-    }
-
-    fn describe(operation: &mut Operation<'_>) {
-        operation.takes_json(|schemas| schemas.subschema_for::<T>());
     }
 }
 

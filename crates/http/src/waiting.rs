@@ -81,7 +81,7 @@ fn answer(waiting: &WaitingNode, path: &str, headers: &HeaderMap) -> Response {
         }
         "/api/v1/health" => typed(
             JSON,
-            serde_json::to_vec(&Health::of_waiting(problems)).unwrap_or_default().into(),
+            serde_json::to_vec(&Health::of_condition(problems)).unwrap_or_default().into(),
         ),
         "" | "/" => {
             let mut page = typed("text/plain; charset=utf-8", format!("{reasons}\n").into());

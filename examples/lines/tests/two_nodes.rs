@@ -49,7 +49,14 @@ async fn a_client_sends_and_receives_through_a_node_that_does_not_lead() {
     let first = start(&folder.join("1"), &[]).await;
     let topic =
         CreateTopic { name: "words".to_owned(), partitions: Some(1), ..CreateTopic::default() };
-    first.gateway().remote().replicas.create_topics(vec![topic], false).await.remove(0).unwrap();
+    first
+        .gateway()
+        .remote()
+        .replicas
+        .create_topics(vec![topic], &broker::Intent::Apply)
+        .await
+        .remove(0)
+        .unwrap();
     let second = start(&folder.join("2"), &[format!("cluster.join={}", first.addresses[0])]).await;
     walser_lines::attach(second.gateway());
     let (listener, address) = listeners::bind::bind(&env, "127.0.0.1:0", false).await.unwrap();

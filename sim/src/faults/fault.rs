@@ -41,7 +41,7 @@ impl Fault {
             }));
         match kind {
             Kind::Isolation | Kind::HeldRequests => {
-                links.retain(|link| link.from != CLIENTS && link.to != CLIENTS)
+                links.retain(|link| link.from != CLIENTS && link.to != CLIENTS);
             }
             Kind::OneWayCut | Kind::Reset => {
                 let certain = dice::pick(&links);

@@ -131,12 +131,13 @@ impl NotifyAgent {
         Ok(definition.render(&definition.values_of(texts(data)?)?))
     }
 
-    /// Stores a template. The first one creates its application.
+    /// Stores a template. The first one creates its application. With `if_version`, fails unless that is the current version.
     pub async fn put_template(
         &self,
         app: &str,
         name: &str,
         definition: Definition,
+        if_version: Option<u32>,
     ) -> Outcome<Template> {
         self.require_on_app(Action::Alter, app)?;
         let ledgers = self.ledgers();
@@ -155,10 +156,22 @@ impl NotifyAgent {
 
         let mut secret = Secret([0; 32]);
         self.gateway().env().random.fill(&mut secret.0);
-        let request = CatalogRequest::Put(app.to_owned(), name.to_owned(), definition, secret);
-        ledgers.catalog().decide(&request).map_err(invalid)?;
-        Box::pin(self.ensure_ledgers()).await?;
-        self.change_catalog("PutTemplate", &format!("{app}/{name}"), request).await?;
+        let (owner, title) = (app.to_owned(), name.to_owned());
+        let request = match if_version {
+            Some(seen) => CatalogRequest::PutAfter(seen, owner, title, definition, secret),
+            None => CatalogRequest::Put(owner, title, definition, secret),
+        };
+        let storing = async {
+            ledgers.catalog().decide(&request).map_err(invalid)?;
+            Box::pin(self.ensure_ledgers()).await?;
+            self.change_catalog("PutTemplate", &format!("{app}/{name}"), request).await
+        };
+        if let Err(failure) = storing.await {
+            let is_refused = failure.error.is(Kind::Invalid);
+            let conflict = if_version.and_then(|seen| ledgers.catalog().outdates(seen, app, name));
+            let conflict = conflict.filter(|_| is_refused);
+            return Err(conflict.map_or(failure, |why| Kind::Conflict.because(why).into()));
+        }
         show(&*ledgers.template(app, name)?, None)
     }
 

@@ -149,7 +149,10 @@ impl RegistryAgent {
             }
             Call::DeleteSubject { subject, permanent } => {
                 self.require_subject(Delete, &subject)?;
-                Request::DeleteSubject { subject, permanent }
+                let deleted =
+                    self.ask(&Request::DeleteSubject { subject: subject.clone(), permanent }).await;
+                self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
+                return shown(deleted?);
             }
             Call::DeleteVersion { subject, which, permanent } => {
                 return self.delete_version(subject, which, permanent).await;
@@ -222,12 +225,8 @@ impl RegistryAgent {
         self.ensure_registry().await?;
         let mut checked = None;
         for _ in 0..CHECKS_MAX {
-            let request = Request::Register {
-                subject: subject.clone(),
-                draft: draft.clone(),
-                checked,
-                is_repeated: false,
-            };
+            let request =
+                Request::Register { subject: subject.clone(), draft: draft.clone(), checked };
             let earlier = match self.ask(&request).await? {
                 Reply::Earlier(earlier) => earlier,
                 registered => return Ok(registered),
@@ -311,8 +310,9 @@ impl RegistryAgent {
                 }
             }
         };
-        self.ask(&Request::DeleteVersion { subject, version, permanent })
-            .await
-            .map(|_| json!(version))
+        let deletion = Request::DeleteVersion { subject: subject.clone(), version, permanent };
+        let deleted = self.ask(&deletion).await;
+        self.client.remote.replicas.schema_gate.expire_everywhere(subject).await;
+        deleted.map(|_| json!(version))
     }
 }

@@ -79,8 +79,7 @@ impl AdminPasswords {
 
     /// Records the credentials that `user` has lost. Then withdraws all values for `user`, unless `new` comes from a node's setting.
     ///
-    /// Does nothing for a user without recorded values. No user has any below cluster version 9, so nodes of earlier releases reach the
-    /// same state.
+    /// Does nothing for a user without recorded values.
     pub(crate) fn credential_changed(
         &mut self,
         user: &str,

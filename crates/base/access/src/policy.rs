@@ -142,7 +142,7 @@ pub enum Change {
     SetBirth(String, u64),
     /// Sets [`Incarnation::logins`], and removes the user's delegation tokens.
     EndLogins(String, u64),
-    /// Records that the cluster demands logins. This kind and the next need cluster version 7.
+    /// Records that the cluster demands logins.
     MarkSecured,
     /// Records that the broker copies messages from one topic into another.
     AddCopy {
@@ -151,15 +151,14 @@ pub enum Change {
         /// The topic with the copies.
         target: String,
     },
-    /// Refuses every certificate with a key, for good, and removes the delegation tokens that the key has asked for. This kind needs
-    /// cluster version 9.
+    /// Refuses every certificate with a key, for good, and removes the delegation tokens that the key has asked for.
     RevokeKey {
         /// The key's id, in lower case.
         id: String,
         /// The subject of a certificate with that key, for people. It may be empty.
         subject: String,
     },
-    /// Records a node's value of `admin.password`, or a former credential of its user. This kind needs cluster version 9.
+    /// Records a node's value of `admin.password`, or a former credential of its user.
     RecordAdminPassword(AdminPassword),
     /// Ends a user with all its logins, credentials, tokens, ACLs and quotas. The user needs no
     /// stored password.

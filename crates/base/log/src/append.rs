@@ -137,6 +137,9 @@ impl Log {
         }
 
         let first = self.log_end();
+        if let Some(expected) = intake.expected_end.filter(|end| *end != first) {
+            return Err(AppendError::OutOfOrder { first: expected, log_end: first });
+        }
         let mut next = first;
         for batch in &mut prepared {
             batch.place(next, epoch);

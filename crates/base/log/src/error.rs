@@ -271,7 +271,7 @@ pub enum AppendError {
         /// The latest epoch in the log.
         latest: LeaderEpoch,
     },
-    /// A follower was given batches that begin before the end of its log.
+    /// A follower was given batches that begin before the end of its log, or a conditional append expected another end.
     #[error("the batches begin at offset {first}, but the log ends at {log_end}")]
     OutOfOrder {
         /// Base offset of the first batch.

@@ -69,6 +69,8 @@ pub struct Intake<'a> {
     pub claimant: Option<Claimant<'a>>,
     /// The bytes that the broker has added to the batch. They do not count against its size limit.
     pub added_bytes: usize,
+    /// The append fails with [`AppendError::OutOfOrder`] unless the log ends here.
+    pub expected_end: Option<Offset>,
 }
 
 /// Most records that an error lists. This keeps the reply small, and a client with more invalid

@@ -86,8 +86,10 @@ pub enum CatalogRequest {
     DeleteApp(String),
     /// Ends the tokens of its users.
     EndTokens(String),
-    /// Ends the tokens of a user who is erased at this time. It needs cluster version 7.
+    /// Ends the tokens of a user who is erased at this time.
     EndTokensOf(String, UserTag, i64),
+    /// `Put`, if the template still has this version. Zero stands for a template that does not exist.
+    PutAfter(u32, String, String, Definition, Secret),
 }
 
 /// A change in the metadata log. It is stored by position, so new variants go to the end.
@@ -187,6 +189,12 @@ impl Catalog {
             CatalogRequest::Put(app, name, definition, secret) => {
                 return self.put(app, name, definition, *secret);
             }
+            CatalogRequest::PutAfter(seen, app, name, definition, secret) => {
+                return match self.outdates(*seen, app, name) {
+                    Some(conflict) => Err(conflict),
+                    None => self.put(app, name, definition, *secret),
+                };
+            }
             CatalogRequest::DeleteTemplate(app, name) => {
                 Vec::from_iter(self.template(app, name).map(delete))
             }
@@ -202,6 +210,19 @@ impl Catalog {
                 Change::App(App { token_epoch: it.token_epoch.wrapping_add(1), ..App::clone(it) })
             })),
         })
+    }
+
+    /// Says how a template has changed, unless it still has the version `seen`.
+    #[must_use]
+    pub fn outdates(&self, seen: u32, app: &str, name: &str) -> Option<String> {
+        match self.template(app, name).map_or(0, |template| template.number()) {
+            current if current == seen => None,
+            _ if seen == 0 => Some(format!("The template {name} exists already.")),
+            0 => Some(format!("The template {name} was deleted meanwhile.")),
+            current => Some(format!(
+                "Somebody has saved version {current} of {name} meanwhile. Open the template again, and repeat your change."
+            )),
+        }
     }
 
     /// When a user was last erased, while an earlier token may not have expired.

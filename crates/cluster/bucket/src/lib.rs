@@ -19,10 +19,10 @@ use env::{Backoff, Env};
 use parking_lot::Mutex;
 
 pub use crate::store::BucketError;
-use crate::store::{DEADLINE, Fault, Request, Store, silent_for};
+use crate::store::{
+    BYTES_PER_SECOND_MIN, DEADLINE, Fault, Request, Store, deadline_for, silent_for,
+};
 
-/// A slower transfer counts as hung.
-const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
 /// The pauses between two attempts double from the first to the longest.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
@@ -42,6 +42,16 @@ pub struct Traffic {
     pub failures: AtomicU64,
     /// The cause of the latest failed attempt, if its request has waited for longer than [`SHORT_PATIENCE`].
     pub waiting_for: Mutex<Option<String>>,
+    /// Each attempt that has run for longer than [`DEADLINE`] holds a clone.
+    overdue: Arc<()>,
+}
+
+impl Traffic {
+    /// Whether an attempt has run for longer than a small one may. A large transfer gets more time.
+    #[must_use]
+    pub fn is_overdue(&self) -> bool {
+        Arc::strong_count(&self.overdue) > 1
+    }
 }
 
 /// An object store. The names of objects have `/` between folders. Cheap to clone.
@@ -185,10 +195,15 @@ impl Bucket {
         bytes: u64,
         request: &(dyn Fn() -> Request<'a, T> + Sync),
     ) -> Result<T, BucketError> {
-        let deadline = DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN);
+        let deadline = deadline_for(bytes);
         let mut backoff = None;
         loop {
-            let outcome = env::clock::timeout(deadline, request()).await;
+            let mut attempt = request();
+            let mut outcome = env::clock::timeout(DEADLINE, &mut attempt).await;
+            if outcome.is_none() {
+                let _overdue = self.traffic.overdue.clone();
+                outcome = env::clock::timeout(deadline.saturating_sub(DEADLINE), attempt).await;
+            }
             let has_hung = outcome.is_none();
             let (cause, is_transient) = match outcome {
                 Some(Ok(answer)) => return Ok(answer),

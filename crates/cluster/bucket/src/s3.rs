@@ -2,6 +2,9 @@
 //!
 //! Without keys, that library asks the machine's metadata address. So each source of credentials is checked here first.
 
+use std::error::Error;
+use std::time::Duration;
+
 use bytes::Bytes;
 use config::{BucketConfig, BucketLogin};
 use env::Env;
@@ -10,11 +13,12 @@ use futures_util::StreamExt;
 use hyper::Uri;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig};
+use object_store::{ObjectStore, ObjectStoreExt, PutMode, RetryConfig, RetryError};
 use parking_lot::Mutex;
+use quick_xml::events::Event;
 
 use crate::connections::{CANCELLED, Connections};
-use crate::store::{BucketError, DEADLINE, Fault, Request, Store, silent_for};
+use crate::store::{BucketError, DEADLINE, Fault, Request, Store, deadline_for, silent_for};
 
 /// An environment variable of AWS, and the setting of `object_store` that gets its value.
 type Variable = (&'static str, Key);
@@ -230,32 +234,36 @@ pub(crate) fn login(
     }
 }
 
+/// Waits for one step of a request. Another attempt follows if that takes too long.
+async fn within<T>(time: Duration, step: impl Future<Output = T>) -> Result<T, Fault> {
+    timeout(time, step).await.ok_or_else(|| Fault::Transient(silent_for(time)))
+}
+
+/// The text of the first element `Code`, where S3 and STS name an error.
+fn error_code(answer: &str) -> Option<String> {
+    let mut reader = quick_xml::Reader::from_str(answer);
+    loop {
+        match reader.read_event().ok()? {
+            Event::Start(tag) if tag.name().as_ref() == "Code" => {
+                return Some(reader.read_text(tag.name()).ok()?.into_inner().into_owned());
+            }
+            Event::Eof => return None,
+            _ => {}
+        }
+    }
+}
+
 /// Classifies an error of `object_store` as transient or final. Of the server's answer, only the status and the error code are
 /// retained, because the rest can repeat the request with its token.
 fn failed(error: &object_store::Error) -> Fault {
-    let text = error.to_string();
-    let (message, answer) = text.split_once('<').unwrap_or((&text, ""));
-    let code = answer
-        .split_once("Code>")
-        .and_then(|(_, rest)| rest.split_once('<'))
-        .map_or("", |(code, _)| code);
-    let innermost =
-        std::iter::successors(Some(error as &dyn std::error::Error), |it| it.source()).last();
-
-    let cause = match message.split_once("status code: ") {
-        Some((_, status)) => format!("{} {code}", status.split(':').next().unwrap_or_default()),
-        None => {
-            innermost
-                .map(ToString::to_string)
-                .unwrap_or_default()
-                .split('<')
-                .next()
-                .unwrap_or_default()
-                .to_owned()
-                + code
+    let causes = || std::iter::successors(Some(error as &dyn Error), |cause| (*cause).source());
+    let answer = causes().find_map(|cause| cause.downcast_ref::<RetryError>());
+    let cause = match answer.and_then(|answer| Some((answer.status()?, answer.body()))) {
+        Some((status, body)) => {
+            format!("{status} {}", body.and_then(error_code).unwrap_or_default())
         }
+        None => causes().last().map(ToString::to_string).unwrap_or_default(),
     };
-
     let cause: String =
         cause.trim().chars().filter(|it| !it.is_control()).take(FAILURE_CHARS_MAX).collect();
     if is_final(&cause) { BucketError::Failed(cause).into() } else { Fault::Transient(cause) }
@@ -294,11 +302,14 @@ impl Store for S3 {
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Request<'a, Bytes> {
         Box::pin(async move {
-            match self.store.get(&self.path(name)?).await {
+            // The caller's deadline is that of the largest possible object, which is too late for a request that hangs.
+            match within(DEADLINE, self.store.get(&self.path(name)?)).await? {
                 Ok(found) if found.meta.size > bytes_max => {
                     Err(BucketError::Damaged(name.to_owned()).into())
                 }
-                Ok(found) => found.bytes().await.map_err(|it| failed(&it)),
+                Ok(found) => within(deadline_for(found.meta.size), found.bytes())
+                    .await?
+                    .map_err(|it| failed(&it)),
                 Err(object_store::Error::NotFound { .. }) => {
                     Err(BucketError::Missing(name.to_owned()).into())
                 }
@@ -311,10 +322,9 @@ impl Store for S3 {
         Box::pin(async move {
             let mut found = self.store.list(Some(&self.path(folder)?)).take(count_max);
             let mut names = Vec::new();
-            let silence = || Fault::Transient(silent_for(DEADLINE));
 
             // The deadline of a long listing is too late for a page that hangs.
-            while let Some(next) = timeout(DEADLINE, found.next()).await.ok_or_else(silence)? {
+            while let Some(next) = within(DEADLINE, found.next()).await? {
                 let name = next.map_err(|it| failed(&it))?.location;
                 names.push(name.as_ref().strip_prefix(&self.prefix).unwrap_or_default().to_owned());
             }

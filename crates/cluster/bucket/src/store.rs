@@ -9,6 +9,14 @@ use futures_util::future::BoxFuture;
 /// The deadline of one attempt. A large transfer gets more time on top.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(30);
 
+/// A slower transfer counts as hung.
+pub(crate) const BYTES_PER_SECOND_MIN: u64 = 256 << 10;
+
+/// The deadline of a transfer of so many bytes.
+pub(crate) fn deadline_for(bytes: u64) -> Duration {
+    DEADLINE + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN)
+}
+
 pub(crate) fn silent_for(time: Duration) -> String {
     format!("no answer within {} s", time.as_secs())
 }

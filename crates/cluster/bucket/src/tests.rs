@@ -113,3 +113,19 @@ fn only_failures_that_can_pass_are_repeated() {
         assert!(s3::is_final(cause), "{cause}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn an_attempt_without_an_answer_counts_as_overdue_while_it_lasts() {
+    let bucket = Bucket::open(&Sim::new(1).env(), &config("file:///mnt/archive")).unwrap();
+    let hang = || -> Request<'_, ()> { Box::pin(std::future::pending()) };
+    let watching = async {
+        env::clock::sleep(DEADLINE / 2).await;
+        let early = bucket.traffic().is_overdue();
+        env::clock::sleep(DEADLINE).await;
+        (early, bucket.traffic().is_overdue())
+    };
+
+    let (outcome, seen) = tokio::join!(bucket.attempt(64 << 20, &hang), watching);
+    assert!(outcome.is_err());
+    assert_eq!((seen, bucket.traffic().is_overdue()), ((false, true), false));
+}

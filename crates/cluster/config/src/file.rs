@@ -10,6 +10,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use encoding_rs::{Encoding, UTF_8};
+
 use super::error::{At, ConfigError};
 use super::source::Source;
 
@@ -64,34 +66,24 @@ pub(crate) fn parse(
 
 /// Decodes a file to text without a byte-order mark. The error has a line number and the reason.
 fn text_of(format: Format, bytes: &[u8]) -> Result<String, (usize, &'static str)> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let (pairs, rest) = bytes.as_chunks();
-        let units = pairs.iter().copied().map(unit);
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        match (text, rest) {
-            (Ok(text), []) => Ok(text),
-            _ => Err((1, "the file begins as UTF-16 and is damaged; save it as UTF-8")),
+    let (encoding, mark_len) = Encoding::for_bom(bytes).unwrap_or((UTF_8, 0));
+    let rest = &bytes[mark_len..];
+    let text = match encoding.decode_without_bom_handling_and_without_replacement(rest) {
+        Some(text) => text.into_owned(),
+        None if encoding != UTF_8 => {
+            return Err((1, "the file begins as UTF-16 and is damaged; save it as UTF-8"));
         }
-    };
-
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => match std::str::from_utf8(rest) {
-            Ok(text) => text.to_owned(),
-            // Falls back to Latin-1, unless the file also has valid multi-byte UTF-8. Such a file is damaged, or joined from two.
-            Err(_)
-                if format == Format::Properties
-                    && rest.utf8_chunks().all(|chunk| chunk.valid().is_ascii()) =>
-            {
-                rest.iter().copied().map(char::from).collect()
-            }
-            Err(error) => {
-                let before = rest.iter().take(error.valid_up_to());
-                let line = 1 + before.filter(|byte| **byte == b'\n').count();
-                return Err((line, "this line is not UTF-8 text; save the file as such"));
-            }
-        },
+        // A file that also has valid multi-byte UTF-8 is no Latin-1. It is damaged, or joined from two.
+        None if format == Format::Properties
+            && rest.utf8_chunks().all(|chunk| chunk.valid().is_ascii()) =>
+        {
+            encoding_rs::mem::decode_latin1(rest).into_owned()
+        }
+        None => {
+            let before = &rest[..Encoding::utf8_valid_up_to(rest)];
+            let line = before.split(|byte| *byte == b'\n').count();
+            return Err((line, "this line is not UTF-8 text; save the file as such"));
+        }
     };
 
     if text.contains('\0') {

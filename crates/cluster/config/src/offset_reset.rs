@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use jiff::{Span, SpanRelativeTo};
+
 /// Where a share group starts in a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OffsetReset {
@@ -25,24 +27,8 @@ impl OffsetReset {
 
 /// Parses `PnDTnHnMn.nS`. Any part may be missing, but not all of them.
 fn duration(text: &str) -> Option<Duration> {
-    let text = text.to_ascii_uppercase();
-    let parts = text.strip_prefix('P').filter(|rest| !rest.is_empty() && !rest.ends_with('T'))?;
-    let (date, time) = parts.split_once('T').unwrap_or((parts, ""));
-    let mut seconds = 0.0;
-    for (mut rest, units) in
-        [(date, &[('D', 86_400.0)][..]), (time, &[('H', 3600.0), ('M', 60.0), ('S', 1.0)])]
-    {
-        for &(unit, factor) in units {
-            let Some((number, after)) = rest.split_once(unit) else { continue };
-            if !number.chars().all(|c| c.is_ascii_digit() || (c == '.' && unit == 'S')) {
-                return None;
-            }
-            seconds += number.parse::<f64>().ok()? * factor;
-            rest = after;
-        }
-        if !rest.is_empty() {
-            return None;
-        }
-    }
-    Duration::try_from_secs_f64(seconds).ok().filter(|all| i64::try_from(all.as_millis()).is_ok())
+    // The parser would also take forms such as `1h`, a sign, and weeks, which Kafka refuses.
+    let is_kafkas = text.starts_with(['P', 'p']) && !text.contains(['W', 'w']);
+    let span: Span = text.parse().ok().filter(|_| is_kafkas)?;
+    span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?.try_into().ok()
 }

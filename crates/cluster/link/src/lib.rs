@@ -33,5 +33,25 @@ pub use request::{Effect, Request, Signal, TrafficClass};
 pub use socket::FrameReader;
 pub use validity::{NodeEpoch, NodeId, Validity};
 
+/// Implements [`Request`] for a type whose values all have the same effect. The arguments are the
+/// type, its name, its [`Effect`], its [`TrafficClass`], and its response.
+#[macro_export]
+macro_rules! request {
+    ($request:ty, $name:literal, $effect:ident, $class:ident => $response:ty) => {
+        impl $crate::Request for $request {
+            const NAME: &'static str = $name;
+            type Response = $response;
+
+            fn effect(&self) -> $crate::Effect {
+                $crate::Effect::$effect
+            }
+
+            fn class(&self) -> $crate::TrafficClass {
+                $crate::TrafficClass::$class
+            }
+        }
+    };
+}
+
 #[cfg(test)]
 mod tests;

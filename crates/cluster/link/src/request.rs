@@ -25,26 +25,6 @@ pub trait Request: Serialize + DeserializeOwned + Clone + Send + Sync + 'static 
     }
 }
 
-/// Implements [`Request`] for a type whose values all have the same effect. The arguments are the
-/// type, its name, its [`Effect`], its [`TrafficClass`], and its response.
-#[macro_export]
-macro_rules! request {
-    ($request:ty, $name:literal, $effect:ident, $class:ident => $response:ty) => {
-        impl $crate::Request for $request {
-            const NAME: &'static str = $name;
-            type Response = $response;
-
-            fn effect(&self) -> $crate::Effect {
-                $crate::Effect::$effect
-            }
-
-            fn class(&self) -> $crate::TrafficClass {
-                $crate::TrafficClass::$class
-            }
-        }
-    };
-}
-
 /// A message without a response. Signals to a node arrive in order or not at all.
 pub trait Signal: Serialize {
     /// Identifies this type of signal. It never changes.

@@ -67,6 +67,24 @@ pub fn decide(
     let mut draft =
         Draft { image: image.clone(), defaults: *defaults, records: Vec::new(), replayed: 0 };
     let outcome = match operation {
+        Operation::As(login, operation) if login.check(&image.policy).is_ok() => {
+            return decide(image, operation, defaults, random);
+        }
+        Operation::As(..) => Outcome::LoginEnded,
+        Operation::Lease { name, holder, now_ms, until_ms } => {
+            let is_taken = |(other, end_ms): &(u64, i64)| other != holder && now_ms < end_ms;
+            if image.leases.get(name).is_some_and(is_taken) {
+                Outcome::Noted(Err(checks::invalid(format!("Another run has the lease {name}."))))
+            } else {
+                let held = until_ms.map(|end_ms| (*holder, end_ms));
+                draft.write(vec![MetadataRecord::Lease { name: name.clone(), held }]);
+                Outcome::Noted(Ok(()))
+            }
+        }
+        Operation::ReserveStop { node, now_ms, beside } => {
+            let reserved = steer::reserve_stop(image, *node, *now_ms, beside);
+            Outcome::Noted(reserved.map(|record| draft.write(vec![record])))
+        }
         Operation::Bootstrap { cluster_id, features } => {
             draft.write(bootstrap(image, cluster_id, features, random));
             Outcome::Bootstrapped

@@ -68,6 +68,10 @@ pub struct Image {
     pub(crate) demotions: Arc<BTreeMap<NodeId, crate::latencies::Symptom>>,
     /// A removed node keeps its entry, so that its id never gets an earlier epoch again.
     pub(crate) node_epochs: Arc<BTreeMap<NodeId, link::NodeEpoch>>,
+    /// See [`MetadataRecord::Lease`].
+    pub(crate) leases: Arc<BTreeMap<String, (u64, i64)>>,
+    /// See [`MetadataRecord::StopReserved`].
+    pub(crate) reserved_stops: Arc<BTreeMap<NodeId, (link::NodeEpoch, i64)>>,
     pub(crate) balancing: Balancing,
     pub(crate) features: Arc<BTreeMap<String, i16>>,
     pub(crate) policy: Arc<Policy>,
@@ -100,6 +104,15 @@ impl Image {
     #[must_use]
     pub fn node_epoch(&self, node: NodeId) -> link::NodeEpoch {
         self.node_epochs.get(&node).copied().unwrap_or_default()
+    }
+
+    /// The nodes other than `node` that were told that they may stop, and are not back yet.
+    #[must_use]
+    pub fn stopping_beside(&self, node: NodeId, now_ms: i64) -> Vec<NodeId> {
+        let current = self.reserved_stops.iter().filter(|(other, (epoch, until_ms))| {
+            **other != node && *epoch == self.node_epoch(**other) && now_ms < *until_ms
+        });
+        current.map(|(other, _)| *other).collect()
     }
 
     /// Whether an earlier topic had this name. The image knows the last [`crate::limits::DELETED_TOPICS_MAX`] names.
@@ -345,6 +358,12 @@ impl Image {
 
         for (&node, &epoch) in self.node_epochs.iter() {
             records.push(MetadataRecord::NodeEpoch { node, epoch });
+        }
+        for (name, held) in self.leases.iter() {
+            records.push(MetadataRecord::Lease { name: name.clone(), held: Some(*held) });
+        }
+        for (&node, &(epoch, until_ms)) in self.reserved_stops.iter() {
+            records.push(MetadataRecord::StopReserved { node, epoch, until_ms });
         }
         if self.balancing != Balancing::default() {
             records.push(MetadataRecord::Balancing(self.balancing));

@@ -2,12 +2,9 @@
 //!
 //! Each node announces the levels that it knows, and the controller raises the cluster's level when
 //! all can follow. It never falls. No feature checks the level: the controller withholds a record
-//! that needs a higher one ([`Image::missing_level`]).
+//! that needs a higher one (`level_gate`).
 
 use serde::{Deserialize, Serialize};
-
-use crate::image::Image;
-use crate::record::MetadataRecord;
 
 /// A version of the cluster. A release that adds a kind of record adds a level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,33 +33,4 @@ pub(crate) struct Levels {
 impl Levels {
     /// The levels that this release supports.
     pub(crate) const OWN: Levels = Levels { oldest: Level::OLDEST, newest: Level::NEWEST };
-}
-
-impl MetadataRecord {
-    /// The lowest level at which this record may be written. A new kind gets its own arm.
-    fn level(&self) -> Option<Level> {
-        match self {
-            // These found a cluster or raise its level, so no level comes before them.
-            MetadataRecord::ClusterId { .. } | MetadataRecord::Level(_) => None,
-            _ => Some(Level::OLDEST),
-        }
-    }
-}
-
-impl Image {
-    /// The cluster's version.
-    #[must_use]
-    pub fn level(&self) -> Level {
-        self.level.unwrap_or_else(|| crate::legacy::unrecorded_level(self))
-    }
-
-    /// The level that `records` need, if the cluster is below it and they do not raise it.
-    pub(crate) fn missing_level(&self, records: &[MetadataRecord]) -> Option<Level> {
-        let raised = records.iter().filter_map(|record| match record {
-            MetadataRecord::Level(level) => Some(*level),
-            _ => None,
-        });
-        let reached = raised.fold(self.level(), Level::max);
-        records.iter().filter_map(MetadataRecord::level).max().filter(|needed| *needed > reached)
-    }
 }

@@ -27,6 +27,7 @@ pub mod internal;
 mod latencies;
 mod legacy;
 mod level;
+mod level_gate;
 pub mod limits;
 pub mod mirror_scope;
 pub mod mirrors;

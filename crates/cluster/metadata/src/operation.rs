@@ -224,6 +224,28 @@ pub enum Operation {
         /// The changes. They may end that login themselves.
         changes: Vec<access::Change>,
     },
+    /// Takes, renews or ends a lease, unless another holder has it.
+    Lease {
+        /// What it is for.
+        name: String,
+        /// A random number of the holder.
+        holder: u64,
+        /// The time.
+        now_ms: i64,
+        /// The new end. `None` ends it now.
+        until_ms: Option<i64>,
+    },
+    /// Reserves the stop of a node, unless another node has reserved one since the check.
+    ReserveStop {
+        /// The node.
+        node: NodeId,
+        /// The time of the check.
+        now_ms: i64,
+        /// The other nodes that were stopping then.
+        beside: Vec<NodeId>,
+    },
+    /// An operation, unless its author's login has ended.
+    As(access::Login, Box<Operation>),
 }
 
 /// What a node's data directory may have lost since the node last ran.
@@ -433,6 +455,8 @@ pub enum Outcome {
     Noted(Result<(), Refusal>),
     /// The result of `ChangeTopology`.
     TopologyChanged(Result<(), crate::topology::objection::TopologyRefusal>),
+    /// The result of an `As` whose login has ended.
+    LoginEnded,
 }
 
 /// A topic that was created, or that a validation found could be.
@@ -466,6 +490,7 @@ impl Operation {
 
         match self {
             _ if self.is_validation() => Effect::Read,
+            Operation::As(_, operation) => operation.effect(),
             Operation::ChangePolicy(changes) if changes.is_empty() => Effect::Read,
             // These name the broker epoch or the leader epoch that they are meant for, or depend on
             // the image alone. A node needs them also while it is fenced.
@@ -485,6 +510,8 @@ impl Operation {
             Operation::Steer(_)
             | Operation::ChangeTopology { .. }
             | Operation::Declare(..)
+            | Operation::Lease { .. }
+            | Operation::ReserveStop { .. }
             | Operation::ChangeCatalog(_) => Effect::IdempotentWrite,
             _ => Effect::Write,
         }
@@ -524,6 +551,7 @@ impl Operation {
             | Operation::CreatePartitions { validate_only, .. }
             | Operation::AlterConfigs { validate_only, .. }
             | Operation::UpdateFeatures { validate_only, .. } => *validate_only,
+            Operation::As(_, operation) => operation.is_validation(),
             Operation::Bootstrap { .. }
             | Operation::AdoptTopics { .. }
             | Operation::DeleteTopics { .. }
@@ -547,6 +575,8 @@ impl Operation {
             | Operation::ReportLoss { .. }
             | Operation::Dispute { .. }
             | Operation::RenewLeader(_)
+            | Operation::Lease { .. }
+            | Operation::ReserveStop { .. }
             | Operation::ForceLeaders(_)
             | Operation::Settle(_)
             | Operation::Steer(_)

@@ -319,6 +319,22 @@ pub enum MetadataRecord {
         /// Its epoch from now on.
         epoch: link::NodeEpoch,
     },
+    /// A lease is taken, renewed or ended. It keeps two runs of a command from doing the same work.
+    Lease {
+        /// What it is for.
+        name: String,
+        /// A random number of its holder, and its end in milliseconds since 1970. `None` ends it.
+        held: Option<(u64, i64)>,
+    },
+    /// A node was told that it may stop. Until it is back, or the time is over, no other node counts on it.
+    StopReserved {
+        /// The node.
+        node: NodeId,
+        /// Its epoch. The next one begins when it is back.
+        epoch: link::NodeEpoch,
+        /// The end of the reservation, in milliseconds since 1970.
+        until_ms: i64,
+    },
 }
 
 /// Bytes that this broker cannot read as a record.
@@ -357,6 +373,8 @@ impl MetadataRecord {
             | MetadataRecord::Damaged { .. }
             | MetadataRecord::Demotion { .. }
             | MetadataRecord::NodeEpoch { .. }
+            | MetadataRecord::Lease { .. }
+            | MetadataRecord::StopReserved { .. }
             | MetadataRecord::StartSettings { .. }
             | MetadataRecord::AgreedSettings(_)
             | MetadataRecord::Directories { .. } => true,

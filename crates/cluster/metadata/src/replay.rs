@@ -342,6 +342,16 @@ impl Image {
             MetadataRecord::NodeEpoch { node, epoch } => {
                 Arc::make_mut(&mut self.node_epochs).insert(*node, *epoch);
             }
+            MetadataRecord::Lease { name, held } => {
+                let leases = Arc::make_mut(&mut self.leases);
+                match held {
+                    Some(held) => leases.insert(name.clone(), *held),
+                    None => leases.remove(name),
+                };
+            }
+            MetadataRecord::StopReserved { node, epoch, until_ms } => {
+                Arc::make_mut(&mut self.reserved_stops).insert(*node, (*epoch, *until_ms));
+            }
             MetadataRecord::Demotion { node, symptom } => {
                 touched.brokers.insert(*node);
                 let demotions = Arc::make_mut(&mut self.demotions);

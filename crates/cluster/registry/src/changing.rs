@@ -6,9 +6,9 @@ use uuid::Uuid;
 
 use crate::call::{Shown, Which};
 use crate::limits::{SUBJECT_SCHEMAS_BYTES_MAX, SUBJECT_VERSIONS_MAX};
-use crate::reading::{NumberedEntry, no_subject, stamp};
+use crate::reading::{NumberedEntry, no_subject};
 use crate::refusal::{Code, Refusal};
-use crate::request::{Draft, Reply, Stamp};
+use crate::request::{Draft, Earlier, Reply, Stamp};
 use crate::state::Registry;
 use crate::stored::{Body, Entry, Key, Schema, Settings, Value};
 use crate::views::{Level, Mode};
@@ -17,7 +17,7 @@ impl Registry {
     /// Adds `draft` as a new version of `subject`, or returns the version that has it already.
     ///
     /// `checked` names the versions that the caller has compared the draft with. If the subject's level needs other ones, this writes
-    /// nothing and replies with the versions to compare.
+    /// nothing and replies with the versions to compare. Without `checked`, it never writes, so that every write is conditional.
     pub(crate) fn register(
         &mut self,
         now_ms: i64,
@@ -30,7 +30,17 @@ impl Registry {
             return self.version(subject, existing).map(Reply::Version);
         }
 
+        if let Some(checked) = checked
+            && let Some(deleted @ (number, _)) =
+                self.with_digest(subject, &draft.digest, Shown::Deleted)
+            && number > checked.last_version
+            && draft.version.is_none_or(|wanted| wanted == number)
+        {
+            // The version was registered and deleted while this request was under way, so a repetition must not bring it back.
+            return self.version(subject, deleted).map(Reply::Version);
+        }
         self.require_writable(Some(subject))?;
+
         let (id, number) = if is_import {
             self.imported_id_and_number(subject, &draft)?
         } else {
@@ -38,8 +48,13 @@ impl Registry {
         };
         let (level, earlier) = self.to_compare(subject);
         let needs_no_check = is_import || level == Level::None || earlier.is_empty();
-        if !needs_no_check && checked != Some(&stamp(level, &earlier)) {
-            return self.earlier(subject, None);
+        let stamp = self.stamp(subject, level, &earlier);
+        match checked {
+            None if needs_no_check => {
+                return Ok(Reply::Earlier(Earlier { stamp, versions: Vec::new() }));
+            }
+            Some(seen) if needs_no_check || (seen.level, &seen.ids) == (level, &stamp.ids) => {}
+            _ => return self.earlier(subject, None),
         }
 
         for (reference, id) in draft.definition.references.iter().zip(&draft.referred) {
@@ -81,14 +96,6 @@ impl Registry {
             self.write(Key::Version(subject.to_owned(), number), None);
         }
         self.version(subject, (number, entry)).map(Reply::Version)
-    }
-
-    /// Whether registering `draft` would bring back a soft-deleted version. An import that names its version never does.
-    pub(crate) fn would_revive(&self, subject: &str, draft: &Draft) -> bool {
-        let is_numbered_import =
-            self.mode_in_force(Some(subject)) == Mode::Import && draft.version.is_some();
-        let has = |shown| self.with_digest(subject, &draft.digest, shown).is_some();
-        !is_numbered_import && has(Shown::Deleted) && !has(Shown::Live)
     }
 
     pub(crate) fn reserve(&mut self, id: i32) -> Result<Reply, Refusal> {

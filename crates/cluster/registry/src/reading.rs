@@ -355,7 +355,7 @@ impl Registry {
             }
         }
 
-        let stamp = stamp(level, &versions);
+        let stamp = self.stamp(subject, level, &versions);
         let mut bundles = Vec::new();
         let mut bytes = 0;
         for (number, entry) in versions {
@@ -377,6 +377,10 @@ impl Registry {
     }
 }
 
-pub(crate) fn stamp(level: Level, versions: &[NumberedEntry]) -> Stamp {
-    Stamp { level, ids: versions.iter().map(|it| it.1.id).collect() }
+impl Registry {
+    pub(crate) fn stamp(&self, subject: &str, level: Level, versions: &[NumberedEntry]) -> Stamp {
+        let last = self.versions(subject, Shown::All).next_back();
+        let last_version = last.map_or(0, |(number, _)| number);
+        Stamp { level, ids: versions.iter().map(|(_, entry)| entry.id).collect(), last_version }
+    }
 }

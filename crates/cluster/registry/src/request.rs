@@ -32,6 +32,8 @@ pub struct Stamp {
     pub level: Level,
     /// The ids of the earlier versions.
     pub ids: Vec<i32>,
+    /// The subject's highest version, whether it is deleted or not. By it, a repeated registration recognizes its own version.
+    pub last_version: i32,
 }
 
 /// The versions to compare a schema with.
@@ -74,9 +76,6 @@ pub enum Request {
         subject: String,
         draft: Box<Draft>,
         checked: Option<Stamp>,
-        /// An earlier attempt may have taken effect.
-        #[serde(default)]
-        is_repeated: bool,
     },
     LookUp {
         subject: String,
@@ -179,18 +178,6 @@ impl Request {
                 | Request::SetMode { .. }
                 | Request::DeleteMode { .. }
         )
-    }
-
-    /// The request to send in its place after an attempt with an unknown outcome, if that is another one.
-    #[must_use]
-    pub fn repeated(&self) -> Option<Request> {
-        let Request::Register { subject, draft, checked, .. } = self else { return None };
-        Some(Request::Register {
-            subject: subject.clone(),
-            draft: draft.clone(),
-            checked: checked.clone(),
-            is_repeated: true,
-        })
     }
 }
 

@@ -8,7 +8,7 @@ use uuid::Uuid;
 use crate::limits::{
     IDS_SKIPPED, RESTORED_EPOCH_MIN, SKIP_CLOCK_SECONDS_MAX, SKIP_CLOCK_START_MS, SKIPPED_TO_MAX,
 };
-use crate::refusal::{Code, Refusal};
+use crate::refusal::Refusal;
 use crate::request::{Digest, Reply, Request};
 use crate::stored::{Entry, Key, Schema, Settings, Value};
 use crate::views::Use;
@@ -116,15 +116,7 @@ impl Registry {
     /// Answers a request, and returns the records to store. The answer may be sent once these and all earlier records are committed.
     pub fn take(&mut self, now_ms: i64, request: Request) -> (Result<Reply, Refusal>, Vec<Record>) {
         let reply = match request {
-            Request::Register { subject, draft, is_repeated: true, .. }
-                if self.would_revive(&subject, &draft) =>
-            {
-                Err(Code::TIMED_OUT.because(
-                    "The leader has changed, and the subject has this schema as a deleted version. \
-                     It may have been deleted after this request had registered it. Register it again if you still need it.",
-                ))
-            }
-            Request::Register { subject, draft, checked, .. } => {
+            Request::Register { subject, draft, checked } => {
                 self.register(now_ms, &subject, *draft, checked.as_ref())
             }
             Request::Reserve { id } => self.reserve(id),

@@ -54,7 +54,6 @@ impl Led {
                 subject: subject.to_owned(),
                 draft: draft.clone(),
                 checked,
-                is_repeated: false,
             })? {
                 Reply::Version(it) => return Ok((it.definition.id, it.version)),
                 Reply::Earlier(it) => checked = Some(it.stamp),
@@ -150,12 +149,8 @@ fn a_check_counts_only_while_the_subject_is_as_it_was() {
     let mut led = Led::default();
     led.register("a", 1, &[]).unwrap();
     let draft = Box::new(led.draft("a", 2, &[]).unwrap());
-    let request = |checked| Request::Register {
-        subject: "a".to_owned(),
-        draft: draft.clone(),
-        checked,
-        is_repeated: false,
-    };
+    let request =
+        |checked| Request::Register { subject: "a".to_owned(), draft: draft.clone(), checked };
     let Ok(Reply::Earlier(first)) = led.ask(request(None)) else { panic!("it was not checked") };
     led.register("a", 3, &[]).unwrap();
 
@@ -171,40 +166,32 @@ fn a_check_counts_only_while_the_subject_is_as_it_was() {
 fn a_repeated_registration_does_not_undo_a_deletion() {
     let mut led = Led::default();
     let draft = Box::new(led.draft("a", 1, &[]).unwrap());
-    let request = |is_repeated| Request::Register {
-        subject: "a".to_owned(),
-        draft: draft.clone(),
-        checked: None,
-        is_repeated,
-    };
+    let request =
+        |checked| Request::Register { subject: "a".to_owned(), draft: draft.clone(), checked };
+    let Ok(Reply::Earlier(earlier)) = led.ask(request(None)) else { panic!("it has written") };
+    let repeated = || request(Some(earlier.stamp.clone()));
     let version = |reply| match reply {
         Reply::Version(it) => it.version,
         other => panic!("{other:?}"),
     };
 
-    // The first attempt may not have arrived.
-    assert_eq!(led.ask(request(true)).map(version), Ok(1));
-    assert_eq!(led.ask(request(true)).map(version), Ok(1));
+    assert_eq!(led.ask(repeated()).map(version), Ok(1));
+    assert_eq!(led.ask(repeated()).map(version), Ok(1));
 
-    led.ask(Request::DeleteSubject { subject: "a".to_owned(), permanent: false }).unwrap();
-    assert_eq!(led.ask(request(true)).map(version), Err(50002));
-    assert_eq!(led.ask(request(false)).map(version), Ok(2));
-    assert_eq!(led.ask(request(true)).map(version), Ok(2));
+    led.delete("a", None, false).unwrap();
+    assert_eq!(led.ask(repeated()).map(version), Ok(1), "the retry gets the first outcome");
+    assert_eq!(led.delete("a", None, false), Err(40404), "and the subject stays deleted");
+    assert_eq!(led.register("a", 1, &[]), Ok((1, 2)), "a new request brings the schema back");
 }
 
 #[test]
-fn a_repeated_import_may_add_the_schema_of_a_deleted_version() {
+fn an_import_may_add_the_schema_of_a_deleted_version() {
     let mut led = Led::default();
     led.set_mode(Some("a"), Mode::Import, false).unwrap();
     led.import("a", 1, 40, 1).unwrap();
     led.delete("a", Some(1), false).unwrap();
 
-    let mut draft = Box::new(led.draft("a", 1, &[]).unwrap());
-    draft.definition.id = 40;
-    draft.version = Some(2);
-    let request =
-        Request::Register { subject: "a".to_owned(), draft, checked: None, is_repeated: true };
-    assert!(matches!(led.ask(request), Ok(Reply::Version(it)) if it.version == 2));
+    assert_eq!(led.import("a", 1, 40, 2), Ok((40, 2)));
 }
 
 #[test]
@@ -423,12 +410,9 @@ fn the_subjects_of_one_rule_leave_versions_and_bytes_for_others() {
             let subject = format!("{prefix}{number}");
             let mut draft = led.draft(&subject, u8::try_from(number % ids).unwrap(), &[]).unwrap();
             draft.definition.schema = "x".repeat(bytes);
-            let request = Request::Register {
-                subject,
-                draft: Box::new(draft),
-                checked: None,
-                is_repeated: false,
-            };
+            let stamp = led.registry.stamp(&subject, crate::Level::None, &[]);
+            let request =
+                Request::Register { subject, draft: Box::new(draft), checked: Some(stamp) };
             led.registry.take_in_scope(7, request, |_| Some(prefix.to_owned())).0.is_ok()
         };
         let taken = (0..100_000).take_while(|it| register("a-", *it)).count();

@@ -66,7 +66,7 @@ impl Audit {
         event: Event,
         caller: &Caller,
         [what, subject, result]: [&str; 3],
-        key_id: Option<&str>,
+        more: Option<(&str, serde_json::Value)>,
     ) {
         let now = self.env.clock.monotonic();
         let mut pending = self.pending.lock();
@@ -92,8 +92,8 @@ impl Audit {
             "result": cut(result),
         });
 
-        if let Some(key_id) = key_id {
-            line["key"] = key_id.into();
+        if let Some((field, value)) = more {
+            line[field] = value;
         }
 
         let lost = std::mem::take(&mut pending.lost);
@@ -161,6 +161,26 @@ impl Audit {
         disk.rename(&self.path, &older(1))
     }
 }
+
+/// One value that an operation changes. `None` means that it is not set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ValueChange {
+    /// What it is called.
+    pub name: String,
+    /// The value before.
+    pub old: Option<String>,
+    /// The value after.
+    pub new: Option<String>,
+}
+
+/// The field `changes` of a line.
+pub(crate) fn changes_field(changes: &[ValueChange]) -> serde_json::Value {
+    let entry = |ValueChange { name, old, new }: &ValueChange| json!({ "name": cut(name), "old": old.as_deref().map(cut), "new": new.as_deref().map(cut) });
+    changes.iter().take(CHANGES_MAX).map(entry).collect()
+}
+
+/// More than a resource has settings.
+const CHANGES_MAX: usize = 500;
 
 /// Truncates a text to [`TEXT_BYTES_MAX`].
 fn cut(text: &str) -> &str {

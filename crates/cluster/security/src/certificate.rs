@@ -86,7 +86,7 @@ impl Certificate {
             issued_ms: issued_ms(parsed.raw_serial(), parsed.validity().not_before.timestamp()),
             expires_ms: parsed.validity().not_after.timestamp().saturating_mul(1000),
             is_authority: parsed.is_ca(),
-            key_id: hex(digest::digest(&digest::SHA256, parsed.public_key().raw).as_ref())
+            key_id: hex::encode(digest::digest(&digest::SHA256, parsed.public_key().raw).as_ref())
                 .chars()
                 .take(KEY_ID_DIGITS)
                 .collect(),
@@ -153,11 +153,7 @@ fn attribute(attribute: &AttributeTypeAndValue<'_>) -> String {
 
     let value = attribute.attr_value();
     let name = short.unwrap_or(&id);
-    format!("{name}=#{:02x}{:02x}{}", value.tag().0, value.data.len(), hex(value.data))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    format!("{name}=#{:02x}{:02x}{}", value.tag().0, value.data.len(), hex::encode(value.data))
 }
 
 /// Escapes the value of an attribute in a subject, as RFC 2253 demands.

@@ -45,7 +45,7 @@ use self::last_pass::LastPass;
 use self::members::{Members, normal};
 use self::revocations::Revocations;
 use self::strangers::{Stranger, Strangers};
-use crate::audit::{Audit, Event};
+use crate::audit::{Audit, Event, ValueChange, changes_field};
 use crate::authority::Authority;
 use crate::caller::{Caller, Proof};
 use crate::certificate::Certificate;
@@ -313,6 +313,14 @@ impl Guard {
         self.record(Event::Change, caller, [what, subject, result]);
     }
 
+    /// Like [`Guard::changed`], with the old and new values. `texts` has the operation, its subject and its result.
+    pub fn changed_values(&self, caller: &Caller, texts: [&str; 3], changes: &[ValueChange]) {
+        if let Some(audit) = &self.audit {
+            let field = (!changes.is_empty()).then(|| ("changes", changes_field(changes)));
+            audit.record(Event::Change, caller, texts, field);
+        }
+    }
+
     fn record(&self, event: Event, caller: &Caller, texts: [&str; 3]) {
         if let (Event::LoginFailed, [how, _, reason]) = (event, texts) {
             let detail = format!("{} with {how}: {reason}", caller.principal());
@@ -326,7 +334,12 @@ impl Guard {
     /// Writes a login with a certificate to the audit log. The line has the key's id, which a revocation needs.
     fn record_certificate(&self, caller: &Caller, listener: &str, shown: &Certificate) {
         if let Some(audit) = &self.audit {
-            audit.record(Event::Login, caller, ["TLS", listener, "accepted"], Some(&shown.key_id));
+            audit.record(
+                Event::Login,
+                caller,
+                ["TLS", listener, "accepted"],
+                Some(("key", shown.key_id.as_str().into())),
+            );
         }
     }
 

@@ -26,6 +26,7 @@ mod store;
 mod tls;
 pub mod web;
 
+pub use audit::ValueChange;
 pub use author::{Author, Destination};
 pub use authority::Authority;
 pub use caller::Caller;

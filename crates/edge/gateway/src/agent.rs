@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use broker::access::{Action, QuotaKind, RETRY_PREFIX, Resource, ResourceKind};
 use broker::activity;
+use broker::admin::{AdminError, AdminOperation, Author, Mode, Throttling};
 use broker::budget::DeliveryReservation;
 use broker::is_internal;
 use broker::security::{Caller, Logout};
 
-use crate::error::{Kind, Result};
+use crate::error::{Error, Kind, Result, incomplete};
 use crate::flow::Flow;
 use crate::gateway::Gateway;
 
@@ -199,6 +200,23 @@ impl Agent {
             env::clock::sleep(pause).await;
         }
         Ok(within - pause)
+    }
+
+    /// Carries out an administrative operation, and sleeps if that has exceeded the caller's quota.
+    pub async fn execute<O>(&self, operation: O, mode: Mode) -> Result<O::Output>
+    where
+        O: AdminOperation<Refusal: Into<Error>>,
+    {
+        let (caller, client) = (self.caller.clone(), self.client.clone());
+        let author = Author { caller, client, throttling: Throttling::Pause };
+        let outcome =
+            self.gateway.broker.administration().execute(author, vec![operation], mode).await.pop();
+        self.pay(QuotaKind::Mutations, 0).await;
+        outcome.ok_or_else(incomplete)?.map_err(|error| match error {
+            AdminError::Denied { message, .. } => Kind::Denied.because(message),
+            AdminError::Throttled => Kind::Busy.because(error),
+            AdminError::Refused(refusal) => refusal.into(),
+        })
     }
 
     /// Writes a change to the audit log, and passes its outcome on.

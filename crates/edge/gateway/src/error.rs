@@ -232,6 +232,17 @@ impl From<TopicRefusal> for Error {
     }
 }
 
+impl From<broker::AlterRefusal> for Error {
+    fn from(refusal: broker::AlterRefusal) -> Error {
+        let kind = match &refusal {
+            broker::AlterRefusal::Declined(Refusal::UnknownTopic { .. }) => Kind::NotFound,
+            broker::AlterRefusal::Unavailable(_) => Kind::Unavailable,
+            _ => Kind::Invalid,
+        };
+        kind.because(refusal)
+    }
+}
+
 /// The node that took the call knew the partition, so the metadata of one of the two nodes is behind.
 impl From<PartitionError> for Error {
     fn from(error: PartitionError) -> Error {

@@ -1,19 +1,16 @@
 //! Reads from a position that consists of an offset and a leader epoch.
-//!
-//! After an unclean election, new records reuse the offsets of the truncated ones. A consumer that went on from its offset would skip
-//! them. So it first asks where its epoch ended, and rewinds to there.
 
 use std::time::Duration;
 
-use broker::append::Durability;
-use broker::{PartitionImage, TopicRef};
-use records::LeaderEpoch;
+use broker::{LogPosition, Validation};
+use records::{LeaderEpoch, Offset};
 use tokio::sync::SemaphorePermit;
 
-use crate::error::{Kind, Result};
+use crate::error::{Kind, Result, unavailable};
 use crate::limits::{CALL_TIME_MAX, NODE_WAIT};
+use crate::peers::insist;
 use crate::remote::Remote;
-use crate::request::{EpochEnd, Position, Read};
+use crate::request::{Position, Read};
 use crate::stored::{PartitionId, Response, Stored, within};
 
 /// The offset at which a leader epoch ended. The log may have been truncated there.
@@ -83,27 +80,33 @@ impl Remote {
     /// where.
     #[must_use]
     pub fn renew(&self, partition: PartitionId, known: i32) -> Option<i32> {
-        let image = self.node().image();
-        let Some(PartitionImage { leader_epoch, safety, .. }) =
-            partition.in_image(&image).filter(|it| it.leader_epoch.0 > known)
-        else {
-            return Some(known);
-        };
-        let topic = self.replicas.topic(TopicRef::Id(partition.topic_id()));
-        let is_unsynced = topic.is_ok_and(|it| it.config().log.durability == Durability::Relaxed);
-        let may_be_cut = is_unsynced || safety.may_be_cut_after(LeaderEpoch(known));
-        (!may_be_cut).then_some(leader_epoch.0)
+        let current = self.epoch(partition);
+        let (topic, number) = (partition.topic_id(), partition.number);
+        let is_doubted =
+            current > known && self.replicas.may_be_truncated(topic, number, LeaderEpoch(known));
+        (!is_doubted).then_some(current.max(known))
     }
 
     /// Asks the leader at which offset the epoch `known` ended.
     #[env::boxed]
     pub async fn cut(&self, partition: PartitionId, known: i32) -> Result<EpochBoundary> {
-        let current = self.epoch(partition);
-        let request = EpochEnd { partition, epoch: known, current };
-        Ok(EpochBoundary {
-            end: self.at(partition, &request, NODE_WAIT).await?.offset,
-            epoch: current,
-        })
+        let (topic, epoch) = (partition.topic_id(), LeaderEpoch(known));
+        let end = LogPosition { topic, partition: partition.number, epoch, offset: Offset::MAX };
+        let LogPosition { offset, epoch, .. } = insist(|| self.validate(end)).await?;
+        Ok(EpochBoundary { end: offset.0, epoch: epoch.0 })
+    }
+
+    /// Where a reader goes on that was at `position`. Fails if only the leader can tell, and does not answer.
+    pub async fn validate(&self, position: LogPosition) -> Result<LogPosition> {
+        match self.replicas.validate(&[position]).await.pop() {
+            Some(Validation::TopicDeleted) => Err(Kind::NoTopic.because("The topic was deleted.")),
+            outcome => outcome.and_then(Validation::position).ok_or_else(|| {
+                unavailable(format_args!(
+                    "The leader of partition {} is not ready.",
+                    position.partition
+                ))
+            }),
+        }
     }
 
     /// Reads some records, and waits for the first, unless the reader has to rewind.

@@ -161,6 +161,12 @@ impl Gateway {
         &self.surveyor
     }
 
+    /// The cluster as this node sees it.
+    #[must_use]
+    pub fn cluster(&self) -> &Arc<broker::Cluster> {
+        self.broker.cluster()
+    }
+
     /// What keeps the cluster from working.
     #[must_use]
     pub fn condition(&self) -> Condition {

@@ -19,7 +19,7 @@ use futures_util::future::BoxFuture;
 
 use crate::error::{Kind, Result};
 use crate::relays::Relays;
-use crate::request::{AwaitMetadata, Pull, Read, Request};
+use crate::request::{Pull, Read, Request};
 use crate::stored::{Response, TopicAndPartition};
 
 /// The message that a request expects at an offset.
@@ -56,8 +56,7 @@ impl Leader {
             let read = || leader.clone().read(request.clone());
             leader.relays.read(validity.sender, Response::messages, read).await
         });
-        link.serve(self, |leader, request, _| leader.end_of_epoch(request));
-        link.serve(self, |leader, request, _| leader.await_metadata(request));
+        link.serve(self, |leader, request, _| leader.append_unless(request));
         link.serve(self, |leader, request, _| leader.await_records(request));
         link.serve(self, |leader, request, _| leader.find(request));
         link.serve(self, |leader, request, _| leader.transact(request));
@@ -91,13 +90,6 @@ impl Leader {
     pub(crate) fn led(&self, place: &TopicAndPartition) -> Result<Arc<Partition>> {
         let (topic, number) = place;
         Ok(self.replicas.topic(TopicRef::Name(topic))?.partition(*number)?)
-    }
-
-    /// Waits until this node has applied a version of the metadata.
-    async fn await_metadata(self: Arc<Leader>, request: AwaitMetadata) -> Result<()> {
-        let AwaitMetadata(version) = request;
-        let _ = self.node.applied.subscribe().wait_for(|applied| *applied >= version).await;
-        Ok(())
     }
 
     /// Dispatches a request to its handler. With an `owner`, an `End` or a `Recall` touches only that owner's message.

@@ -52,6 +52,8 @@ pub use producer::{Producer, join};
 pub use recoveries::RecoveryCheck;
 pub use relays::Relays;
 pub use remote::{AbortOnDrop, Remote};
-pub use request::{Disposition, LiteTopics, Position, Pull, PullResult, Source, Start};
+pub use request::{
+    AppendUnless, Disposition, LiteTopics, Position, Pull, PullResult, Source, Start,
+};
 pub use router::{RequestDeadlines, Router, Rpc};
 pub use stored::{PartitionId, Response, Stored, TopicAndPartition};

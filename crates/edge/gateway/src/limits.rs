@@ -44,8 +44,7 @@ pub(crate) const SLOT_IDLE_MAX: Duration = Duration::from_secs(60);
 pub const WAITING_DELIVERY_BYTES_MAX: usize = 256 << 10;
 /// A node that cannot reach its cluster for so long sends its AMQP and STOMP clients away.
 pub const OBSTACLE_TIME_MAX: Duration = Duration::from_secs(8);
-/// How long a declaration waits for a node to learn of it. One that takes longer is about to be fenced.
-pub const SPREAD_WAIT: Duration = Duration::from_secs(5);
+pub use broker::limits::SPREAD_WAIT;
 /// The pause before a task in the background repeats a call.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(500);
 

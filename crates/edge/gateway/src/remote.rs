@@ -11,17 +11,16 @@ use broker::{Drivers, Node, Partition, Replicas, TopicImage};
 use bytes::Bytes;
 use env::JoinSet;
 use futures_util::FutureExt;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::error::{Kind, Result, unavailable};
 use crate::leader;
-use crate::limits::{CATCH_UP_READS_MAX, SPREAD_WAIT};
+use crate::limits::CATCH_UP_READS_MAX;
 use crate::peers::insist;
 use crate::producer::Producer;
-use crate::request::{AwaitMetadata, Position, Pull, PullResult, Request};
+use crate::request::{Position, Pull, PullResult, Request};
 use crate::router::{RequestDeadlines, Router, Rpc};
 use crate::stored::{PartitionId, Response, TopicAndPartition};
 
@@ -235,10 +234,6 @@ impl Remote {
     /// Waits until all live nodes have the metadata that this one has.
     #[env::boxed]
     pub async fn spread_metadata(&self) {
-        let image = self.node().image();
-        let request = AwaitMetadata(image.version());
-        let others = image.brokers().filter(|it| !it.fenced && it.id != self.node().id);
-        let ask = |node| self.router.at_node(node, &request, SPREAD_WAIT);
-        join_all(Vec::from_iter(others.map(|it| ask(it.id)))).await;
+        self.node().spread_metadata().await;
     }
 }

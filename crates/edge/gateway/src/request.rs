@@ -165,23 +165,24 @@ pub(crate) struct Read {
 
 link::request!(Read, "gateway.read", Read, Data => Result<Response>);
 
-/// Finds the end of a leader epoch, at a leader of `current` or a later one.
+/// Appends a batch of one record, unless a record with `key` lies at or after `from`. The reply is the last such record.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct EpochEnd {
+pub struct AppendUnless {
+    /// Where the batch belongs.
     pub partition: PartitionId,
-    pub epoch: i32,
-    pub current: i32,
+    /// The batch.
+    pub batch: Bytes,
+    /// The first offset that the sender has not seen.
+    pub from: i64,
+    /// The key of the records that conflict.
+    pub key: Vec<u8>,
+    /// If set, a record conflicts only if this header has this value.
+    pub header: Option<(String, String)>,
 }
 
-link::request!(EpochEnd, "gateway.epoch_end", Read, Data => Result<Response>);
+link::request!(AppendUnless, "gateway.append_unless", IdempotentWrite, Data => Result<Option<crate::stored::Stored>>);
 
-/// Ends once the node has applied this version of the metadata.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AwaitMetadata(pub u64);
-
-link::request!(AwaitMetadata, "gateway.await_metadata", Read, Data => Result<()>);
-
-/// Waits until one of some partitions has records at its offset. The offset of the answer is 1 then.
+/// Waits until one of some partitions has records at its offset. The answer is false after a timeout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitRecords {
     pub topic: TopicId,
@@ -190,7 +191,17 @@ pub(crate) struct AwaitRecords {
     pub wait: Duration,
 }
 
-link::request!(AwaitRecords, "gateway.await_records", Read, Data => Result<Response>);
+link::request!(AwaitRecords, "gateway.await_records", Read, Data => Result<bool>);
+
+/// What a [`Step`] has led to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum StepOutcome {
+    Done,
+    /// For [`Step::End`].
+    Committed,
+    /// For [`Step::End`], also if the step has asked for a commit.
+    Aborted,
+}
 
 /// A step of a gateway's transaction. Each may be repeated.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -209,7 +220,7 @@ pub(crate) enum Step {
 
 impl link::Request for Step {
     const NAME: &'static str = "gateway.transaction";
-    type Response = Result<Response>;
+    type Response = Result<StepOutcome>;
 
     fn effect(&self) -> Effect {
         match self {
@@ -270,6 +281,10 @@ pub enum Position {
     End,
     /// The first record at or after a time.
     Time(i64),
+    /// Like `End`, and also after the records that an open transaction holds back.
+    AfterWritten,
+    /// Like `Time`, and also among the records that an open transaction holds back.
+    WrittenSince(i64),
 }
 
 /// A read from an offset on.

@@ -18,9 +18,9 @@ use crate::error::{Kind, Result};
 use crate::flow::Flow;
 use crate::leader;
 use crate::limits::{COMMIT_TIMEOUT, MARKERS_WAIT, SLOT_IDLE_MAX};
-use crate::request::Step;
+use crate::request::{Step, StepOutcome};
 use crate::router::{RequestDeadlines, Router};
-use crate::stored::{Response, TopicAndPartition};
+use crate::stored::TopicAndPartition;
 
 /// Begins transactions for the clients of this node.
 pub struct Transactor {
@@ -113,7 +113,12 @@ impl Transactor {
     }
 
     /// Runs a step at the leader of a partition as a write of `flow`, with retries until the flow's epoch ends.
-    async fn write(&self, flow: &Flow, place: &TopicAndPartition, step: Step) -> Result<Response> {
+    async fn write(
+        &self,
+        flow: &Flow,
+        place: &TopicAndPartition,
+        step: Step,
+    ) -> Result<StepOutcome> {
         let task = &step;
         let write = |deadlines| self.router.repeat(place, task, deadlines, flow.epoch(), || Ok(()));
         flow.write((&place.0, place.1), write).await
@@ -149,7 +154,7 @@ impl Transaction<'_> {
     #[env::boxed]
     pub async fn commit(&self) -> Result<bool> {
         let ended = self.transactor.write(self.flow, &self.coordinator, self.end(true)).await?;
-        Ok(ended.offset == 1)
+        Ok(ended == StepOutcome::Committed)
     }
 
     /// Aborts the transaction, so that the consumers of its partitions need not wait for its timeout.
@@ -175,7 +180,7 @@ impl Transaction<'_> {
         Step::End { producer: self.slot.id.0, epoch: self.slot.epoch.0, commits }
     }
 
-    async fn ask_briefly(&self, step: Step) -> Result<Response> {
+    async fn ask_briefly(&self, step: Step) -> Result<StepOutcome> {
         let router = &self.transactor.router;
         router.at_leader(&self.coordinator, &step, router.within(MARKERS_WAIT)).await
     }

@@ -81,6 +81,7 @@ pub struct Inspector {
     /// This node, and the router to the others.
     pub remote: Arc<Remote>,
     pub(crate) connections: Arc<Connections>,
+    pub(crate) cluster: Arc<broker::Cluster>,
     pub(crate) protocols: RwLock<Vec<Arc<dyn Inspect>>>,
     /// The last list of the groups, with its expiry. The task that refreshes it holds the lock.
     pub(crate) groups: tokio::sync::Mutex<(Arc<[monitor::Group]>, Duration)>,
@@ -107,6 +108,7 @@ impl Inspector {
         Inspector {
             remote,
             connections,
+            cluster: gateway.cluster().clone(),
             protocols: Default::default(),
             groups: Default::default(),
             counted: Default::default(),

@@ -9,7 +9,7 @@ use gateway::link::{self, Effect};
 use gateway::{Agent, Kind, PartitionId, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::health::findings::Finding;
+use crate::health::report::NodeReport;
 use crate::limits::{NODE_WAIT, ROWS_MAX};
 use crate::protocol::{DeliveryStatus, MessageLocation, Pending, Reader, ScanResult};
 
@@ -28,16 +28,10 @@ pub(crate) enum NodeRequest {
     Pending(String),
     /// Asks a leader to read a backlog, and to return up to this many messages.
     Scan(Box<Pending>, usize),
-    MixedGroups,
-    Stalled,
     Delayed,
     /// Asks for the readers that end when this principal's user is deleted.
     ReadersOf(String),
-    StuckPartitions,
-    /// The answer is [`NodeReply::Stalled`].
-    IncompleteMirrors,
-    /// Asks for the health findings that only the node itself knows.
-    Findings,
+    Health,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,14 +46,9 @@ pub(crate) enum NodeReply {
     Heads(Vec<Option<Head>>),
     Pending(Vec<Pending>),
     Scanned(ScanResult),
-    /// The name of each group, and how its members differ.
-    MixedGroups(Vec<(String, String)>),
-    Stalled(Vec<String>),
     /// A topic and a count for each partition.
     Delayed(Vec<(String, i64)>),
-    /// The topic and the number of each.
-    StuckPartitions(Vec<(String, i32)>),
-    Findings(Vec<Finding>),
+    Health(Box<NodeReport>),
 }
 
 impl link::Request for NodeRequest {

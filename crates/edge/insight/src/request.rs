@@ -26,8 +26,10 @@ pub enum InsightRequest {
     Trace(trace::ViewQuery),
     /// [`drops::list`]
     Drops(drops::ViewQuery),
-    /// [`health::check`]
-    Check,
+    /// The findings of [`health::show`]
+    Findings,
+    /// The findings of [`health::show_fresh`]
+    FreshFindings,
     /// [`health::can_stop`]
     CanStop(Option<i32>),
     /// [`subscriptions::receive`]
@@ -44,6 +46,8 @@ pub enum InsightRequest {
     Copies,
     /// [`health::can_restart`]
     CanRestart(Option<i32>),
+    /// [`health::reserve_stop`]
+    ReserveStop(Option<i32>),
     /// [`health::others_catch_up`]
     OthersCatchUp,
     /// [`health::under_replicated`]
@@ -67,8 +71,12 @@ impl AdminRequest for InsightRequest {
             InsightRequest::TestPermission(query) => json(&permission::test(&agent, &query)),
             InsightRequest::SuperUsers => json(&permission::super_users(&agent)),
             InsightRequest::Copies => json(&access::copies(&agent)),
-            InsightRequest::Check => json(&health::check(&agent).await),
+            InsightRequest::Findings => json(&health::show(&agent).await.map(|all| all.findings)),
+            InsightRequest::FreshFindings => {
+                json(&health::show_fresh(&agent).await.map(|all| all.findings))
+            }
             InsightRequest::CanStop(node) => json(&health::can_stop(&agent, node).await),
+            InsightRequest::ReserveStop(node) => json(&health::reserve_stop(&agent, node).await),
             InsightRequest::OthersCatchUp => json(&health::others_catch_up(&agent)),
             InsightRequest::UnderReplicated => json(&health::under_replicated(&agent).await),
             InsightRequest::CanRestart(node) => json(&health::can_restart(&agent, node).await),

@@ -32,9 +32,6 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
         NodeRequest::Drops => NodeReply::Drops(
             activity::drops::all().into_iter().map(|it| dropped(&here, it)).collect(),
         ),
-        NodeRequest::MixedGroups => {
-            NodeReply::MixedGroups(crate::groups::Groups::mixed(&here).await)
-        }
         NodeRequest::Delayed => NodeReply::Delayed(crate::delays::led(&here).await),
         NodeRequest::ReadersOf(principal) => {
             let all = here.readers(true).await.ok_or_else(|| unavailable("the node stops"))?;
@@ -42,20 +39,8 @@ pub(crate) async fn answer(here: Arc<Inspector>, ask: NodeRequest) -> Result<Nod
                 all.iter().filter(|it| it.owner.as_ref() == Some(&principal)).cloned().collect(),
             )
         }
-        NodeRequest::Stalled => {
-            NodeReply::Stalled(here.protocols.read().iter().flat_map(|it| it.stalled()).collect())
-        }
-        NodeRequest::IncompleteMirrors => NodeReply::Stalled(
-            here.protocols.read().iter().flat_map(|it| it.incomplete()).collect(),
-        ),
-        NodeRequest::StuckPartitions => {
-            let stuck = here.remote.replicas.replicator.stuck_partitions();
-            NodeReply::StuckPartitions(
-                stuck.iter().map(|id| (id.topic.to_string(), id.index)).collect(),
-            )
-        }
-        NodeRequest::Findings => {
-            NodeReply::Findings(crate::health::local::of_this_node(&here.remote))
+        NodeRequest::Health => {
+            NodeReply::Health(Box::new(crate::health::local::report(&here).await))
         }
         NodeRequest::Heads(places) => NodeReply::Heads(here.led_heads(places).await),
         NodeRequest::Pending(name) => {

@@ -127,7 +127,7 @@ pub fn is_user(owner: &str) -> bool {
 
 fn owner_named(principal: &str) -> String {
     let digest = Hash::Sha256.sign(&Secret::new(OWNER_HEADER), principal.as_bytes());
-    digest.expose().iter().take(16).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&digest.expose()[..16])
 }
 
 /// Whether a half or delayed message belongs to `owner`. One that was sent without authentication belongs to everybody.

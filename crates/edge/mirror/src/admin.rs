@@ -20,7 +20,7 @@ use crate::mirrors::Mirrors;
 use crate::patterns;
 use crate::planted::is_off;
 use crate::request::{MirrorRequest, PromotedTopic, Promotion};
-use crate::returning::{COPY_BACK_GROUP, Claim, LeaseService};
+use crate::returning::{COPY_BACK_GROUP, Claim};
 use crate::source::{Source, check_name, level_of};
 use crate::status::{Status, restore_advice};
 
@@ -268,7 +268,7 @@ impl MirrorAdmin {
         self.promotion(&claim.name)?;
         self.agent
             .require(Action::Read, Resource::group(&format!("{COPY_BACK_GROUP}{}", claim.name)))?;
-        self.agent.gateway().part::<LeaseService>().claim(claim).await
+        claim.submit(self.agent.gateway().remote().node()).await
     }
 
     /// Builds the change that begins a promotion. Fails if a partition has stopped, or if the expected source cannot be reached.

@@ -36,7 +36,6 @@ use self::node_keys::{KeysRequest, NodeKeys};
 pub use self::patterns::matches;
 pub use self::request::{MirrorRequest, PromotedTopic, Promotion};
 pub use self::returning::{COPY_BACK_GROUP, Claim, LEASE_TIME};
-use self::returning::{LeaseService, Leases};
 #[cfg(feature = "http")]
 pub use self::routes::routes;
 pub use self::status::{PartitionStatus, Status};
@@ -50,11 +49,6 @@ pub fn attach(gateway: &Gateway, plain: Env) {
     });
     gateway.remote().spawn(driver::run(mirrors.clone()));
     gateway.attach(&mirrors);
-
-    let lease_service =
-        Arc::new(LeaseService { remote: gateway.remote().clone(), leases: Leases::default() });
-    gateway.remote().router.serve(&lease_service, LeaseService::answer);
-    gateway.attach(&lease_service);
 
     insight::add(gateway, mirrors);
     gateway.administer::<MirrorRequest>();

@@ -1,14 +1,12 @@
 //! What the cluster keeps for `walser mirror copy-back`: a lease, so that two runs do not copy the same records, and a group.
 //!
-//! The controller's node has the leases in memory. A run renews its lease long before the end, and stops if it cannot.
+//! The lease is in the metadata, so it outlasts a change of controller. A run renews its lease long before the end, and stops if it cannot.
 
-use std::collections::HashMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-use gateway::link::{self};
-use gateway::{Result, unavailable};
-use parking_lot::Mutex;
+use broker::Node;
+use gateway::Result;
+use metadata::Operation;
 use serde::{Deserialize, Serialize};
 
 /// With the name of a mirror, the group that remembers how far its records are copied back. The text beside each of its offsets ends
@@ -28,77 +26,17 @@ pub struct Claim {
     pub is_wanted: bool,
 }
 
-/// Whether the run has the lease now.
-#[derive(Serialize, Deserialize)]
-pub struct Granted(pub bool);
-
-link::request!(Claim, "mirrors.copy_back_lease", IdempotentWrite, Data => Result<Granted>);
-
-struct Lease {
-    token: u64,
-    ends_at: Duration,
-}
-
-/// The current leases, by the name of their mirror.
-#[derive(Default)]
-pub(crate) struct Leases(Mutex<HashMap<String, Lease>>);
-
-impl Leases {
-    /// Takes, renews or ends a lease, unless another run holds it. Returns whether the claimant holds the lease afterwards.
-    fn decide(&self, claim: Claim, now: Duration) -> bool {
-        let mut leases = self.0.lock();
-        leases.retain(|_, lease| now < lease.ends_at);
-        if leases.get(&claim.name).is_some_and(|lease| lease.token != claim.token) {
-            return false;
-        }
-
-        if claim.is_wanted {
-            leases.insert(claim.name, Lease { token: claim.token, ends_at: now + LEASE_TIME });
-        } else {
-            leases.remove(&claim.name);
-        }
-        claim.is_wanted
-    }
-}
-
-/// Grants the leases while this node is the controller, and forwards claims to the controller.
-pub(crate) struct LeaseService {
-    pub(crate) remote: Arc<gateway::Remote>,
-    pub(crate) leases: Leases,
-}
-
-impl LeaseService {
-    pub(crate) async fn answer(self: Arc<LeaseService>, claim: Claim) -> Result<Granted> {
-        Ok(Granted(self.leases.decide(claim, self.remote.router.now())))
-    }
-
-    /// Sends a claim to the controller's node. Returns whether the run holds the lease now.
-    pub(crate) async fn claim(&self, claim: &Claim) -> Result<bool> {
-        let controller = self.remote.node().image().controller();
-        let controller = controller.ok_or_else(|| unavailable("The cluster has no controller."))?;
-        Ok(self.remote.router.at_node(controller, claim, gateway::limits::NODE_WAIT).await?.0)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_second_run_gets_the_lease_only_after_its_end() {
-        let leases = Leases::default();
-        let claim = |token, is_wanted, seconds| {
-            leases.decide(
-                Claim { name: "old".to_owned(), token, is_wanted },
-                Duration::from_secs(seconds),
-            )
+impl Claim {
+    /// Has the controller decide. Returns whether the run holds the lease afterwards.
+    pub(crate) async fn submit(&self, node: &Node) -> Result<bool> {
+        let now_ms = node.env.clock.wall_ms();
+        let lease_ms = i64::try_from(LEASE_TIME.as_millis()).unwrap_or(i64::MAX);
+        let lease = Operation::Lease {
+            name: format!("{COPY_BACK_GROUP}{}", self.name),
+            holder: self.token,
+            now_ms,
+            until_ms: self.is_wanted.then_some(now_ms + lease_ms),
         };
-
-        assert!(claim(1, true, 0) && claim(1, true, 10));
-        assert!(!claim(2, true, 20), "the first run has renewed it");
-        assert!(!claim(2, false, 20) && !claim(2, true, 21), "only its holder ends it");
-        assert!(claim(2, true, 25) && !claim(1, true, 26));
-        claim(2, false, 27);
-        assert!(claim(1, true, 27));
+        Ok(node.note(lease).await?.is_ok() && self.is_wanted)
     }
 }

@@ -104,6 +104,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
     let gateway = call.gateway();
     let [records_per_second, bytes, lag] = call.gateway().surveyor().history.lock().totals();
     let image = gateway.image();
+    let condition = gateway.condition();
     let sizes: Vec<_> =
         image.topics().filter(|it| !it.internal).map(|it| it.partitions.len()).collect();
     Ok(Json(Cluster {
@@ -113,7 +114,7 @@ pub(crate) async fn show(call: Call, (): ()) -> Result<Json<Cluster>> {
         controller: gateway.quorum_status().leader.map(|it| it.0),
         bootstrap: image.broker(gateway.node()).map(address).unwrap_or_default(),
         nodes: image.brokers().count(),
-        nodes_alive: image.brokers().filter(|it| !it.fenced).count(),
+        nodes_alive: image.brokers().filter(|node| condition.is_up(node.id)).count(),
         topics: sizes.len(),
         partitions: sizes.iter().sum(),
         groups: survey.groups.len(),
@@ -134,6 +135,7 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
     let survey = call.gateway().surveyor().survey().await;
     let image = call.gateway().image();
     let quorum = call.gateway().quorum_status();
+    let condition = call.gateway().condition();
     let disk = |monitor::Disk { path, total_bytes, free_bytes, used_bytes, error, .. }| Disk {
         path,
         total_bytes,
@@ -148,7 +150,7 @@ pub(crate) async fn nodes(call: Call, (): ()) -> Result<Json<Page<Node>>> {
             id: node.id.0,
             address: address(node),
             rack: node.rack.clone(),
-            alive: !node.fenced,
+            alive: condition.is_up(node.id),
             role: match node.id {
                 id if quorum.leader == Some(id) => "leader",
                 id if quorum.voters.iter().any(|it| it.node == id) => "voter",

@@ -8,11 +8,12 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::NodeId;
 use broker::access::{Action, QuotaKind, Resource};
+use broker::{LogPosition, NodeId};
 use env::JoinSet;
 use env::clock::{Deadline, sleep, timeout};
 use gateway::{END, Offsets};
+use records::{LeaderEpoch, Offset};
 
 use super::cursor::{self, Epochs, Origin};
 use super::fetch::{Chunk, Source};
@@ -98,7 +99,7 @@ impl Tail {
 
     /// The event id from which a client can resume at the current positions. `None` if there is no partition.
     pub fn cursor(&self) -> Option<String> {
-        // Only recovered partitions get an epoch, so other ids keep the form that clients and older nodes know.
+        // Only recovered partitions get an epoch, so other ids keep the form that clients know.
         let Plan { call, source, .. } = &self.plan;
         let is_dated = |number| call.agent.last_recovery(source.topic.id, number) > 0;
         let dated = self.epochs.iter().filter(|it| is_dated(*it.0)).map(|it| (*it.0, *it.1));
@@ -156,17 +157,19 @@ impl Tail {
         for number in cursor::partitions(&topic, *only)? {
             let position = self.positions.entry(number).or_insert(0);
             let Some(partition) = topic.partition(number) else { continue };
-            let safety = &partition.safety;
-            let epoch = self.epochs.get(&number).copied().or(safety.undated_epoch().map(|it| it.0));
-            if let Some(epoch) = epoch.filter(|it| *it < safety.last_loss().0) {
-                // The next round asks again.
-                let asking = call.agent.end_of_epoch(&topic, number, epoch);
-                let Ok(kept_end) = asking.await else { continue };
-                *position = kept_end.min(*position);
-            }
-
-            // This node may know of fewer epochs than the one that gave the cursor.
-            self.epochs.insert(number, partition.leader_epoch.0.max(epoch.unwrap_or(0)));
+            let known = self.epochs.get(&number).copied().map(LeaderEpoch);
+            let epoch =
+                known.or(partition.safety.undated_epoch()).unwrap_or(partition.leader_epoch);
+            let stored = LogPosition {
+                topic: topic.id,
+                partition: number,
+                epoch,
+                offset: Offset(*position),
+            };
+            // The next round asks again.
+            let Ok(valid) = call.agent.validate(&topic, stored).await else { continue };
+            *position = valid.offset.0;
+            self.epochs.insert(number, valid.epoch.0);
             if let Some(leader) = topic
                 .partition(number)
                 .and_then(|it| it.leader)

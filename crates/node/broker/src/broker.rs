@@ -31,6 +31,7 @@ use replicas::watermarks::WatermarkTasks;
 use replicas::{ColdReads, Node, Replicas, StartError, Topic, TopicRef, flush, full_disk};
 use security::Guard;
 
+use crate::admin::Administration;
 use crate::cluster::Cluster;
 use crate::complete_at_start::Start;
 use crate::configs::Settings;
@@ -52,6 +53,7 @@ pub struct Broker {
     scrub: Scrub,
     indexer: Indexer,
     settings: Arc<Settings>,
+    administration: Arc<Administration>,
     accounts: Accounts,
     cluster: Arc<Cluster>,
     pub(crate) recovery: Arc<RecoveryNode>,
@@ -142,6 +144,7 @@ impl Broker {
         broker.replicas.serve();
         broker.drivers.serve();
         broker.cluster.serve();
+        broker.settings.serve();
         broker.spawn(changes);
         // From here on, it can lead partitions.
         if !is_alone
@@ -174,10 +177,16 @@ impl Broker {
             flush_changed: Arc::default(),
         };
 
+        let settings = Arc::new(Settings { node: node.clone(), guard: guard.clone() });
         Broker {
             applier: Arc::new(applier),
             marks: Arc::new(WatermarkTasks { node: node.clone(), replicas: replicas.clone() }),
-            settings: Arc::new(Settings { node: node.clone(), guard: guard.clone() }),
+            administration: Arc::new(Administration {
+                guard: guard.clone(),
+                replicas: replicas.clone(),
+                settings: settings.clone(),
+            }),
+            settings,
             accounts: Accounts { node: node.clone(), guard: guard.clone() },
             cluster: Arc::new(Cluster {
                 node: node.clone(),
@@ -411,6 +420,12 @@ impl Broker {
     #[must_use]
     pub fn settings(&self) -> &Arc<Settings> {
         &self.settings
+    }
+
+    /// Carries out the operations of users on topics and settings.
+    #[must_use]
+    pub fn administration(&self) -> &Arc<Administration> {
+        &self.administration
     }
 
     /// Changes users, ACLs, quotas and tokens.

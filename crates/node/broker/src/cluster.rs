@@ -30,18 +30,6 @@ impl Cluster {
         self.start.report(self.node.env.clock.monotonic())
     }
 
-    /// Begins to serve the requests of all nodes, including this one.
-    pub(crate) fn serve(self: &Arc<Cluster>) {
-        use crate::requests::{BucketProblems, Holdings, ReportStart};
-
-        let link = self.node.link();
-        link.serve(self, async |cluster: Arc<Cluster>, BucketProblems, _| {
-            cluster.bucket_problems()
-        });
-        link.serve(self, async |cluster: Arc<Cluster>, ReportStart, _| cluster.start_report());
-        link.serve(self, |cluster, Holdings(partitions), _| cluster.holdings(partitions));
-    }
-
     /// Sets feature levels that have passed [`Feature::check_update`].
     #[env::boxed]
     pub async fn update_features(

@@ -9,6 +9,11 @@ use std::time::Duration;
 use metadata::{Image, NodeId, TopicId};
 use serde::{Deserialize, Serialize};
 
+/// Asks a node which replicas were complete when it started.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ReportStart;
+link::request!(ReportStart, "node.start", Read, Background => StartReport);
+
 pub(crate) type Key = (TopicId, i32);
 
 /// No node crashes, gets an old disk and starts again within this time. It covers the delays of the reports.

@@ -101,7 +101,15 @@ impl Cluster {
             condition.problems.extend(self.read_only_bucket());
             condition.problems.extend(self.paused_deletions());
             condition.problems.extend(self.held_retention());
+            condition.problems.extend(paused_balancer(&image));
             condition.problems.extend(not_upgraded(&image));
+        }
+        if condition.has_hung_disk() {
+            condition.problems.push(warning(
+                "partial_view",
+                "While a disk hangs, this node cannot judge the rest of the cluster.".to_owned(),
+                "Ask another node, or ask again once the disk answers or its node is left out.",
+            ));
         }
         condition
     }
@@ -110,26 +118,24 @@ impl Cluster {
         self.replicas.log_dirs.dirs().any(|it| it.is_full() || it.fenced().is_some())
     }
 
-    /// Asks the live nodes for the damage that they have found since they started, and the other nodes for their problems with the
-    /// bucket.
-    #[env::boxed]
-    pub async fn damage(&self) -> Vec<Problem> {
-        let mut problems = Vec::new();
-        let usages =
-            if self.node.is_cut_off() { BTreeMap::new() } else { self.usages(false).await };
-        problems.extend(self.bucket_problems_of(usages.keys().copied()).await);
-        for (node, used) in usages {
-            problems.extend((used.damaged > 0).then(|| {
-                warning(
-                    "damaged",
-                    format!(
-                        "Damaged replicas on node {node} that are not repaired yet: {}.",
-                        used.damaged
-                    ),
-                    "Start any node that is down. Otherwise restore the records from a backup, or trim them; the log of that node names them.",
-                )
-            }));
-            problems.extend((used.repaired > 0).then(|| warning("repaired", format!("Damage on node {node} that was repaired from other replicas since it started: {}.", used.repaired), "Check its disk, and replace it if the number grows.")));
+    /// The problems that only this node knows: those with the bucket, and the damage that it has found.
+    #[must_use]
+    pub fn own_problems(&self) -> Vec<Problem> {
+        let node = self.node.id;
+        let mut problems = self.bucket_problems();
+        if let damaged @ 1.. = self.replicas.damaged_count() {
+            problems.push(warning(
+                "damaged",
+                format!("Damaged replicas on node {node} that are not repaired yet: {damaged}."),
+                "Start any node that is down. Otherwise restore the records from a backup, or trim them; the log of that node names them.",
+            ));
+        }
+        if let repaired @ 1.. = self.replicas.repaired_count() {
+            problems.push(warning(
+                "repaired",
+                format!("Damage on node {node} that was repaired from other replicas since it started: {repaired}."),
+                "Check its disk, and replace it if the number grows.",
+            ));
         }
         problems
     }
@@ -142,6 +148,21 @@ impl Cluster {
 }
 
 impl Condition {
+    /// Whether the node can judge its cluster. Otherwise its metadata may be long out of date, and requests wait.
+    #[must_use]
+    pub fn can_judge(&self) -> bool {
+        self.has_majority && !self.is_waiting && !self.has_hung_disk()
+    }
+
+    /// Whether a node is up, as far as this one knows. Without a majority, the metadata cannot record a loss.
+    #[must_use]
+    pub fn is_up(&self, node: NodeId) -> bool {
+        !self.down.contains(&node.0) && !self.silent.contains(&node.0)
+    }
+
+    fn has_hung_disk(&self) -> bool {
+        self.problems.iter().any(|problem| problem.id == "hung_disk" && problem.is_critical)
+    }
     /// The condition that follows from the quorum alone: whether there is a majority, and which nodes are silent, down or drained.
     fn of(node: NodeId, quorum: &Quorum, status: &QuorumStatus) -> Condition {
         let has_majority = !quorum.is_cut_off();
@@ -419,6 +440,18 @@ fn settings(image: &Image) -> impl Iterator<Item = Problem> {
                 nodes.join(" and "), value.unwrap_or_default()
             ),
             "Give those nodes the cluster's value. To change that, run 'walser config set'. Leaving a setting or an MQTT topic mapping out at the start changes nothing.",
+        )
+    })
+}
+
+/// A warning while a person has paused the balancer.
+fn paused_balancer(image: &Image) -> Option<Problem> {
+    image.balancing().is_paused.then(|| Problem {
+        command: Some("walser cluster rebalance --resume".to_owned()),
+        ..warning(
+            "balancer_paused",
+            "The balancer is paused, so it rebuilds no replicas of a dead node, and moves none off a full disk.".to_owned(),
+            "Resume it when your work is done.",
         )
     })
 }

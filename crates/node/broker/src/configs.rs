@@ -15,13 +15,23 @@ use config::{
     ValueType, default_min_in_sync, is_of_other_release, is_without_effect, keys_not_written_back,
     lookup, validate_broker_override, validate_group_override, validate_topic_override,
 };
-use replicas::Node;
 use replicas::error::QuorumUnavailable;
 use replicas::topics::note_without_effect;
+use replicas::{Intent, Node};
 use security::Guard;
+use serde::{Deserialize, Serialize};
+
+/// Asks a node to check a change of its own settings.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct CheckSettings(AlterRequest);
+
+link::request!(CheckSettings, "node.check_settings", Read, Background => Result<ConfigChange, String>);
+
+/// How long another node may take to check a change of its settings.
+const CHECKED_WITHIN: std::time::Duration = std::time::Duration::from_secs(5);
 
 /// A change of one resource's settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AlterRequest {
     /// The resource.
     pub resource: ConfigResource,
@@ -30,7 +40,7 @@ pub struct AlterRequest {
 }
 
 /// How settings change.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestedChange {
     /// Change these keys and keep the others.
     Incremental(Vec<(String, RequestedEdit)>),
@@ -39,7 +49,7 @@ pub enum RequestedChange {
 }
 
 /// How one key changes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RequestedEdit {
     /// Override it.
     Set(String),
@@ -71,14 +81,9 @@ pub enum AlterRefusal {
     /// This kind of resource has no settings here.
     #[error("settings of this kind of resource cannot be changed")]
     UnknownResource,
-    /// The settings belong to another broker.
-    #[error("this is broker {here}, which cannot change settings of broker {asked}")]
-    OtherBroker {
-        /// This broker.
-        here: i32,
-        /// The broker whose settings were to change.
-        asked: i32,
-    },
+    /// The node that the settings belong to has refused them.
+    #[error("{0}")]
+    AtOtherNode(String),
     /// The controller refused the change.
     #[error(transparent)]
     Declined(#[from] Refusal),
@@ -96,30 +101,63 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Changes the settings of several resources independently. The answers are in the order of the requests.
+    /// Begins to check changes of this node's settings for the other nodes.
+    pub(crate) fn serve(self: &Arc<Settings>) {
+        self.node.link().serve(self, async |settings: Arc<Settings>, CheckSettings(request), _| {
+            settings.checked(&request).map_err(|refusal| refusal.to_string())
+        });
+    }
+    /// Changes the settings of several resources independently. The answers are in order.
+    ///
+    /// They are one operation, so that none takes effect after the request's time is over.
     #[env::boxed]
-    pub async fn alter_configs(
+    pub async fn alter(
         &self,
         requests: Vec<AlterRequest>,
-        validate_only: bool,
+        intent: &Intent,
     ) -> Vec<Result<(), AlterRefusal>> {
-        let mut answers = Vec::with_capacity(requests.len());
+        let mut alterations = Vec::new();
+        let mut answers = Vec::new();
         for request in requests {
-            answers.push(self.alter(request, validate_only).await);
+            let checked = self.check_at_owner(&request).await;
+            let resource = request.resource;
+            answers.push(
+                checked.map(|change| alterations.push(ConfigAlteration { resource, change })),
+            );
+        }
+        if alterations.is_empty() {
+            return answers;
+        }
+
+        let operation =
+            Operation::AlterConfigs { alterations, validate_only: intent.is_validation() };
+        let (decided, failure) = match self.node.submit(intent.wrap(operation)).await {
+            Ok(Outcome::ConfigsAltered(decided)) => {
+                (decided, QuorumUnavailable("no answer".into()))
+            }
+            Ok(other) => (Vec::new(), QuorumUnavailable(format!("answered {other:?}"))),
+            Err(error) => (Vec::new(), error),
+        };
+        let mut decided = decided.into_iter();
+        for answer in answers.iter_mut().filter(|answer| answer.is_ok()) {
+            *answer = match decided.next() {
+                Some(outcome) => outcome.map(drop).map_err(Into::into),
+                None => Err(failure.clone().into()),
+            };
         }
         answers
     }
 
-    async fn alter(&self, request: AlterRequest, validate_only: bool) -> Result<(), AlterRefusal> {
-        let change = self.checked(&request)?;
-        let alteration = ConfigAlteration { resource: request.resource, change };
-        let operation = Operation::AlterConfigs { alterations: vec![alteration], validate_only };
-        match self.node.submit(operation).await? {
-            Outcome::ConfigsAltered(mut answers) => match answers.pop() {
-                Some(answer) => Ok(answer.map(|_| ())?),
-                None => Err(QuorumUnavailable("no answer".into()).into()),
-            },
-            other => Err(QuorumUnavailable(format!("answered {other:?}")).into()),
+    async fn check_at_owner(&self, request: &AlterRequest) -> Result<ConfigChange, AlterRefusal> {
+        match request.resource {
+            // Only that node knows the settings that it was started with.
+            ConfigResource::Broker(node) if node != self.node.id => {
+                let checking = CheckSettings(request.clone());
+                let checked = self.node.link().call(node, &checking, CHECKED_WITHIN).await;
+                let checked = checked.map_err(|error| QuorumUnavailable(error.to_string()))?;
+                checked.map_err(AlterRefusal::AtOtherNode)
+            }
+            _ => self.checked(request),
         }
     }
 
@@ -127,11 +165,7 @@ impl Settings {
     fn checked(&self, request: &AlterRequest) -> Result<ConfigChange, AlterRefusal> {
         let validate = match &request.resource {
             ConfigResource::Topic(_) => validate_topic_override,
-            ConfigResource::ClusterDefault => validate_broker_override,
-            ConfigResource::Broker(node) if *node == self.node.id => validate_broker_override,
-            ConfigResource::Broker(node) => {
-                return Err(AlterRefusal::OtherBroker { here: self.node.id.0, asked: node.0 });
-            }
+            ConfigResource::ClusterDefault | ConfigResource::Broker(_) => validate_broker_override,
             ConfigResource::Group(_) => validate_group_override,
             ConfigResource::ClientMetrics(_) => {
                 return Err(AlterRefusal::UnknownResource);
@@ -143,11 +177,7 @@ impl Settings {
             image.config(&request.resource).map(|all| (**all).clone()).unwrap_or_default();
         let change = match &request.change {
             RequestedChange::Replace(all) => {
-                let kept = keys_not_written_back(match request.resource {
-                    ConfigResource::Topic(_) => Scope::Topic,
-                    ConfigResource::Group(_) => Scope::Group,
-                    _ => Scope::Broker,
-                });
+                let kept = keys_not_written_back(scope_of(&request.resource));
                 let mut named = BTreeMap::new();
                 for (key, value) in
                     all.iter().filter(|(key, value)| is_stored(&request.resource, key, Some(value)))
@@ -306,6 +336,15 @@ impl Settings {
     pub fn describe_every_broker_config(&self) -> Vec<DescribedConfig> {
         let overrides = self.node.image().config(&ConfigResource::ClusterDefault).cloned();
         BrokerConfig::describe_every_broker(&overrides.unwrap_or_default())
+    }
+}
+
+/// The table that has the settings of a resource.
+pub(crate) fn scope_of(resource: &ConfigResource) -> Scope {
+    match resource {
+        ConfigResource::Topic(_) => Scope::Topic,
+        ConfigResource::Group(_) => Scope::Group,
+        _ => Scope::Broker,
     }
 }
 

@@ -3,6 +3,7 @@
 //! `replicas` has the partitions, and `drivers` the state machines on top of them. Front ends call these parts through
 //! [`Broker`]; it knows no protocol.
 
+pub mod admin;
 mod balance;
 mod balancer;
 mod broker;
@@ -18,7 +19,6 @@ mod node_keys;
 mod policy;
 pub mod questions;
 mod recovery;
-mod requests;
 mod starting;
 mod tokens;
 mod vetting;
@@ -37,6 +37,7 @@ pub use messages::NodeMessages;
 pub use policy::Accounts;
 pub use recovery::cluster::{ClusterPlan, PartitionRisk, Risk};
 pub use recovery::longest::{PartitionPlan, ReplicaState};
+pub use replicas::Intent;
 pub use replication::Seal;
 pub use starting::Starting;
 pub use tokens::TokenRefusal;
@@ -55,9 +56,11 @@ pub use metadata::{
     QuorumStatus, Reason, Refusal, Security, Service, TopicId, TopicImage, check_topic_name,
 };
 pub use metadata::{internal, mirrors, topology};
+pub use replicas::conditional::NotAppended;
 pub use replicas::log_dirs::{LogDirs, METADATA_DIR, ReplicaHealth};
 pub use replicas::moves::{Move, MoveRefusal};
 pub use replicas::offsets::OffsetRefusal;
+pub use replicas::positions::{LogPosition, Validation};
 pub use replicas::topics::{CreateTopic, GrowTopic, TopicRefusal, is_internal};
 pub use replicas::{
     ColdReads, Node, OfflineLogDir, Replicas, StartError, Topic, TopicRef, TopicTable,

@@ -42,14 +42,10 @@ impl NodeMessages {
         }
     }
 
-    async fn condition(&self) -> Condition {
+    fn condition(&self) -> Condition {
         match self {
             NodeMessages::Starting(waiting) => waiting.condition(),
-            NodeMessages::Running(broker) => {
-                let mut condition = broker.cluster().condition();
-                condition.problems.extend(broker.cluster().damage().await);
-                condition
-            }
+            NodeMessages::Running(broker) => broker.cluster().condition(),
         }
     }
 
@@ -85,7 +81,7 @@ async fn answer(node: &NodeMessages, message: &[u8]) -> Vec<u8> {
     let answer = async {
         let question = serde_json::from_slice(message.strip_prefix(PREFIX).unwrap_or_default());
         match question.map_err(|error| format!("the node does not know this question: {error}"))? {
-            Question::Condition => json(&Ok(node.condition().await)),
+            Question::Condition => json(&Ok(node.condition())),
             Question::Overview { as_if_asked } => {
                 json(&Ok(running()?.cluster().overview(as_if_asked).await))
             }

@@ -30,6 +30,7 @@ impl Accounts {
             return Ok(Vec::new());
         }
 
+        let policy = self.guard.policy();
         let operation = self.operation_for(caller, changes.clone());
         let quorum = self.node.quorum.clone();
         let guard = self.guard.clone();
@@ -48,12 +49,14 @@ impl Accounts {
                     Ok(Some(Err(invalid))) => invalid.to_string(),
                     Ok(None) | Err(_) => "unknown".to_owned(),
                 };
-                guard.changed(&caller, "ChangePolicy", &change.to_string(), &result);
+                let texts = ["ChangePolicy", &change.to_string(), &result];
+                guard.changed_values(&caller, texts, &revoked_tokens(&policy, change));
             }
             outcome
         });
         let results = audited.await.map_err(|error| QuorumUnavailable(error.to_string()))??;
         self.node.catch_up().await;
+        self.node.spread_metadata().await;
         Ok(results)
     }
 
@@ -166,4 +169,22 @@ impl Accounts {
             .collect::<Result<(), _>>()
             .map_err(|invalid| QuorumUnavailable(invalid.to_string()))
     }
+}
+
+/// The delegation tokens that a change would revoke, with their owners.
+fn revoked_tokens(before: &Policy, change: &Change) -> Vec<security::ValueChange> {
+    if before.tokens().is_empty()
+        || !matches!(change, Change::DeleteUser { .. } | Change::RevokeKey { .. })
+    {
+        return Vec::new();
+    }
+    let mut after = before.clone();
+    after.apply(change);
+    let revoked = before.tokens().iter().filter(|(id, _)| !after.tokens().contains_key(*id));
+    let changes = revoked.map(|(id, token)| security::ValueChange {
+        name: format!("token {id}"),
+        old: Some(token.owner.to_string()),
+        new: None,
+    });
+    changes.collect()
 }

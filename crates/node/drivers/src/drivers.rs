@@ -18,7 +18,7 @@ use crate::coordinator::{Coordinator, Machine};
 use crate::delay::Delays;
 use crate::drops::Drops;
 use crate::groups::Groups;
-use crate::positions::{ends_of_epochs, last_loss};
+use crate::positions::last_loss;
 use crate::queues::{Leases, Queues};
 use crate::transactions::Transactions;
 
@@ -163,12 +163,6 @@ impl Drivers {
     #[must_use]
     pub fn last_recovery(&self, topic: TopicId, partition: i32) -> LeaderEpoch {
         last_loss(&self.replicas.node.image(), topic, partition)
-    }
-
-    /// The offset at which an earlier leader epoch of a partition ended. `None` if its leader does not answer.
-    #[env::boxed]
-    pub async fn end_of_epoch(&self, topic: TopicId, partition: i32, epoch: i32) -> Option<Offset> {
-        ends_of_epochs(&self.replicas, &[(topic, partition, epoch)]).await.into_values().next()
     }
 
     /// Starts the timers and the background tasks of all drivers.

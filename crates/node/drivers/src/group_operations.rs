@@ -49,7 +49,7 @@ impl Drivers {
             ..CreateTopic::default()
         });
 
-        let creation = self.replicas.create_topics(topics.collect(), false);
+        let creation = self.replicas.create_topics(topics.collect(), &replicas::Intent::Apply);
         let outcomes = env::clock::timeout(TOPIC_CREATION_INTERVAL, creation).await?;
         missing.iter().zip(outcomes).find_map(|(topic, outcome)| match outcome {
             Ok(_) | Err(TopicRefusal::Declined(Refusal::TopicExists { .. })) => None,

@@ -32,6 +32,7 @@ mod terms;
 
 // Front ends use the types of the state machine.
 pub use self::census::Census;
+pub(crate) use self::census::CountQueues;
 pub use self::consumer::{Consumer, SettleError, TooManyQueues};
 pub use self::direct::DirectQueue;
 pub use self::fetch::{Acquired, Demand, Fetched};

@@ -11,9 +11,6 @@ use records::delivery::{QueueState, StateOperation, StateOutcome};
 use records::{Offset, ProducerId};
 use serde::{Deserialize, Serialize};
 
-use crate::queues::Census;
-use crate::transactions::{NotInTransaction, Participant};
-
 /// How long another node may take to answer. A node that takes longer is about to lose its partitions.
 pub(crate) const ANSWER_WITHIN: Duration = Duration::from_secs(3);
 
@@ -26,9 +23,6 @@ pub(crate) type TopicPartition = (Arc<str>, i32);
 /// A partition, the start of its log, and its end.
 pub(crate) type Extent = (i32, i64, i64);
 
-/// A topic, a partition and a leader epoch.
-pub(crate) type Epoch = (TopicId, i32, i32);
-
 /// Drops queues from memory, because their stored state was changed without their leaders.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ForgetQueues {
@@ -40,16 +34,6 @@ pub(crate) struct ForgetQueues {
 
 // The queues are opened again from their stored state, so nothing is lost.
 link::request!(ForgetQueues, "queues.forget", Read, Data => ());
-
-/// Counts the records of queues at their leader.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct CountQueues {
-    pub(crate) group: String,
-    /// Each queue with its stored start offset and its lag.
-    pub(crate) queues: Vec<(TopicPartition, i64, i64)>,
-}
-
-link::request!(CountQueues, "queues.count", Read, Data => Vec<(TopicPartition, Census)>);
 
 /// Counts the records that the stored queues of a deleted topic have waited for.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -89,13 +73,6 @@ pub(crate) struct LogRanges(pub(crate) Vec<TopicPartition>);
 
 // The response has `None` for a partition that the node does not lead.
 link::request!(LogRanges, "partitions.ranges", Read, Data => Vec<Option<Range<Offset>>>);
-
-/// Asks a leader where leader epochs have ended.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct EndsOfEpochs(pub(crate) Vec<Epoch>);
-
-// The response has each epoch that the node can tell, with its end offset.
-link::request!(EndsOfEpochs, "partitions.ends_of_epochs", Read, Data => Vec<(Epoch, i64)>);
 
 /// Asks a coordinator whether a share group used a topic before a recovery of its queue state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -138,16 +115,6 @@ pub(crate) struct OpenAtCoordinator {
 }
 
 link::request!(OpenAtCoordinator, "transactions.open_at_coordinator", Read, Data => Result<Vec<(i64, TopicPartition)>, String>);
-
-/// Asks a coordinator to add partitions to a transaction, or whether the client has added them.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct JoinTransaction {
-    pub(crate) participant: Participant,
-    pub(crate) partitions: Vec<TopicPartition>,
-}
-
-// A late one would begin a transaction that its producer has given up.
-link::request!(JoinTransaction, "transactions.join", IdempotentWrite, Data => Vec<Result<(), NotInTransaction>>);
 
 /// Asks a leader to write the marker that ends a transaction.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use crate::drivers::Drivers;
 use crate::groups::Groups;
-use crate::positions::ends_of_led_epochs;
-use crate::queues::Queues;
+use crate::queues::{CountQueues, Queues};
 use crate::requests::{
-    AccessQueueState, CountQueues, CountWaiting, EndsOfEpochs, ForgetQueues, JoinTransaction,
-    LogRanges, OpenAtCoordinator, OpenInPartitions, UsedBefore, WriteMarkers,
+    AccessQueueState, CountWaiting, ForgetQueues, LogRanges, OpenAtCoordinator, OpenInPartitions,
+    UsedBefore, WriteMarkers,
 };
-use crate::transactions::Transactions;
+use crate::transactions::{JoinTransaction, Transactions};
 
 impl Drivers {
     /// Begins to serve the requests of all nodes' drivers, including these.
@@ -19,9 +18,6 @@ impl Drivers {
         self.serve_transactions();
 
         let link = self.replicas.node.link();
-        link.serve(&self.replicas, async |replicas, EndsOfEpochs(epochs), _| {
-            ends_of_led_epochs(&replicas, epochs).await
-        });
         link.serve(&self.groups, async |groups: Arc<Groups>, request: UsedBefore, _| {
             groups.used_before_here(&request.group, request.topic, request.recovery).await
         });

@@ -13,6 +13,7 @@ mod gateways;
 mod markers;
 
 // Front ends use the requests and replies of the state machine.
+pub(crate) use self::admission::JoinTransaction;
 pub use self::admission::{NotInTransaction, Participant};
 pub use self::driver::Transactions;
 pub use self::gateways::GATEWAY_VERSION;

@@ -86,7 +86,7 @@ pub fn append_from(
     };
     let stored = rewritten.as_deref().unwrap_or(batches);
     let added_bytes = stored.len().saturating_sub(batches.len());
-    let intake = Intake { claimant: sender.claimant, added_bytes };
+    let intake = Intake { claimant: sender.claimant, added_bytes, expected_end: None };
     partition.append_from_client(stored, origin, intake, replicas_min).inspect(count_traffic)
 }
 

@@ -75,8 +75,7 @@ impl Replicas {
             let configs =
                 size.into_iter().chain([(ENABLE.to_owned(), "true".to_owned())]).collect();
             let topic = CreateTopic { name: name.to_owned(), configs, ..CreateTopic::default() };
-            let validate_only = false;
-            self.create_topics(vec![topic], validate_only).await.pop().transpose()?;
+            self.create_topics(vec![topic], &crate::node::Intent::Apply).await.pop().transpose()?;
         }
 
         match self.topic(TopicRef::Name(name)) {

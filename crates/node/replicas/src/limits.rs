@@ -106,3 +106,6 @@ pub(crate) const RECOVERIES_AT_ONCE: usize = 16;
 
 /// Each recovery thread needs this much of the logs' limit on open files, so a low limit means fewer threads.
 pub(crate) const HANDLES_FOR_A_RECOVERY: usize = 64;
+
+/// How long a change waits for a node to learn of it. One that takes longer is about to be fenced.
+pub const SPREAD_WAIT: Duration = Duration::from_secs(5);

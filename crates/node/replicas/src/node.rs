@@ -151,6 +151,19 @@ impl Node {
         self.producer_ids.next(&self.quorum, self.id).await
     }
 
+    /// Waits until all live nodes have the metadata that this one has.
+    pub async fn spread_metadata(&self) {
+        self.tell_live_nodes(&AwaitMetadata(self.image().version())).await;
+    }
+
+    /// Sends a request to all live nodes, and waits for their answers. A node that is too slow is about to be fenced.
+    pub(crate) async fn tell_live_nodes<R: link::Request>(&self, request: &R) {
+        let image = self.image();
+        let live = image.brokers().filter(|node| !node.fenced);
+        let calls = live.map(|node| self.link().call(node.id, request, crate::limits::SPREAD_WAIT));
+        futures_util::future::join_all(Vec::from_iter(calls)).await;
+    }
+
     /// Submits a metadata change and waits until this node has applied it.
     #[env::boxed]
     pub async fn submit(&self, operation: Operation) -> Result<Outcome, QuorumUnavailable> {
@@ -160,6 +173,9 @@ impl Node {
             .submit(operation)
             .await
             .map_err(|error| QuorumUnavailable(error.to_string()))?;
+        if outcome == Outcome::LoginEnded {
+            return Err(QuorumUnavailable("the login of this request has ended".into()));
+        }
         if !is_question {
             self.catch_up().await;
         }
@@ -250,3 +266,37 @@ pub fn address(endpoint: &Endpoint) -> String {
         format!("{}:{}", endpoint.host, endpoint.port)
     }
 }
+
+/// What a caller wants of an operation on the metadata.
+#[derive(Clone, Debug)]
+pub enum Intent {
+    /// Only to learn whether it would succeed.
+    Validate,
+    /// To carry it out for the broker itself.
+    Apply,
+    /// To carry it out for a user, unless that login has ended when the controller decides.
+    ApplyAs(access::Login),
+}
+
+impl Intent {
+    /// Whether nothing is to change.
+    #[must_use]
+    pub fn is_validation(&self) -> bool {
+        matches!(self, Intent::Validate)
+    }
+
+    /// Makes `operation` depend on the author's login, if there is one.
+    #[must_use]
+    pub fn wrap(&self, operation: Operation) -> Operation {
+        match self {
+            Intent::ApplyAs(login) => Operation::As(login.clone(), Box::new(operation)),
+            Intent::Validate | Intent::Apply => operation,
+        }
+    }
+}
+
+/// Ends once the node has applied this version of the metadata.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct AwaitMetadata(pub u64);
+
+link::request!(AwaitMetadata, "node.await_metadata", Read, Data => ());

@@ -69,13 +69,20 @@ pub async fn run(replicas: Arc<Replicas>) {
 }
 
 impl Replicas {
-    /// Why partitions are offline whose only replica cannot be opened. They still have a leader.
+    /// Why replicas cannot be opened, each with the number of its partition's replicas.
     #[must_use]
-    pub fn open_failures(&self) -> Vec<LogError> {
+    pub fn open_failures(&self) -> Vec<(usize, LogError)> {
         let topics = self.topics.topics();
-        let single =
-            topics.iter().flat_map(|it| it.partitions()).filter(|it| it.replica_count() == 1);
-        single.filter_map(|replica| replica.open_failure()).collect()
+        let replicas = topics.iter().flat_map(|topic| topic.partitions());
+        replicas
+            .filter_map(|replica| Some((replica.replica_count(), replica.open_failure()?)))
+            .collect()
+    }
+
+    /// How often this node has repaired damage from other replicas since it started.
+    #[must_use]
+    pub fn repaired_count(&self) -> u64 {
+        self.mended.repaired.load(Ordering::Relaxed)
     }
 
     /// Whether a log is damaged. Remembers that for the time when it is closed.

@@ -13,8 +13,11 @@ use replication::Partition;
 use serde::{Deserialize, Serialize};
 
 use crate::limits::COLD_READ_BYTES;
+use crate::node::AwaitMetadata;
 use crate::pace::{Stop, Throttle};
 use crate::replicas::Replicas;
+use crate::schema_gate::ExpireSubject;
+
 use crate::tiers::notes::Marker;
 use crate::topic_table::TopicRef;
 
@@ -78,6 +81,15 @@ impl Replicas {
     /// Begins to serve the requests of all nodes, including this one.
     pub fn serve(self: &Arc<Self>) {
         let link = self.node.link();
+        link.serve(self, async |replicas: Arc<Self>, request, _| {
+            replicas.ends_of_epochs(request).await
+        });
+        link.serve(self, async |replicas: Arc<Self>, ExpireSubject(subject), _| {
+            replicas.schema_gate.expire(&subject);
+        });
+        link.serve(self, async |replicas: Arc<Self>, AwaitMetadata(version), _| {
+            _ = replicas.node.applied.subscribe().wait_for(|applied| *applied >= version).await;
+        });
         link.serve(self, async |replicas: Arc<Self>, ReportUsage { with_sizes }, _| {
             env::blocking(move || replicas.usage(with_sizes)).await.ok()
         });

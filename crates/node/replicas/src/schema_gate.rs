@@ -2,11 +2,12 @@
 //! Every write of a client passes here, so the gate also asks `foreign_names`.
 //!
 //! The node remembers the ids of each subject. It refuses an id only after the registry was asked anew, so a producer can use
-//! a schema as soon as it is registered.
+//! a schema as soon as it is registered. A deletion returns once all live nodes have expired what they remember.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::foreign_names;
 use crate::node::Node;
 use crate::topic_table::Topic;
 
-/// How long the cached ids of a subject are trusted. The id of a deleted version may still pass for this long.
+/// How long the cached ids of a subject are trusted. That matters only for a node that has missed a deletion.
 const CACHE_TTL: Duration = Duration::from_secs(10);
 
 /// A request to the registry for the schema ids of a subject. It yields `None` if the registry does not answer.
@@ -30,7 +31,15 @@ pub struct SchemaGate {
     node: Arc<Node>,
     registry: OnceLock<Box<dyn Fn(String) -> SchemaIdLookup + Send + Sync>>,
     known: Mutex<HashMap<String, SubjectIds>>,
+    /// Counts the deletions that this node has heard of. An answer of the registry from before one is not cached.
+    deletions: AtomicU64,
 }
+
+/// Tells a node that versions of this subject were deleted.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub(crate) struct ExpireSubject(pub String);
+
+link::request!(ExpireSubject, "schemas.expire", Conditional, Data => ());
 
 #[derive(Clone, Default)]
 struct SubjectIds {
@@ -62,6 +71,19 @@ impl SchemaGate {
         let _ = self.registry.set(Box::new(registry));
     }
 
+    /// Has all live nodes ask the registry anew before they let an id of `subject` pass.
+    pub async fn expire_everywhere(&self, subject: String) {
+        self.node.tell_live_nodes(&ExpireSubject(subject)).await;
+    }
+
+    pub(crate) fn expire(&self, subject: &str) {
+        let mut all = self.known.lock();
+        self.deletions.fetch_add(1, Ordering::Relaxed);
+        if let Some(known) = all.get_mut(subject) {
+            known.until = Duration::ZERO;
+        }
+    }
+
     fn known(&self, subject: &str) -> SubjectIds {
         self.known.lock().get(subject).cloned().unwrap_or_default()
     }
@@ -81,7 +103,12 @@ fn demanded(topic: &Topic) -> impl Iterator<Item = Side> + use<> {
 
 impl SchemaGate {
     pub(crate) fn new(node: Arc<Node>) -> SchemaGate {
-        SchemaGate { node, registry: OnceLock::new(), known: Mutex::default() }
+        SchemaGate {
+            node,
+            registry: OnceLock::new(),
+            known: Mutex::default(),
+            deletions: AtomicU64::new(0),
+        }
     }
 
     /// Whether the cached ids suffice to let the batches pass, so that they may be appended without [`SchemaGate::check`].
@@ -120,6 +147,7 @@ impl SchemaGate {
                 return Err(SchemaRefusal::refused(fault));
             }
 
+            let deletions = self.deletions.load(Ordering::Relaxed);
             let answer = self.registry.get().ok_or(SchemaRefusal::Unknown)?(subject.clone()).await;
             let is_answered = answer.is_some();
             let now = self.node.env.clock.monotonic();
@@ -135,7 +163,9 @@ impl SchemaGate {
                 if all.len() == all.capacity() {
                     all.retain(|_, it| now < it.until + 100 * CACHE_TTL);
                 }
-                all.insert(subject, known.clone());
+                if deletions == self.deletions.load(Ordering::Relaxed) {
+                    all.insert(subject, known.clone());
+                }
             }
 
             check(topic, side, &known, batches).map_err(|(fault, has_mark)| {

@@ -13,6 +13,7 @@ use metadata::{
 
 use crate::error::QuorumUnavailable;
 use crate::limits::COPIES_MAX;
+use crate::node::Intent;
 use crate::replicas::Replicas;
 use config::{
     ConfigError, StateTopic, TopicConfig, is_of_other_release, is_without_effect,
@@ -79,7 +80,7 @@ impl Replicas {
     pub async fn create_topics(
         &self,
         topics: Vec<CreateTopic>,
-        validate_only: bool,
+        intent: &Intent,
     ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
         let mut answers: Vec<Option<Result<CreatedTopic, TopicRefusal>>> = Vec::new();
         let mut asked = Vec::new();
@@ -102,11 +103,11 @@ impl Replicas {
         } else {
             match self
                 .node
-                .submit(Operation::CreateTopics {
+                .submit(intent.wrap(Operation::CreateTopics {
                     topics: asked,
                     directories: self.log_dirs.loads(),
-                    validate_only,
-                })
+                    validate_only: intent.is_validation(),
+                }))
                 .await
             {
                 Ok(Outcome::TopicsCreated(decided)) => Ok(decided),
@@ -144,8 +145,7 @@ impl Replicas {
         names: &[String],
     ) -> Vec<Result<CreatedTopic, TopicRefusal>> {
         let topics = names.iter().map(|name| self.topic_on_demand(name)).collect();
-        let validate_only = false;
-        self.create_topics(topics, validate_only).await
+        self.create_topics(topics, &Intent::Apply).await
     }
 
     /// Describes a topic that is created on demand. An internal topic gets its sizes from the broker's settings, and its other settings
@@ -223,7 +223,7 @@ impl Replicas {
     pub async fn grow_topics(
         &self,
         topics: Vec<GrowTopic>,
-        validate_only: bool,
+        intent: &Intent,
     ) -> Vec<Result<(), TopicRefusal>> {
         let answers = topics.iter().map(|_| None).collect();
         let topics = topics
@@ -237,11 +237,11 @@ impl Replicas {
 
         let decided = match self
             .node
-            .submit(Operation::CreatePartitions {
+            .submit(intent.wrap(Operation::CreatePartitions {
                 topics,
                 directories: self.log_dirs.loads(),
-                validate_only,
-            })
+                validate_only: intent.is_validation(),
+            }))
             .await
         {
             Ok(Outcome::PartitionsCreated(decided)) => Ok(decided),
@@ -253,12 +253,22 @@ impl Replicas {
 
     /// Deletes topics with their records. The answers are in order and contain the names.
     #[env::boxed]
-    pub async fn delete_topics(&self, ids: Vec<TopicId>) -> Vec<Result<String, TopicRefusal>> {
+    pub async fn delete_topics(
+        &self,
+        ids: Vec<TopicId>,
+        intent: &Intent,
+    ) -> Vec<Result<String, TopicRefusal>> {
         if !self.node.config().delete_topic_enable {
             return ids.iter().map(|_| Err(TopicRefusal::DeletionDisabled)).collect();
         }
+        if intent.is_validation() {
+            let image = self.node.image();
+            let name = |id| Some(image.topic_by_id(id)?.name.to_string());
+            let find = |id| name(id).ok_or_else(|| Refusal::UnknownTopicId { id }.into());
+            return ids.into_iter().map(find).collect();
+        }
         let answers = ids.iter().map(|_| None).collect();
-        let decided = match self.node.submit(Operation::DeleteTopics { ids }).await {
+        let decided = match self.node.submit(intent.wrap(Operation::DeleteTopics { ids })).await {
             Ok(Outcome::TopicsDeleted(decided)) => Ok(decided),
             Ok(other) => Err(QuorumUnavailable(format!("answered {other:?}"))),
             Err(error) => Err(error),

@@ -12,6 +12,7 @@ pub(crate) mod delays;
 pub(crate) mod denials;
 mod dispatcher;
 pub(crate) mod inspect;
+mod reservations;
 pub(crate) mod round;
 pub(crate) mod routing;
 pub(crate) mod rpc;

@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use broker::Broker;
+use broker::access::QuotaKind;
+use broker::admin::{AdminOperation, Author, Mode, Outcome, Throttling};
 use broker::security::Caller;
 use wire::{ApiKey, Response, Str, frame};
 
@@ -29,6 +31,35 @@ impl Call {
     /// The user whose per-user limits the request counts against. `None` without a login.
     pub(crate) fn user(&self) -> Option<&Arc<str>> {
         self.rights.as_ref()?.caller.user()
+    }
+
+    /// Carries out administrative operations for the sender, and pauses its connection if they exceed its quota.
+    pub(crate) async fn execute<O: AdminOperation>(
+        &self,
+        broker: &Arc<Broker>,
+        operations: Vec<O>,
+        mode: Mode,
+    ) -> Vec<Outcome<O>> {
+        let Some(rights) = &self.rights else {
+            let caller = self.caller(broker);
+            let author = Author { caller, client: "".into(), throttling: Throttling::Exempt };
+            return broker.administration().execute(author, operations, mode).await;
+        };
+
+        // Only these versions know the error for an exceeded quota (KIP-599).
+        let throttling = match (self.api, self.version) {
+            (ApiKey::CreateTopics, 6..)
+            | (ApiKey::DeleteTopics, 5..)
+            | (ApiKey::CreatePartitions, 3..) => Throttling::Refuse,
+            (ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs, _) => Throttling::Exempt,
+            _ => Throttling::Pause,
+        };
+        let outcomes =
+            broker.administration().execute(rights.author(throttling), operations, mode).await;
+        if throttling != Throttling::Exempt {
+            rights.charge(QuotaKind::Mutations, 0.0);
+        }
+        outcomes
     }
 
     /// Encodes a response.

@@ -2,6 +2,7 @@
 
 use broker::TokenRefusal;
 use broker::access::Invalid;
+use broker::admin::AdminError;
 use broker::append::{AckTimeoutCause, Unacknowledged};
 use broker::config::ConfigError;
 use broker::error::{PartitionError, QuorumUnavailable, ReadRefusal};
@@ -74,7 +75,7 @@ impl HasErrorCode for AppendError {
             AppendError::InvalidTransactionState { .. } => ErrorCode::InvalidTxnState,
             AppendError::ConcurrentTransactions { .. } => ErrorCode::ConcurrentTransactions,
             AppendError::StaleLeaderEpoch { .. } => ErrorCode::NotLeaderOrFollower,
-            // Only followers append copies.
+            // Kafka's producers name no offset.
             AppendError::OutOfOrder { .. } => ErrorCode::UnknownServerError,
             AppendError::Storage(error) => error.code(),
         }
@@ -295,6 +296,16 @@ impl HasErrorCode for TopicRefusal {
     }
 }
 
+impl<R: HasErrorCode> HasErrorCode for AdminError<R> {
+    fn code(&self) -> ErrorCode {
+        match self {
+            AdminError::Denied { kind, .. } => crate::rights::denial_code(*kind),
+            AdminError::Throttled => ErrorCode::ThrottlingQuotaExceeded,
+            AdminError::Refused(refusal) => refusal.code(),
+        }
+    }
+}
+
 impl HasErrorCode for AlterRefusal {
     fn code(&self) -> ErrorCode {
         match self {
@@ -302,7 +313,7 @@ impl HasErrorCode for AlterRefusal {
             AlterRefusal::NotAList { .. } | AlterRefusal::DeadLetterTopic(_) => {
                 ErrorCode::InvalidConfig
             }
-            AlterRefusal::UnknownResource | AlterRefusal::OtherBroker { .. } => {
+            AlterRefusal::UnknownResource | AlterRefusal::AtOtherNode(_) => {
                 ErrorCode::InvalidRequest
             }
             AlterRefusal::Declined(refusal) => refusal.code(),

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use broker::access::{Action, Policy, QuotaKind, Resource, ResourceKind};
+use broker::admin::{Author, Throttling};
 use broker::security::{Caller, Guard, SourceFilter};
 use broker::{Broker, TopicId};
 use parking_lot::Mutex;
@@ -108,15 +109,7 @@ impl Rights {
     /// Checks that the caller may do `action` on `resource`. If that is an allowed change, notes it for the audit log.
     pub(crate) fn on(&self, action: Action, resource: Resource<'_>) -> Allowed {
         if !self.guard().allows(&self.caller, action, resource) {
-            return Err(match resource.kind {
-                ResourceKind::Topic => ErrorCode::TopicAuthorizationFailed,
-                ResourceKind::Group => ErrorCode::GroupAuthorizationFailed,
-                ResourceKind::Cluster => ErrorCode::ClusterAuthorizationFailed,
-                ResourceKind::TransactionalId => ErrorCode::TransactionalIdAuthorizationFailed,
-                ResourceKind::DelegationToken | ResourceKind::User => {
-                    ErrorCode::DelegationTokenAuthorizationFailed
-                }
-            });
+            return Err(denial_code(resource.kind));
         }
         if matches!(action, Action::Create | Action::Delete | Action::Alter | Action::AlterConfigs)
         {
@@ -239,14 +232,9 @@ impl Rights {
         pause
     }
 
-    /// Charges the mutation quota for partitions that are created or deleted (KIP-599). Requests from version `refused_since` on
-    /// know the error, and are refused while earlier mutations still exceed the quota.
-    pub(crate) fn charge_mutations(&self, partitions: usize, refused_since: i16) -> Allowed {
-        if self.version >= refused_since && !self.charge(QuotaKind::Mutations, 0.0).is_zero() {
-            return Err(ErrorCode::ThrottlingQuotaExceeded);
-        }
-        self.charge(QuotaKind::Mutations, partitions as f64);
-        Ok(())
+    /// The sender, as the author of administrative operations.
+    pub(crate) fn author(&self, throttling: Throttling) -> Author {
+        Author { caller: self.caller.clone(), client: self.client_id.as_str().into(), throttling }
     }
 
     /// Charges the request-time quota for the time up to the answer, or up to the moment at which the request is parked.
@@ -311,6 +299,19 @@ impl Drop for Rights {
                 Some(error) => format!("{} for some part of the request", error.name()),
             };
             self.guard().changed(&self.caller, self.key.name(), resource, &result);
+        }
+    }
+}
+
+/// Kafka's error for a missing permission on this kind of resource.
+pub(crate) fn denial_code(kind: ResourceKind) -> ErrorCode {
+    match kind {
+        ResourceKind::Topic => ErrorCode::TopicAuthorizationFailed,
+        ResourceKind::Group => ErrorCode::GroupAuthorizationFailed,
+        ResourceKind::Cluster => ErrorCode::ClusterAuthorizationFailed,
+        ResourceKind::TransactionalId => ErrorCode::TransactionalIdAuthorizationFailed,
+        ResourceKind::DelegationToken | ResourceKind::User => {
+            ErrorCode::DelegationTokenAuthorizationFailed
         }
     }
 }

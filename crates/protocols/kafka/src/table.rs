@@ -5,7 +5,8 @@
 //! the response. It also removes from lists what the client may not see. The rules are those of Kafka.
 //!
 //! Three handlers check more themselves, because their request does not name all its resources: Fetch and ShareFetch continue a
-//! session, and DescribeTopicPartitions lists in pages.
+//! session, and DescribeTopicPartitions lists in pages. The requests that change topics and settings become operations of
+//! [`broker::admin`], which has all their permissions, their quota and their audit. Their rows only put Kafka's denial before any other error.
 
 use uuid::Uuid;
 use wire::{Request, Str};

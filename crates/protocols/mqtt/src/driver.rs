@@ -19,3 +19,4 @@ pub(crate) mod serving;
 pub(crate) mod session_driver;
 mod shards;
 pub(crate) mod sharing;
+mod wills;

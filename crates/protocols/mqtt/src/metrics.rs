@@ -44,11 +44,13 @@ pub(crate) enum Dropped {
     TopicDeleted,
     /// A denial hides a message from all members of a shared subscription, or from all that take messages while too many wait.
     Hidden,
+    /// The retained will of a connection that ended with its node has yielded to a later connection.
+    Superseded,
 }
 
 impl Dropped {
     /// All reasons, with their labels.
-    const ALL: [(Dropped, &str); 11] = [
+    const ALL: [(Dropped, &str); 12] = [
         (Dropped::Denied, "denied"),
         (Dropped::Refused, "refused"),
         (Dropped::Expired, "expired"),
@@ -60,6 +62,7 @@ impl Dropped {
         (Dropped::Unmapped, "session_rule_removed"),
         (Dropped::TopicDeleted, "session_topic_deleted"),
         (Dropped::Hidden, "hidden_from_share"),
+        (Dropped::Superseded, "will_superseded"),
     ];
 
     /// Counts one.

@@ -14,7 +14,7 @@ use crate::machine::{Message, Properties};
 use crate::special;
 
 /// The client id of the publisher.
-const CLIENT: &str = "mqtt.client";
+pub(crate) const CLIENT: &str = "mqtt.client";
 /// `0` or `2`. Without it, 1.
 const QOS: &str = "mqtt.qos";
 /// `1` for a message that is retained.

@@ -70,10 +70,7 @@ fn parse(authorization: &str) -> Option<(&str, Vec<u8>)> {
     let field = |name| fields.split(',').find_map(|field| field.trim().strip_prefix(name));
     // Some clients append a region and a service.
     let user = field("Credential=")?.split('/').next().filter(|user| !user.is_empty())?;
-    let hex = field("Signature=")?;
-    let bytes =
-        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok());
-    Some((user, bytes.collect::<Option<_>>()?))
+    Some((user, hex::decode(field("Signature=")?).ok()?))
 }
 
 /// The middle of the day that a time names, with or without dashes.

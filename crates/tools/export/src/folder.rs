@@ -9,7 +9,7 @@
 //!
 //! A lock beside the topic's folder keeps a second export out, so no name appears between a check and a rename.
 
-use std::fmt::Write as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -316,12 +316,6 @@ fn offset(text: &str) -> Option<i64> {
 /// Percent-encodes a topic's name for a path, as Hive does. Kafka's names need no escapes, but the broker is not trusted with our
 /// paths.
 fn escaped(topic: &str) -> String {
-    topic.bytes().fold(String::new(), |mut name, byte| {
-        if byte.is_ascii_alphanumeric() || b"._-".contains(&byte) {
-            name.push(char::from(byte));
-        } else {
-            _ = write!(name, "%{byte:02X}");
-        }
-        name
-    })
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'.').remove(b'_').remove(b'-');
+    utf8_percent_encode(topic, ESCAPED).to_string()
 }

@@ -29,7 +29,7 @@ impl Nodes {
         Nodes { connect, cluster: OnceCell::new() }
     }
 
-    /// Sends a call to any node. `None` if the broker has no registry: it is not Walser, is an older release, or was built without one.
+    /// Sends a call to any node. `None` if the broker has no registry: it is not Walser, or was built without one.
     pub(crate) async fn send(&self, call: &Call) -> Result<Option<Answer<Value>>, Failure> {
         let cluster = self.cluster.get_or_try_init(&self.connect).await?;
         let connection = cluster.any().await?;

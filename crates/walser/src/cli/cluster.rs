@@ -56,7 +56,7 @@ pub(crate) struct CheckArgs {
     /// Use with --can-stop in a pre-stop hook. Ignores problems that waiting cannot fix, such as a partition with one replica.
     /// Succeeds if the node is not a cluster member. Also succeeds when the whole cluster is stopping: for 15 seconds, no broker
     /// listens, and the node in WALSER_BOOTSTRAP_SERVER sees no other node catching up. If WALSER_NODE_ID is set, it is the default
-    /// for --can-stop.
+    /// for --can-stop. Without a node after --can-stop, a yes is a reservation, so nodes that ask together stop in turn.
     #[arg(long, requires = "can_stop")]
     pub(crate) stop_hook: bool,
     /// Also fail if a replica is not in sync, or if a partition has yet to get its replicas on nodes that have joined.

@@ -88,7 +88,7 @@ fn plain(bytes: Option<&[u8]>, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn hex(bytes: Option<&[u8]>, out: &mut dyn Write) -> io::Result<()> {
-    bytes.unwrap_or_default().iter().try_for_each(|byte| write!(out, "{byte:02x}"))
+    out.write_all(::hex::encode(bytes.unwrap_or_default()).as_bytes())
 }
 
 fn size(bytes: Option<&[u8]>, out: &mut dyn Write) -> io::Result<()> {

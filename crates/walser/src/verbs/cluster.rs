@@ -1,22 +1,27 @@
 //! `walser cluster`: dispatches its subcommands, and implements `status`.
 
 mod check;
+mod findings;
 mod remove;
 mod under_replicated;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use broker::Condition;
 use broker::Service;
-use broker::security::limits::{DAY_MS, EXPIRY_NOTICE_MS};
 use client::{Admin, ClusterNodes, ConfigResource, LogDir, QuorumMembers, Topic};
+use insight::health::{Finding, Severity};
+use insight::request::InsightRequest;
 use serde_json::{Value, json};
 
 use super::{connect, recover};
 use crate::cli::{ClusterStatusArgs, ClusterVerb, OutputFormat};
 use crate::failure::Failure;
 use crate::output::{self, Rows};
+
+const FINDINGS_WITHIN: Duration = Duration::from_secs(5);
 
 #[env::boxed(?Send)]
 pub(crate) async fn run(verb: ClusterVerb) -> Result<(), Failure> {
@@ -44,10 +49,21 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
     };
 
     let is_json = args.remote.output == OutputFormat::Json;
-    let mut report = match &condition {
-        Some(condition) if condition.is_waiting => json!({ "waiting": true }),
-        _ => describe(args, node.as_ref().ok(), condition.as_ref()).await?,
+    let describing = async {
+        match &condition {
+            Some(condition) if condition.is_waiting => Ok(json!({ "waiting": true })),
+            _ => describe(args, node.as_ref().ok(), condition.as_ref()).await,
+        }
     };
+    let asking = async {
+        let (node, condition) = (node.as_ref().ok()?, condition.as_ref()?);
+        // The status has to appear even if a sick node cannot look further.
+        let asked = findings::ask(node, Some(condition), InsightRequest::Findings);
+        let all = env::clock::timeout(FINDINGS_WITHIN, asked).await.and_then(Result::ok);
+        Some(all.unwrap_or_else(|| findings::of(condition)))
+    };
+    let (report, findings) = tokio::join!(describing, asking);
+    let (mut report, findings) = (report?, findings.unwrap_or_default());
 
     let Some(condition) = condition else {
         // The broker is not Walser.
@@ -60,15 +76,17 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
         if let Some(version) = condition.version {
             report["version"] = json!(version);
         }
-        report["problems"] = json!(condition.problems);
+        let (notes, problems): (Vec<_>, Vec<_>) =
+            findings.iter().partition(|finding| finding.severity == Severity::Info);
+        let warnings = problems.iter().filter(|finding| finding.severity == Severity::Warning);
+        report["warnings"] = warnings.map(ToString::to_string).collect();
+        report["problems"] = problems.into_iter().map(problem_json).collect();
+        report["notes"] = json!(notes);
         output::print_json(&report)?;
     } else {
-        for problem in &condition.problems {
-            let kind = if problem.is_critical { "problem" } else { "warning" };
-            output::print(&format!(
-                "{kind}: {}\n",
-                problem.to_string().replace(char::is_control, " ")
-            ))?;
+        for finding in &findings {
+            let text = output::harmless(&finding.to_string());
+            output::print(&format!("{}: {text}\n", findings::label(finding)))?;
         }
     }
 
@@ -86,6 +104,12 @@ async fn status(args: &ClusterStatusArgs) -> Result<(), Failure> {
         }
         _ => Ok(()),
     }
+}
+
+fn problem_json(finding: &Finding) -> Value {
+    let mut problem = json!(finding);
+    problem["is_critical"] = json!(finding.severity == Severity::Critical);
+    problem
 }
 
 /// Collects the state of the nodes and partitions, and returns it as JSON. Also prints it as tables, unless the output format is JSON.
@@ -107,10 +131,10 @@ async fn describe(
         quorum.leader = None;
     }
     let versions = setting_by_node(&admin, &log_dirs, "walser.version").await;
-    let expiries = setting_by_node(&admin, &log_dirs, "walser.certificate.expires.ms").await;
-    let mut warnings = expiring(&expiries, cluster.env().clock.wall_ms());
-    warnings.extend(log_dirs.iter().filter(|dir| dir.error.is_some()).map(|dir| {
-        let path = dir.path.replace(char::is_control, " ");
+    // Walser has a finding for these.
+    let offline = log_dirs.iter().filter(|dir| condition.is_none() && dir.error.is_some());
+    let warnings = Vec::from_iter(offline.map(|dir| {
+        let path = output::harmless(&dir.path);
         format!(
             "the log directory {path} of node {} is offline; that node's log says why",
             dir.broker
@@ -170,20 +194,6 @@ async fn setting_by_node(admin: &Admin, log_dirs: &[LogDir], name: &str) -> BTre
         values.extend(value.map(|value| (node, value)));
     }
     values
-}
-
-/// A warning for each node whose certificate has expired or expires soon. `expiries` has the time of each node, in milliseconds since
-/// 1970.
-fn expiring(expiries: &BTreeMap<i32, String>, now_ms: i64) -> Vec<String> {
-    let warning =
-        |(node, at_ms): (&i32, &String)| match at_ms.parse::<i64>().ok()?.saturating_sub(now_ms) {
-            ..=0 => Some(format!("a certificate of node {node} has expired")),
-            left @ ..EXPIRY_NOTICE_MS => {
-                Some(format!("a certificate of node {node} expires in {} days", left / DAY_MS))
-            }
-            _ => None,
-        };
-    expiries.iter().filter_map(warning).collect()
 }
 
 /// Builds the table of nodes: the state, the role in the quorum, the partition counts and the disk usage of each.

@@ -1,25 +1,14 @@
 //! `walser import`: copies the data of a stopped Kafka broker into a new data directory.
 //!
-//! It reads Kafka's metadata ([`kraft`]), finds and checks the partitions in the log directories
-//! ([`source`]), writes the new data directory ([`target`]), and reports what it imported and what
-//! it left out. It never changes the source. The new directory is built as `DIR.importing` and
-//! renamed when it is complete, so an interrupted import leaves only `DIR.importing`, which can be
-//! deleted.
-//!
-//! Not imported: what this version does not support (access control, credentials, quotas, the
-//! states of transactions and share groups), and records that exist only on other brokers or in
-//! tiered storage.
-
-mod kraft;
-mod source;
-mod target;
+//! The new directory is built as `DIR.importing` and renamed when it is complete, so an interrupted import leaves only
+//! `DIR.importing`, which can be deleted.
 
 use std::path::PathBuf;
 
 use env::{Disk, Env};
+use kafka_import::{ImportError, Plan};
 use serde_json::json;
 
-use self::source::Plan;
 use super::new_folder::{BuildKind, NewDataDir};
 use crate::cli::{ImportArgs, OutputFormat};
 use crate::failure::Failure;
@@ -33,7 +22,7 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     new_dir.check_free(&*env.disk)?;
 
     let from = listed(&*env.disk, &args.from);
-    let plan = source::plan(&*env.disk, &from, args.metadata.as_deref())?;
+    let plan = kafka_import::plan(&*env.disk, &from, args.metadata.as_deref())?;
     let room = new_dir.room(&*env.disk)?;
     if args.output == OutputFormat::Table {
         eprintln!(
@@ -61,11 +50,27 @@ pub(crate) fn run(args: &ImportArgs) -> Result<(), Failure> {
     if !args.dry_run {
         let runtime =
             tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-        runtime.block_on(target::write(&env, &new_dir, &mut plan, &|bytes| bar.inc(bytes)))?;
+        runtime.block_on(async {
+            let dir = new_dir.open(&env, &plan.cluster_id)?;
+            kafka_import::copy(&*env.disk, &dir, &plan, &|bytes| bar.inc(bytes))?;
+            let operations = kafka_import::operations(metadata::NodeId(new_dir.node), &plan);
+            new_dir.finish(&env, dir, &plan.cluster_id, operations).await
+        })?;
     }
 
     bar.finish_and_clear();
     report(args, &plan)
+}
+
+impl From<ImportError> for Failure {
+    fn from(error: ImportError) -> Failure {
+        match error {
+            ImportError::Usage(text) => Failure::usage(text),
+            ImportError::NotFound(text) => Failure::not_found(text),
+            ImportError::Failed(text) => Failure::failed(text),
+            ImportError::Io(error) => error.into(),
+        }
+    }
 }
 
 /// The directories, where one argument may be a list such as the value of `log.dirs`.

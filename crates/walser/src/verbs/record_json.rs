@@ -17,7 +17,9 @@ pub(crate) fn put_bytes(object: &mut Map<String, Value>, name: &str, bytes: Opti
     match bytes.map(std::str::from_utf8) {
         None => object.insert(name.to_owned(), Value::Null),
         Some(Ok(text)) => object.insert(name.to_owned(), json!(text)),
-        Some(Err(_)) => object.insert(format!("{name}_hex"), json!(hex(bytes.unwrap_or_default()))),
+        Some(Err(_)) => {
+            object.insert(format!("{name}_hex"), json!(hex::encode(bytes.unwrap_or_default())))
+        }
     };
 }
 
@@ -97,15 +99,6 @@ pub(crate) fn parse(topic: &str, line: &str) -> Result<NewRecord, String> {
         partition: draft.partition,
         timestamp: timestamp.map(Timestamp),
         ..NewRecord::new(topic, Bytes::new())
-    })
-}
-
-/// Bytes as pairs of hexadecimal digits.
-pub(crate) fn hex(bytes: &[u8]) -> String {
-    use std::fmt::Write as _;
-    bytes.iter().fold(String::with_capacity(bytes.len() * 2), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
     })
 }
 

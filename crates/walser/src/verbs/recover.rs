@@ -128,13 +128,9 @@ pub(super) fn failure_of(error: gateway::Error) -> Failure {
 }
 
 /// Extends `loss`, which names the end of a log, to the delayed records that can be lost with that end. Retention moves waiting records
-/// there, so the offset that their producer was told does not show whether they are safe. A topic of unknown kind gets the warning too.
-fn with_delayed_records(loss: String, delays_delivery: Option<bool>) -> String {
-    if delays_delivery == Some(false) {
-        loss
-    } else {
-        loss + "; also waiting delayed records at any offset"
-    }
+/// there, so the offset that their producer was told does not show whether they are safe.
+fn with_delayed_records(loss: String, delays_delivery: bool) -> String {
+    if delays_delivery { loss + "; also waiting delayed records at any offset" } else { loss }
 }
 
 /// Formats node ids as "node 1", "nodes 1, 2" or "no node".

@@ -167,31 +167,28 @@ async fn delete(UserArgs { name, remote }: &UserArgs, dry_run: bool) -> Result<(
         let admin = Admin::new(&connect(remote).await?);
         let hashes = admin.users().await?.remove(name).ok_or_else(|| unknown(name))?;
         if waiting::ends_as_dry_run(dry_run) {
-            return Ok(());
+            return report(remote, &json!({"user": name, "dry_run": true}), "");
         }
         for hash in hashes {
             admin.set_password(name, hash, None).await?;
         }
-        return report_deletion(name, remote);
+        return report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"));
     }
 
     let remains: UserRemains =
         waiting::ask(remote, InsightRequest::Remains(name.clone())).await.unwrap_or_default();
+    let outcome = json!({"user": name, "dry_run": dry_run, "remains": remains});
     waiting::Backlogs(remains.sessions).warn("this drops the messages of");
     waiting::warn("this revokes these delegation tokens", remains.tokens);
     waiting::warn("this removes these permissions and quotas", remains.rights);
     waiting::warn("this ends", remains.logins);
     waiting::warn("these stay", remains.effects);
     if waiting::ends_as_dry_run(dry_run) {
-        return Ok(());
+        return report(remote, &outcome, "");
     }
 
     node.administer::<()>(UserRequest::Delete(name.clone())).await?;
-    report_deletion(name, remote)
-}
-
-fn report_deletion(name: &str, remote: &Remote) -> Result<(), Failure> {
-    report(remote, &json!({"user": name}), &format!("deleted user '{name}'\n"))
+    report(remote, &outcome, &format!("deleted user '{name}'\n"))
 }
 
 /// Revokes the delegation tokens of a user, or of all users for `None`.

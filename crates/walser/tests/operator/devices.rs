@@ -122,11 +122,28 @@ fn text(text: &str) -> Vec<u8> {
 impl Device {
     /// Its session lasts, unless its id begins with `clean`.
     pub fn connect(fleet: &Fleet, node: i32, id: &str) -> Device {
+        Device::with_will(fleet, node, id, None)
+    }
+
+    /// Connects with the retained will `offline` for `name`, and retains `online` there.
+    pub fn online(fleet: &Fleet, node: i32, id: &str, name: &str) -> Device {
+        let mut device = Device::with_will(fleet, node, id, Some(name));
+        device.retain(name, "online");
+        device
+    }
+
+    pub fn retain(&mut self, name: &str, payload: &str) {
+        self.send(0x33, &[&text(name), &[0, 1], payload.as_bytes()]);
+        self.expect(0x40);
+    }
+
+    fn with_will(fleet: &Fleet, node: i32, id: &str, will: Option<&str>) -> Device {
         let mut accepted = None;
         until(&format!("node {node} accepts {id}"), || {
             let mut device = Device(Line::open(fleet, node, 1_883));
-            let flags = 2 * u8::from(id.starts_with("clean"));
-            device.send(0x10, &[&text("MQTT"), &[4, flags, 0, 0], &text(id)]);
+            let flags = 2 * u8::from(id.starts_with("clean")) + will.map_or(0, |_| 0x2c);
+            let will = will.map(|name| [text(name), text("offline")].concat()).unwrap_or_default();
+            device.send(0x10, &[&text("MQTT"), &[4, flags, 0, 0], &text(id), &will]);
             accepted = (device.packet("CONNACK").1[1] == 0).then_some(device);
             accepted.is_some()
         });

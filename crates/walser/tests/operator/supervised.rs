@@ -203,3 +203,23 @@ fn a_user_is_set_from_a_file_whether_it_exists_or_not() {
     assert_eq!(fleet.out(1, &format!("{line} --create")), "created user 'app'\n");
     assert_eq!(fleet.out(1, &format!("{line} --create")), "changed the password of user 'app'\n");
 }
+
+#[test]
+fn nodes_that_ask_together_get_one_yes() {
+    let mut fleet = Fleet::of(3, &[]);
+    let hook = "cluster check --can-stop --stop-hook";
+    until("all know the voters", || (1..=3).all(|node| fleet.voters(node).len() == 3));
+    let answers = std::thread::scope(|scope| {
+        let fleet = &fleet;
+        let asking = [1, 2, 3].map(|node| scope.spawn(move || (node, fleet.run(node, hook))));
+        asking.map(|thread| thread.join().unwrap())
+    });
+    let may_stop = Vec::from_iter(answers.iter().filter(|(_, done)| done.code == 0));
+    let [&(first, _)] = may_stop[..] else { panic!("one node has to get a yes: {answers:?}") };
+
+    let second = first % 3 + 1;
+    assert!(fleet.run(second, hook).out.contains(&format!("Node {first} is stopping")));
+    fleet.stop(first);
+    fleet.start(&[first]);
+    fleet.out(second, &format!("{hook} --wait 30"));
+}

@@ -110,6 +110,8 @@ fn a_new_user_gets_nothing_of_a_deleted_one() {
 
     let preview = site.run_as("admin", "user delete app --dry-run", "");
     assert!(preview.err.contains("allow User:app read on topic orders"), "{preview:?}");
+    let preview = site.as_admin("user delete app --dry-run -o json");
+    assert!(preview.contains("allow User:app read on topic orders"), "{preview}");
     site.as_admin("user delete app");
     assert!(!site.admits("old.pem"));
     assert_eq!(site.run_as("admin", "user delete app", "").code, 5);
@@ -252,4 +254,32 @@ fn a_deletion_releases_no_denied_message_and_opens_no_resource() {
     let password = r#"{"password": "correct-horse"}"#;
     let admin = basic("admin", PASSWORD);
     assert_eq!(site.http("PUT /api/v1/users/hr%20(deleted)", &admin, password).0, 400);
+}
+
+#[test]
+fn the_audit_log_has_old_and_new_values_but_no_secret() {
+    let site = Site::new(236);
+    let node = site.start(1, "");
+    site.as_admin("topic create orders --partitions 2 --config retention.ms=1111111");
+    site.as_admin("config set --topic orders retention.ms=2222222");
+    site.as_admin("config set --topic orders retention.ms=9999999 --dry-run");
+    let admin = basic("admin", PASSWORD);
+    for change in [r#""retention.ms":"3333333""#, r#""pasword":"hunter2""#] {
+        let body = format!(r#"{{"changes":{{{change}}}}}"#);
+        site.http("PATCH /api/v1/topics/orders/settings", &admin, &body);
+    }
+    site.as_admin("topic delete orders --yes");
+    assert_eq!(node.stop(), Some(0));
+
+    let log = disk().read(&site.sandbox.path("1/security/audit.log"), 1 << 20).unwrap();
+    let log = String::from_utf8(log).unwrap();
+    for change in [
+        r#"{"name":"partitions","old":null,"new":"2"}"#,
+        r#"{"name":"retention.ms","old":"1111111","new":"2222222"}"#,
+        r#"{"name":"retention.ms","old":"2222222","new":"3333333"}"#,
+        r#"{"name":"partitions","old":"2","new":null}"#,
+    ] {
+        assert_eq!(log.matches(change).count(), 1, "{change} in {log}");
+    }
+    assert!(!log.contains("9999999") && !log.contains("hunter2"), "{log}");
 }

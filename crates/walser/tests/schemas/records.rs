@@ -83,3 +83,18 @@ fn long_numbers_keep_their_digits_when_a_topic_is_encoded_anew() {
     out("topic produce copy --json --value-schema", &out("topic consume t -o json --decode", ""));
     assert_eq!(out("topic consume copy --decode", ""), value);
 }
+
+#[test]
+fn a_deleted_version_is_refused_as_soon_as_its_deletion_returns() {
+    let sandbox = Sandbox::new("deleted");
+    let (broker, _) = start(&sandbox);
+    let out = |line: &str, input: &str| broker.out_with(&words(line), input);
+    out("topic create t --partitions 1 --config confluent.value.schema.validation=true", "");
+    out("schema register t-value", ORDER);
+    let record = r#"{"value_hex":"000000000102"}"#;
+    out("topic produce t --json", record);
+
+    out("schema delete t-value --yes", "");
+    let refused = broker.run_with(&words("topic produce t --json"), record);
+    assert!(refused.err.contains("has the schema id 1"), "{refused:?}");
+}

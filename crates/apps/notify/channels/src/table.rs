@@ -136,15 +136,7 @@ impl<'a> Table<'a> {
     }
 }
 
-/// Parses a whole number with the unit `ms`, `s`, `m` or `h`.
+/// Parses a duration such as `250ms` or `2h`.
 pub(crate) fn duration(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|it: char| !it.is_ascii_digit())?);
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1_000,
-        "m" => 60_000,
-        "h" => 3_600_000,
-        _ => return None,
-    };
-    number.parse::<u64>().ok()?.checked_mul(unit_ms).map(Duration::from_millis)
+    text.parse::<jiff::SignedDuration>().ok()?.try_into().ok()
 }

@@ -3,7 +3,7 @@
 //! WeChat has no idempotency key, and each send spends a consent. So a send whose answer is lost is `Unknown` and never
 //! `Retry`. Each send opens its own connection, because a reused one that is dead would look like a lost answer.
 
-use std::fmt::Write as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -207,15 +207,9 @@ fn describe(answer: &Value, secrets: &[&str]) -> String {
 }
 
 fn percent_encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(byte.into());
-        } else {
-            _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
+    const RESERVED: &AsciiSet =
+        &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

@@ -86,7 +86,7 @@ impl AdminRequest for NotifyRequest {
             NotifyRequest::Apps => answer(agent.notify_apps().await),
             NotifyRequest::DeleteApp(app) => answer(agent.delete_notify_app(&app).await),
             NotifyRequest::PutTemplate(app, name, definition) => {
-                answer(agent.put_template(&app, &name, *definition).await)
+                answer(agent.put_template(&app, &name, *definition, None).await)
             }
             NotifyRequest::Templates(app) => answer(agent.templates(&app)),
             NotifyRequest::Template(app, name, version) => {

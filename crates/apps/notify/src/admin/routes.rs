@@ -117,8 +117,19 @@ async fn template(
     Ok(Json(agent(&call).template(call.name("app"), call.name("template"), version)?))
 }
 
-async fn put_template(call: Call, Json(definition): Json<Definition>) -> Result<Json<Template>> {
-    Ok(Json(agent(&call).put_template(call.name("app"), call.name("template"), definition).await?))
+#[derive(Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+struct IfVersion {
+    /// Refuses the request unless the template has this version. Zero stands for a template that does not exist.
+    if_version: Option<u32>,
+}
+
+async fn put_template(
+    call: Call,
+    (Query(IfVersion { if_version }), Json(definition)): (Query<IfVersion>, Json<Definition>),
+) -> Result<Json<Template>> {
+    let (app, name) = (call.name("app"), call.name("template"));
+    Ok(Json(agent(&call).put_template(app, name, definition, if_version).await?))
 }
 
 async fn delete_template(call: Call, (): ()) -> Result<()> {

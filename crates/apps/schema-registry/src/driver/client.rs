@@ -111,12 +111,10 @@ pub(crate) async fn ask(
         return reply;
     }
 
-    let first = Ask::of(request)?;
-    let retry = request.repeated().as_ref().map(Ask::of).transpose()?;
+    let ask = Ask::of(request)?;
     let router = &client.remote.router;
     let place = (SCHEMAS_TOPIC.into(), 0);
-    let retry = retry.as_ref().unwrap_or(&first);
-    let asking = router.at_leader_then(&place, &first, retry, router.within(within));
+    let asking = router.at_leader(&place, &ask, router.within(within));
     let done = Box::pin(asking).await.map_err(refusal)?;
     serde_json::from_str(&done.0).map_err(|it| Code::FAILED.because(it))?
 }

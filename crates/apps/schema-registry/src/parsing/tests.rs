@@ -75,7 +75,7 @@ fn a_new_field_without_a_default_breaks_only_backward_compatibility() {
     let breaks_at = |level| {
         let (old, _) = parse(order(&[ID])).unwrap();
         let bundle = Bundle { definition: old.definition, imports: Vec::new() };
-        let stamp = Stamp { level, ids: vec![1] };
+        let stamp = Stamp { level, ids: vec![1], last_version: 1 };
         breaks(&new, &Earlier { stamp, versions: vec![(1, bundle)] }).unwrap()
     };
 

@@ -25,7 +25,8 @@ pub(super) fn set_bytes(
     let (field, encoding) = name.split_once('_').unwrap_or((name, ""));
     let is_string = json.get().starts_with('"');
     let decoded = match encoding {
-        "hex" => unhex(&text)
+        "hex" => hex::decode(&text)
+            .ok()
             .filter(|_| is_string)
             .ok_or_else(|| format!("{name} must be text of pairs of hexadecimal digits"))?,
         "base64" if !is_string => return Err(format!("{name} must be text")),
@@ -37,10 +38,4 @@ pub(super) fn set_bytes(
         Some(_) => Err(format!("give only one of {field}, {field}_base64 and {field}_hex")),
         None => Ok(()),
     }
-}
-
-fn unhex(text: &str) -> Option<Vec<u8>> {
-    let (pairs, []) = text.as_bytes().as_chunks::<2>() else { return None };
-    let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
-    pairs.iter().map(|[high, low]| Some(digit(*high)? << 4 | digit(*low)?)).collect()
 }

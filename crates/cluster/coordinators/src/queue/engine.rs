@@ -18,7 +18,7 @@ use super::lines::Lines;
 use super::open::{OpenRecords, Phase, Run};
 use super::terms::{
     Allowance, Cause, DeadRange, Delivery, Holder, Lease, NotHeld, OpenRecordState, QueueExcerpt,
-    Rules, Settlement, Tally, Verdict,
+    RELEASED, Rules, Settlement, Tally, Verdict,
 };
 
 /// Decides which consumer gets which record, and when a record is discarded or dead-lettered.
@@ -53,7 +53,9 @@ impl Queue {
                     if offsets.end - offsets.start <= OPEN_RECORDS_MAX - open.held() =>
                 {
                     let until = rules.end_of(hold).min(now.saturating_add(HOLD_MAX));
-                    if hold.token == 0 {
+                    if hold.token == RELEASED && until <= now {
+                        (count, Phase::Ready)
+                    } else if [0, RELEASED].contains(&hold.token) {
                         (count, Phase::Waiting { until })
                     } else {
                         lines.unread.extend((offsets.start.0..offsets.end.0).map(Offset));

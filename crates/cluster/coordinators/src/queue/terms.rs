@@ -250,3 +250,6 @@ pub enum Extension {
     /// Like [`Extension::Replace`], but the delivery does not count under this leader.
     Suspend,
 }
+
+/// The token of the wait before a retry, after a lease was given back. It outranks that lease.
+pub(super) const RELEASED: i64 = i64::MAX;

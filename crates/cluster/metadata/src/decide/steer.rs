@@ -18,6 +18,25 @@ use crate::record::MetadataRecord;
 use crate::refusal::Refusal;
 use crate::steering::{Balancing, Move, Placing, Reason, Round, Service, Steer};
 
+/// A node that has not begun to stop after this time is counted on again.
+const STOP_RESERVED_MS: i64 = 60_000;
+
+/// Decides [`crate::Operation::ReserveStop`].
+pub(super) fn reserve_stop(
+    image: &Image,
+    node: NodeId,
+    now_ms: i64,
+    beside: &[NodeId],
+) -> Result<MetadataRecord, Refusal> {
+    match image.stopping_beside(node, now_ms).into_iter().find(|other| !beside.contains(other)) {
+        Some(other) => Err(invalid(format!("Node {other} has just begun to stop."))),
+        None => {
+            let (epoch, until_ms) = (image.node_epoch(node), now_ms + STOP_RESERVED_MS);
+            Ok(MetadataRecord::StopReserved { node, epoch, until_ms })
+        }
+    }
+}
+
 /// Decides a command that manages nodes or the balancing of replicas, such as draining a node or starting moves, and writes its records to
 /// `draft`.
 pub(super) fn steer(draft: &mut Draft, steer: &Steer) -> Result<(), Refusal> {

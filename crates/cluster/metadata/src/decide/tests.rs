@@ -742,6 +742,11 @@ fn a_change_needs_a_login_that_has_not_ended() {
 
         let users = cluster.image.policy().users();
         assert!(users.contains_key("early") && !users.contains_key("late"), "{login:?}");
+
+        let topics = vec![spread("late", 1, 1)];
+        let creation = Operation::CreateTopics { topics, directories: None, validate_only: false };
+        let outcome = cluster.run(&Operation::As(login.unwrap(), Box::new(creation)));
+        assert_eq!((outcome, cluster.image.topic("late")), (Outcome::LoginEnded, None));
     }
 }
 
@@ -771,4 +776,20 @@ fn a_deleted_users_limits_end_and_its_routes_keep_its_denials() {
     assert!(policy.acls().denying(former, address, Action::Write, pay).is_some());
     assert!(!policy.mentions("app"));
     assert_eq!(topology.parameters().limit(&limit), None);
+}
+
+#[test]
+fn a_second_holder_gets_a_lease_only_after_its_end() {
+    let mut cluster = Cluster::new(1);
+    let mut claim = |holder, is_wanted: bool, now_ms| {
+        let until_ms = is_wanted.then_some(now_ms + 15);
+        let operation = Operation::Lease { name: "old".to_owned(), holder, now_ms, until_ms };
+        cluster.run(&operation) == Outcome::Noted(Ok(()))
+    };
+
+    assert!(claim(1, true, 0) && claim(1, true, 10));
+    assert!(!claim(2, true, 20), "the first holder has renewed it");
+    assert!(!claim(2, false, 20) && !claim(2, true, 21), "only its holder ends it");
+    assert!(claim(2, true, 25) && !claim(1, true, 26));
+    assert!(claim(2, false, 27) && claim(1, true, 27));
 }

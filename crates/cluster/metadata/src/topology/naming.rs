@@ -42,7 +42,7 @@ pub fn topic_of(host: &str, queue: &str) -> String {
     if topic.len() > CHARS_MAX {
         let digest = Hash::Sha256.sign(&Secret::new(ESCAPED), topic.as_bytes());
         topic.truncate(CHARS_MAX);
-        digest.expose().iter().take(16).for_each(|byte| _ = write!(topic, "{byte:02x}"));
+        topic += &hex::encode(&digest.expose()[..16]);
     }
     topic
 }

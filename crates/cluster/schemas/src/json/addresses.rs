@@ -43,14 +43,5 @@ pub(super) fn resolve(base: &str, address: &str) -> String {
 
 /// Undoes percent-encoding. A stray `%` stays.
 pub(super) fn unescaped(fragment: &str) -> String {
-    let mut pieces = fragment.split('%');
-    let mut bytes = Vec::from(pieces.next().unwrap_or_default());
-    for piece in pieces {
-        let escape = piece.split_at_checked(2).filter(|it| !it.0.starts_with('+'));
-        let escape = escape.and_then(|(hex, rest)| Some((u8::from_str_radix(hex, 16).ok()?, rest)));
-        let (byte, rest) = escape.unwrap_or((b'%', piece));
-        bytes.push(byte);
-        bytes.extend(rest.bytes());
-    }
-    String::from_utf8_lossy(&bytes).into_owned()
+    percent_encoding::percent_decode_str(fragment).decode_utf8_lossy().into_owned()
 }

@@ -6,32 +6,17 @@ use broker::error::ReadRefusal;
 use broker::read::{Isolation, wait_for_more};
 use broker::{Partition, TopicRef};
 use env::clock::{sleep, timeout};
-use records::{LeaderEpoch, Offset};
+use records::Offset;
 
 use super::Leader;
-use crate::error::{Kind, Result, unavailable};
+use crate::error::Result;
 use crate::limits::SETTLED_AFTER;
-use crate::request::{EpochEnd, Read};
+use crate::request::Read;
 use crate::stored::{PartitionId, Response, Stored};
 
 impl Leader {
     fn led_by_id(&self, id: PartitionId) -> Result<Arc<Partition>> {
         Ok(self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?)
-    }
-
-    /// Finds the offset at which a leader epoch ended. Fails if the partition may have a newer leader than this node.
-    pub(super) async fn end_of_epoch(
-        self: Arc<Leader>,
-        EpochEnd { partition: id, epoch, current }: EpochEnd,
-    ) -> Result<Response> {
-        let partition = self.led_by_id(id)?;
-        let is_current = partition.leader_epoch().0 >= current && !self.node.is_cut_off();
-        Kind::Unavailable.unless(is_current, "the partition may have a newer leader")?;
-        let replica = partition.clone();
-        let log = self.replicas.cold_reads.run(move || replica.log()).await;
-        let log = log.map_err(unavailable)?.map_err(unavailable)?;
-        let end = partition.end_of_epoch(&log, LeaderEpoch(epoch)).map(|it| it.1.into());
-        end.ok_or_else(|| unavailable("the leader has not begun its epoch"))
     }
 
     /// Reads committed records from offset `from`, and waits up to `wait` for the first. The reply's `offset` is the next to read.

@@ -90,11 +90,8 @@ impl Leader {
         Ok(Response::from(leased))
     }
 
-    /// Waits until one of some partitions has records at its offset. The reply's offset is 1 then, and 0 after a timeout.
-    pub(super) async fn await_records(
-        self: Arc<Leader>,
-        request: AwaitRecords,
-    ) -> Result<Response> {
+    /// Waits until one of some partitions has records at its offset. Returns false after a timeout.
+    pub(super) async fn await_records(self: Arc<Leader>, request: AwaitRecords) -> Result<bool> {
         let AwaitRecords { topic, from, is_committed, wait } = request;
         let topic = self.replicas.topic(TopicRef::Id(topic))?;
         let waiting = async {
@@ -114,8 +111,7 @@ impl Leader {
             }
         };
 
-        let is_ready = timeout(wait, waiting).await.is_some();
-        Ok(Response::from(Offset(i64::from(is_ready))))
+        Ok(timeout(wait, waiting).await.is_some())
     }
 
     /// Waits until a lease may find messages in the source.
@@ -208,20 +204,24 @@ impl Leader {
         Ok(Response { messages, offset: next, ..Response::default() })
     }
 
-    /// Finds the offset of a position. A time after the last record gives the last stable offset.
+    /// Finds the offset of a position. A time after the last record gives the end.
     pub(super) async fn locate(&self, place: TopicAndPartition, at: Position) -> Result<Response> {
         let partition = self.led(&place)?;
-        let at = match at {
-            Position::Start => OffsetAt::Earliest,
-            Position::End => OffsetAt::Latest,
-            Position::Time(ms) => OffsetAt::Time(Timestamp(ms)),
+        let (at, isolation) = match at {
+            Position::Start => (OffsetAt::Earliest, Isolation::Committed),
+            Position::End => (OffsetAt::Latest, Isolation::Committed),
+            Position::Time(ms) => (OffsetAt::Time(Timestamp(ms)), Isolation::Committed),
+            Position::AfterWritten => (OffsetAt::Latest, Isolation::Uncommitted),
+            Position::WrittenSince(ms) => (OffsetAt::Time(Timestamp(ms)), Isolation::Uncommitted),
         };
         // Only a search by time falls back to `end`.
-        let end = match at {
-            OffsetAt::Time(_) => self.replicas.stable_end(&partition).await.map_err(unavailable)?,
-            _ => partition.last_stable(),
+        let end = match (at, isolation) {
+            (OffsetAt::Time(_), Isolation::Committed) => {
+                self.replicas.stable_end(&partition).await.map_err(unavailable)?
+            }
+            _ => isolation.end(&partition),
         };
-        let found = self.replicas.find_offset(&partition, at, Isolation::Committed).await;
+        let found = self.replicas.find_offset(&partition, at, isolation).await;
         Ok(found.map_err(unavailable)?.offset.unwrap_or(end).into())
     }
 }

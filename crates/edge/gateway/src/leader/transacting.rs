@@ -2,13 +2,13 @@
 
 use broker::append::acknowledged;
 use broker::transactions::{Producer, TransactionError};
-use records::{Offset, ProducerEpoch, ProducerId};
+use records::{ProducerEpoch, ProducerId};
 use std::sync::Arc;
 
 use super::Leader;
 use crate::error::{Error, Kind, Result, unavailable};
-use crate::request::Step;
-use crate::stored::{Response, TopicAndPartition};
+use crate::request::{Step, StepOutcome};
+use crate::stored::TopicAndPartition;
 
 fn producer_of(producer: i64, epoch: i16) -> Producer {
     Producer { id: ProducerId(producer), epoch: ProducerEpoch(epoch) }
@@ -27,7 +27,7 @@ fn refusal(error: TransactionError) -> Error {
 
 impl Leader {
     /// Performs one step of a transaction, as its coordinator or as the leader of one of its partitions.
-    pub(super) async fn transact(self: Arc<Leader>, step: Step) -> Result<Response> {
+    pub(super) async fn transact(self: Arc<Leader>, step: Step) -> Result<StepOutcome> {
         let transactions = &self.drivers.transactions;
         match step {
             Step::Probe(place) => self.probe(&place).await?,
@@ -37,18 +37,22 @@ impl Leader {
                 begun.await.map_err(refusal)?;
             }
             Step::Store { place, topic, batch, is_delayed } => {
-                return self.append(place, Some(topic), batch, is_delayed, true).await;
+                self.append(place, Some(topic), batch, is_delayed, true).await?;
             }
             Step::End { producer, epoch, commits } => {
                 let ended = transactions.end_for_gateway(producer_of(producer, epoch), commits);
                 let is_committed = ended.await.map_err(refusal)?;
-                return Ok(Response::from(Offset(i64::from(is_committed))));
+                return Ok(if is_committed {
+                    StepOutcome::Committed
+                } else {
+                    StepOutcome::Aborted
+                });
             }
             Step::AwaitMarkers(producer) => {
                 transactions.await_markers(ProducerId(producer)).await.map_err(refusal)?;
             }
         }
-        Ok(Response::default())
+        Ok(StepOutcome::Done)
     }
 
     /// Fails or waits as an append would, and writes nothing.

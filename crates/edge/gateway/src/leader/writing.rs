@@ -3,17 +3,19 @@
 use std::sync::Arc;
 
 use broker::append::{Acks, Admission, Appended, acknowledged, append};
+use broker::entries::Entry;
 use broker::groups::delay::{End, Key};
 use broker::read::Isolation;
 use broker::transactions::GATEWAY_VERSION;
-use broker::{Partition, TopicId};
+use broker::{NotAppended, Partition, TopicId, TopicRef};
 use bytes::Bytes;
 use messages::{ID_HEADER, OWNER_HEADER, is_owned_by, is_user, text};
-use records::{BatchHeader, Offset, ProducerId, Record, Timestamp};
+use records::{Batch, BatchHeader, Offset, ProducerId, Record, Timestamp};
 
 use super::{ExpectedMessage, Leader};
 use crate::error::{Kind, Result, unavailable};
-use crate::stored::{Response, TopicAndPartition};
+use crate::request::AppendUnless;
+use crate::stored::{Response, Stored, TopicAndPartition};
 
 impl Leader {
     /// Appends a batch, and waits for all in-sync replicas. `topic` guards against another topic with the same name.
@@ -55,6 +57,40 @@ impl Leader {
             }
         }
         Ok(Response { timestamp: time.map(|it| it.0), ..info.first.into() })
+    }
+
+    /// Appends conditionally, and waits until the batch or the conflicting record is acknowledged.
+    pub(super) async fn append_unless(
+        self: Arc<Leader>,
+        request: AppendUnless,
+    ) -> Result<Option<Stored>> {
+        let AppendUnless { partition: id, batch, from, key, header } = request;
+        let partition = self.replicas.topic(TopicRef::Id(id.topic_id()))?.partition(id.number)?;
+        self.require_schemas(&(partition.id().topic.clone(), id.number), &batch).await?;
+
+        let conflicts = move |entry: &Entry| {
+            let record = entry.record();
+            record.key == Some(&key)
+                && header.as_ref().is_none_or(|(name, value)| text(&record, name) == Some(value))
+        };
+        let epoch = partition.leader_epoch();
+        let appending =
+            self.replicas.append_unless(partition.clone(), batch.clone(), Offset(from), conflicts);
+        let (end, conflict) = match appending.await {
+            Ok(appended) => (appended.acknowledged_at, None),
+            Err(NotAppended::Conflict(entry)) => (entry.offset.next(), Some(entry)),
+            Err(NotAppended::Unreadable(refusal)) => return Err(unavailable(refusal)),
+            Err(NotAppended::Refused(refusal)) => return Err(refusal.into()),
+        };
+        acknowledged(&partition, end, epoch).await.map_err(unavailable)?;
+
+        // A repeated request finds its own record.
+        let is_own = |entry: &Entry| {
+            Batch::parse(&batch).is_ok_and(|own| {
+                own.record_section() == entry.bytes && own.header.max_timestamp == entry.timestamp
+            })
+        };
+        Ok(conflict.filter(|entry| !is_own(entry)).map(|entry| Stored::new(id.number, 1, entry)))
     }
 
     /// Stores a half message. If the request `is_repeated`, first looks for a copy that an earlier attempt has stored.

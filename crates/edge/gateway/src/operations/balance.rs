@@ -1,7 +1,7 @@
 //! The placement of replicas: showing it, draining and removing nodes, and steering the balancer.
 
 use broker::access::{Action, Resource};
-use broker::{BalanceCommand, BalanceRefusal, Overview, Problem, Refusal};
+use broker::{BalanceCommand, BalanceRefusal, Overview, Refusal};
 
 use crate::agent::Agent;
 use crate::error::{Kind, Result, no_such};
@@ -16,13 +16,6 @@ impl Agent {
             list.retain(|it| self.may(Action::Describe, Resource::topic(&it.topic)));
         }
         Ok(overview)
-    }
-
-    /// The damage that nodes have found.
-    #[env::boxed]
-    pub async fn damage(&self) -> Result<Vec<Problem>> {
-        self.require(Action::Describe, Resource::CLUSTER)?;
-        Ok(self.gateway.broker.cluster().damage().await)
     }
 
     /// Sends a command to the balancer. The replicas move later, in the background.

@@ -4,7 +4,7 @@ use crate::request::AwaitRecords;
 use std::time::Duration;
 
 use broker::access::{Action, Resource};
-use broker::{NodeId, TopicId, TopicImage};
+use broker::{LogPosition, NodeId, TopicId, TopicImage};
 use bytes::Bytes;
 use client::Isolation;
 use wire::ErrorCode;
@@ -51,6 +51,11 @@ impl Agent {
         self.gateway.broker.drivers().last_recovery(topic, partition).0
     }
 
+    /// Where a reader of `topic` goes on that was at `position`.
+    pub async fn validate(&self, topic: &TopicImage, position: LogPosition) -> Result<LogPosition> {
+        self.gateway.remote().validate(LogPosition { topic: topic.id, ..position }).await
+    }
+
     /// Where an earlier leader epoch ended. A position from that epoch is valid only up to this offset.
     #[env::boxed]
     pub async fn end_of_epoch(
@@ -60,11 +65,9 @@ impl Agent {
         epoch: i32,
     ) -> Result<i64> {
         self.require_sight_of_queue(&topic.name)?;
-        let found =
-            Box::pin(self.gateway.broker.drivers().end_of_epoch(topic.id, partition, epoch)).await;
-        found.map(|it| it.0).ok_or_else(|| {
-            unavailable(format_args!("The leader of partition {partition} is not ready."))
-        })
+        let (epoch, offset) = (records::LeaderEpoch(epoch), records::Offset::MAX);
+        let position = LogPosition { topic: topic.id, partition, epoch, offset };
+        Ok(self.gateway.remote().validate(position).await?.offset.0)
     }
 
     /// Sends one Fetch request for partitions that `leader` leads. `from` has each partition with its offset. Each partition succeeds or
@@ -89,13 +92,12 @@ impl Agent {
             let wait = Duration::from_millis(max_wait_ms.unsigned_abs().into());
             let is_committed = isolation == Isolation::ReadCommitted;
             let task = AwaitRecords { topic: topic.id, from: from.to_vec(), is_committed, wait };
-            let reply = self
+            let has_records = self
                 .gateway
                 .router
                 .at_node(leader, &task, wait + NODE_WAIT)
                 .await
                 .map_err(|error| unavailable(error.message))?;
-            let has_records = reply.offset > 0;
 
             // If the fetch finds nothing although records were reported, the caller must not spin.
             max_wait_ms = if has_records { 10 } else { 0 };

@@ -2,23 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use broker::NodeId;
 use broker::access::{Action, Resource};
+use broker::admin::Mode;
 use broker::config::{DescribedConfig, Scope};
+use broker::{AlterRequest, ConfigResource, NodeId, RequestedChange, RequestedEdit};
 use wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResult,
-};
-use wire::messages::incremental_alter_configs::{
-    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest,
 };
 
 use crate::agent::Agent;
 use crate::error::{Result, check, incomplete};
 
-/// Kafka's numbers for the kinds of resources.
-const TOPIC: i8 = 2;
+/// Kafka's number for a node as a resource.
 const NODE: i8 = 4;
-const GROUP: i8 = 32;
 
 /// Whose settings are meant.
 #[derive(Clone, Copy, Debug)]
@@ -98,44 +94,21 @@ impl Agent {
         changes: &BTreeMap<String, Option<String>>,
         dry_run: bool,
     ) -> Result<()> {
-        self.require(Action::AlterConfigs, of.resource())?;
-        // The broker would write there on behalf of the group.
-        let letters = changes.get("errors.deadletterqueue.topic.name").and_then(Option::as_deref);
-        if let Some(topic) = letters.map(str::trim).filter(|it| !it.is_empty()) {
-            self.require(Action::Write, Resource::topic(topic))?;
-        }
-
-        let (resource_type, name, node) = match of {
-            SettingsOf::Topic(name) => (TOPIC, name.to_owned(), self.gateway.node()),
-            SettingsOf::Group(name) => (GROUP, name.to_owned(), self.gateway.node()),
-            SettingsOf::Node(node) => (NODE, node.to_string(), node),
+        let resource = match of {
+            SettingsOf::Topic(name) => ConfigResource::Topic(name.to_owned()),
+            SettingsOf::Group(name) => ConfigResource::Group(name.to_owned()),
+            SettingsOf::Node(node) => ConfigResource::Broker(node),
         };
-        let configs = changes.iter().map(|(name, value)| AlterableConfig {
-            name: name.into(),
-            // 0 sets, and 1 deletes.
-            config_operation: value.is_none().into(),
-            value: value.as_ref().map(Into::into),
+        let edits = changes.iter().map(|(name, value)| {
+            (name.clone(), value.clone().map_or(RequestedEdit::Delete, RequestedEdit::Set))
         });
+        let change = RequestedChange::Incremental(edits.collect());
+        self.execute(AlterRequest { resource, change }, Mode::of_flag(dry_run)).await?;
 
-        let resource = AlterConfigsResource {
-            resource_type,
-            resource_name: name.as_str().into(),
-            configs: configs.collect(),
-        };
-        let request =
-            IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: dry_run };
-        let outcome = self.gateway.peers.ask(node, &request).await.and_then(|mut response| {
-            let result = response.responses.pop().ok_or_else(incomplete)?;
-            check(result.error_code, result.error_message.as_deref())
-        });
-        if dry_run {
-            return outcome;
+        // The caller reads a node's settings from that node next.
+        if matches!(of, SettingsOf::Node(_)) && !dry_run {
+            self.gateway.remote().spread_metadata().await;
         }
-
-        self.audit(
-            "IncrementalAlterConfigs",
-            &format!("{} {name} {:?}", of.scope().name(), changes.keys()),
-            outcome,
-        )
+        Ok(())
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use broker::access::{Action, QuotaKind, Resource};
-use broker::{CreateTopic, GrowTopic, TopicImage, TopicRefusal};
+use broker::access::Action;
+use broker::admin::{DeleteTopic, Mode};
+use broker::{CreateTopic, GrowTopic, TopicImage};
 use wire::ErrorCode;
 use wire::messages::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic,
@@ -15,23 +16,13 @@ use crate::limits::REPLICAS_WAIT;
 use crate::peers::insist;
 
 impl Agent {
-    fn require_creation(&self, name: &str) -> Result<()> {
-        self.require(Action::Create, Resource::topic(name))?;
-        refuse_internal(name)
-    }
-
     /// Creates a topic, if the caller may create this one or any.
     #[env::boxed]
     pub async fn create_topic(&self, new: CreateTopic) -> Result<Arc<TopicImage>> {
         let name = new.name.clone();
-        self.require_creation(&name)?;
-        let validate_only = false;
-        let outcome =
-            only(self.gateway.broker.replicas().create_topics(vec![new], validate_only).await);
-        self.audit("CreateTopics", &name, outcome)?;
-        let topic = self.gateway.topic(&name)?;
-        self.pay(QuotaKind::Mutations, topic.partitions.len()).await;
-        Ok(topic)
+        refuse_internal(&name)?;
+        self.execute(new, Mode::Apply).await?;
+        self.gateway.topic(&name)
     }
 
     /// Creates a topic, or returns the existing one if another caller has created it first.
@@ -55,7 +46,7 @@ impl Agent {
     /// Creates a topic with the settings for dead letters.
     #[env::boxed]
     pub async fn create_dead_letter_topic(&self, name: &str) -> Result<Arc<TopicImage>> {
-        self.require_creation(name)?;
+        self.require_change(Action::Create, name)?;
         let is_required = true;
         let outcome = self.gateway.broker.replicas().dead_letter_topic(name, is_required).await;
         self.audit("CreateTopics", name, outcome.map_err(|it| Kind::Invalid.because(it)))?;
@@ -65,28 +56,17 @@ impl Agent {
     /// Deletes a topic with its records.
     #[env::boxed]
     pub async fn delete_topic(&self, topic: &TopicImage) -> Result<()> {
-        self.require_change(Action::Delete, &topic.name)?;
-        let outcome = only(self.gateway.broker.replicas().delete_topics(vec![topic.id]).await);
-        self.audit("DeleteTopics", &topic.name, outcome)?;
-        self.pay(QuotaKind::Mutations, topic.partitions.len()).await;
-        Ok(())
+        refuse_internal(&topic.name)?;
+        let deletion = DeleteTopic { name: topic.name.to_string(), id: topic.id };
+        self.execute(deletion, Mode::Apply).await
     }
 
     /// Adds partitions until there are `total`.
     #[env::boxed]
     pub async fn grow_topic(&self, topic: &TopicImage, total: i32) -> Result<()> {
-        self.require_change(Action::Alter, &topic.name)?;
+        refuse_internal(&topic.name)?;
         let growth = GrowTopic { name: topic.name.to_string(), total, assignments: None };
-        let validate_only = false;
-        let outcome =
-            only(self.gateway.broker.replicas().grow_topics(vec![growth], validate_only).await);
-        self.audit("CreatePartitions", &topic.name, outcome)?;
-        self.pay(
-            QuotaKind::Mutations,
-            (total.unsigned_abs() as usize).saturating_sub(topic.partitions.len()),
-        )
-        .await;
-        Ok(())
+        self.execute(growth, Mode::Apply).await
     }
 
     /// Deletes the records of partitions below these offsets. A failure names the partitions that are trimmed.
@@ -136,9 +116,4 @@ impl Agent {
             _ => check(answer.error_code, None),
         }
     }
-}
-
-/// The outcome of a batch operation that was given a single topic.
-fn only<T>(mut outcomes: Vec<std::result::Result<T, TopicRefusal>>) -> Result<T> {
-    Ok(outcomes.pop().ok_or_else(incomplete)??)
 }

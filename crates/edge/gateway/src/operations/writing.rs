@@ -3,9 +3,7 @@
 use std::time::Duration;
 
 use broker::access::{Action, Hash, QuotaKind, Secret};
-use broker::{
-    AlterRefusal, AlterRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage,
-};
+use broker::{AlterRequest, ConfigResource, RequestedChange, RequestedEdit, TopicImage};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use records::{ProducerEpoch, ProducerId};
@@ -239,13 +237,10 @@ impl Agent {
         let resource = ConfigResource::Topic(topic.name.to_string());
         let request = AlterRequest { resource, change: RequestedChange::Incremental(vec![edit]) };
 
-        let validate_only = false;
-        match self.gateway.broker.settings().alter_configs(vec![request], validate_only).await.pop()
-        {
-            Some(Err(AlterRefusal::Unavailable(error))) => Err(error.into()),
-            Some(Err(refusal)) => Err(Kind::Conflict.because(need(&refusal.to_string()))),
-            _ => self.audit("IncrementalAlterConfigs", &topic.name, Ok(())),
-        }
+        self.execute(request, broker::admin::Mode::Apply).await.map_err(|error| match error.kind {
+            Kind::Unavailable => error,
+            _ => Kind::Conflict.because(need(&error.message)),
+        })
     }
 }
 

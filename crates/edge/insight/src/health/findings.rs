@@ -9,31 +9,43 @@ use self::Severity::{Critical, Info, Warning};
 /// The most findings of one kind, so that thousands of groups do not hide the rest.
 const ALIKE_MAX: usize = 10;
 
+/// How urgent a finding is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Severity {
+pub enum Severity {
+    /// Records cannot be stored or read.
     Critical,
+    /// Something is at risk, or makes no progress.
     Warning,
+    /// Worth knowing.
     Info,
 }
 
 /// One problem.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "http", derive(schemars::JsonSchema))]
 pub struct Finding {
     /// The code of the health finding. Several findings can have the same code.
-    pub(super) id: Cow<'static, str>,
-    pub(super) severity: Severity,
+    pub id: Cow<'static, str>,
+    /// How urgent it is.
+    pub severity: Severity,
     summary: String,
     fix: Cow<'static, str>,
     pub(super) command: Option<String>,
 }
 
 impl Finding {
-    /// Whether it is about the bucket or retention. These findings come with the node's condition, but contradict none of the `CHECKS`.
+    /// Whether a script should stop for it. Beside critical findings, that holds for what a restart would make worse.
+    #[must_use]
+    pub fn stops_scripts(&self) -> bool {
+        self.severity == Critical
+            || ["clock", "settings", "certificate_refused"].contains(&&*self.id)
+    }
+    /// Whether it is about the bucket, retention or the balancer. These findings come with the node's condition, but contradict none of the `CHECKS`.
     pub(super) fn is_outside_checks(&self) -> bool {
-        self.id.starts_with("bucket") || ["lost_object", "retention_held"].contains(&&*self.id)
+        self.id.starts_with("bucket")
+            || ["lost_object", "retention_held", "balancer_paused"].contains(&&*self.id)
     }
 }
 

@@ -1,60 +1,40 @@
 //! The findings about mirrors. They name no topic or group, because `walser mirror status` checks who may see those.
 
+use broker::Image;
 use broker::mirrors::{Phase, Stage};
-use gateway::Agent;
 
-use crate::limits::SCRAPE_WAIT;
-use crate::nodes::{NodeReply, NodeRequest, ask_all_within};
+use super::findings::Findings;
+use super::problems::{MIRROR_INCOMPLETE, MIRROR_PAUSED, MIRROR_STALLED, MIRROR_STOPPED, RESTORE};
+use super::report::NodeReport;
 
-/// What is wrong with one mirror.
-pub(super) enum Fault {
-    Stalled,
-    Incomplete,
-    /// This many partitions have stopped.
-    Stopped(usize),
-    Paused,
-    UnfinishedRestore,
-}
-
-/// Finds the faults of all mirrors, each with the name of its mirror.
-pub(super) async fn faults(agent: &Agent) -> Vec<(String, Fault)> {
-    let image = agent.gateway().image();
-    if image.mirrors().next().is_none() {
-        return Vec::new();
-    }
-
-    let asking_incomplete = named(agent, NodeRequest::IncompleteMirrors);
-    let (stalled, incomplete) =
-        futures_util::future::join(named(agent, NodeRequest::Stalled), asking_incomplete).await;
-
-    let mut faults = Vec::new();
+/// Reports the mirrors that are stalled, incomplete, stopped or paused, and unfinished restores.
+pub(super) fn report(image: &Image, reports: &[NodeReport], findings: &mut Findings) {
     for (name, mirror) in image.mirrors() {
-        let fault = match mirror.stage {
-            Stage::Paused if mirror.is_restore() => Some(Fault::UnfinishedRestore),
-            Stage::Paused => Some(Fault::Paused),
-            _ if stalled.iter().any(|it| it == name) => Some(Fault::Stalled),
-            Stage::Copying | Stage::Promoting if incomplete.iter().any(|it| it == name) => {
-                Some(Fault::Incomplete)
+        let is_stalled =
+            reports.iter().flat_map(|report| &report.stalled_mirrors).any(|other| other == name);
+        let is_incomplete =
+            reports.iter().flat_map(|report| &report.incomplete_mirrors).any(|other| other == name);
+        match mirror.stage {
+            Stage::Paused if mirror.is_restore() => {
+                findings.add(RESTORE, format!("The restore '{name}' has not finished."));
             }
-            _ => None,
-        };
-        faults.extend(fault.map(|fault| (name.to_owned(), fault)));
+            Stage::Paused => findings.add(MIRROR_PAUSED, format!("The mirror '{name}' is paused.")),
+            _ if is_stalled => findings
+                .add(MIRROR_STALLED, format!("The mirror '{name}' cannot copy from its source.")),
+            Stage::Copying | Stage::Promoting if is_incomplete => findings.add(
+                MIRROR_INCOMPLETE,
+                format!(
+                    "The mirror '{name}' does not copy all of its topics, groups, ACLs or schemas."
+                ),
+            ),
+            _ => {}
+        }
 
-        let stopped = image.mirrored(name).filter(|(_, it)| matches!(it.phase, Phase::Stopped(_)));
+        let stopped =
+            image.mirrored(name).filter(|(_, copy)| matches!(copy.phase, Phase::Stopped(_)));
         if let count @ 1.. = stopped.count() {
-            faults.push((name.to_owned(), Fault::Stopped(count)));
+            let summary = format!("Partitions of the mirror '{name}' that have stopped: {count}.");
+            findings.add(MIRROR_STOPPED, summary);
         }
     }
-    faults
-}
-
-/// Sends `ask` to all nodes, and collects the names of the mirrors in their replies.
-async fn named(agent: &Agent, ask: NodeRequest) -> Vec<String> {
-    let mut names = Vec::new();
-    for (_, reply) in ask_all_within(agent, &ask, SCRAPE_WAIT).await.replies {
-        if let NodeReply::Stalled(more) = reply {
-            names.extend(more);
-        }
-    }
-    names
 }

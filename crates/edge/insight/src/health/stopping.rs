@@ -20,7 +20,7 @@ enum Counted {
 /// Checks whether a node, by default this one, can stop without costing the quorum its majority or a partition its minimum of in-sync
 /// replicas.
 ///
-/// Returns the node's id and the reasons against stopping it. The answer assumes that no other node stops.
+/// Returns the node's id and the reasons against stopping it. The answer assumes that no other node stops without [`reserve_stop`].
 pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     reasons_against_stop(agent, node, Counted::All).await
 }
@@ -28,6 +28,24 @@ pub async fn can_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<Stri
 /// Like [`can_stop`], without the reasons that no wait can end, such as a partition with one replica.
 pub async fn can_restart(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
     reasons_against_stop(agent, node, Counted::Temporary).await
+}
+
+/// Like [`can_restart`], for a node that stops as soon as it may. A yes is a reservation, so that nodes which ask together stop in turn.
+pub async fn reserve_stop(agent: &Agent, node: Option<i32>) -> Result<(i32, Vec<String>)> {
+    agent.require_for_cluster(Action::Alter)?;
+    let this_node = agent.gateway().remote().node();
+    let now_ms = this_node.env.clock.wall_ms();
+    let node = node.map_or(this_node.id, NodeId);
+    // Read before the check, which then counts on none of these.
+    let beside = this_node.image().stopping_beside(node, now_ms);
+
+    let (id, mut reasons) = can_restart(agent, Some(node.0)).await?;
+    if reasons.is_empty() {
+        let reserved =
+            this_node.note(broker::Operation::ReserveStop { node, now_ms, beside }).await?;
+        reasons.extend(reserved.err().map(|refusal| refusal.to_string()));
+    }
+    Ok((id, reasons))
 }
 
 /// Whether another node runs and still copies what it has missed.
@@ -138,7 +156,10 @@ async fn reasons_against_stop(
     let image = gateway.image();
     image.broker(node).ok_or_else(|| no_such("node", node))?;
 
-    let stays = |it: NodeId| it != node && image.is_alive(it) && !silent.contains(&it.0);
+    let stopping = image.stopping_beside(node, gateway.env().clock.wall_ms());
+    let stays = |it: NodeId| {
+        it != node && image.is_alive(it) && !silent.contains(&it.0) && !stopping.contains(&it)
+    };
 
     let voters = gateway.quorum_status().voters;
     let mut reasons = Vec::new();
@@ -190,6 +211,10 @@ async fn reasons_against_stop(
             "Partitions that need all their replicas, and that the cluster may still move to node {node}: {arriving}. \
              'walser cluster rebalance --pause' keeps it from beginning further moves."
         ));
+    }
+
+    if !reasons.is_empty() {
+        reasons.extend(stopping.iter().map(|other| format!("Node {other} is stopping.")));
     }
 
     let demoted = image.brokers().find(|it| stays(it.id) && image.is_kept_out_of_sync(it.id));

@@ -1,7 +1,7 @@
 /** The form that creates a template, or its next version. */
 
 import { useState } from "preact/hooks";
-import { ApiError, get, path, send } from "../api/client";
+import { path, send } from "../api/client";
 import { useResource } from "../api/hooks";
 import type { NotifyChannel, NotifyField, NotifyTemplate } from "../api/types";
 import { notifyLink } from "../route";
@@ -35,14 +35,6 @@ const fieldOf = (row: Row) => ({
   values: typeOf(row) === "enum" ? row.values.split("\n").filter(Boolean) : undefined,
 });
 
-/** The template as it is now, or nothing if there is none. */
-function find(route: string): Promise<NotifyTemplate | undefined> {
-  return get<NotifyTemplate>(route).catch((error) => {
-    if (error instanceof ApiError && error.status === 404) return undefined;
-    throw error;
-  });
-}
-
 export function TemplateEditor({ app, template }: { app?: string; template?: NotifyTemplate }) {
   // Polling must not replace what the operator has typed.
   const [old] = useState(template);
@@ -60,9 +52,7 @@ export function TemplateEditor({ app, template }: { app?: string; template?: Not
   const [channels, setChannels] = useState(given?.channels ?? []);
   const run = async () => {
     const [owner, name] = [form.app.trim(), form.name.trim()];
-    const route = path`notify/apps/${owner}/templates/${name}`;
-    const current = await find(route);
-    if (current && !old) throw new Error(`The template ${name} exists already.`);
+    const route = path`notify/apps/${owner}/templates/${name}?if_version=${old?.version ?? 0}`;
     const { version } = await send<NotifyTemplate>("PUT", route, {
       title: form.title,
       fields: rows.map(fieldOf),
@@ -71,7 +61,6 @@ export function TemplateEditor({ app, template }: { app?: string; template?: Not
       category: form.category.trim() || undefined,
       channels,
       wechat_id: form.wechat.trim() || undefined,
-      banned: current?.definition.banned,
     });
     if (!old) location.hash = notifyLink(owner);
     return `Saved version ${version} of ${name}.`;

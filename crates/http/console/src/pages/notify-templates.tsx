@@ -1,7 +1,7 @@
 /** The templates of an application, with their versions and a preview. */
 
 import { useEffect, useState } from "preact/hooks";
-import { ApiError, asError, get, path, send } from "../api/client";
+import { ApiError, asError, path, send } from "../api/client";
 import { useResource } from "../api/hooks";
 import type { NotifyField, NotifyPreview, NotifyTemplate } from "../api/types";
 import { NONE, words } from "../format";
@@ -47,9 +47,7 @@ function Details({ app, template }: { app: string; template: NotifyTemplate }) {
   const route = path`notify/apps/${app}/templates/${name}`;
   const verb = definition.banned ? "Unban" : "Ban";
   const ban = async () => {
-    // The list may be some seconds old, and an old definition would undo another operator's change.
-    const current = await get<NotifyTemplate>(route);
-    await send("PUT", route, { ...current.definition, banned: !definition.banned });
+    await send("PUT", `${route}?if_version=${template.version}`, { ...definition, banned: !definition.banned });
     return `${verb}ned ${name}.`;
   };
   return (

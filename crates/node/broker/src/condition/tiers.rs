@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
-use env::JoinSet;
-use metadata::NodeId;
-
 use super::{Problem, critical, warning};
 use crate::cluster::Cluster;
-use crate::requests::BucketProblems;
-
-const ANSWER_WITHIN: Duration = Duration::from_millis(500);
 
 impl Cluster {
     /// What this node sees of the bucket.
-    pub(crate) fn bucket_problems(&self) -> Vec<Problem> {
+    pub(super) fn bucket_problems(&self) -> Vec<Problem> {
         let node = self.node.id;
         let status = self.tiers.status();
         let mut problems = Vec::new();
         match self.replicas.downloads.bucket() {
+            Some(bucket) if status.failure.is_none() && bucket.traffic().is_overdue() => problems.push(warning(
+                "bucket",
+                format!("Node {node} has waited for more than 30 s for an answer of {}. Its uploads stand still.", bucket.url()),
+                "Check the bucket and the network. The node gives the request up and repeats it by itself.",
+            )),
             Some(bucket) => problems.extend(status.failure.map(|failure| {
                 let lasting = failure.disks_last.map_or_else(|| "Its disks are not filling at present.".to_owned(), |it| {
                     format!("At the present rate, its disks last {}.", roughly(it))
@@ -70,20 +69,6 @@ impl Cluster {
             ),
             "Give all nodes the same bucket: mount its directory, or correct remote.storage.url. Start those followers if they are down, or remove them from the cluster if they are gone for good.",
         ))
-    }
-
-    /// Asks `nodes`, except this one, for their problems with the bucket. Asks nobody if this node has no tiered topics.
-    pub(super) async fn bucket_problems_of(
-        &self,
-        nodes: impl Iterator<Item = NodeId>,
-    ) -> Vec<Problem> {
-        let mut asked = JoinSet::new();
-        let is_used = self.has_tiered_topics();
-        for node in nodes.filter(|it| is_used && *it != self.node.id) {
-            let link = self.node.link().clone();
-            asked.spawn(async move { link.call(node, &BucketProblems, ANSWER_WITHIN).await });
-        }
-        asked.join_all().await.into_iter().flatten().flatten().collect()
     }
 
     fn has_tiered_topics(&self) -> bool {

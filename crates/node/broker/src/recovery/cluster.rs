@@ -11,12 +11,26 @@ use log::{LogDir, Watermarks};
 use metadata::{Image, NodeId, TopicId, TopicImage, Trust};
 use serde::{Deserialize, Serialize};
 
-use crate::requests::{PlanCluster, ReadSaved, RecoverCluster};
 use crate::waiting::defaults;
 use config::BrokerConfig;
 use env::Env;
 use metadata::{Defaults, Quorum};
 use std::path::PathBuf;
+
+/// Asks a node for its saved high watermarks, and whether its data directory has lost records.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct ReadSaved;
+link::request!(ReadSaved, "recovery.saved", Read, Background => Result<Saved, String>);
+
+/// Asks the survivor with the newest metadata what a recovery of the cluster would do.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct PlanCluster;
+link::request!(PlanCluster, "recovery.plan", Read, Background => Result<ClusterPlan, String>);
+
+/// Has the survivor with the newest metadata recover the cluster, if exactly these nodes are left.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct RecoverCluster(Vec<NodeId>);
+link::request!(RecoverCluster, "recovery.recover", Conditional, Background => Result<(), String>);
 
 /// How long a survivor may take to answer, with its own questions to the others.
 const ANSWER_WITHIN: Duration = Duration::from_secs(45);
@@ -49,8 +63,8 @@ pub struct PartitionRisk {
     pub risk: Risk,
     /// Whether it refuses `acks=all` until more nodes join.
     pub lacks_replicas: bool,
-    /// Whether the topic has `delivery.delay`. `None` in the answer of an older release.
-    pub delays_delivery: Option<bool>,
+    /// Whether the topic has `delivery.delay`.
+    pub delays_delivery: bool,
 }
 
 /// Which acknowledged records a partition may lose.
@@ -71,8 +85,7 @@ pub enum Risk {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Saved {
     is_whole: bool,
-    /// Whether all its log directories are known to hold no records. An older release does not say.
-    #[serde(default)]
+    /// Whether all its log directories are known to hold no records.
     is_empty: bool,
     offsets: Vec<((TopicId, i32), i64)>,
 }
@@ -215,7 +228,7 @@ impl RecoveryNode {
                 kept_by,
                 risk,
                 lacks_replicas: needed > survivors.len(),
-                delays_delivery: Some(super::delays_delivery(image, topic)),
+                delays_delivery: super::delays_delivery(image, topic),
             }
         });
         risks.collect()

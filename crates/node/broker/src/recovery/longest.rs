@@ -20,10 +20,16 @@ use serde::{Deserialize, Serialize};
 use super::waits::SecondReplicaWaits;
 use crate::cluster::Cluster;
 use crate::cluster::ElectionResults;
+use crate::complete_at_start::ReportStart;
 use crate::questions::Choice;
 use crate::waiting::defaults;
 use replicas::TopicRef;
 use replicas::error::QuorumUnavailable;
+
+/// Asks a node what its replicas of these partitions hold.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Holdings(Vec<(TopicId, i32)>);
+link::request!(Holdings, "recovery.holdings", Read, Background => Result<Vec<ReplicaState>, String>);
 
 /// How long a node may take to open its logs and answer.
 const ANSWER_WITHIN: Duration = Duration::from_secs(20);
@@ -50,8 +56,8 @@ pub struct PartitionPlan {
     pub replicas: Vec<(NodeId, ReplicaState)>,
     /// The live ones that the metadata knows to have all committed records.
     pub complete: Vec<NodeId>,
-    /// Whether the topic has `delivery.delay`. `None` in the answer of an older release.
-    pub delays_delivery: Option<bool>,
+    /// Whether the topic has `delivery.delay`.
+    pub delays_delivery: bool,
 }
 
 /// What is known of a replica.
@@ -215,6 +221,13 @@ impl PartitionPlan {
 }
 
 impl Cluster {
+    /// Begins to serve the requests of all nodes, including this one.
+    pub(crate) fn serve(self: &Arc<Cluster>) {
+        let link = self.node.link();
+        link.serve(self, async |cluster: Arc<Cluster>, ReportStart, _| cluster.start_report());
+        link.serve(self, |cluster, Holdings(partitions), _| cluster.holdings(partitions));
+    }
+
     /// The epochs and offsets of this node's replicas of `partitions`, in the same order.
     pub(crate) async fn holdings(
         self: Arc<Cluster>,
@@ -271,7 +284,7 @@ impl Cluster {
                     of,
                     replicas: replicas.collect(),
                     complete: partition.complete().filter(|node| image.is_alive(*node)).collect(),
-                    delays_delivery: Some(super::delays_delivery(&image, topic)),
+                    delays_delivery: super::delays_delivery(&image, topic),
                 });
             }
         }
@@ -280,7 +293,7 @@ impl Cluster {
         for (node, partitions) in by_node {
             let cluster = self.clone();
             asked.spawn(async move {
-                let request = crate::requests::Holdings(partitions.clone());
+                let request = Holdings(partitions.clone());
 let states = tokio::select! {
     biased;
     states = cluster.node.link().call(node, &request, ANSWER_WITHIN) => states.ok().and_then(Result::ok),
@@ -524,7 +537,7 @@ mod tests {
             of,
             replicas,
             complete: Vec::new(),
-            delays_delivery: None,
+            delays_delivery: false,
         }
     }
 

@@ -7,8 +7,8 @@ use futures_util::future::join_all;
 use metadata::{Image, NodeId, PartitionImage, TopicImage};
 
 use crate::cluster::Cluster;
+use crate::complete_at_start::ReportStart;
 use crate::complete_at_start::{Key, StartReport, was_complete_since_start};
-use crate::requests::ReportStart;
 
 const ANSWER_WITHIN: Duration = Duration::from_secs(1);
 

@@ -106,7 +106,7 @@ async fn a_full_disk_refuses_only_producers_until_there_is_room() {
 
     // Once there is room, producers are accepted again without a restart.
     let id = broker.topic(TopicRef::Name("big")).expect("there").id;
-    let answers = broker.replicas().delete_topics(vec![id]).await;
+    let answers = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     let mut waits = 0;
     while let Err(refusal) = write(&broker, "kept", b"two").await {

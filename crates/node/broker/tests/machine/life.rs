@@ -174,7 +174,7 @@ async fn the_name_of_a_deleted_topic_can_be_used_again() {
     create(&broker, "orders", 1, &[]).await;
     write(&broker, "orders", 0, &["old"]).await;
     let id = broker.topic(TopicRef::Name("orders")).expect("there").id;
-    let answers = broker.replicas().delete_topics(vec![id]).await;
+    let answers = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     assert!(broker.topic(TopicRef::Name("orders")).is_err());
 
@@ -193,7 +193,7 @@ async fn a_partition_directory_left_over_from_a_deleted_topic_is_removed() {
     let kept = std::path::Path::new("/kept");
     sim.disk.rename(dir, kept).expect("the directory can be moved");
     let id = broker.topic(TopicRef::Name("orders")).expect("there").id;
-    let _ = broker.replicas().delete_topics(vec![id]).await;
+    let _ = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
     broker.stop().await;
     // A crash between deleting the topic and deleting its files would leave the same state.
     sim.disk.rename(kept, dir).expect("the directory can be moved back");
@@ -251,7 +251,7 @@ async fn groups_recover_after_their_log_refused_a_record() {
             RequestedEdit::Set("1000000".to_owned()),
         )]),
     };
-    let answers = broker.settings().alter_configs(vec![larger], false).await;
+    let answers = broker.settings().alter(vec![larger], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     ask(&broker, commit("orders", 2)).await;
     assert_eq!(committed(&broker).await, Some(2), "the group was not loaded again");
@@ -344,7 +344,7 @@ async fn a_closed_log_is_opened_for_the_cleaner_when_its_topic_becomes_compacted
         resource: ConfigResource::Topic("orders".to_owned()),
         change: RequestedChange::Incremental(vec![("cleanup.policy".to_owned(), edit)]),
     };
-    let answers = broker.settings().alter_configs(vec![compacted], false).await;
+    let answers = broker.settings().alter(vec![compacted], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     while broker.log_dir().open_logs().is_empty() {
         env::clock::sleep(Duration::from_millis(1)).await;
@@ -363,7 +363,7 @@ async fn set(broker: &Broker, topic: &str, key: &str, value: &str) {
         resource: ConfigResource::Topic(topic.to_owned()),
         change: RequestedChange::Incremental(vec![(key.to_owned(), edit)]),
     };
-    let answers = broker.settings().alter_configs(vec![request], false).await;
+    let answers = broker.settings().alter(vec![request], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
 }
 
@@ -468,7 +468,7 @@ async fn a_relaxed_topic_is_synced_when_flush_ms_has_passed() {
         resource: ConfigResource::Topic("t".to_owned()),
         change: RequestedChange::Incremental(vec![("flush.ms".to_owned(), edit)]),
     };
-    let answers = broker.settings().alter_configs(vec![request], false).await;
+    let answers = broker.settings().alter(vec![request], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(())]), "{answers:?}");
     for _ in 0..100_000 {
         if partition.log().expect("it opens").durable_end()

@@ -91,7 +91,7 @@ async fn new_partitions_go_to_the_directory_with_the_fewest_and_stay_there() {
     }
     // A deleted topic leaves no files in any directory.
     let id = broker.topic(TopicRef::Name("new")).expect("there").id;
-    let answers = broker.replicas().delete_topics(vec![id]).await;
+    let answers = broker.replicas().delete_topics(vec![id], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
     for dir in [A, B] {
         for index in 0..5 {

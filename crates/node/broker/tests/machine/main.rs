@@ -1,6 +1,7 @@
 //! Tests of a whole node on a simulated machine. They share one program, because each program would
 //! link the broker again.
 
+mod conditions;
 mod damage;
 mod disk;
 mod life;
@@ -37,7 +38,7 @@ async fn create(broker: &Broker, name: &str, partitions: i32, configs: &[(&str, 
         configs,
         ..CreateTopic::default()
     };
-    let answers = broker.replicas().create_topics(vec![topic], false).await;
+    let answers = broker.replicas().create_topics(vec![topic], &walser_broker::Intent::Apply).await;
     assert!(matches!(answers.as_slice(), [Ok(_)]), "{answers:?}");
 }
 

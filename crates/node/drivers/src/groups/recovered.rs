@@ -7,10 +7,11 @@
 use coordinators::{CommittedOffset, FetchedPartition, FetchedTopic, GroupError, ShareChange};
 use metadata::{Image, TopicId};
 use records::LeaderEpoch;
+use replicas::positions::{LogPosition, Validation};
 
 use super::{Groups, OFFSETS_TOPIC};
-use crate::positions::{ends_of_epochs, last_loss, last_state_recovery, shard_of};
-use crate::requests::{ANSWER_WITHIN, Epoch, UsedBefore};
+use crate::positions::{last_loss, last_state_recovery, shard_of};
+use crate::requests::{ANSWER_WITHIN, UsedBefore};
 
 impl Groups {
     /// Lowers each fetched offset to the end of the epoch in which it was committed, if its partition has lost records since.
@@ -24,27 +25,28 @@ impl Groups {
         is_listed: bool,
     ) -> Result<Vec<FetchedTopic>, GroupError> {
         let Groups { coordinator, replicas } = self;
-        let mut epochs = Vec::new();
         let image = replicas.node.image();
+        let mut doubted = Vec::new();
         for FetchedTopic { topic, partitions, .. } in &topics {
-            epochs.extend(partitions.iter().filter_map(|it| outdated_epoch(&image, topic, it)));
+            doubted.extend(partitions.iter().filter_map(|it| doubted_position(&image, topic, it)));
         }
-
-        if epochs.is_empty() {
+        if doubted.is_empty() {
             return Ok(topics);
         }
 
-        let ends = ends_of_epochs(replicas, &epochs).await;
+        let mut validations = replicas.validate(&doubted).await.into_iter();
         let shard =
             coordinator.shard_of(group).filter(|it| is_listed && !it.partition().lacks_replicas());
         for FetchedTopic { topic, partitions, .. } in &mut topics {
             for fetched in partitions {
-                let Some(epoch @ (id, number, _)) = outdated_epoch(&image, topic, fetched) else {
+                let Some(LogPosition { topic: id, partition: number, .. }) =
+                    doubted_position(&image, topic, fetched)
+                else {
                     continue;
                 };
-
+                let valid = validations.next().and_then(Validation::position);
                 let Some(stored) = &mut fetched.offset else { continue };
-                let Some(&end) = ends.get(&epoch) else {
+                let Some(LogPosition { offset: end, .. }) = valid else {
                     if is_listed {
                         return Err(GroupError::CoordinatorLoadInProgress);
                     }
@@ -52,7 +54,7 @@ impl Groups {
                 };
 
                 let corrected = CommittedOffset {
-                    offset: stored.offset.min(end),
+                    offset: end,
                     leader_epoch: if end < stored.offset {
                         LeaderEpoch::NONE
                     } else {
@@ -109,8 +111,8 @@ impl Groups {
     }
 }
 
-/// The leader epoch in which an offset was committed, if its partition has lost records since.
-fn outdated_epoch(image: &Image, topic: &str, fetched: &FetchedPartition) -> Option<Epoch> {
+/// A committed offset as a position, if its partition has lost records since.
+fn doubted_position(image: &Image, topic: &str, fetched: &FetchedPartition) -> Option<LogPosition> {
     let stored = fetched.offset.as_ref()?;
     let topic = image.topic(topic)?;
     let safety = &topic.partition(fetched.partition)?.safety;
@@ -119,5 +121,7 @@ fn outdated_epoch(image: &Image, topic: &str, fetched: &FetchedPartition) -> Opt
         LeaderEpoch::NONE => safety.undated_epoch()?,
         noted => noted,
     };
-    (safety.last_loss() > epoch).then_some((topic.id, fetched.partition, epoch.0))
+    let position =
+        LogPosition { topic: topic.id, partition: fetched.partition, epoch, offset: stored.offset };
+    (safety.last_loss() > epoch).then_some(position)
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::table::Queues;
 use super::terms::ConsumerStyle;
 use crate::groups::GroupError;
-use crate::requests::{CountQueues, TopicPartition};
+use crate::requests::TopicPartition;
 use replicas::TopicRef;
 use replicas::topics::SHARE_STATE_TOPIC;
 
@@ -36,6 +36,16 @@ pub struct Census {
     /// Whether `ready` may be too high, and `delayed` too low.
     pub is_estimate: bool,
 }
+
+/// Counts the records of queues at their leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct CountQueues {
+    pub(crate) group: String,
+    /// Each queue with its stored start offset and its lag.
+    pub(crate) queues: Vec<(TopicPartition, i64, i64)>,
+}
+
+link::request!(CountQueues, "queues.count", Read, Data => Vec<(TopicPartition, Census)>);
 
 impl Queues {
     /// [`Queue::excerpt`] of a queue whose partition this node leads, if it is open.

@@ -170,8 +170,7 @@ impl Leases {
         let change = |machine: &mut Queue| {
             let outcome = match disposal {
                 Disposal::Settle(verdict) => {
-                    let settlements = [(offset..offset.next(), verdict)];
-                    machine.settle(&Lease::holder_of(token), &settlements, (now, &rules))
+                    machine.settle_lease((offset, token), verdict, (now, &rules))
                 }
                 Disposal::Extend(why, time) => {
                     machine.extend((offset, token), (why, now.saturating_add(time)), &rules)

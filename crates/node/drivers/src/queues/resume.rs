@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use config::OffsetReset;
 use coordinators::queue::{Queue, anchored, keyed, unfinished};
-use log::Durability;
 use records::delivery::{QueueState, StateOperation, StateRange};
 use records::{LeaderEpoch, Offset, Timestamp};
 use replicas::Replicas;
@@ -20,7 +19,7 @@ use super::led::LedQueue;
 use super::table::Queues;
 use super::terms::topic_id;
 use crate::drops::Reason;
-use crate::positions::{end_of_epoch, forced_epoch};
+use crate::positions::forced_epoch;
 
 /// The most queues in one request that opens them. The state of each may take 960 KiB.
 const OPENED_TOGETHER: usize = 64;
@@ -94,7 +93,8 @@ impl Group {
             return Ok(Offset::MAX);
         }
 
-        let valid_end = end_of_epoch(&driver.replicas, &queue.partition, epoch).await?;
+        let valid_end = driver.replicas.end_of_epoch(&queue.partition, epoch).await;
+        let valid_end = valid_end.map_err(|error| error.to_string())?;
         // An open without a leader epoch only reads the state, and does not fence the queue's leader.
         let state = self.ask(driver, StateOperation::Open, QueueState::of(queue.id)).await?;
         if let Some(start) = state.start {
@@ -176,8 +176,8 @@ impl Group {
         let topic = topic_id(queue.id.topic);
         let forced = forced_epoch(&image, topic, queue.id.partition);
         if start > log_end && forced > LeaderEpoch::ZERO {
-            return end_of_epoch(&driver.replicas, &queue.partition, LeaderEpoch(forced.0 - 1))
-                .await;
+            let end = driver.replicas.end_of_epoch(&queue.partition, LeaderEpoch(forced.0 - 1));
+            return end.await.map_err(|error| error.to_string());
         }
 
         // Records that were deleted before a queue was declared on their topic never waited in that queue, and do not count as lost.
@@ -252,14 +252,8 @@ impl Group {
 /// A change of leader alone does not count, for two reasons. The check would open every idle log. And release 4a70d7a left the old
 /// epoch on a queue that an operator reset, so the check would move its start back.
 fn may_have_lost(driver: &Queues, queue: &LedQueue, since: LeaderEpoch) -> bool {
-    let image = driver.node.image();
-    let known =
-        image.topic_by_id(topic_id(queue.id.topic)).and_then(|it| it.partition(queue.id.partition));
     since < queue.epoch
-        && known.is_some_and(|known| {
-            known.safety.may_be_cut_after(since)
-                || queue.partition.config().durability == Durability::Relaxed
-        })
+        && driver.replicas.may_be_truncated(topic_id(queue.id.topic), queue.id.partition, since)
 }
 
 /// Returns the start offset of a queue and the end offset of its log. Without a `stored` start, it looks up the position `at`.

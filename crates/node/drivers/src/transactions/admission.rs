@@ -13,7 +13,7 @@ use log::AppendError;
 use replication::{AppendRefusal, Partition};
 use serde::{Deserialize, Serialize};
 
-use crate::requests::{JoinTransaction, REPLICATED_WITHIN};
+use crate::requests::REPLICATED_WITHIN;
 
 use super::driver::Transactions;
 use crate::groups::{CommitOffsets, GroupError, GroupReply, GroupRequest};
@@ -63,6 +63,16 @@ pub enum NotInTransaction {
     /// The request cannot be carried out.
     Refused,
 }
+
+/// Asks a coordinator to add partitions to a transaction, or whether the client has added them.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct JoinTransaction {
+    pub(crate) participant: Participant,
+    pub(crate) partitions: Vec<TopicPartition>,
+}
+
+// A late one would begin a transaction that its producer has given up.
+link::request!(JoinTransaction, "transactions.join", IdempotentWrite, Data => Vec<Result<(), NotInTransaction>>);
 
 impl Transactions {
     /// Whether records of a transaction can be appended to a partition without asking anybody.

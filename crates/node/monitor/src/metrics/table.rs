@@ -1,6 +1,5 @@
 //! Walser's metrics, each with its alias, its dashboard panel and its alert.
 
-use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
 use broker::TopicRef;
@@ -62,9 +61,6 @@ pub(super) static CLUSTER: &[Metric] = &[
         .strimzi("kafka_controller_kafkacontroller_activecontrollercount")
         .alert(["WalserNoController", "critical", "sum by (job) ($) < 1", "1m"],
             "The cluster has no controller. Start or reconnect a majority of the nodes."),
-    gauge("walser_problems", "The problems that 'walser cluster status' shows on this node.", problems)
-        .alert(["WalserClusterProblem", "warning", "$ > 0", "10m"],
-            "The cluster has a problem. Run 'walser cluster status' to see the problem and its fix."),
     gauge("walser_majority", "1 while this node is in contact with a majority of the voters.",
         |it, out| out.one(!it.broker.member().is_cut_off()))
         .alert(["WalserNoMajority", "critical", "$ < 1", "1m"],
@@ -226,16 +222,6 @@ fn request_durations(scrape: &Scrape, out: &mut Samples<'_>) {
 fn request_errors(_: &Scrape, out: &mut Samples<'_>) {
     for ((api, error), count) in ERRORS.lock().iter() {
         out.add(&[("request", api.name()), ("error", error)], *count);
-    }
-}
-
-fn problems(scrape: &Scrape, out: &mut Samples<'_>) {
-    let mut counts = BTreeMap::<_, u64>::new();
-    for problem in scrape.broker.cluster().condition().problems {
-        *counts.entry(problem.id).or_default() += 1;
-    }
-    for (id, count) in counts {
-        out.add(&[("id", &id)], count);
     }
 }
 

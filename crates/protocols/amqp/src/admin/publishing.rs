@@ -54,11 +54,13 @@ impl AmqpAgent {
     /// Publishes a message to a virtual host, and waits until it is stored. Returns whether it was routed to any queue.
     pub(crate) async fn send(&self, host: &str, message: &Message<'_>) -> Result<bool> {
         let mut publisher = Publisher::new(self.operate(host)?);
-        let is_routed = publisher.publish(message)?;
+        let is_routed = publisher.publish_mandatory(message)?;
         let progress = std::future::poll_fn(|context| publisher.poll(context)).await;
         progress.error.map_or(Ok(()), Err)?;
-        Kind::Conflict
-            .unless(progress.refused.is_empty(), "A full queue has refused the message.")?;
+        Kind::Conflict.unless(
+            progress.refused.is_empty(),
+            "The message's queue is full, or has just been deleted.",
+        )?;
         Ok(is_routed)
     }
 }

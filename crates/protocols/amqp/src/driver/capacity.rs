@@ -4,20 +4,18 @@
 //! appends, and releases it once a count of the queue includes its messages. Until then they may
 //! count twice, so a refusal waits for the reservations that may be its only reason.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
 use broker::TopicId;
-use broker::topology::{Overflow, Queue, QueueArguments};
+use broker::topology::{Overflow, Queue};
 use env::clock::{Deadline, timeout_at};
 use gateway::limits::CALL_TIME_MAX;
 use gateway::link::{self, Validity};
 use gateway::{Result, unavailable};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
-use tokio::sync::watch;
 
+use super::reservations::{Ledger, Load};
 use super::routing::Routing;
 use super::rpc::{Depth, QueueRequest};
 
@@ -42,52 +40,6 @@ pub(super) struct Release {
     token: u64,
 }
 link::request!(Release, "amqp.release", Conditional, Data => Result<()>);
-
-/// A number of messages, and the bytes of their bodies.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Load {
-    messages: i64,
-    bytes: i64,
-}
-
-impl Load {
-    fn plus(self, other: Load) -> Load {
-        Load { messages: self.messages + other.messages, bytes: self.bytes + other.bytes }
-    }
-
-    fn fits(self, rules: &QueueArguments) -> bool {
-        rules.length_max.is_none_or(|max| self.messages <= max)
-            && rules.bytes_max.is_none_or(|max| self.bytes <= max)
-    }
-
-    /// Says for each size whether its message fits on top of this load and the earlier ones. Also
-    /// returns the load of those that fit.
-    fn admit(self, rules: &QueueArguments, sizes: &[i64]) -> (Vec<bool>, Load) {
-        let mut admitted = Load::default();
-        let mut verdicts = Vec::with_capacity(sizes.len());
-        for &bytes in sizes {
-            let with_next = admitted.plus(Load { messages: 1, bytes });
-            let fits = self.plus(with_next).fits(rules);
-            if fits {
-                admitted = with_next;
-            }
-            verdicts.push(fits);
-        }
-        (verdicts, admitted)
-    }
-}
-
-/// The reservations in one queue, by their tokens. Each ends with the validity of its request.
-#[derive(Default)]
-struct Ledger {
-    /// Held from the count of the queue until the reservation is entered.
-    counting: tokio::sync::Mutex<()>,
-    reserved: watch::Sender<BTreeMap<u64, (Load, Validity)>>,
-}
-
-/// The ledgers of the queues that have reservations at this node.
-#[derive(Default)]
-pub(crate) struct Ledgers(Mutex<HashMap<TopicId, Arc<Ledger>>>);
 
 /// Room in a queue. Dropping it releases that room.
 pub(crate) struct Room {

@@ -117,8 +117,7 @@ fn process(routing: &Routing) -> Process {
 }
 
 impl Routing {
-    /// Sends a request to every live node, and returns each node's answer. An answer is `None` if the node is late, or is not upgraded
-    /// yet.
+    /// Sends a request to every live node, and returns each node's answer. An answer is `None` if the node is late.
     async fn ask_all(&self, request: &CensusRequest) -> Vec<(NodeId, Option<CensusReply>)> {
         let image = self.node().image();
         let live = image.brokers().filter(|it| !it.fenced || it.id == self.node().id);

@@ -42,8 +42,8 @@ const DELETIONS_MAX: usize = 64;
 pub(crate) struct Routing {
     pub(crate) remote: Arc<Remote>,
     pub(crate) dispatchers: Dispatchers,
-    pub(super) seals: super::sealing::Seals,
-    pub(super) ledgers: super::capacity::Ledgers,
+    pub(super) seals: super::reservations::Seals,
+    pub(super) ledgers: super::reservations::Ledgers,
     pub(crate) transactor: Transactor,
     /// The open connections, by their tokens.
     pub(crate) connections: Mutex<HashMap<u64, Arc<Client>>>,

@@ -4,7 +4,6 @@
 //! deletion names the leader epochs of those counts, and the controller ignores it in any other. So
 //! a seal may end once the deletion was not requested, is done, or has lost its epoch.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,22 +14,18 @@ use futures_util::future::{join_all, try_join_all};
 use gateway::limits::{CALL_TIME_MAX, NODE_WAIT};
 use gateway::link::{self, Validity};
 use gateway::{Result, incomplete, unavailable};
-use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::oneshot;
 
+use super::reservations::SealId;
 use super::routing::Routing;
 use super::rpc::{Depth, DispatcherRequest, QueueReply, QueueRequest};
-use super::slots::Key;
 
 /// How long a seal waits for the deletion. The leader then asks for a new epoch, which voids it.
 const SEALED_MAX: Duration = Duration::from_secs(3);
 
 /// How often a leader looks whether a seal may end.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-
-/// Identifies a seal: its partition, and a random number of the caller.
-type SealId = (Key, u64);
 
 /// Seals a partition, and counts it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -48,10 +43,6 @@ pub(super) struct Sealed {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Unseal(SealId);
 link::request!(Unseal, "amqp.unseal", Conditional, Data => Result<()>);
-
-/// The seals of this node. Dropping a sender ends its seal.
-#[derive(Default)]
-pub(crate) struct Seals(Mutex<HashMap<SealId, oneshot::Sender<()>>>);
 
 impl Routing {
     /// Deletes a queue if `check` accepts its counts, and returns them. Nothing reaches the queue in

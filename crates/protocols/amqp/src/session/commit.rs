@@ -53,6 +53,8 @@ pub struct Commit {
     rounds: Vec<Round>,
     routed: u64,
     unroutable: usize,
+    /// Whether a mandatory message was routed. The deletion of a queue then rolls the commit back.
+    has_mandatory: bool,
 }
 
 /// One partition of a queue, with its records.
@@ -77,6 +79,8 @@ struct Plan<'a> {
     /// The room that the commit has reserved in queues with a limit.
     rooms: parking_lot::Mutex<Vec<Room>>,
     flow: &'a Flow,
+    /// See [`Commit::has_mandatory`].
+    has_mandatory: bool,
     targets: Vec<Target<'a>>,
     /// The partitions that are written at a time.
     parallel: usize,
@@ -109,7 +113,22 @@ impl Commit {
         memory.begin_commit();
         let connection = publisher.connection.clone();
         let flow = publisher.flow.clone();
-        Commit { connection, flow, memory, rounds: Vec::new(), routed: 0, unroutable: 0 }
+        Commit {
+            connection,
+            flow,
+            memory,
+            rounds: Vec::new(),
+            routed: 0,
+            unroutable: 0,
+            has_mandatory: false,
+        }
+    }
+
+    /// Like [`Commit::add`], for a message that must not be dropped with a queue that is deleted meanwhile.
+    pub async fn add_mandatory(&mut self, message: &Message<'_>) -> Result<bool> {
+        let is_routed = self.add(message).await?;
+        self.has_mandatory |= is_routed;
+        Ok(is_routed)
     }
 
     /// Routes a message. Returns whether a queue will get it.
@@ -146,7 +165,8 @@ impl Commit {
         receiver: &mut Receiver,
         settlements: &[Settlement],
     ) -> Result<Reservation> {
-        let Commit { connection, flow, mut rounds, routed, unroutable, memory } = self;
+        let Commit { connection, flow, mut rounds, routed, unroutable, memory, has_mandatory } =
+            self;
         let routing = &**connection.routing();
         rounds.retain(|it| !it.batch.is_empty());
         if !rounds.is_empty() {
@@ -177,11 +197,16 @@ impl Commit {
             }
         }
 
+        if has_mandatory && targets.values().any(Option::is_none) {
+            return Err(rolled_back(&gateway::unavailable("a queue has just been deleted")));
+        }
+
         let largest = batches.iter().map(Bytes::len).max().unwrap_or(1);
         let plan = Plan {
             routing: connection.routing(),
             rooms: Default::default(),
             flow: &flow,
+            has_mandatory,
             targets: targets.into_values().flatten().collect(),
             parallel: (ROUND_COPIES_BYTES_MAX / largest).clamp(2, ROUND_COPIES_MAX),
         };
@@ -305,9 +330,11 @@ impl<'a> Plan<'a> {
         exists(&self.routing.node().image(), queue)
     }
 
-    /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile.
+    /// Returns `outcome`, but ignores a failure if the queue has been deleted meanwhile, unless a message is mandatory.
     fn unless_deleted(&self, queue: &Queue, outcome: Result<()>) -> Result<()> {
-        outcome.or_else(|error| if self.exists(queue) { Err(error) } else { Ok(()) })
+        outcome.or_else(
+            |error| if self.has_mandatory || self.exists(queue) { Err(error) } else { Ok(()) },
+        )
     }
 
     /// Runs some work for several partitions at a time, until the first fails.

@@ -1,6 +1,6 @@
 //! Addresses: RabbitMQ's paths, and the bare names of JMS.
 
-use std::fmt::Write;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use super::failure::{Failure, INVALID_FIELD, failure};
 
@@ -20,27 +20,19 @@ pub(super) enum Address {
     Topic(String),
 }
 
+const IN_NAMES: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_');
+const IN_ADDRESSES: &AsciiSet = &IN_NAMES.remove(b'.').remove(b'~');
+
 /// Percent-decodes a part of an address. `None` if it is malformed, or not UTF-8.
 fn decoded(text: &str) -> Option<String> {
-    let mut pieces = text.split('%');
-    let mut bytes = pieces.next()?.as_bytes().to_vec();
-    for piece in pieces {
-        let (digits, rest) = piece.split_at_checked(2)?;
-        bytes.extend([u8::from_str_radix(digits, 16).ok()?].iter().chain(rest.as_bytes()));
-    }
-    String::from_utf8(bytes).ok()
+    // The library keeps a stray `%`, and each real escape shortens the text by two bytes.
+    let decoded = percent_decode_str(text).decode_utf8().ok()?;
+    (decoded.len() + 2 * text.matches('%').count() == text.len()).then(|| decoded.into_owned())
 }
 
-/// Percent-encodes all bytes except ASCII letters, digits and those in `plain`.
-pub(super) fn encoded(text: &str, plain: &[u8]) -> String {
-    text.bytes().fold(String::new(), |mut text, byte| {
-        if byte.is_ascii_alphanumeric() || plain.contains(&byte) {
-            text.push(byte.into());
-        } else {
-            _ = write!(text, "%{byte:02X}");
-        }
-        text
-    })
+/// Percent-encodes a name that becomes a part of a queue's name.
+pub(super) fn encoded(text: &str) -> String {
+    utf8_percent_encode(text, IN_NAMES).to_string()
 }
 
 impl Address {
@@ -78,5 +70,5 @@ pub(super) fn queue_of(address: &str) -> String {
 
 /// The inverse of [`queue_of`].
 pub(super) fn of_queue(name: &str) -> String {
-    format!("{QUEUES}{}", encoded(name, b"-._~"))
+    format!("{QUEUES}{}", utf8_percent_encode(name, IN_ADDRESSES))
 }

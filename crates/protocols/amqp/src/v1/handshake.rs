@@ -196,7 +196,7 @@ async fn connect(
 
     // An exclusive queue is a lock across the cluster. The ids that Qpid JMS makes up need none.
     if open.at(8).has(SOLE) && !container.starts_with("ID:") {
-        let name = format!("jms.client.{}", encoded(container, b"-_"));
+        let name = format!("jms.client.{}", encoded(container));
         connection
             .declare_queue(NewQueue { name: &name, is_exclusive: true, ..NewQueue::default() })
             .await

@@ -80,3 +80,19 @@ fn concurrent_publishers_fill_a_queue_exactly_to_its_limit() {
         assert!(publish(&connection, "limited").await, "a reservation has stayed");
     });
 }
+
+#[test]
+fn a_commit_fails_if_the_queue_of_a_mandatory_message_is_deleted() {
+    live(&Sim::new(1), async |mut bench| {
+        let agent = bench.connection.agent();
+        let memory =
+            Reservation::new(agent.gateway().budget(), agent.caller(), "amqp", &Outlet::default());
+        let mut commit = Commit::new(&Publisher::new(bench.connection.clone()), memory);
+        assert!(commit.add_mandatory(&message("orders")).await.unwrap());
+        bench.connection.delete_queue("orders", false, true).await.unwrap();
+
+        let refusal =
+            Box::pin(commit.finish(&mut bench.receiver, &[])).await.map(drop).unwrap_err();
+        assert!(refusal.message.contains("rolled back"), "{refusal:?}");
+    });
+}

@@ -140,7 +140,7 @@ async fn a_queue_that_only_a_pattern_allows_gets_no_records_of_other_protocols()
         resource: ConfigResource::Topic("payments".to_owned()),
         change: RequestedChange::Incremental(vec![(AMQP_ONLY.to_owned(), RequestedEdit::Delete)]),
     };
-    site.broker.settings().alter_configs(vec![sharing], false).await.remove(0).unwrap();
+    site.broker.settings().alter(vec![sharing], &broker::Intent::Apply).await.remove(0).unwrap();
     assert!(site.may("User:shop", Action::Write, "payments"), "an operator has shared it");
 }
 

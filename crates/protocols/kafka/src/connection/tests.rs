@@ -66,7 +66,13 @@ impl Node {
 
         let broker = Broker::start(env, config, vec![endpoint]).await.unwrap();
         let topic = CreateTopic { name: "t".to_owned(), ..CreateTopic::default() };
-        broker.replicas().create_topics(vec![topic], false).await.pop().unwrap().unwrap();
+        broker
+            .replicas()
+            .create_topics(vec![topic], &broker::Intent::Apply)
+            .await
+            .pop()
+            .unwrap()
+            .unwrap();
         let server = Server::new(broker.clone());
         server.listen(listener);
         Node { sim, broker, server, address }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use broker::admin::Mode;
 use broker::{AlterRequest, Broker, RequestedChange};
 use wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -34,9 +35,9 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: AlterConfigsRequ
     }
 
     let broker = shared.broker.clone();
-    let validate_only = request.validate_only;
+    let mode = Mode::of_flag(request.validate_only);
     Reply::later(async move {
-        let outcomes = alterations.apply(&broker, validate_only).await;
+        let outcomes = alterations.apply(&broker, &call, mode).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
             let (error_code, error_message) = Fault::fields(outcome);
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }

@@ -2,14 +2,13 @@
 //!
 //! A topic that is named twice is refused once and not changed.
 //!
-//! The mutation quota (KIP-599) is charged in [`crate::table`], before the handler runs.
-//!
 //! Gap: the timeout is ignored, as in [`super::create_topics`].
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
 use broker::GrowTopic;
+use broker::admin::Mode;
 use wire::Str;
 use wire::messages::create_partitions::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic,
@@ -41,10 +40,10 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreatePartitions
         .collect();
 
     let broker = shared.broker.clone();
-    let validate_only = request.validate_only;
+    let mode = Mode::of_flag(request.validate_only);
     Reply::later(async move {
         let names: Vec<Str> = to_grow.iter().map(|topic| Str::from(&topic.name)).collect();
-        let outcomes = broker.replicas().grow_topics(to_grow, validate_only).await;
+        let outcomes = call.execute(&broker, to_grow, mode).await;
         for (name, outcome) in names.into_iter().zip(outcomes) {
             results.push(result(name, outcome.map_err(|refusal| Fault::of(&refusal))));
         }

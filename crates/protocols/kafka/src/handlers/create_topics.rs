@@ -4,13 +4,12 @@
 //! that occurs twice gets one error. Whether a topic exists is checked before anything else, its settings included. From version
 //! 5 the response has the topic's settings, also if it was only validated (KIP-525). Version 7 adds its id (KIP-516).
 //!
-//! The mutation quota (KIP-599) is charged in [`crate::table`], before the handler runs.
-//!
 //! Gap: the timeout is ignored, because a creation takes only as long as one write of the metadata.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
+use broker::admin::Mode;
 use broker::config::BrokerConfig;
 use broker::{CreateTopic, CreatedTopic};
 use wire::messages::create_topics::{
@@ -61,11 +60,11 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: CreateTopicsRequ
     }
 
     let broker = shared.broker.clone();
-    let validate_only = request.validate_only;
+    let mode = Mode::of_flag(request.validate_only);
     Reply::later(async move {
         let asked: Vec<_> =
             to_create.iter().map(|topic| (topic.name.clone(), topic.configs.clone())).collect();
-        let outcomes = broker.replicas().create_topics(to_create, validate_only).await;
+        let outcomes = call.execute(&broker, to_create, mode).await;
         let config = broker.config();
         for ((name, overrides), outcome) in asked.into_iter().zip(outcomes) {
             results.push(match outcome {

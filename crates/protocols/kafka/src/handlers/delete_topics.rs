@@ -3,13 +3,12 @@
 //! From version 6 each topic is given either by name or by id (KIP-516). A name or id that occurs twice gets one error, and its
 //! topic is not deleted. A topic that is given once by name and once by id is deleted once.
 //!
-//! The mutation quota (KIP-599) is charged in [`crate::table`], before the handler runs.
-//!
 //! Gap: the timeout is ignored, because a deletion takes only as long as one write of the metadata.
 
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use broker::admin::{DeleteTopic, Mode};
 use broker::{Image, TopicId};
 use uuid::Uuid;
 use wire::messages::delete_topics::{
@@ -38,7 +37,7 @@ enum TopicIdentifier {
 /// A topic to delete, and how the client referred to it.
 struct TopicToDelete {
     named: TopicIdentifier,
-    id: TopicId,
+    topic: DeleteTopic,
 }
 
 /// Deletes each requested topic, or refuses them all if the broker's settings forbid deletion.
@@ -56,13 +55,13 @@ pub(crate) fn handle(shared: &Arc<Shared>, call: Call, request: DeleteTopicsRequ
     let to_delete = look_up(&shared.broker.image(), named, &mut results);
     let broker = shared.broker.clone();
     Reply::later(async move {
-        let ids = to_delete.iter().map(|to_delete| to_delete.id).collect();
-        let outcomes = broker.replicas().delete_topics(ids).await;
+        let deletions = to_delete.iter().map(|to_delete| to_delete.topic.clone()).collect();
+        let outcomes = call.execute(&broker, deletions, Mode::Apply).await;
         for (to_delete, outcome) in to_delete.into_iter().zip(outcomes) {
             results.push(match outcome {
-                Ok(name) => DeletableTopicResult {
-                    name: Some(Str::from(name)),
-                    topic_id: to_delete.id.0,
+                Ok(()) => DeletableTopicResult {
+                    name: Some(Str::from(to_delete.topic.name)),
+                    topic_id: to_delete.topic.id.0,
                     ..DeletableTopicResult::default()
                 },
                 Err(refusal) => {
@@ -138,12 +137,12 @@ fn look_up(
             TopicIdentifier::Name(name) => image.topic(name),
             TopicIdentifier::Id(id) => image.topic_by_id(TopicId(*id)),
         };
-        match topic.map(|topic| topic.id) {
+        match topic.map(|topic| DeleteTopic { name: topic.name.to_string(), id: topic.id }) {
             None => {
                 let fault = unknown(&named);
                 results.push(refused(named, fault));
             }
-            Some(id) if ids.insert(id) => to_delete.push(TopicToDelete { named, id }),
+            Some(topic) if ids.insert(topic.id) => to_delete.push(TopicToDelete { named, topic }),
             Some(_) => {
                 let message = "The provided topic name maps to an ID that was already supplied.";
                 results.push(refused(named, Fault::invalid_request(message)));

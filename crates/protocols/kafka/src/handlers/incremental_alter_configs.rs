@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use broker::admin::Mode;
 use broker::{AlterRequest, Broker, RequestedChange, RequestedEdit};
 use wire::Str;
 use wire::messages::incremental_alter_configs::{
@@ -46,9 +47,9 @@ pub(crate) fn handle(
     }
 
     let broker = shared.broker.clone();
-    let validate_only = request.validate_only;
+    let mode = Mode::of_flag(request.validate_only);
     Reply::later(async move {
-        let outcomes = alterations.apply(&broker, validate_only).await;
+        let outcomes = alterations.apply(&broker, &call, mode).await;
         let responses = outcomes.into_iter().map(|(resource_type, resource_name, outcome)| {
             let (error_code, error_message) = Fault::fields(outcome);
             AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }

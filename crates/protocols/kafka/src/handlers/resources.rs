@@ -3,10 +3,13 @@
 //! The messages are Kafka's, as tools show them and people search for them.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
+use broker::admin::{AdminError, Mode};
 use broker::{AlterRefusal, AlterRequest, Broker, ConfigResource, NodeId, Refusal};
 use wire::{ErrorCode, Str};
 
+use crate::call::Call;
 use crate::errors::Fault;
 
 /// A topic.
@@ -117,10 +120,11 @@ impl ConfigAlterations {
     /// Makes the changes. Returns an outcome for each resource.
     pub(super) async fn apply(
         mut self,
-        broker: &Broker,
-        validate_only: bool,
+        broker: &Arc<Broker>,
+        call: &Call,
+        mode: Mode,
     ) -> Vec<(i8, Str, Result<(), Fault>)> {
-        let answers = broker.settings().alter_configs(self.requests, validate_only).await;
+        let answers = call.execute(broker, self.requests, mode).await;
         for (at, answer) in self.open.into_iter().zip(answers) {
             if let (Some((resource_type, name, outcome)), Err(refusal)) =
                 (self.outcomes.get_mut(at), answer)
@@ -133,14 +137,14 @@ impl ConfigAlterations {
 }
 
 /// Converts a refused config change into the error code and message that Kafka has for it.
-fn fault(resource_type: i8, name: &str, refusal: &AlterRefusal) -> Fault {
+fn fault(resource_type: i8, name: &str, refusal: &AdminError<AlterRefusal>) -> Fault {
     let mut fault = Fault::of(refusal);
     match refusal {
-        AlterRefusal::Declined(Refusal::UnknownTopic { .. }) => {
+        AdminError::Refused(AlterRefusal::Declined(Refusal::UnknownTopic { .. })) => {
             fault.message = format!("The topic '{name}' does not exist.");
         }
         // For settings of brokers Kafka answers InvalidRequest.
-        AlterRefusal::Config(_) if resource_type == BROKER => {
+        AdminError::Refused(AlterRefusal::Config(_)) if resource_type == BROKER => {
             fault.code = ErrorCode::InvalidRequest;
         }
         _ => {}

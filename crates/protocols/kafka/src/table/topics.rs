@@ -1,18 +1,15 @@
 //! The rows for records, topics and settings.
 
-use broker::TopicId;
 use broker::access::Action::{
     self, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write,
 };
 use broker::access::{QuotaKind, Resource};
-use uuid::Uuid;
-use wire::messages::create_topics::CreatableTopic;
 use wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseTopic,
 };
 use wire::{ErrorCode, Str};
 
-use super::{Verdict, showing, take_denied, unless_dry};
+use super::{Verdict, showing, take_denied};
 use crate::handlers::resources::{GROUP, TOPIC};
 use crate::rights::{Allowed, Rights};
 
@@ -67,14 +64,8 @@ rows! {
         },
     );
     CreateTopicsRequest(it, may) => {
-        // A request that only validates costs no quota.
-        let cost_per_partition = usize::from(!it.validate_only);
-        let verdict = each!(
-            it.topics => topics,
-            |topic| may.create(&topic.name).and_then(|()| may.charge_mutations(cost_per_partition * new_partitions(may, topic), 6)),
-            refusal!([name])
-        );
-        showing(unless_dry(verdict, it.validate_only, may), |may, response| {
+        let verdict = each!(it.topics => topics, |topic| may.create(&topic.name), refusal!([name]));
+        showing(for_operation(verdict, may), |may, response| {
             for topic in response.topics.iter_mut().filter(|topic| topic.error_code == 0) {
                 if !may.has(DescribeConfigs, Resource::topic(&topic.name)) {
                     topic.topic_config_error_code = ErrorCode::TopicAuthorizationFailed.number();
@@ -85,57 +76,32 @@ rows! {
         })
     };
     CreatePartitionsRequest(it, may) => {
-        // A request that only validates costs no quota.
-        let cost_per_partition = usize::from(!it.validate_only);
-        let verdict = each!(
-            it.topics => results,
-            |topic| {
-                let added = count(topic.count).saturating_sub(partitions(may, &topic.name, Uuid::nil()));
-                may.topic(Alter, &topic.name).and_then(|()| may.charge_mutations(cost_per_partition * added, 3))
-            },
-            refusal!([name])
-        );
-        unless_dry(verdict, it.validate_only, may)
+        for_operation(each!(it.topics => results, |topic| may.topic(Alter, &topic.name), refusal!([name])), may)
     };
-    DeleteTopicsRequest(it, may) => match may.version {
-        ..6 => each!(it.topic_names => responses, |name| delete(may, name, Uuid::nil()), refusal!(named name)),
+    DeleteTopicsRequest(it, may) => for_operation(match may.version {
+        ..6 => each!(it.topic_names => responses, |name| may.topic(Delete, name), refusal!(named name)),
         6.. => each!(
             it.topics => responses,
-            |topic| delete(may, text(&topic.name), topic.topic_id),
+            |topic| may.topic_or_id(Delete, text(&topic.name), topic.topic_id),
             refusal!([name, topic_id])
         ),
-    };
+    }, may);
+    AlterConfigsRequest(it, may) => for_operation(each!(
+        it.resources => responses,
+        |of| settings(may, AlterConfigs, of.resource_type, &of.resource_name),
+        refusal!([resource_type, resource_name])
+    ), may);
+    IncrementalAlterConfigsRequest(it, may) => for_operation(each!(
+        it.resources => responses,
+        |of| settings(may, AlterConfigs, of.resource_type, &of.resource_name),
+        refusal!([resource_type, resource_name])
+    ), may);
     DescribeConfigsRequest(it, may) => each!(
         it.resources => results,
         |of| settings(may, DescribeConfigs, of.resource_type, &of.resource_name),
         refusal!([resource_type, resource_name])
     );
 }
-
-/// Both APIs that change settings have the same fields.
-macro_rules! alter_configs {
-    ($($request:ident),+) => {rows! {$(
-        $request(it, may) => {
-            let verdict = each!(
-                it.resources => responses,
-                |of| {
-                    // The broker would write to a group's dead-letter topic on the group's behalf, so setting one needs `Write`
-                    // on it.
-                    let targets = of.configs.iter().filter(|it| it.name.trim() == DEAD_LETTER_TOPIC);
-                    let mut targets = targets.map(|it| text(&it.value).trim()).filter(|it| !it.is_empty());
-                    targets.try_for_each(|topic| may.topic(Write, topic))?;
-                    settings(may, AlterConfigs, of.resource_type, &of.resource_name)
-                },
-                refusal!([resource_type, resource_name])
-            );
-            unless_dry(verdict, it.validate_only, may)
-        };
-    )+}};
-}
-
-alter_configs!(AlterConfigsRequest, IncrementalAlterConfigsRequest);
-
-const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
 /// The row for Metadata. A topic needs Describe, whether it exists or not, and Create if asking for it would create it.
 fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResponse> {
@@ -183,9 +149,10 @@ fn metadata(request: &mut MetadataRequest, may: &Rights) -> Verdict<MetadataResp
     })
 }
 
-fn delete(may: &Rights, name: &str, id: Uuid) -> Allowed {
-    may.topic_or_id(Delete, name, id)
-        .and_then(|()| may.charge_mutations(partitions(may, name, id), 5))
+/// Leaves the audit of a request to its [`broker::admin::AdminOperation`].
+fn for_operation<R>(verdict: Verdict<R>, may: &Rights) -> Verdict<R> {
+    may.forget_changes();
+    verdict
 }
 
 fn settings(may: &Rights, action: Action, resource_type: i8, name: &str) -> Allowed {
@@ -194,29 +161,6 @@ fn settings(may: &Rights, action: Action, resource_type: i8, name: &str) -> Allo
         GROUP => may.group(action, name),
         _ => may.cluster(action),
     }
-}
-
-/// How many partitions a topic's creation would add, for the mutation quota. Zero if the topic exists.
-fn new_partitions(may: &Rights, topic: &CreatableTopic) -> usize {
-    match (topic.assignments.len(), topic.num_partitions) {
-        _ if may.broker().image().topic(&topic.name).is_some() => 0,
-        (0, -1) => count(may.broker().config().num_partitions),
-        (0, asked) => count(asked),
-        (assigned, _) => assigned,
-    }
-}
-
-/// Converts a requested number of partitions for the mutation quota. A number that the controller refuses costs nothing.
-fn count(asked: i32) -> usize {
-    usize::try_from(asked)
-        .ok()
-        .filter(|it| *it <= broker::PARTITIONS_PER_OPERATION_MAX)
-        .unwrap_or(0)
-}
-
-fn partitions(may: &Rights, name: &str, id: Uuid) -> usize {
-    let image = may.broker().image();
-    image.topic_by_id(TopicId(id)).or(image.topic(name)).map_or(0, |topic| topic.partitions.len())
 }
 
 pub(super) fn text(name: &Option<Str>) -> &str {

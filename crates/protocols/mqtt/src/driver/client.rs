@@ -97,8 +97,8 @@ impl ShardClient {
             configs: limit.into_iter().collect(),
             ..CreateTopic::default()
         };
-        let validate_only = false;
-        self.ensure(&rule.topic, self.replicas.create_topics(vec![new], validate_only)).await
+        self.ensure(&rule.topic, self.replicas.create_topics(vec![new], &broker::Intent::Apply))
+            .await
     }
 
     /// Creates the topic of the session shards if it is missing.

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use broker::NodeId;
-use broker::access::Action;
 use broker::queues::anchored;
 use env::JoinSet;
 use env::clock::{sleep, timeout};
@@ -16,9 +15,10 @@ use tokio::task::AbortHandle;
 
 use super::client::ShardClient;
 use super::shards::Job;
+use super::wills::DueWill;
 use super::{mapping, scan};
 use crate::limits::{CHORES_MAX, PATROL_PERIOD};
-use crate::machine::{Message, Peer, Request, SessionTask, Will, Work};
+use crate::machine::{Request, SessionTask, Work};
 use crate::metrics::Dropped;
 
 /// Runs the periodic patrol and the jobs of this node's shards, until the broker stops.
@@ -105,15 +105,14 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
             return;
         }
 
-        // Stop when this node loses the shard. The next leader repeats the job and then lets the client reconnect, and a will must not
-        // be published after that.
+        // Stop when this node loses the shard, because the next leader repeats the job.
         let deposed = async {
             while sessions.has(&job) {
                 sleep(PATROL_PERIOD / 5).await;
             }
         };
         let outcome = tokio::select! {
-        outcome = attempt(&remote, job.work()) => outcome,
+        outcome = attempt(&remote, &job) => outcome,
         () = deposed => return,
         };
 
@@ -138,8 +137,8 @@ async fn work(remote: Arc<ShardClient>, job: Job) {
 }
 
 /// Tries once to do the work of a shard.
-async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
-    match work {
+async fn attempt(remote: &ShardClient, job: &Job) -> Result<()> {
+    match job.work() {
         Work::SessionTask(_, SessionTask::Append(parcel)) => {
             let storing = remote.store(
                 parcel.partition,
@@ -149,7 +148,12 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
             remote.unless_deleted(parcel, storing.await.map(drop))
         }
         Work::SessionTask(client, SessionTask::Publish(will, peer)) => {
-            publish_will(remote, client, will, peer).await
+            remote.publish_will(job, DueWill { client, will, peer, orphan_since_ms: None }).await
+        }
+        Work::SessionTask(client, SessionTask::PublishOrphaned(will, peer, since_ms)) => {
+            remote
+                .publish_will(job, DueWill { client, will, peer, orphan_since_ms: Some(*since_ms) })
+                .await
         }
         Work::SessionTask(_, SessionTask::Leave(membership)) => {
             remote.ask(&membership.share, Request::Leave(membership.clone())).await.map(drop)
@@ -180,26 +184,4 @@ async fn attempt(remote: &ShardClient, work: &Work) -> Result<()> {
             Ok(())
         }
     }
-}
-
-/// Publishes the will of a client, if its user still has the permission to write the will's MQTT topic.
-async fn publish_will(remote: &ShardClient, client: &str, will: &Will, peer: &Peer) -> Result<()> {
-    let config = remote.node().config();
-    let (_, name) = crate::special::split_delay(&will.message.name)?;
-    let rule = config.mqtt.rule_for(name);
-    let may_write = remote.guard.permits_names(
-        (&peer.principal, peer.address, client),
-        Action::Write,
-        (name, &rule.topic),
-    );
-    Kind::Denied.unless(may_write, "its user has lost the permission")?;
-
-    let expires_ms = will.lifetime_seconds.map(|it| remote.stamp_ms() + 1_000 * i64::from(it));
-    remote
-        .publish(
-            &Message { expires_ms, ..will.message.clone() },
-            client,
-            (&peer.principal, peer.address),
-        )
-        .await
 }

@@ -126,6 +126,12 @@ impl Sessions {
         self.shard_of(job).is_some()
     }
 
+    /// Like [`Sessions::has`], and waits for any metadata that a new coordinator has announced.
+    pub async fn confirm(&self, job: &Job) -> bool {
+        let Some(shard) = self.shard_of(job) else { return false };
+        self.coordinator.confirm(&shard).await && !self.node.is_cut_off()
+    }
+
     /// Reports the end of a job. Returns false if that has to be repeated.
     pub fn finish(&self, job: &Job, is_refused: bool) -> bool {
         let Some(shard) = self.shard_of(job) else { return true };

@@ -192,6 +192,7 @@ impl SessionTable {
                 progress: Progress::default(),
                 tasks: Vec::new(),
                 has_progress_record: false,
+                connected_ms: None,
             },
         };
         self.put(client.clone(), Box::new(session), changes);
@@ -421,6 +422,7 @@ impl SessionTable {
     /// `is_sudden` says that the connection has not saved its last progress.
     fn detach(&mut self, session: &mut Session, now_ms: i64, is_sudden: bool) {
         if session.holder.take().is_some() {
+            session.connected_ms = Some(session.since_ms);
             session.since_ms = now_ms;
             session.is_stale = session.is_stale || is_sudden;
             if session.expiry_seconds > 0 {
@@ -533,9 +535,14 @@ fn weight_of(all: &[Subscription]) -> usize {
 }
 
 fn publish_will(session: &mut Session) {
-    session
-        .tasks
-        .extend(session.will.take().map(|will| SessionTask::Publish(will, session.peer.clone())));
+    let Some(will) = session.will.take() else { return };
+    let (peer, connected_ms) =
+        (session.peer.clone(), session.connected_ms.unwrap_or(session.since_ms));
+    session.tasks.push(if session.is_stale {
+        SessionTask::PublishOrphaned(will, peer, connected_ms)
+    } else {
+        SessionTask::Publish(will, peer)
+    });
 }
 
 fn summary(client: &Arc<str>, session: &Session) -> Summary {

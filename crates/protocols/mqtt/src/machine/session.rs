@@ -150,6 +150,8 @@ pub enum SessionTask {
     Publish(Box<Will>, Peer),
     /// End a membership.
     Leave(Membership),
+    /// Like `Publish`, for a connection that has ended with its node. That connection had begun by this time.
+    PublishOrphaned(Box<Will>, Peer, i64),
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -176,6 +178,9 @@ pub(super) struct Session {
     /// Whether the log has a separate progress record after the session's record.
     #[serde(skip)]
     pub has_progress_record: bool,
+    /// When its last connection began, once that has ended. A replay forgets it, and `since_ms` stands in.
+    #[serde(skip)]
+    pub connected_ms: Option<i64>,
 }
 
 impl Peer {

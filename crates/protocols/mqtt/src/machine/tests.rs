@@ -122,7 +122,10 @@ impl Lab {
         while let Some(work) = self.work.pop() {
             done.push(match &work {
                 Work::SessionTask(_, SessionTask::Append(_)) => "append",
-                Work::SessionTask(_, SessionTask::Publish(..)) => "will",
+                Work::SessionTask(
+                    _,
+                    SessionTask::Publish(..) | SessionTask::PublishOrphaned(..),
+                ) => "will",
                 Work::SessionTask(_, SessionTask::Leave(membership)) => {
                     self.ask(Request::Leave(membership.clone()));
                     "leave"

@@ -408,29 +408,34 @@ impl ShardClient {
         client: &str,
         publisher: (&str, IpAddr),
     ) -> Result<()> {
-        let parcels = loop {
+        for parcel in &self.pack(message, client, publisher).await? {
+            self.unless_deleted(parcel, self.append_parcel(parcel).await)?;
+        }
+        Ok(())
+    }
+
+    /// The batches for one message of a client. Creates their topic if it is missing.
+    pub(crate) async fn pack(
+        &self,
+        message: &Message,
+        client: &str,
+        publisher: (&str, IpAddr),
+    ) -> Result<Vec<PackedBatch>> {
+        loop {
             let mut packer = self.packer(client, publisher);
             match packer.add(message, None) {
                 Err(error) if error.is(Kind::NoTopic) => self.prepare(&message.name).await?,
-                added => break added.and_then(|_| packer.finish(None))?,
+                added => return added.and_then(|_| packer.finish(None)),
             }
-        };
-        for parcel in &parcels {
-            let storing = async {
-                let topic = self.topic_for(parcel)?;
-                let batch = parcel.batch.clone();
-                let is_delayed = record::begins_with(&batch, DELIVER_AT);
-                self.producer
-                    .append(
-                        (&topic, parcel.partition.number),
-                        batch,
-                        is_delayed,
-                        self.router.within(CALL_TIME_MAX),
-                    )
-                    .await
-            };
-            self.unless_deleted(parcel, storing.await.map(drop))?;
         }
-        Ok(())
+    }
+
+    /// Appends a batch of [`ShardClient::pack`] once.
+    pub(crate) async fn append_parcel(&self, parcel: &PackedBatch) -> Result<()> {
+        let topic = self.topic_for(parcel)?;
+        let is_delayed = record::begins_with(&parcel.batch, DELIVER_AT);
+        let place = (&*topic, parcel.partition.number);
+        let deadlines = self.router.within(CALL_TIME_MAX);
+        self.producer.append(place, parcel.batch.clone(), is_delayed, deadlines).await.map(drop)
     }
 }

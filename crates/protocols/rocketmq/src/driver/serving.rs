@@ -34,11 +34,7 @@ impl Driver {
             NodeRequest::Pull(pull) => {
                 let read =
                     async || Ok(NodeReply::Pulled(self.remote.read_led(pull.clone()).await?));
-                self.remote
-                    .router
-                    .relays()
-                    .read(validity.sender, NodeReply::messages, || read())
-                    .await?
+                self.remote.router.relays().read(validity.sender, NodeReply::messages, read).await?
             }
             NodeRequest::Bounds(place) => Box::pin(self.bounds(place)).await?,
             NodeRequest::Notify(notification) => NodeReply::Delivered(

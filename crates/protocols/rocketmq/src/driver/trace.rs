@@ -110,8 +110,7 @@ async fn append(remote: &Remote, batch: &BatchBuilder) -> Result<()> {
     if remote.topic(TRACE_TOPIC).is_err() {
         let configs = [("retention.ms".to_owned(), (3 * 24 * 3_600_000).to_string())].into();
         let topic = CreateTopic { name: TRACE_TOPIC.to_owned(), configs, ..CreateTopic::default() };
-        let validate_only = false;
-        remote.replicas.create_topics(vec![topic], validate_only).await;
+        remote.replicas.create_topics(vec![topic], &broker::Intent::Apply).await;
     }
     let topic = remote.topic(TRACE_TOPIC)?;
     let partition = (&*topic, node.id.0 % topic.partitions.len().try_into().unwrap_or(1).max(1));

@@ -101,15 +101,32 @@ impl<'a> CheckedReceive<'a> {
 
     /// Reads the messages of an earlier answer again, if the client repeats that request because it got no answer.
     async fn repeat(&self) -> Result<LeasedMessages> {
-        let Some(attempt) = self.earlier_attempt()? else { return Ok(None) };
-        let repeating = self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token);
-        let done = timeout(LEADER_WAIT, repeating).await;
-        let messages = done.and_then(gateway::Result::ok).unwrap_or_default().messages;
-        Ok((!messages.is_empty()).then_some((attempt, messages)))
+        let repeating = self.earlier_attempts()?.into_iter().map(async |attempt| {
+            let asking =
+                self.call.agent.repeat(attempt.node, attempt.source.clone(), attempt.token);
+            let done = timeout(LEADER_WAIT, asking).await;
+            (attempt, done.and_then(gateway::Result::ok).unwrap_or_default().messages)
+        });
+        let answers = futures_util::future::join_all(Vec::from_iter(repeating)).await;
+        Ok(answers.into_iter().find(|(_, messages)| !messages.is_empty()))
     }
 
-    /// Notes the consumer's filter in its session. Returns its last attempt if this request repeats it.
-    fn earlier_attempt(&self) -> Result<Option<Attempt>> {
+    /// The token of this request's leases. It follows from the attempt id, so that any node finds them again.
+    fn token(&self) -> i64 {
+        let agent = &self.call.agent;
+        let bits = match self.request.attempt_id.as_str() {
+            "" => self.call.shared.gateway.env().random.next_u64(),
+            id => {
+                let key = agent.idempotency_key(format!("{}\0{id}", agent.client()).as_bytes(), 0);
+                u64::from_be_bytes(key.seed().first_chunk().copied().unwrap_or_default())
+            }
+        };
+        // It is positive, and leaves room for the increment at each extension of the lease.
+        1 + (bits >> 2).cast_signed()
+    }
+
+    /// Notes the consumer's filter in its session. Returns the attempts that this request may repeat.
+    fn earlier_attempts(&self) -> Result<Vec<Attempt>> {
         let session = self.call.session()?;
         let session = &mut *session.lock();
         let subscription = self.call.subscription(session, &self.group, &self.topic)?;
@@ -119,8 +136,18 @@ impl<'a> CheckedReceive<'a> {
             text => text,
         };
         let text = &text[..text.floor_char_boundary(ID_BYTES_MAX)];
+        let is_first = subscription.filter.is_none();
         if subscription.filter.as_deref() != Some(text) {
             subscription.filter = Some(text.into());
+        }
+        if is_first && !self.request.attempt_id.is_empty() {
+            // The client may come from a node that has failed, so any leader may have its leases.
+            let lite_topics = self.lite_topics.as_ref().map(|topics| topics.borrow().clone());
+            let (id, token) = (&self.request.attempt_id, self.token());
+            let sources = self.sources(lite_topics.as_ref())?.into_iter();
+            return Ok(sources
+                .map(|(node, source)| Attempt { id: id.clone(), node, source, token })
+                .collect());
         }
 
         let attempt =
@@ -129,7 +156,7 @@ impl<'a> CheckedReceive<'a> {
             // If the repetition fails, nobody has these messages, and their leases must end.
             session.renewed.retain(|receipt, _| receipt.token != attempt.token);
         }
-        Ok(attempt)
+        Ok(attempt.into_iter().collect())
     }
 
     /// Leases messages. While there are none, waits at all leaders until the long poll ends.
@@ -226,11 +253,9 @@ impl<'a> CheckedReceive<'a> {
         sources: &[(NodeId, Source)],
         room: &mut DeliveryReservation,
     ) -> Result<LeasedMessages> {
-        let shared = &self.call.shared;
         let mut outcome = Ok(None);
         for (node, source) in sources {
-            // The token is positive, and leaves room for the increment at each extension of the lease.
-            let token = 1 + (shared.gateway.env().random.next_u64() >> 2).cast_signed();
+            let token = self.token();
             // Go's lite push consumer asks for no renewal either.
             let is_simple = !self.request.auto_renew && self.lite_topics.is_none();
             let terms = LeaseOptions {

@@ -168,8 +168,14 @@ impl RocketAgent {
     pub async fn delete_retries(&self, group: &str) -> Result<()> {
         self.require(Action::Delete, Resource::group(group))?;
         let Ok(topic) = self.gateway().topic(&retry_topic_of(group)) else { return Ok(()) };
-        let outcome =
-            self.driver.remote.replicas.delete_topics(vec![topic.id]).await.pop().transpose();
+        let outcome = self
+            .driver
+            .remote
+            .replicas
+            .delete_topics(vec![topic.id], &broker::Intent::Apply)
+            .await
+            .pop()
+            .transpose();
         self.audit("DeleteTopics", &topic.name, outcome.map(drop).map_err(Into::into))
     }
 
@@ -189,9 +195,8 @@ impl RocketAgent {
             ..CreateTopic::default()
         };
 
-        let validate_only = false;
         let mut outcomes =
-            self.driver.remote.replicas.create_topics(vec![topic], validate_only).await;
+            self.driver.remote.replicas.create_topics(vec![topic], &broker::Intent::Apply).await;
         match outcomes.pop().transpose().map_err(Error::from) {
             // Another call was faster.
             Err(error) if error.is(Kind::Conflict) => Ok(()),

@@ -115,10 +115,12 @@ impl RestoreRequest {
                 return append(replicas, name, request).await.map(|end| Some(end.0));
             }
             Step::Discard(topic) if !image.is_restoring(topic) => Ok(()),
-            Step::Discard(topic) => match replicas.delete_topics(vec![topic]).await.pop() {
-                Some(Err(refusal)) => Err(unavailable(refusal)),
-                _ => Ok(()),
-            },
+            Step::Discard(topic) => {
+                match replicas.delete_topics(vec![topic], &broker::Intent::Apply).await.pop() {
+                    Some(Err(refusal)) => Err(unavailable(refusal)),
+                    _ => Ok(()),
+                }
+            }
             Step::Open => change(replicas, name, MirrorChange::Enter(Stage::Opening)).await,
             Step::End if mirror.is_none() => Ok(()),
             Step::End => change(replicas, name, MirrorChange::Delete).await,

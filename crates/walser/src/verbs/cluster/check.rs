@@ -3,10 +3,11 @@
 use std::time::Duration;
 
 use env::clock::{Deadline, sleep};
-use insight::health::Finding;
+use insight::health::{Finding, Severity};
 use insight::request::InsightRequest;
 use serde_json::json;
 
+use super::findings;
 use super::under_replicated::ALL_IN_SYNC;
 use crate::cli::{CheckArgs, OutputFormat};
 use crate::failure::{ExitMeaning, Failure};
@@ -23,7 +24,7 @@ const CHECK_PERIOD: Duration = Duration::from_secs(1);
 pub(super) async fn run(args: &CheckArgs) -> Result<(), Failure> {
     let until = Deadline::after(Duration::from_secs(args.wait));
     let mut silence = Silence::begin();
-    let Verdict { good, problems, warnings } = loop {
+    let Verdict { good, problems, others } = loop {
         let outcome = judge(args).await;
         let meaning = outcome.as_ref().err().map(|failure| failure.meaning);
         if args.stop_hook && meaning == Some(ExitMeaning::NotFound) {
@@ -46,15 +47,19 @@ pub(super) async fn run(args: &CheckArgs) -> Result<(), Failure> {
     };
 
     if args.remote.output == OutputFormat::Table {
-        for warning in &warnings {
-            eprintln!("warning: {}", output::harmless(warning));
+        for finding in &others {
+            eprintln!("{}: {}", findings::label(finding), output::harmless(&finding.to_string()));
         }
     }
+    let [warnings, notes] = [false, true].map(|wants_notes| {
+        let kind = others.iter().filter(|it| (it.severity == Severity::Info) == wants_notes);
+        Vec::from_iter(kind.map(ToString::to_string))
+    });
     let lines = problems.iter().map(|it| format!("problem: {}\n", output::harmless(it)));
     let text = if problems.is_empty() { format!("{good}\n") } else { lines.collect() };
     output::report(
         args.remote.output,
-        &json!({ "ok": problems.is_empty(), "problems": problems, "warnings": warnings }),
+        &json!({ "ok": problems.is_empty(), "problems": problems, "warnings": warnings, "notes": notes }),
         &text,
     )?;
     match (problems.is_empty(), args.can_stop) {
@@ -69,46 +74,43 @@ struct Verdict {
     /// What to say if there is no problem.
     good: String,
     problems: Vec<String>,
-    /// Nodes that are down, and the rest of the node's condition. They do not change the exit code, which rollouts wait for.
-    warnings: Vec<String>,
+    /// The findings that do not change the exit code, which rollouts wait for.
+    others: Vec<Finding>,
 }
 
 /// Asks a node once for the cluster's problems. With `--can-stop`, it asks for the reasons against stopping a node instead.
 async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     let node = Node::reach(&args.remote).await?;
     let condition = node.condition().await;
-    let is_hung = |problem: &broker::Problem| problem.id == "hung_disk" && problem.is_critical;
-    // A node that waits, has no majority or has a hung disk answers no other request, or only after a long wait.
-    if let Some(condition) = condition.as_ref().filter(|it| {
-        it.is_waiting
-            || !it.has_majority
-            || (args.can_stop.is_none() && it.problems.iter().any(is_hung))
+    // A node that waits or has no majority answers no other request, or only after a long wait.
+    if let Some(condition) = condition.as_ref().filter(|condition| match args.can_stop {
+        Some(_) => condition.is_waiting || !condition.has_majority,
+        None => !condition.can_judge(),
     }) {
-        let all = condition.problems.iter().map(ToString::to_string);
+        let all = findings::of(condition).into_iter().map(|finding| finding.to_string());
         let fallback =
             condition.problems.is_empty().then(|| "The node waits for its cluster.".to_owned());
         return Ok(Verdict { problems: all.chain(fallback).collect(), ..Verdict::default() });
     }
 
-    let condition = condition.unwrap_or_default();
-    let down = condition.down.iter().map(|id| format!("Node {id} is down."));
-    let mut warnings: Vec<String> =
-        down.chain(condition.problems.iter().map(ToString::to_string)).collect();
-
     if let Some(asked) = args.can_stop {
-        let request = if args.stop_hook {
-            // Kubernetes expands no variables in the command of a hook.
-            let own = std::env::var("WALSER_NODE_ID").ok().and_then(|id| id.parse::<i32>().ok());
-            InsightRequest::CanRestart(asked.or(own))
-        } else {
-            InsightRequest::CanStop(asked)
+        let request = match asked {
+            None if args.stop_hook => {
+                // Kubernetes expands no variables in the command of a hook.
+                let own = std::env::var("WALSER_NODE_ID").ok().and_then(|id| id.parse().ok());
+                InsightRequest::ReserveStop(own)
+            }
+            Some(_) if args.stop_hook => InsightRequest::CanRestart(asked),
+            _ => InsightRequest::CanStop(asked),
         };
+        // Asked first, so that the verdict is the newest thing that the command knows.
+        let others = findings::ask(&node, condition.as_ref(), InsightRequest::Findings).await?;
         let (id, problems): (i32, _) = node.administer_within(request, VIEW_WITHIN).await?;
-        return Ok(Verdict { good: format!("node {id} can stop"), problems, warnings });
+        return Ok(Verdict { good: format!("node {id} can stop"), problems, others });
     }
-    let findings: Vec<Finding> = node.administer_within(InsightRequest::Check, VIEW_WITHIN).await?;
-    let mut problems: Vec<String> = findings.iter().map(ToString::to_string).collect();
-    warnings.retain(|warning| !problems.contains(warning));
+    let all = findings::ask(&node, condition.as_ref(), InsightRequest::FreshFindings).await?;
+    let (stopping, others): (Vec<_>, _) = all.into_iter().partition(Finding::stops_scripts);
+    let mut problems = Vec::from_iter(stopping.iter().map(ToString::to_string));
 
     let good = if args.in_sync {
         problems.extend(under_replication(&node).await?);
@@ -116,7 +118,7 @@ async fn judge(args: &CheckArgs) -> Result<Verdict, Failure> {
     } else {
         "every partition takes records"
     };
-    Ok(Verdict { good: good.to_owned(), problems, warnings })
+    Ok(Verdict { good: good.to_owned(), problems, others })
 }
 
 /// Asks the node for the number of under-replicated partitions, and returns it as a problem. Returns `None` if all replicas are in sync.

@@ -21,7 +21,7 @@ const PAGED_RECORDS_MAX: usize = 20_000;
 /// Looks `term` up in the topic's index, and returns the oldest records in `ranges` that `matches` accepts. Returns up to `max + 1`, so
 /// that the caller can tell whether there are more.
 ///
-/// `None` if the caller has to scan: the topic has no index, the broker is of an older release or no Walser, the key is too frequent, or something
+/// `None` if the caller has to scan: the topic has no index, the broker is no Walser, the key is too frequent, or something
 /// has failed. The scan then reports the failure.
 pub(super) async fn search(
     remote: &Remote,

@@ -2,11 +2,6 @@
 //!
 //! The position is saved after the lines before it are acknowledged. So a crash repeats lines, and loses none.
 
-mod content;
-mod cursor;
-mod files;
-mod tail;
-
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,9 +9,9 @@ use std::time::Duration;
 use client::{ClientError, Cluster, NewRecord, Producer};
 use env::clock::{Deadline, sleep};
 use env::disk::Disk;
+use tail::{Position, Tail};
 use wire::ErrorCode;
 
-use self::tail::{Position, Tail};
 use super::sending::Encoder;
 use crate::cli::ProduceArgs;
 use crate::failure::{ExitMeaning, Failure};

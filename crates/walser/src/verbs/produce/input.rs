@@ -5,10 +5,9 @@
 
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
+use tail::LINE_BYTES_MAX;
 use tokio::sync::mpsc;
 
-/// Limit on the length of a line. The broker's limit on a record is far lower.
-pub(super) const LINE_BYTES_MAX: u64 = 32 << 20;
 /// Lines are handed over in chunks, because a handover per line costs more than sending the line.
 const CHUNK_BYTES: usize = 64 << 10;
 /// Number of chunks read ahead of sending.
@@ -138,61 +137,46 @@ pub(in crate::verbs) fn decoded<'a>(mut input: impl Read + 'a) -> io::Result<Box
     // On a terminal, reading past the end would wait for another Ctrl-D.
     let rest = input.take(if has_ended { 0 } else { u64::MAX });
     let body = Cursor::new(head.split_off(mark.len())).chain(rest);
-    let unit: fn([u8; 2]) -> u16 = match mark {
-        UTF_16_LE => u16::from_le_bytes,
-        UTF_16_BE => u16::from_be_bytes,
+    let encoding = match mark {
+        UTF_16_LE => encoding_rs::UTF_16LE,
+        UTF_16_BE => encoding_rs::UTF_16BE,
         UTF_32_LE | UTF_32_BE => {
             return Err(io::Error::other("it is text in UTF-32; save it as UTF-8"));
         }
         _ => return Ok(Box::new(body)),
     };
-    Ok(Box::new(Utf16 { bytes: BufReader::new(body).bytes(), unit, ready: Vec::new() }))
+    let decoder = encoding.new_decoder_without_bom_handling();
+    let text = Utf16 { input: BufReader::new(body), decoder: Some(decoder), has_failed: false };
+    // The decoder needs room for a whole character.
+    Ok(Box::new(BufReader::new(text)))
 }
 
-/// Converts UTF-16 to UTF-8, one line per read.
+/// Converts UTF-16 to UTF-8. The readers of `encoding_rs_io` would replace what is malformed, and so change a record.
 struct Utf16<R> {
-    bytes: io::Bytes<R>,
-    unit: fn([u8; 2]) -> u16,
-    /// Bytes that did not fit into the last read.
-    ready: Vec<u8>,
+    input: R,
+    /// `None` after the end of the input.
+    decoder: Option<encoding_rs::Decoder>,
+    has_failed: bool,
 }
 
-impl<R: Read> Utf16<R> {
-    fn unit(&mut self) -> io::Result<Option<u16>> {
-        let Some(first) = self.bytes.next().transpose()? else { return Ok(None) };
-        match self.bytes.next().transpose()? {
-            Some(second) => Ok(Some((self.unit)([first, second]))),
-            None => Err(io::Error::other("it is text in UTF-16 that ends inside a character")),
-        }
-    }
-
-    fn character(&mut self) -> io::Result<Option<char>> {
-        let Some(first) = self.unit()? else { return Ok(None) };
-        let is_half = (0xd800..0xdc00).contains(&first);
-        let second = if is_half { self.unit()? } else { None };
-        match char::decode_utf16([first].into_iter().chain(second)).next() {
-            Some(Ok(character)) => Ok(Some(character)),
-            _ => Err(io::Error::other("it is text in UTF-16 with half a character in it")),
-        }
-    }
-}
-
-impl<R: Read> Read for Utf16<R> {
+impl<R: BufRead> Read for Utf16<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {
-        while self.ready.len() < out.len() {
-            let Some(character) = self.character()? else { break };
-            let mut utf_8 = [0; 4];
-            self.ready.extend_from_slice(character.encode_utf8(&mut utf_8).as_bytes());
-            if character == '\n' {
-                break;
+        loop {
+            if self.has_failed {
+                return Err(io::Error::other("it is text in UTF-16 with half a character in it"));
+            }
+            let Some(decoder) = &mut self.decoder else { return Ok(0) };
+            let bytes = self.input.fill_buf()?;
+            let is_last = bytes.is_empty();
+            let (result, read, written) =
+                decoder.decode_to_utf8_without_replacement(bytes, out, is_last);
+            self.input.consume(read);
+            self.has_failed = matches!(result, encoding_rs::DecoderResult::Malformed(..));
+            self.decoder.take_if(|_| is_last);
+            if written > 0 {
+                return Ok(written);
             }
         }
-
-        let len = self.ready.len().min(out.len());
-        let (now, rest) = self.ready.split_at(len);
-        out.get_mut(..len).unwrap_or_default().copy_from_slice(now);
-        self.ready = rest.to_vec();
-        Ok(len)
     }
 }
 

@@ -25,15 +25,8 @@ pub(crate) struct ImportConsent {
 /// Decodes UTF-8 or UTF-16, without a byte order mark. Editors add that mark, and PowerShell saves as UTF-16. `None` for invalid text,
 /// but with `is_lossy`, U+FFFD replaces invalid UTF-8.
 fn text_of(bytes: &[u8], is_lossy: bool) -> Option<String> {
-    let wide = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        String::from_utf16(&Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit))).ok()
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => (is_lossy || str::from_utf8(rest).is_ok())
-            .then(|| String::from_utf8_lossy(rest).into_owned()),
-    }
+    let (text, encoding, is_damaged) = encoding_rs::UTF_8.decode(bytes);
+    (!is_damaged || (is_lossy && encoding == encoding_rs::UTF_8)).then(|| text.into_owned())
 }
 
 /// The text of a file, or of standard input for `-`. With `is_lossy`, U+FFFD replaces invalid UTF-8.

@@ -97,7 +97,15 @@ async fn describe(
     let acknowledged = durability
         .as_deref()
         .and_then(|how| acknowledgement(how, &bound("flush.messages"), &bound("flush.ms")));
-    let starts = offsets(&admin, &topic, OffsetSpec::Earliest).await;
+    // A leader that has just moved is no reason to call its partition offline.
+    let moved_by = env::clock::Deadline::after(LEADER_MOVES_WITHIN);
+    let mut topic = topic;
+    let mut starts = offsets(&admin, &topic, OffsetSpec::Earliest).await;
+    while starts.iter().any(is_leader_moving) && !moved_by.has_passed() {
+        env::clock::sleep(LEADER_MOVES_WITHIN / 20).await;
+        topic = admin.describe_topic(name).await?;
+        starts = offsets(&admin, &topic, OffsetSpec::Earliest).await;
+    }
     let ends = offsets(&admin, &topic, OffsetSpec::Latest).await;
     let columns =
         &["partition", "state", "leader", "replicas", "in sync", "start", "end", "records"];
@@ -155,6 +163,19 @@ async fn describe(
         partitions,
         reasons,
     })
+}
+
+/// How long a new leader may take to learn of its role.
+const LEADER_MOVES_WITHIN: std::time::Duration = std::time::Duration::from_secs(2);
+
+fn is_leader_moving(found: &Result<Option<i64>, ClientError>) -> bool {
+    use wire::ErrorCode::{
+        FencedLeaderEpoch, NotLeaderOrFollower, OffsetNotAvailable, UnknownLeaderEpoch,
+    };
+    matches!(
+        found.as_ref().err().and_then(ClientError::code),
+        Some(NotLeaderOrFollower | FencedLeaderEpoch | UnknownLeaderEpoch | OffsetNotAvailable)
+    )
 }
 
 /// The offset of each partition, or the error that prevented the lookup.

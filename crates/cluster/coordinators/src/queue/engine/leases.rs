@@ -13,7 +13,7 @@ use records::delivery::Progress;
 use super::{Queue, holds};
 use crate::queue::lines::Line;
 use crate::queue::open::{Phase, Run};
-use crate::queue::terms::{Allowance, Extension, Holder, Lease, NotHeld, Rules};
+use crate::queue::terms::{Allowance, Extension, Holder, Lease, NotHeld, RELEASED, Rules, Verdict};
 
 impl Queue {
     /// The record that the driver has to lease or skip next, if the log has one there.
@@ -94,6 +94,26 @@ impl Queue {
 
         self.open.take(&offsets);
         self.open.put(Run { offsets, deliveries, phase: Phase::Held { by, until } });
+        Ok(())
+    }
+
+    /// Settles a leased record.
+    pub fn settle_lease(
+        &mut self,
+        (offset, token): (Offset, i64),
+        verdict: Verdict,
+        (now, rules): (Duration, &Rules),
+    ) -> Result<(), NotHeld> {
+        let offsets = offset..offset.next();
+        self.settle(&Lease::holder_of(token), &[(offsets.clone(), verdict)], (now, rules))?;
+
+        let (deliveries, until) = match self.run_at(offset) {
+            Some(&Run { deliveries, phase: Phase::Ready, .. }) => (deliveries, now),
+            Some(&Run { deliveries, phase: Phase::Waiting { until }, .. }) => (deliveries, until),
+            _ => return Ok(()),
+        };
+        // Stored progress only advances, so a wait without this token would not replace the stored lease.
+        self.record(offsets, Progress::Failed(deliveries, Some(rules.hold(RELEASED, until))));
         Ok(())
     }
 

@@ -235,6 +235,8 @@ async fn a_minority_refuses_and_recovers() {
     cluster.cut.lock().clear();
     nodes.push(left);
     agreed_leader(&nodes).await;
+    // The old leader may have fenced it, and only a broker asks to be admitted again.
+    nodes[0].register().await;
     create_topic(&nodes[0].quorum, "later").await;
     assert!(!topics(&nodes[0]).contains(&"second".to_owned()));
     stop_all(nodes).await;

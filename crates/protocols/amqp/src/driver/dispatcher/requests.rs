@@ -153,22 +153,18 @@ impl Dispatcher {
 
             let held: i64 =
                 self.levels.iter().map(|it| it.progress.with(|it| it.open_counts().1)).sum();
-            let hidden = match ask {
+            let (hidden, hidden_bytes) = match ask {
                 QueueRequest::CountAll { with_dead_letters } => {
-                    let letters: i64 = if with_dead_letters {
-                        self.letters.len().try_into().unwrap_or(0)
-                    } else {
-                        0
-                    };
-                    letters
-                        + (self.partition.high_watermark() - self.partition.last_stable()).max(0)
+                    let letters = if with_dead_letters { self.letters.len() } else { 0 };
+                    let (count, bytes) = self.behind_transactions();
+                    (count + i64::try_from(letters).unwrap_or(0), bytes)
                 }
-                _ => 0,
+                _ => (0, 0),
             };
 
             let depth = Depth {
                 ready: ready + hidden,
-                bytes: self.backlog.as_ref().map_or(0, |it| it.total().1),
+                bytes: self.backlog.as_ref().map_or(0, |it| it.total().1) + hidden_bytes,
                 unacknowledged: held,
                 consumers: self.members.consumers().map(|it| it.who.clone()).collect(),
             };
@@ -179,6 +175,27 @@ impl Dispatcher {
             }
             self.reply(reply, QueueReply::Counted(depth), purges);
         }
+    }
+
+    /// Upper bounds for the number and the bytes of the messages that [`Dispatcher::ready`] leaves out, because a transaction was open.
+    fn behind_transactions(&self) -> (i64, i64) {
+        let counted_to = match &self.backlog {
+            Some(backlog) if self.stall.is_none() => backlog.end.max(self.partition.log_start()),
+            _ => self.partition.last_stable(),
+        };
+        let end = self.partition.high_watermark();
+        let count = (end - counted_to).max(0);
+        let Some(bytes_max) = self.queue.rules.bytes_max.filter(|_| count > 0) else {
+            return (count, 0);
+        };
+
+        // Records that cannot be measured at once count as a full queue.
+        let wanted = (usize::try_from(bytes_max).unwrap_or(usize::MAX), true);
+        let log = self.partition.log_at_hand();
+        let slice =
+            log.and_then(|log| log.try_read(counted_to..end, wanted, broker::Wait::Never).ok()?);
+        let whole = slice.filter(|slice| slice.next >= end);
+        (count, whole.and_then(|slice| slice.len().try_into().ok()).unwrap_or(bytes_max))
     }
 
     /// Drops all ready messages. Pending dead letters go too, if some are protected or the queue has no dead-letter exchange.

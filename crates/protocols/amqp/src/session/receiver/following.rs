@@ -166,10 +166,12 @@ impl Follower<'_> {
         let offset = match start {
             StreamStart::First => 0,
             StreamStart::Last => locate(Position::End).await? - 1,
-            StreamStart::Next => locate(Position::End).await?,
+            StreamStart::Next => locate(Position::AfterWritten).await?,
             StreamStart::Offset(offset) => offset,
-            StreamStart::Time(ms) => locate(Position::Time(ms.max(0))).await?,
-            StreamStart::Age(ms) => locate(Position::Time((remote.now_ms() - ms).max(0))).await?,
+            StreamStart::Time(ms) => locate(Position::WrittenSince(ms.max(0))).await?,
+            StreamStart::Age(ms) => {
+                locate(Position::WrittenSince((remote.now_ms() - ms).max(0))).await?
+            }
         };
 
         let is_named = matches!(start, StreamStart::Offset(_));

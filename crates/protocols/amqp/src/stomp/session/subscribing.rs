@@ -1,6 +1,5 @@
 //! SUBSCRIBE and UNSUBSCRIBE, MESSAGE, and ACK and NACK.
 
-use std::fmt::Write;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
@@ -26,10 +25,7 @@ fn is_durable(frame: &Frame<'_>) -> bool {
 fn durable_name(id: &str, exchange: &str, key: &str) -> String {
     let digest = Hash::Sha256
         .sign(&Secret::new(id), format!("{}:{exchange}{key}", exchange.len()).as_bytes());
-    digest.expose().iter().take(16).fold("stomp-subscription-".to_owned(), |mut name, byte| {
-        let _ = write!(name, "{byte:02x}");
-        name
-    })
+    format!("stomp-subscription-{}", hex::encode(&digest.expose()[..16]))
 }
 
 /// Reads `x-stream-offset`.

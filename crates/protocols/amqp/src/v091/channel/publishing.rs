@@ -217,7 +217,9 @@ impl Channel {
         let mut returns = Vec::new();
         for frames in messages {
             let (message, is_mandatory) = self.message_of(&frames)?;
-            if !commit.add(&message).await? && is_mandatory {
+            if !is_mandatory {
+                commit.add(&message).await?;
+            } else if !commit.add_mandatory(&message).await? {
                 returns.push(frames.clone());
             }
         }

@@ -26,7 +26,7 @@ impl Session {
         let name = frame.at(0).text().unwrap_or_default().split('|').next().unwrap_or_default();
         format!(
             "jms.{kind}.{}.{name}",
-            encoded(if is_global { "" } else { self.setup.connection.agent().client() }, b"-_")
+            encoded(if is_global { "" } else { self.setup.connection.agent().client() })
         )
     }
 

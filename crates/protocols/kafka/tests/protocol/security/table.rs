@@ -119,6 +119,8 @@ async fn topics(check: &mut Check) {
         IncrementalAlterConfigsRequest = ["alter-configs group x", "write topic x"] => |it| {
             it.resources[0].resource_type = 32;
             it.resources[0].configs[0].name = "errors.deadletterqueue.topic.name".into();
+            // It sets the topic. Whoever removes that setting makes the broker write nothing.
+            it.resources[0].configs[0].config_operation = 0;
         };
         DeleteTopicsRequest = ["delete topic x"] => |it| it.topics.iter_mut().for_each(|it| it.name = None);
     }

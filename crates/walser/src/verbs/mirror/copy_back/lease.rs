@@ -11,7 +11,7 @@ use crate::cli::mirror::MirrorArgs;
 use crate::failure::Failure;
 use crate::verbs::mirror::status::ask;
 
-const RENEW_EVERY: Duration = Duration::from_secs(1);
+const RENEW_EVERY: Duration = Duration::from_secs(2);
 /// A run stops so long before its lease may end, so that its last batches arrive before another run looks.
 const MARGIN: Duration = Duration::from_secs(5);
 

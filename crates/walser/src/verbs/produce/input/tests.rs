@@ -48,7 +48,7 @@ fn a_byte_order_mark_is_no_text() {
         let encoded: Vec<u8> = text.encode_utf16().flat_map(bytes).collect();
         check(&encoded, &["a", "é", "\u{1f600}"]);
         let (_, failure) = lines(&encoded[..encoded.len() - 1]);
-        assert!(failure.is_some_and(|what| what.contains("ends inside a character")));
+        assert!(failure.is_some_and(|what| what.contains("half a character")));
     }
 
     let half = b"\xff\xfe\x00\xd8a\0";

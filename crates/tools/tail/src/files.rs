@@ -8,7 +8,7 @@ use env::disk::Disk;
 use super::content::{COMPRESSED, LogFile};
 
 /// The files of a log, oldest first. The current one is the last, if there is one.
-pub(super) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
+pub(crate) fn list(disk: &dyn Disk, log: &Path) -> io::Result<Vec<LogFile>> {
     let is_current = true;
     // The current file is opened first. A rotation in between then shows the same file twice instead of never.
     let current = LogFile::open(disk, log, is_current)?;

@@ -15,10 +15,10 @@ use records::{Offset, batches};
 use uuid::Uuid;
 use wire::{DecodeError, Reader};
 
-use crate::failure::Failure;
+use crate::error::ImportError;
 
 /// Name of the metadata log's directory within a log directory.
-pub(super) const DIRECTORY: &str = "__cluster_metadata-0";
+pub(crate) const DIRECTORY: &str = "__cluster_metadata-0";
 
 const FILE_BYTES_MAX: u64 = 1 << 31;
 const DECOMPRESSED_BYTES_MAX: usize = 256 << 20;
@@ -32,7 +32,7 @@ const SAME_LEADER: i32 = -2;
 
 /// A cluster as Kafka's controller knew it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Kraft {
+pub(crate) struct Kraft {
     pub topics: BTreeMap<Uuid, Topic>,
     /// Settings of topics, by topic name.
     pub topic_configs: BTreeMap<String, BTreeMap<String, String>>,
@@ -44,14 +44,14 @@ pub(super) struct Kraft {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Topic {
+pub(crate) struct Topic {
     pub name: String,
     /// Leader epoch of each partition.
     pub partitions: BTreeMap<i32, i32>,
 }
 
 /// Reads the metadata log in `dir`.
-pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, Failure> {
+pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, ImportError> {
     let mut kraft = Kraft::default();
     let names: Vec<String> = disk.read_dir(dir)?.into_iter().map(|entry| entry.name).collect();
     let snapshot = names.iter().filter_map(|name| Some((snapshot_end(name)?, name))).max();
@@ -72,7 +72,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, Failure> {
     segments.sort();
     match segments.first() {
         Some((base, _)) if *base > from => {
-            return Err(Failure::failed(format!(
+            return Err(ImportError::Failed(format!(
                 "{} begins at offset {base}, but its newest snapshot ends at {from}: records between \
                  them are missing",
                 dir.display()
@@ -81,7 +81,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Kraft, Failure> {
         Some(_) => {}
         None => {
             let dir = dir.display();
-            return Err(Failure::not_found(format!("{dir} holds no metadata log")));
+            return Err(ImportError::NotFound(format!("{dir} holds no metadata log")));
         }
     }
 
@@ -103,9 +103,9 @@ fn replay_file(
     path: &Path,
     from: Offset,
     kraft: &mut Kraft,
-) -> Result<(), Failure> {
+) -> Result<(), ImportError> {
     let damaged = |offset: Offset, what: &dyn std::fmt::Display| {
-        Failure::failed(format!("{} cannot be read at offset {offset}: {what}", path.display()))
+        ImportError::Failed(format!("{} cannot be read at offset {offset}: {what}", path.display()))
     };
     let bytes = disk.read(path, FILE_BYTES_MAX)?;
     let mut at = Offset::ZERO;
@@ -281,8 +281,8 @@ impl Kraft {
     }
 }
 
-pub(super) const ACLS: &str = "access control entries";
-pub(super) const SCRAM: &str = "SCRAM credentials";
+pub(crate) const ACLS: &str = "access control entries";
+pub(crate) const SCRAM: &str = "SCRAM credentials";
 const TOKENS: &str = "delegation tokens";
 
 /// Sets one setting of `resource`, or removes it if `value` is `None`.

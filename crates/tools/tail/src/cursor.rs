@@ -5,14 +5,16 @@ use std::io;
 use records::crc::crc32c;
 use serde::{Deserialize, Serialize};
 
-use super::super::input::LINE_BYTES_MAX;
 use super::content::{FileId, LOOK_BACK_BYTES, LogFile};
+
+/// The longest line. The broker's limit on a record is far lower.
+pub const LINE_BYTES_MAX: u64 = 32 << 20;
 
 /// What one read takes, unless a line is longer.
 const CHUNK_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     /// `None` after the file was truncated.
     pub id: Option<FileId>,
     pub bytes: u64,

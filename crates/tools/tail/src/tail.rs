@@ -27,7 +27,7 @@ const COMPARED_BYTES: u64 = 64 << 10;
 
 /// How far a log is read.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Position {
+pub struct Position {
     /// Rotated files that were last written before this time are done.
     done_before_ms: i64,
     files: Vec<Cursor>,
@@ -38,7 +38,8 @@ struct Entry {
     file: Option<LogFile>,
 }
 
-pub(super) struct Tail {
+/// Follows one log.
+pub struct Tail {
     env: Env,
     path: PathBuf,
     done_before_ms: i64,
@@ -70,6 +71,8 @@ impl Tail {
         Ok(Tail { env, path, done_before_ms, entries, listed: Vec::new() })
     }
 
+    /// How far the log has been read.
+    #[must_use]
     pub fn position(&self) -> Position {
         let files = self.entries.iter().map(|it| it.cursor.clone()).collect();
         Position { done_before_ms: self.done_before_ms, files }

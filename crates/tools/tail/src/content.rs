@@ -9,20 +9,20 @@ use env::disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
 /// The endings of compressed files. Only the first two can be unpacked.
-pub(super) const COMPRESSED: [&str; 5] = [".gz", ".zst", ".xz", ".bz2", ".zip"];
+pub(crate) const COMPRESSED: [&str; 5] = [".gz", ".zst", ".xz", ".bz2", ".zip"];
 
 /// A read of a compressed file may start this far before the last one without unpacking it all again.
-pub(super) const LOOK_BACK_BYTES: u64 = 1024;
+pub(crate) const LOOK_BACK_BYTES: u64 = 1024;
 
 /// Identifies a file, also after it is renamed.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct FileId {
+pub(crate) struct FileId {
     inode: u64,
     /// The time of the file's creation. Not every file system knows it.
     pub born_ns: Option<i128>,
 }
 
-pub(super) struct LogFile {
+pub(crate) struct LogFile {
     pub id: FileId,
     pub path: PathBuf,
     pub is_current: bool,

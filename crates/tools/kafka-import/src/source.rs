@@ -4,9 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use broker::config::{
-    BrokerConfig, TopicConfig, validate_broker_override, validate_topic_override,
-};
+use config::{BrokerConfig, TopicConfig, validate_broker_override, validate_topic_override};
 use env::Disk;
 use env::disk::OpenMode;
 use log::dump::{Dump, Entry};
@@ -15,7 +13,7 @@ use records::{LeaderEpoch, Offset};
 use uuid::Uuid;
 
 use super::kraft::{self, Kraft};
-use crate::failure::Failure;
+use crate::error::ImportError;
 
 /// Kafka deletes this file when it starts and writes it after a clean shutdown.
 const CLEAN: &str = ".kafka_cleanshutdown";
@@ -29,47 +27,55 @@ const STATES: [(&str, &str); 2] =
 
 /// What the import will copy.
 #[derive(Debug)]
-pub(super) struct Plan {
+pub struct Plan {
+    /// The id of Kafka's cluster, which the new one keeps.
     pub cluster_id: String,
+    /// The topics.
     pub topics: Vec<Topic>,
     /// Settings for all brokers, changed at run time.
-    pub broker_configs: BTreeMap<String, String>,
-    pub next_producer_id: i64,
+    pub(crate) broker_configs: BTreeMap<String, String>,
+    pub(crate) next_producer_id: i64,
     /// Descriptions of what is not imported.
     pub left_out: Vec<String>,
     /// Whether Kafka had ACLs or SCRAM users.
     pub is_secured: bool,
 }
 
+/// A topic to copy.
 #[derive(Debug)]
-pub(super) struct Topic {
+pub struct Topic {
+    /// Its id.
     pub id: Uuid,
+    /// Its name.
     pub name: String,
+    /// Its own settings.
     pub configs: BTreeMap<String, String>,
-    pub resolved: TopicConfig,
+    pub(crate) resolved: TopicConfig,
     /// Sorted by partition number.
     pub partitions: Vec<Partition>,
 }
 
+/// A partition to copy.
 #[derive(Debug)]
-pub(super) struct Partition {
-    pub dir: PathBuf,
-    pub leader_epoch: i32,
+pub struct Partition {
+    pub(crate) dir: PathBuf,
+    pub(crate) leader_epoch: i32,
     /// Names of the files to copy.
-    pub files: Vec<String>,
-    pub bytes: u64,
-    pub log_start: Offset,
+    pub(crate) files: Vec<String>,
+    pub(crate) bytes: u64,
+    pub(crate) log_start: Offset,
     /// Set by [`Plan::check`], like the fields below.
-    pub log_end: Offset,
+    pub(crate) log_end: Offset,
+    /// The number of its records.
     pub records: u64,
-    pub gaps: Vec<Gap>,
+    pub(crate) gaps: Vec<Gap>,
 }
 
 /// Offsets missing between the last batch of a segment and the next segment. Kafka's cleaner leaves
 /// such gaps. Our logs hold a batch without records there, so that a truncated segment can be told
 /// from a compacted one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Gap {
+pub(crate) struct Gap {
     /// Name of the segment's `.log` file.
     pub file: String,
     pub leader_epoch: LeaderEpoch,
@@ -78,17 +84,20 @@ pub(super) struct Gap {
 }
 
 impl Plan {
+    /// The partitions of all topics.
     pub fn partitions(&self) -> impl Iterator<Item = &Partition> {
         self.topics.iter().flat_map(|topic| &topic.partitions)
     }
 
+    /// The size of the copy.
+    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.partitions().map(|partition| partition.bytes).sum()
     }
 
     /// Reads every batch, and fails at the first one that is damaged or in an unsupported format. Calls `done` with the size of each
     /// checked partition. Notes open transactions in `left_out`.
-    pub fn check(&mut self, disk: &dyn Disk, done: &dyn Fn(u64)) -> Result<(), Failure> {
+    pub fn check(&mut self, disk: &dyn Disk, done: &dyn Fn(u64)) -> Result<(), ImportError> {
         for topic in &mut self.topics {
             let mut open = 0;
             for partition in &mut topic.partitions {
@@ -110,7 +119,7 @@ impl Plan {
 impl Partition {
     /// Checks every batch of the partition, and fills in `log_end`, `records` and `gaps`. Returns whether a transaction is still open at
     /// the end.
-    fn check(&mut self, disk: &dyn Disk) -> Result<bool, Failure> {
+    fn check(&mut self, disk: &dyn Disk) -> Result<bool, ImportError> {
         let mut open = BTreeSet::new();
         let epochs = disk.read(&self.dir.join(names::EPOCHS), SMALL_FILE_MAX);
         let epochs = epochs.ok().and_then(|file| Epochs::decode(&file));
@@ -121,7 +130,7 @@ impl Partition {
             let path = self.dir.join(name);
             if let Some(file) = before.replace(name) {
                 if base < self.log_end {
-                    return Err(Failure::failed(format!(
+                    return Err(ImportError::Failed(format!(
                         "{} begins before offset {}, where the segment before it ends; nothing was \
                          imported",
                         path.display(),
@@ -137,14 +146,14 @@ impl Partition {
             }
 
             self.log_end = base;
-            let entries: Dump =
-                log::dump::open(disk, &path).map_err(|error| Failure::failed(error.to_string()))?;
+            let entries: Dump = log::dump::open(disk, &path)
+                .map_err(|error| ImportError::Failed(error.to_string()))?;
             for entry in entries {
                 match entry {
                     Entry::Batch(batch) if batch.crc_is_valid => {
                         let header = batch.header;
                         if header.base_offset < self.log_end {
-                            return Err(Failure::failed(format!(
+                            return Err(ImportError::Failed(format!(
                                 "{}: the batch at position {} has offset {}, but the log already \
                                  goes up to {}; nothing was imported",
                                 path.display(),
@@ -167,7 +176,7 @@ impl Partition {
                         }
                     }
                     other => {
-                        return Err(Failure::failed(format!(
+                        return Err(ImportError::Failed(format!(
                             "{}: {other}; nothing was imported",
                             path.display()
                         )));
@@ -181,17 +190,17 @@ impl Partition {
 
 /// Reads Kafka's metadata, and finds each of its partitions in the log directories `from`. Fails if a partition is missing, or if the
 /// directories are of different clusters.
-pub(super) fn plan(
+pub fn plan(
     disk: &dyn Disk,
     from: &[PathBuf],
     metadata: Option<&Path>,
-) -> Result<Plan, Failure> {
+) -> Result<Plan, ImportError> {
     let mut cluster_id = None;
     let mut log_starts = BTreeMap::new();
     for dir in from {
         let found = check_dir(disk, dir)?;
         if cluster_id.get_or_insert(found.clone()) != &found {
-            return Err(Failure::usage(format!(
+            return Err(ImportError::Usage(format!(
                 "{} belongs to another cluster, {found}",
                 dir.display()
             )));
@@ -202,7 +211,7 @@ pub(super) fn plan(
     let dirs = metadata.into_iter().chain(from.iter().map(PathBuf::as_path));
     let metadata = dirs.map(|dir| dir.join(kraft::DIRECTORY)).find(|dir| disk.exists(dir));
     let Some(metadata) = metadata else {
-        return Err(Failure::not_found(format!(
+        return Err(ImportError::NotFound(format!(
             "none of the directories holds {}; give the broker's metadata.log.dir with --metadata",
             kraft::DIRECTORY
         )));
@@ -250,7 +259,7 @@ pub(super) fn plan(
     }
 
     if let Some(first) = missing.first() {
-        return Err(Failure::failed(format!(
+        return Err(ImportError::Failed(format!(
             "{} partitions are in none of the directories, for example {first}; give every \
              directory of the broker's log.dirs with --from. A broker that has only some of a \
              cluster's partitions cannot be imported: move them all to one broker first",
@@ -264,10 +273,10 @@ pub(super) fn plan(
 }
 
 /// Checks that `dir` is a log directory of a Kafka broker that has shut down cleanly. Returns its cluster id.
-fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
+fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, ImportError> {
     let shown = dir.display();
     let Ok(meta) = disk.read(&dir.join(META), SMALL_FILE_MAX) else {
-        return Err(Failure::not_found(format!(
+        return Err(ImportError::NotFound(format!(
             "{shown} has no {META}: it is not a directory of a Kafka broker's log.dirs"
         )));
     };
@@ -275,17 +284,17 @@ fn check_dir(disk: &dyn Disk, dir: &Path) -> Result<String, Failure> {
     let meta = String::from_utf8_lossy(&meta).into_owned();
     let value = |key: &str| meta.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('='));
     if value("walser.version").is_some() {
-        return Err(Failure::usage(format!(
+        return Err(ImportError::Usage(format!(
             "{shown} is already a data directory of walser: 'walser start --data-dir {shown}'"
         )));
     }
 
     let Some(cluster) = value("cluster.id") else {
-        return Err(Failure::failed(format!("{shown}/{META} names no cluster.id")));
+        return Err(ImportError::Failed(format!("{shown}/{META} names no cluster.id")));
     };
 
     if !disk.exists(&dir.join(CLEAN)) {
-        return Err(Failure::failed(format!(
+        return Err(ImportError::Failed(format!(
             "{shown} is in use, or the broker crashed: it contains no {CLEAN}. Stop the broker \
              with SIGTERM and wait for its end; after a crash, start it once more before that"
         )));
@@ -300,12 +309,12 @@ fn partition(
     topic: Uuid,
     leader_epoch: i32,
     log_start: Offset,
-) -> Result<Partition, Failure> {
+) -> Result<Partition, ImportError> {
     let metadata_file = disk.read(&dir.join(names::PARTITION_METADATA), SMALL_FILE_MAX)?;
     let metadata_file = String::from_utf8_lossy(&metadata_file).into_owned();
     let id = metadata_file.lines().find_map(|line| line.strip_prefix("topic_id:"));
     if id.and_then(|id| names::parse_id(id.trim())) != Some(topic) {
-        return Err(Failure::failed(format!(
+        return Err(ImportError::Failed(format!(
             "{} belongs to another topic than the one that the metadata has under this name",
             dir.display()
         )));

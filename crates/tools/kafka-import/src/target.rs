@@ -4,8 +4,8 @@
 use std::io::IoSlice;
 use std::path::Path;
 
+use env::Disk;
 use env::disk::OpenMode;
-use env::{Disk, Env};
 use log::{FullSpeed, LogDir};
 use metadata::{
     AdoptedTopic, ConfigAlteration, ConfigChange, ConfigResource, NodeId, Operation, TopicId,
@@ -16,20 +16,17 @@ use records::{
 };
 
 use super::source::{Gap, Plan, Topic};
-use crate::failure::Failure;
-use crate::verbs::new_folder::NewDataDir;
+use crate::error::ImportError;
 
-/// Copies the planned partitions into a new data directory, checks the copies, and founds the cluster there. Calls `done` with the size
-/// of each partition twice: after its copy and after its check.
-pub(super) async fn write(
-    env: &Env,
-    target: &NewDataDir<'_>,
-    plan: &mut Plan,
+/// Copies the planned partitions into the new log directory `dir`, and checks the copies. Calls `done` with the size of each partition
+/// twice: after its copy and after its check.
+pub fn copy(
+    disk: &dyn Disk,
+    dir: &LogDir,
+    plan: &Plan,
     done: &dyn Fn(u64),
-) -> Result<(), Failure> {
-    let disk = &*env.disk;
-    let building = target.unfinished()?;
-    let dir = target.open(env, &plan.cluster_id)?;
+) -> Result<(), ImportError> {
+    let building = dir.path();
     for partition in plan.topics.iter().flat_map(|topic| &topic.partitions) {
         let Some(name) = partition.dir.file_name() else { continue };
         let dir = building.join(name);
@@ -43,16 +40,13 @@ pub(super) async fn write(
         done(partition.bytes);
     }
 
-    disk.sync_all(&building)?;
-    for topic in &plan.topics {
-        open_all(&dir, topic, done)?;
-    }
-    target.finish(env, dir, &plan.cluster_id, operations(NodeId(target.node), plan)).await
+    disk.sync_all(building)?;
+    plan.topics.iter().try_for_each(|topic| open_all(dir, topic, done))
 }
 
 /// Appends batches without records for the offsets that are missing at the end of a segment, as our
 /// own cleaner leaves them.
-fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), Failure> {
+fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), ImportError> {
     let file = disk.open(&dir.join(&gap.file), OpenMode::Write)?;
     let mut first = gap.first;
     while first < gap.end {
@@ -74,7 +68,7 @@ fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), Failure> {
 
         // Fills in length and checksum.
         let batch = recompress_section(&Batch { header, bytes: &[] }, Codec::None, None, &[])
-            .map_err(|error| Failure::failed(error.to_string()))?;
+            .map_err(|error| ImportError::Failed(error.to_string()))?;
         file.write_all_at(&[IoSlice::new(&batch)], file.len()?)?;
         first = header.next_offset();
     }
@@ -82,8 +76,8 @@ fn fill(disk: &dyn Disk, dir: &Path, gap: &Gap) -> Result<(), Failure> {
 }
 
 /// Opens each log and checks every batch of the copy.
-fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failure> {
-    let failed = |error: &dyn std::fmt::Display| Failure::failed(error.to_string());
+fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), ImportError> {
+    let failed = |error: &dyn std::fmt::Display| ImportError::Failed(error.to_string());
     for (number, partition) in (0..).zip(&topic.partitions) {
         let range = (partition.log_start.min(partition.log_end), partition.log_end);
         let log = dir
@@ -92,7 +86,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
         log.scrub(&FullSpeed).map_err(|error| failed(&error))?;
 
         if let Some(damage) = log.damages().first() {
-            return Err(Failure::failed(format!(
+            return Err(ImportError::Failed(format!(
                 "the copy of {} is damaged from offset {} on: {}; nothing was imported",
                 partition.dir.display(),
                 damage.first,
@@ -101,7 +95,7 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
         }
 
         if log.log_end() != partition.log_end {
-            return Err(Failure::failed(format!(
+            return Err(ImportError::Failed(format!(
                 "the copy of {} ends at offset {} and not at {}; nothing was imported",
                 partition.dir.display(),
                 log.log_end(),
@@ -116,7 +110,8 @@ fn open_all(dir: &LogDir, topic: &Topic, done: &dyn Fn(u64)) -> Result<(), Failu
 }
 
 /// The metadata operations that give the new cluster its topics and settings.
-fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
+#[must_use]
+pub fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
     let adopt = |topic: &Topic| {
         // The new epoch must exceed that of the last Kafka leader, which is in the records.
         let epochs =
@@ -126,7 +121,7 @@ fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
             name: topic.name.clone(),
             leader_epochs: epochs.collect(),
             configs: topic.configs.clone(),
-            internal: topic.name == broker::groups::OFFSETS_TOPIC,
+            internal: topic.name == metadata::internal::OFFSETS_TOPIC,
         };
         Operation::AdoptTopics {
             node,
@@ -142,6 +137,6 @@ fn operations(node: NodeId, plan: &Plan) -> Vec<Operation> {
         Operation::AlterConfigs { alterations, validate_only: false }
     });
     let secured =
-        plan.is_secured.then(|| Operation::ChangePolicy(vec![broker::access::Change::MarkSecured]));
+        plan.is_secured.then(|| Operation::ChangePolicy(vec![access::Change::MarkSecured]));
     plan.topics.iter().map(adopt).chain(settings).chain(secured).collect()
 }

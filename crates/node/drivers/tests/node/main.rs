@@ -1,0 +1,76 @@
+//! The drivers of one node on a simulated machine, through power cuts and without any protocol.
+
+mod leases;
+mod transactions;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use broker::append::{Acks, Admission, acknowledged, append};
+use broker::config::{BrokerConfig, Settings, Source};
+use broker::{AppendRefusal, Broker, CreateTopic, Intent, Partition, TopicRef};
+use env::sim::{CrashLoss, Sim};
+use records::{BatchBuilder, Offset, Timestamp};
+
+/// A node with the topic `jobs`, which has one partition.
+struct Site {
+    sim: Sim,
+    broker: Arc<Broker>,
+}
+
+impl Site {
+    async fn new() -> Site {
+        let site = Site::start(Sim::new(1)).await;
+        let topic =
+            CreateTopic { name: "jobs".to_owned(), partitions: Some(1), ..CreateTopic::default() };
+        let mut created = site.broker.replicas().create_topics(vec![topic], &Intent::Apply).await;
+        created.remove(0).expect("a new topic");
+        site
+    }
+
+    async fn start(sim: Sim) -> Site {
+        let mut settings = Settings::new();
+        for (key, value) in [("log.dirs", "/data"), ("transaction.state.log.num.partitions", "1")] {
+            settings.set(key, value, Source::Default).expect("a setting");
+        }
+        let config = BrokerConfig::from_settings(settings).expect("settings that go together");
+        let broker = Broker::start(sim.env(), config, Vec::new()).await.expect("the node starts");
+        Site { sim, broker }
+    }
+
+    /// Loses all that is not synced, and starts again.
+    async fn cut_power(self) -> Site {
+        self.sim.disk.crash(CrashLoss::Everything);
+        drop(self.broker);
+        Site::start(self.sim).await
+    }
+
+    fn jobs(&self) -> Arc<Partition> {
+        let topic = self.broker.topic(TopicRef::Name("jobs")).expect("the topic");
+        topic.partition(0).expect("its partition")
+    }
+
+    /// Appends one record, and waits for its acknowledgement.
+    async fn write(
+        &self,
+        mut batch: BatchBuilder,
+        admission: Admission,
+    ) -> Result<Offset, AppendRefusal> {
+        batch.push(Timestamp(self.broker.env().clock.wall_ms()), None, Some(b"job"), &[]);
+        let appended =
+            append(&self.jobs(), &batch.build().expect("a batch"), Acks::All, admission)?;
+        acknowledged(&self.jobs(), appended.acknowledged_at, appended.epoch).await.expect("stored");
+        Ok(appended.info.first)
+    }
+}
+
+/// Repeats `attempt` until it has a result, as a client does while a coordinator loads.
+async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) -> T {
+    for _ in 0..20_000 {
+        if let Some(result) = attempt().await {
+            return result;
+        }
+        env::clock::sleep(Duration::from_millis(1)).await;
+    }
+    panic!("it has not happened: {what}");
+}

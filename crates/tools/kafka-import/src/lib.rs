@@ -1,0 +1,16 @@
+//! Copies the data of a stopped Kafka broker into a new data directory.
+//!
+//! It reads Kafka's metadata (`kraft`), finds and checks the partitions in the log directories
+//! (`source`), and writes their copies (`target`). It never changes the source.
+//!
+//! Not imported: access control, credentials, quotas, the states of transactions and share groups,
+//! and records that exist only on other brokers or in tiered storage.
+
+mod error;
+mod kraft;
+mod source;
+mod target;
+
+pub use self::error::ImportError;
+pub use self::source::{Partition, Plan, Topic, plan};
+pub use self::target::{copy, operations};
